@@ -170,10 +170,9 @@ async def test_the_data_of_the_last_pbft_member_moves_to_raft(tmp_path):
         await last.put("later")
         await last.put("last")  # Its votes make the commit before it durable.
         await kill(last, *others)
-        with pytest.raises(AssertionError, match="start a member that you trust"):
+        with pytest.raises(AssertionError, match="only one that you trust"):
             await ostraka("recover", last.directory)
-        await last.launch()
-        await last.command("snapshot", "save", "--stale", tmp_path / "backup.db")
+        await ostraka("recover", last.directory, "--unconfirmed", "--save", tmp_path / "backup.db")
         new = machines.new("new", "--consensus=raft")
         await new.restore(tmp_path / "backup.db")
         await new.start()

@@ -118,7 +118,7 @@ def test_directories_that_do_not_belong_together_are_refused(tmp_path, capsys):
         ([moved], "is not in /nowhere: copy its files"),
         ([first, write(tmp_path / "foreign", database, cluster=2, member=2)], "give the directories of one cluster"),
         ([first, write(tmp_path / "copy", database)], "belong to the same member, n1: give only the newer one"),
-        ([write(tmp_path / "pbft", database, consensus="pbft")], "where each survivor may be faulty"),
+        ([write(tmp_path / "pbft", database, consensus="pbft")], "give --save for the members of a PBFT cluster"),
         ([str(tmp_path)], "is not a data directory of Ostraka"),
         ([str(tmp_path / "none")], "is not a directory"),
     ):

@@ -289,7 +289,7 @@ def test_the_id_of_the_new_cluster_depends_on_its_content(backup_file, tmp_path)
     assert len(clusters) == 3 and ServerConfig().cluster_id not in clusters
 
 
-def test_pbft_refuses_backups(backup_file, tmp_path, capsys):
+def test_a_restore_for_pbft_needs_a_new_token(backup_file, tmp_path, capsys):
     flags = ["--consensus", "pbft", "--data-dir", str(tmp_path / "new")]
     assert main(["snapshot", "restore", str(backup_file), *flags]) == 2
-    assert "a backup has no such signatures" in capsys.readouterr().err
+    assert "give an --initial-cluster-token" in capsys.readouterr().err

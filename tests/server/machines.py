@@ -100,7 +100,8 @@ class Machine:
 
     async def restore(self, backup):
         own = f"--name={self.name}", f"--data-dir={self.directory}", f"--initial-advertise-peer-urls={self.peer}"
-        await ostraka("snapshot", "restore", backup, *own, *self.flags)
+        flags = [each for each in self.flags if not each.startswith(("--heartbeat", "--election"))]
+        await ostraka("snapshot", "restore", backup, *own, *flags)
 
     async def command(self, *words):
         return await ostraka(*words, f"--endpoints={self.url}", f"--timeout={WHILE_STARTING}")

@@ -18,14 +18,15 @@ def early_calls(monkeypatch):
     monkeypatch.setattr(tcp, "CONNECT_BACK_DELAY", 0.05)
 
 
-@pytest.mark.parametrize("claim", ["was_removed", "admit"])
+@pytest.mark.parametrize("claim", ["was_removed", "disk_conflict"])
 @in_loop
 async def test_one_member_that_refuses_the_others_for_good_ends_none(tmp_path, caplog, claim):
     async with Machines(tmp_path, "--consensus=pbft") as machines:
         faulty, victim, *others = machines.plan(4)
         await faulty.launch()
         network = faulty.server.host.network
-        setattr(network, claim, lambda peer: "a wrong disk" if claim == "admit" else True)
+        setattr(network, claim, lambda *peer: "a lie")
+        network.keys = None  # It answers calls for any id.
         await victim.launch()
         for name in (faulty.name, *[each.name for each in others]):  # It also speaks under the ids of the others.
             member = faulty.server.config.member_ids()[name]

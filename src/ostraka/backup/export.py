@@ -60,15 +60,19 @@ def read_state(directory: Path) -> MemberState:
     applied = table.get(APPLIED)
     if applied is None:
         raise StorageError(f"the table in {directory} is empty: this member has no data yet; ask another member")
+    return state_at(decode_meta(applied), table)
+
+
+def state_at(applied: SnapshotMeta, table: Table) -> MemberState:
     row = table.get(STATE_KEY)
-    return MemberState(decode_meta(applied), DatabaseState() if row is None else decode_state(row), table)
+    return MemberState(applied, DatabaseState() if row is None else decode_state(row), table)
 
 
 def backup(state: MemberState) -> Iterator[bytes]:
     """The content of the backup, in pieces. Raises StorageError."""
     if stored_state(state.table).phase is Phase.LOADING:  # The file would look complete, and might replace a good one.
         raise StorageError(STILL_LOADING.message.removeprefix("ostraka: "))
-    return with_digest(lambda: _buckets(state))
+    return with_digest(lambda: buckets_of(state))
 
 
 def with_digest(buckets: Callable[[], Buckets]) -> Iterator[bytes]:
@@ -80,7 +84,7 @@ def with_digest(buckets: Callable[[], Buckets]) -> Iterator[bytes]:
     yield digest.digest()
 
 
-def _buckets(state: MemberState) -> Buckets:
+def buckets_of(state: MemberState) -> Buckets:
     table = state.table
     users = AuthState(TrackedTable(table))
     return (

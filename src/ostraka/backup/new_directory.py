@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from ostraka.database.digest import digest_of
 from ostraka.errors import ConfigurationError, StorageError
 from ostraka.model.ids import DEFAULT_GROUP, ClusterTime, Index
 from ostraka.model.requests import Members, SnapshotMeta
@@ -74,7 +75,8 @@ def write_directory(
         disk = disks[directory]
         try:
             _remove_written(directory)
-            _write_table(directory / _UNFINISHED, fill, SnapshotMeta(0, index, stamp, Members(birth.voters)))
+            members = Members(birth.voters, keys=birth.first_keys())
+            _write_table(directory / _UNFINISHED, fill, SnapshotMeta(0, index, stamp, members))
             write_birth(disk, msgspec.structs.replace(birth, index=index))
             remember_log_directory(disk, directory, wal_dir)
             files = disk if wal_dir == directory else SplitDisk(disk, disks[wal_dir])
@@ -121,6 +123,8 @@ def _write_table(path: Path, fill: Fill, meta: SnapshotMeta) -> None:
                 time.sleep(0.01)
 
         fill(table, commit)
+        if meta.members.keys:  # This state is the first checkpoint. Each member has it, so it needs no certificate.
+            meta = msgspec.structs.replace(meta, digest=digest_of(table))
         table.put(APPLIED, msgspec.msgpack.encode(meta))
         table.commit()
         store.flush(failures.append)

@@ -16,6 +16,8 @@ OBJECT_ROWS: Final = b"\0w", b"\0x"
 """The rows with the state of all objects. Comparisons of members leave them out."""
 JOURNAL: Final = b"\0wj"
 """This and the index of a log entry are the key of a row with the entry's calls."""
+EXACT: Final = b"\xc1"
+"""Begins the lists of calls since `VERSION_12`, so that each call of a journal is repeated by its own rules."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -27,7 +29,7 @@ class CallRecorder:
     """
 
     def __init__(self, table: TrackedTable, byzantine: bool) -> None:
-        """`byzantine`: never true, since PBFT clusters can't be recovered in this way."""
+        self._journal: Final = JOURNAL[1:] if byzantine else JOURNAL  # With PBFT, the digest covers these rows.
         self._table: Final = table.table
         self._calls: list[bytes] = []
 
@@ -37,5 +39,5 @@ class CallRecorder:
 
     def end_entry(self, index: Index, version: int) -> None:
         if self._calls:
-            self._table.put(JOURNAL + index.to_bytes(8, "big"), _encode(self._calls))
+            self._table.put(self._journal + index.to_bytes(8, "big"), _encode(self._calls))
             self._calls = []

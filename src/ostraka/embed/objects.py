@@ -28,6 +28,7 @@ from zlib import crc32
 
 import msgspec
 
+from ostraka.database.call_journal import EXACT as EXACT
 from ostraka.database.commands import VERSION_11, VERSION_12
 from ostraka.database.digest import TrackedTable
 from ostraka.embed.definition import Definition, Failed, Replies, encode, failure_of
@@ -45,8 +46,6 @@ LONG_JOURNAL_RATIO: Final = 8  # The size of a long journal, relative to the che
 LONG_JOURNAL_BYTES: Final = 16 << 20  # Maximum size of a long journal. A start repeats its calls in about 0.1 s.
 LONG_JOURNAL_ENTRIES: Final = 1_000  # Maximum log entries in a long journal. A checkpoint deletes a row for each.
 
-EXACT: Final = b"\xc1"
-"""Begins the lists of calls since `VERSION_12`, so that each call of a journal is repeated by its own rules."""
 
 TRIAL_BYTES: Final = 256 << 10  # After a start, objects are stored for a trial after each entry, up to this total size.
 MIN_TRIAL_BYTES: Final = 1 << 10  # Each trial counts as at least this size.

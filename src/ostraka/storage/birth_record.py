@@ -36,6 +36,10 @@ class Birth(msgspec.Struct, frozen=True):
     index: Index = 0  # The log position of the restored state that the member began with; 0: it had no state.
     machine: NodeId = 0  # Only a data node has one: see `database.commands.Node`.
 
+    def first_keys(self) -> tuple[tuple[NodeId, bytes], ...]:
+        """The `Members.keys` of the first configuration."""
+        return tuple([(node, self.keys[node]) for node in self.voters if node in self.keys])
+
 
 _decode: Final = msgspec.json.Decoder(Birth).decode
 

@@ -146,12 +146,6 @@ def read_survivor(path: Path) -> Survivor:
             f"{path} has the log of the engine {birth.consensus}, whose rules this command does not know: "
             "start a member, and save its data with `ostraka snapshot save --stale`"
         )
-    if engine.name not in CONTINUE:
-        raise ConfigurationError(
-            f"{path} belongs to a {engine.name.upper()} cluster, where each survivor may be faulty, so this "
-            "command can't tell which data is correct: start a member that you trust, save a backup of it with "
-            "`ostraka snapshot save --stale`, and restore it with --consensus raft"
-        )
     try:
         kept = read_hard_states(files).groups
     except Corruption:  # The log has the same terms and votes.
@@ -226,7 +220,7 @@ class Recovered:
     def __init__(self, survivors: Sequence[Survivor]) -> None:
         """Raises ConfigurationError, WrongIdentity, StorageError."""
         self.survivors: Final = sorted(survivors, key=lambda each: each.identity.member)
-        _require_one_cluster(self.survivors)
+        require_one_cluster(self.survivors)
         members = [each for each in self.survivors if not each.is_data_node]
         self.has_member: Final = bool(members)  # Data nodes alone have only sharded keyspaces and buckets.
         members = members or self.survivors
@@ -344,7 +338,7 @@ class Recovered:
         raise_revision(table, commit, state, bump, mark_compacted)
 
 
-def _require_one_cluster(survivors: Sequence[Survivor]) -> None:
+def require_one_cluster(survivors: Sequence[Survivor]) -> None:
     first = survivors[0]
     for before, each in pairwise(survivors):
         if each.identity.cluster != first.identity.cluster:

@@ -198,6 +198,11 @@ def _committed(proof: Committed, by: Configuration) -> list[Claim]:
     return _signed_by(proof.commits, by, Kind.COMMIT, proof.view, proof.index, proof.digest)
 
 
+def claims_of_entry(proof: Prepared | Committed, by: Configuration) -> list[Claim]:
+    """The signatures that a stored certificate needs. Raises `Unfounded`."""
+    return _prepared(proof, by) if isinstance(proof, Prepared) else _committed(proof, by)
+
+
 def _of_batch(batch: Batch, seal: bytes, by: Configuration) -> list[Claim]:
     """The signatures of a batch: one by the node that made it, and those of clients that sign their requests."""
     found = [(_key(by, batch.origin), seal_of(batch), seal)]

@@ -52,10 +52,7 @@ class Replica:
         log: Log,
         now: Instant,
     ) -> None:
-        self.id = own_id
-        self.settings = settings
-        self.sign = sign
-        self.now = now
+        self.id, self.settings, self.sign, self.now = own_id, settings, sign, now
         self.effects: list[Effect] = []
 
         # Persistent state, saved as records.
@@ -78,8 +75,7 @@ class Replica:
         self.clock = Clock(2 * settings.election_timeout, settings.clock_drift)
         self.own_commits: deque[tuple[SaveToken, Commit]] = deque()  # This replica's commits that are not durable yet.
         self.delays = Delays()
-        # During log recovery: the number of the configuration, and the last index, in which votes may be lost.
-        self.lost_votes: tuple[int, Index] | None = None
+        self.lost_votes: tuple[int, Index] | None = None  # In log recovery: their configuration and last index.
         self.unverified = Unverified()
 
         # Execution.

@@ -267,7 +267,9 @@ def add_batch(replica: Replica, role: Primary, forward: Forward) -> None:
     """Add a batch, unless it is known or too many batches wait. A node repeats batches that were not added."""
     batch = forward.batch
     key = (batch.origin, batch.life, batch.number)
-    if role.pace.size > replica.settings.max_uncommitted or has_too_many(role.taken, batch.origin):
+    # Each node keeps one place, so that a faulty one can't crowd the others out.
+    is_full = role.pace.size > replica.settings.max_uncommitted and any(each[0] == batch.origin for each in role.taken)
+    if is_full or has_too_many(role.taken, batch.origin):
         return
     if key not in role.taken and replica.executed_batches.is_due(batch):
         role.taken.add(key)

@@ -54,7 +54,7 @@ def adopt_etcd_data(config: ServerConfig) -> None:
 def _convert(config: ServerConfig, folder: Path) -> None:
     from ostraka.backup.bbolt import BboltFile  # Few members need these modules.
     from ostraka.backup.etcd_directory import SAVE_ADVICE, restored_member
-    from ostraka.server.process.restore import NOT_FOR_PBFT, convert_etcd_member
+    from ostraka.server.process.restore import convert_etcd_member
 
     file = BboltFile(folder / "snap" / "db")
     found = restored_member(file, folder / "wal" if (folder / "wal").exists() else config.directories[-1])
@@ -65,7 +65,7 @@ def _convert(config: ServerConfig, folder: Path) -> None:
             "changed"
         )
     if config.engine.signs:
-        raise ConfigurationError(NOT_FOR_PBFT)
+        raise ConfigurationError("--consensus pbft: a restore by etcdutl has no keys: use `ostraka snapshot restore`")
     folder.rename(config.data_dir / _CONVERTING)
     sync_directory(config.data_dir)
     convert_etcd_member(config, file, found)

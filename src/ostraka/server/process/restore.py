@@ -15,15 +15,13 @@ from ostraka.backup.etcd_directory import RestoredMember
 from ostraka.backup.new_directory import FIRST_INDEX, write_directory
 from ostraka.backup.recovery.survivors import Recovered
 from ostraka.backup.restore import Restored, fill
+from ostraka.database.call_journal import EXACT, JOURNAL, OBJECT_ROWS
+from ostraka.errors import ConfigurationError
 from ostraka.model.machine import Table
+from ostraka.server.process.bootstrap import read_keys
 from ostraka.server.process.config import ServerConfig
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
-
-NOT_FOR_PBFT: Final = (
-    "--consensus pbft: its members accept a state only if more of them have signed it than may be faulty, and a backup "
-    "has no such signatures; restore the backup with --consensus raft, and copy the keys to the PBFT cluster"
-)
 
 _STATE_BUCKETS: Final = b"auth", b"authRoles", b"authUsers", b"key", b"lease"
 
@@ -42,9 +40,23 @@ def restore_backup(config: ServerConfig, file: BboltFile, bump: int | None, mark
     def write(table: Table, commit: Callable[[], None]) -> None:
         nonlocal restored
         restored = fill(table, commit, file, bump, mark_compacted)
+        if config.engine.signs:
+            _adapt_to_pbft(table)
 
     write_directory(config.data_dir, *_new_member(config, origin.digest()), write, wal_dir=config.wal_dir)
     return restored
+
+
+def _adapt_to_pbft(table: Table) -> None:
+    """Move the replicated objects into the certified state. Raises ConfigurationError if it can't have them."""
+    for key, row in list(table.scan(*OBJECT_ROWS)):
+        if key.startswith(JOURNAL) and any(calls.startswith(EXACT) for calls in msgspec.msgpack.decode(row)):
+            raise ConfigurationError(
+                "PBFT can't execute the calls of replicated objects in this backup of another engine: restore the "
+                "backup with --consensus raft; nothing was written"
+            )
+        table.delete(key)
+        table.put(key[1:], row)
 
 
 def continue_cluster(config: ServerConfig, recovered: Recovered, bump: int | None, mark_compacted: bool) -> None:
@@ -86,4 +98,5 @@ def _new_member(config: ServerConfig, cluster: bytes, found: RestoredMember | No
     peers = found.peer_urls if found else {ids[name]: urls for name, urls in config.initial_cluster.items()}
     own_id = found.member if found else config.member_id
     identity = Identity(int.from_bytes(cluster, "big"), own_id, SystemRandom().getrandbits(63) + 1)
-    return identity, Birth(config.token, tuple(sorted(peers)), peers, config.name, config.protocol)
+    keys = dict(read_keys(config)[1])
+    return identity, Birth(config.token, tuple(sorted(peers)), peers, config.name, config.protocol, keys)

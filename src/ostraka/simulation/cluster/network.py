@@ -19,7 +19,7 @@ from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Index, NodeId
 from ostraka.simulation.cluster.computer import Computer, EventQueue, Process
 from ostraka.simulation.tools.trace import Arrived, Cut, Frame, Healed, Lost
 from ostraka.transport import wire
-from ostraka.transport.network import Channel, Gate, Receiver, Refusals, TrustedRefusals
+from ostraka.transport.network import Channel, Gate, PeerKeys, Receiver, Refusals, TrustedRefusals
 from ostraka.transport.peer_network import TellRoster, TunnelOpened
 from ostraka.transport.peer_traffic import PeerTraffic
 from ostraka.transport.wire import refusal_statement
@@ -326,6 +326,7 @@ class Endpoint:
 
     # The node sets these, too. Simulated nodes need no certificates, and get the list of members at their birth.
     data_node_url: Callable[[NodeId], str]
+    keys: PeerKeys | None
     tell_roster: TellRoster
     has_data: Callable[[], bool]
     has_registered_disk: Callable[[], bool]

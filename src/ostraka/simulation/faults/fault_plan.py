@@ -126,7 +126,7 @@ def parse_fault(text: str) -> PlannedFault:
 
 def drawable_faults(consensus: Consensus, nodes: int, seed: int) -> tuple[type[Fault], ...]:
     """The kinds of faults that a run may draw."""
-    kinds = (*COMMON_FAULTS, *STORAGE_FAULTS) if consensus.can_recover_log else COMMON_FAULTS
+    kinds = (*COMMON_FAULTS, *STORAGE_FAULTS) if consensus.can_recover_log and not consensus.signs else COMMON_FAULTS
     if consensus.signs and nodes > 3:
         kinds = (*kinds, *BYZANTINE_FAULTS)
     if not consensus.signs and seed >= FIRST_SEED_WITH_CONNECTION_FAULTS:

@@ -10,6 +10,8 @@ from pathlib import Path
 from typing import Final
 
 from ostraka.backup.bucket_file import SUFFIX
+from ostraka.backup.export import backup
+from ostraka.backup.recovery.confirmed_state import continue_all, latest_confirmed, needed_witnesses
 from ostraka.backup.recovery.surviving_bucket import SurvivingBuckets
 from ostraka.backup.recovery.surviving_keyspace import SurvivingKeyspace
 from ostraka.backup.recovery.survivors import Recovered, Survivor, read_survivor
@@ -32,6 +34,8 @@ gets the most advanced state. The directories are not changed. The nodes must be
 
 Without --data-dir, only report the recoverable state, and the possible losses. With it, create the data directory of
 the first member of a new cluster. Start that member, and add the others with `ostraka member add`.
+
+For a PBFT cluster, --save writes a backup instead, with the state that f + 1 directories confirm.
 """
 
 
@@ -40,6 +44,8 @@ def recover(arguments: Sequence[str]) -> int:
     options = _parser().parse_args([BOOLEANS.get(each, each) for each in arguments])
     try:
         survivors = [read_survivor(path) for path in options.directories]
+        if options.save is not None or any(each.engine == "pbft" for each in survivors):
+            return _save_confirmed(survivors, options)
         recovered = Recovered(survivors)
         if not recovered.has_member:
             return _save_without_members(recovered, options)
@@ -80,6 +86,11 @@ def recover(arguments: Sequence[str]) -> int:
         print(f"ostraka recover: {error}; no cluster was created", file=sys.stderr)
         return NOT_DONE
     print(f"\n{config.data_dir}: created; {new_revision(recovered.revision, bump)}")
+    _print_next_steps(config, recovered)
+    return DONE
+
+
+def _print_next_steps(config: ServerConfig, recovered: Recovered) -> None:
     others = [name for name in config.initial_cluster if name != config.name]
     if others:
         print(
@@ -94,6 +105,33 @@ def recover(arguments: Sequence[str]) -> int:
     if data_nodes := sorted(each.name for each in known if not each.is_member):
         print(f"Stop the old data nodes, too: {printable(', '.join(data_nodes))}.")
         print("Until they meet the new cluster, they accept writes. Let them join it with empty directories.")
+
+
+def _save_confirmed(survivors: Sequence[Survivor], options: argparse.Namespace) -> int:
+    """Save the state of a PBFT cluster as a backup. Returns the exit code. Raises OstrakaError, OSError."""
+    if options.data_dir is not None or not all(each.engine == "pbft" for each in survivors):
+        raise ConfigurationError("give --save for the members of a PBFT cluster, and --data-dir for other engines")
+    states = continue_all(survivors)
+    for each in survivors:
+        for damage in filter(None, [*each.log_damage, each.table_damage]):
+            print(printable(f"{each.path}: damaged: {damage}"))
+    for survivor, state, digest, _ in states:
+        print(f"{survivor.path}: entry {state.applied.index}, revision {state.database.revision}, hash {digest.hex()}")
+    needed = 1 if options.unconfirmed and len(survivors) == 1 else needed_witnesses(states)
+    if not (alike := latest_confirmed(states, needed)):
+        raise ConfigurationError(
+            f"fewer than {needed} of these directories have the same state, and each may be forged: add those of other "
+            "members, or give only one that you trust, with --unconfirmed; nothing was written"
+        )
+    print(f"\nThe state of {', '.join([str(each.survivor.path) for each in alike])} counts.")
+    if sum([each.objects == alike[0].objects for each in alike]) < needed:
+        print(f"THE REPLICATED OBJECTS ARE NOT CONFIRMED: they are those of {alike[0].survivor.path}.")
+    print("Later writes may be missing, if only absent or faulty members had them.")
+    if options.save is None:
+        print("Nothing was written. To save this state as a backup, add --save FILE.")
+    else:
+        _write(options.save, backup(alike[0].state), "another file for --save")
+        print(f"{options.save}: saved. Next: run `ostraka snapshot restore` for each new member (docs/backup.md).")
     return DONE
 
 
@@ -166,16 +204,13 @@ def _save_buckets(recovered: Recovered, directory: Path) -> None:
         print(f"  In the new cluster: ostraka bucket restore {each.name} {shell_word(path)}")
 
 
-def _write(path: Path, content: Iterator[bytes]) -> None:
+def _write(path: Path, content: Iterator[bytes], other: str = "another directory for --save-keyspaces") -> None:
     """Write a backup. An existing file must have the same content, as after the command for another member."""
     with WholeFile(path) as new:
         new.file.writelines(content)
         new.file.flush()
         if path.exists() and not filecmp.cmp(path, new.temporary, shallow=False):
-            raise StorageError(
-                f"{path} exists, and has other content: give another directory for --save-keyspaces; no cluster was "
-                "created"
-            )
+            raise StorageError(f"{path} exists, and has other content: give {other}; no cluster was created")
         new.finish()
 
 
@@ -218,6 +253,8 @@ def _parser() -> argparse.ArgumentParser:
         metavar="DIR",
         help="write a backup of each sharded keyspace and bucket to this directory, for the new cluster",
     )
+    parser.add_argument("--save", type=path_argument, metavar="FILE", help="only for PBFT: the backup to write")
+    parser.add_argument("--unconfirmed", action="store_true", help="only for PBFT: trust the only DIRECTORY")
     return parser
 
 

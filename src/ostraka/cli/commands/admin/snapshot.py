@@ -28,7 +28,7 @@ from ostraka.cli.serve.command import configure
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.server.process.config import ServerConfig
-from ostraka.server.process.restore import NOT_FOR_PBFT, restore_backup
+from ostraka.server.process.restore import restore_backup
 
 BOOLEANS: Final = {
     "--mark-compacted=true": "--mark-compacted",
@@ -36,6 +36,11 @@ BOOLEANS: Final = {
     "--skip-hash-check=true": "--skip-hash-check",
 }
 """Flags in the notation of etcdutl, with the equivalent flags for argparse."""
+_ENGINE_FLAGS: Final = "phase2-quorum", "node-key", "cluster-keys"
+_NEEDS_TOKEN: Final = (
+    "--consensus pbft: give an --initial-cluster-token that these members have never used, or the signatures of an "
+    "earlier restore would be valid again; nothing was written"
+)
 
 
 def run(path: str, command: Subcommand, arguments: Sequence[str]) -> int:
@@ -91,12 +96,13 @@ def restore(arguments: Sequence[str]) -> int:
     parser.add_argument("--wal-dir", help="a separate new directory for the log")
     parser.add_argument("--name", default=default.name, help="name of this member; default: default")
     parser.add_argument("--initial-cluster", help="name=URL,… of all members; default: only this member")
-    parser.add_argument("--initial-cluster-token", default=default.token, help="default: etcd-cluster")
+    parser.add_argument("--initial-cluster-token", help="default: etcd-cluster; with PBFT, a new one for each restore")
     parser.add_argument(
         "--initial-advertise-peer-urls", help="peer URLs of this member; default: http://localhost:2380"
     )
-    parser.add_argument("--consensus", default=default.consensus, help="raft or multipaxos; default: raft")
-    parser.add_argument("--phase2-quorum", help="as for `ostraka serve`")
+    parser.add_argument("--consensus", default=default.consensus, help="raft, multipaxos or pbft; default: raft")
+    for name in _ENGINE_FLAGS:
+        parser.add_argument(f"--{name}", help="as for `ostraka serve`")
     parser.add_argument(
         "--bump-revision",
         type=integer(0, 1 << 62),
@@ -111,10 +117,10 @@ def restore(arguments: Sequence[str]) -> int:
     )
     _add_hash_option(parser)
     options = parser.parse_args([BOOLEANS.get(each, each) for each in arguments])
-    if options.consensus in ENGINES and ENGINES[options.consensus].signs:
-        raise ConfigurationError(NOT_FOR_PBFT)
+    if options.consensus in ENGINES and ENGINES[options.consensus].signs and options.initial_cluster_token is None:
+        raise ConfigurationError(_NEEDS_TOKEN)
     names = ("data-dir", "wal-dir", "name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls")
-    given = {name: getattr(options, name.replace("-", "_")) for name in (*names, "consensus", "phase2-quorum")}
+    given = {name: getattr(options, name.replace("-", "_")) for name in (*names, "consensus", *_ENGINE_FLAGS)}
     config, _ = configure([f"--{name}={text}" for name, text in given.items() if text is not None], {})
     file = open_backup(options.file, options.skip_hash_check)
     if len(file.data) != file.size + DIGEST_BYTES:  # This is the database of an etcd, not a backup.

@@ -1,0 +1,133 @@
+"""The state of a stopped PBFT cluster, from data directories of which some may be forged.
+
+A log entry proves itself by its certificate, so it may come from any directory. A table has no certificate, since it
+was flushed between two checkpoints. So each table is continued with the certified entries, in memory, and the result
+counts if f + 1 directories arrive at it.
+
+Evidence: tests/server/test_pbft_backups.py.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from hashlib import sha256
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from ostraka.backup.export import MemberState, buckets_of, state_at
+from ostraka.backup.own_buckets import OBJECTS
+from ostraka.backup.recovery.survivors import Survivor, require_one_cluster
+from ostraka.consensus.pbft.certificates import Unfounded, claims_of_entry, digest_of
+from ostraka.consensus.pbft.membership import VIEWS_PER_CONFIGURATION, Configuration
+from ostraka.consensus.pbft.messages import Committed, Kept, Prepared
+from ostraka.consensus.pbft.state import ExecutedBatches
+from ostraka.consensus.quorum import faulty
+from ostraka.database.call_journal import CallRecorder
+from ostraka.database.machine import Database
+from ostraka.errors import StorageError
+from ostraka.model.ids import DEFAULT_GROUP, Index
+from ostraka.model.requests import Entry, Members, SnapshotMeta, genesis
+from ostraka.model.signing import domain
+from ostraka.transport.keys import is_valid_signature
+
+
+class Continued(NamedTuple):
+    """The state at which one directory arrives."""
+
+    survivor: Survivor
+    state: MemberState
+    digest: bytes  # Of all that a backup has, except replicated objects.
+    objects: bytes  # Their rows depend on the time of the flush, since only their program can execute their calls.
+
+
+class CertifiedLog:
+    """The entries and certificates in the logs of all directories."""
+
+    def __init__(self, survivors: Sequence[Survivor]) -> None:
+        self._domain: Final = domain(survivors[0].identity.cluster, DEFAULT_GROUP)
+        self._entries: Final[dict[bytes, Entry]] = {}
+        self._proofs: Final[defaultdict[Index, list[Prepared | Committed]]] = defaultdict(list)
+        for record in [record for each in survivors for run in each.runs for record in run]:
+            if isinstance(record, Kept):
+                self._entries[digest_of(record.entry)] = record.entry
+            elif isinstance(record, Prepared | Committed):
+                self._proofs[record.index].append(record)
+
+    def after(self, meta: SnapshotMeta, configuration: int) -> tuple[Entry, int] | None:
+        """The next entry, and the number of the configuration that has certified it: at least `configuration`.
+
+        As in a new view, it is the one that was prepared in the highest view. Its commits may not have been saved.
+        """
+        for proof in sorted(self._proofs[meta.index + 1], key=lambda each: -each.view):
+            number = proof.view // VIEWS_PER_CONFIGURATION
+            if number >= configuration and self._is_valid(proof, Configuration(number, 0, meta.members)):
+                return (self._entries[proof.digest], number) if proof.digest in self._entries else None
+        return None
+
+    def _is_valid(self, proof: Prepared | Committed, by: Configuration) -> bool:
+        try:
+            claims = claims_of_entry(proof, by)
+        except Unfounded:
+            return False
+        return all(is_valid_signature(key, self._domain + data, signature) for key, data, signature in claims)
+
+
+def continue_all(survivors: Sequence[Survivor]) -> list[Continued]:
+    """The states of the directories with readable tables. Raises ConfigurationError, WrongIdentity."""
+    require_one_cluster(sorted(survivors, key=lambda each: each.identity.member))
+    log, found = CertifiedLog(survivors), []
+    for each in survivors:
+        try:
+            if each.table is not None:
+                state = _continue(each, log)
+                found.append(Continued(each, state, *_digests(state)))
+        except (StorageError, msgspec.DecodeError) as error:
+            each.table_damage = str(error)
+    return found
+
+
+def needed_witnesses(states: Sequence[Continued]) -> int:
+    """f + 1, by the largest configuration: a forged directory could claim to be a whole cluster."""
+    return 1 + max([faulty(len(each.state.applied.members.voters)) for each in states], default=0)
+
+
+def latest_confirmed(states: Sequence[Continued], needed: int) -> list[Continued]:
+    """The directories with the most advanced state that at least `needed` of them have; [] if there is none."""
+    groups = [[other for other in states if other.digest == each.digest] for each in states]
+    return max(
+        [each for each in groups if len(each) >= needed], key=lambda each: each[0].state.applied.index, default=[]
+    )
+
+
+def _continue(survivor: Survivor, log: CertifiedLog) -> MemberState:
+    """Execute the entries by the rules of `consensus.pbft.execution`."""
+    table, birth = survivor.table, survivor.birth
+    assert table is not None
+    if survivor.applied is None and birth.index:
+        raise StorageError("the table lacks the state with which this member was restored")
+    meta = survivor.applied or genesis(Members(birth.voters, keys=birth.first_keys()))
+    database, executed = Database(table, True, CallRecorder), ExecutedBatches(meta.ledger)
+    configuration = meta.epoch // VIEWS_PER_CONFIGURATION
+    while (found := log.after(meta, configuration)) is not None:
+        entry, configuration = found
+        configuration += entry.members is not None  # Later decisions of the old members are void.
+        stamp = max(meta.stamp, entry.stamp) if entry.epoch >= meta.epoch else meta.stamp
+        meta = SnapshotMeta(max(meta.epoch, entry.epoch), entry.index, stamp, entry.members or meta.members)
+        batches = []
+        for batch in entry.batches:
+            if executed.is_due(batch):
+                executed.settle(batch)
+                batches.append(batch)
+        database.apply(replace(entry, stamp=stamp, batches=tuple(batches), members=meta.members), table, ())
+    return state_at(meta, table)
+
+
+def _digests(state: MemberState) -> tuple[bytes, bytes]:
+    data, objects = sha256(), sha256()
+    for name, rows in buckets_of(state):
+        for row in rows:
+            (objects if name == OBJECTS else data).update(msgspec.msgpack.encode((name, row)))
+    return data.digest(), objects.digest()

@@ -24,7 +24,7 @@ MAINTENANCE = "/etcdserverpb.Maintenance/"
 def falsify(node: MemberProcess, old: bytes, new: bytes) -> None:
     """Replace these bytes in all rows of a stopped node's table. The checksums are correct afterwards."""
     store = RocksStore(node.data / TABLE_DIRECTORY, lambda callback: None)
-    changed = {key: value.replace(old, new) for key, value in store.items(b"\0", b"\xff", False) if old in value}
+    changed = {key: value.replace(old, new) for key, value in store.items(b"\1", b"\xff", False) if old in value}
     assert changed, "the value is in the table"
     store.write(changed)
     store.close()

@@ -83,11 +83,14 @@ def test_waiting_calls_end_at_their_timeout_without_a_required_leader_and_at_a_s
     assert watch.outcome.message == SERVER_STOPPED[1]
 
 
-def test_eventual_reads_and_the_status_do_not_wait(world):
+def test_eventual_reads_do_not_wait_and_the_status_only_briefly(world):
     eventual = world.call(RANGE, GET, **{CONSISTENCY: "eventual"})
     status = world.call("/etcdserverpb.Maintenance/Status", etcd.StatusRequest())
     world.settle()
-    assert eventual[0].status == status[0].status == 0
+    assert eventual[0].status == 0 and not status
+    world.clock.pass_time(world.member.leader_timeout)
+    world.deliver()
+    assert status[0].status == 0
 
 
 def test_a_sharded_keyspace_waits_for_each_of_its_groups():

@@ -249,7 +249,7 @@ def test_every_method_is_sharded_or_refused_or_for_the_whole_cluster(world):
             assert "sharded" in text and "yet" in text, text
         kinds["refused" if refused else "cluster"].append(path)
     assert {PUT, RANGE, DELETE, TXN, COMPACT, COMMIT, RESERVE, SNAPSHOT, GRANT, REVOKE} < {*kinds["sharded"]}
-    assert len(kinds["sharded"]) == 25
+    assert len(kinds["sharded"]) == 26
     assert {path.split("/")[1] for path in kinds["refused"]} == {"ostraka.v1.Signed"}
     assert STATUS in kinds["cluster"] and MEMBERS in kinds["cluster"]
 
@@ -741,8 +741,6 @@ def test_the_port_of_a_keyspace_names_it_in_each_call(world):
     assert world.open["orders"].run(world.local.coordinator.snapshot(), lambda found, error: None) is None
     assert world.end(RANGE, GET).count == world.end(RANGE, GET, **{KEYSPACE: "orders"}).count == 1
     assert world.end(STATUS, etcd.StatusRequest()).version
-    status, text = world.end(MEMBERS, etcd.MemberListRequest())
-    assert status == Status.UNIMPLEMENTED and "default port" in text
     world.end("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=7, TTL=9))
     stream = world.stream("/etcdserverpb.Lease/LeaseKeepAlive", etcd.LeaseKeepAliveRequest(ID=7))
     world.settle()

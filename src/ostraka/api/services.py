@@ -54,6 +54,9 @@ class _Methods(Mapping[str, Method]):
 METHODS: Final = _Methods()
 """All methods by path: `METHODS["/etcdserverpb.KV/Put"].request` is `etcd.PutRequest`."""
 
+KEYSPACE_PORT: Final = "ostraka-keyspace-port"
+"""Metadata that the port of a keyspace adds to its calls. Status and member list then describe that keyspace."""
+
 KEYSPACE: Final = "ostraka-keyspace"
 """The metadata with the name of a call's keyspace."""
 

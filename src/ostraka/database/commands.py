@@ -641,6 +641,17 @@ class UpdateNode(Command, frozen=True, tag=91):
     node: Node
 
 
+KeyspaceUrls = dict[str, tuple[str, ...]]
+"""The URLs of a node's ports for single keyspaces, by the names of these."""
+
+
+class SetKeyspaceUrls(Command, frozen=True, tag=150):
+    """Record the ports of a node. Since version 13. Error: the node doesn't exist."""
+
+    id: Unsigned
+    urls: KeyspaceUrls
+
+
 class SetNodeState(Command, frozen=True, tag=92):
     """Change a node's state. Since version 12. Errors: it doesn't exist, or was removed; a member would be removed."""
 
@@ -733,6 +744,12 @@ class ListMembers(msgspec.Struct, frozen=True, gc=False):
 
 class ListNodes(msgspec.Struct, frozen=True, gc=False):
     """List all members and data nodes, also removed ones, in the order of ids. Answer: a tuple of `Node`."""
+
+
+class ReadKeyspaceUrls(msgspec.Struct, frozen=True, gc=False):
+    """Read the ports of a node. Answer: `KeyspaceUrls`."""
+
+    id: NodeId
 
 
 class FindNode(msgspec.Struct, frozen=True, gc=False):
@@ -1087,8 +1104,8 @@ class DueLeaseList(msgspec.Struct, frozen=True, gc=False):
 _KeyCommand = Put | Range | DeleteRange | Txn | Compact | Sweep | RaiseRevision | CommitTransaction | ReserveKeys
 _LeaseCommand = LeaseGrant | LeaseRevoke | LeaseRenew | LeaseExpire | LeasesOver | LeaseTimeToLive
 _MemberCommand = Publish | InitialMembers | AddMember | UpdateMember | MemberVersion | Alarm
-_NodeCommand = AddNode | UpdateNode | SetNodeState | SetForked
 _CheckCommand = SetAlarm | CompareStates | ReportHash | MarkTime
+_NodeCommand = AddNode | UpdateNode | SetNodeState | SetForked | SetKeyspaceUrls
 _BucketCommand = CreateBucket | DeleteBucket | ChangeRing | SetSessionKey
 _TokenCommand = TokenCreate | TokenRenew | TokenExpire
 _LeaseReply = LeaseGranted | LeaseRevoked | LeaseRenewed | LeaseExpired | LeaseTimeLeft

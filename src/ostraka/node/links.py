@@ -40,6 +40,7 @@ class Links:
         self.calls: Final = PeerCalls(host, self.need)
         self.directory = Directory(host.initial_addresses)  # `start` may bring a better one.
         self.handlers: Final[dict[type, Callable[[NodeId, Any], None]]] = {}  # For frames of other parts, by class.
+        self.on_link_up: Final[list[Callable[[NodeId], None]]] = []
         self.is_passive = False  # True while this node accepts calls, but makes none: see `NodeRegistration`.
         self._host: Final = host
         self._identity: Final = identity
@@ -93,6 +94,8 @@ class Links:
         if peer in self.directory.data_nodes:
             self.need(peer)  # With its URL, the network can restore the link, and notices a closed port.
         self._rollbacks.testify(peer)
+        for greet in self.on_link_up:
+            greet(peer)
         self._add_event_to_all(partial(events.LinkUp, peer))
         self.calls.link_up(peer)
 

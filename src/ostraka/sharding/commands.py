@@ -20,6 +20,7 @@ import msgspec
 from ostraka.database.commands import (
     Command,
     Compare,
+    CompareStates,
     DeleteRange,
     Failure,
     KeyValue,
@@ -30,6 +31,7 @@ from ostraka.database.commands import (
     Put,
     Range,
     Reply,
+    ReportHash,
     ReserveKeys,
     Response,
     SessionBegun,
@@ -472,6 +474,12 @@ class BeginCopy(Command, frozen=True, tag=29):
     epoch: int
 
 
+class RequestComparison(Command, frozen=True, tag=43):
+    """Ask the group's leader to begin a corruption check. It changes no state. Since command version 13."""
+
+    after_compaction: bool  # Only if the group was compacted since the last check.
+
+
 class Freeze(Command, frozen=True, tag=25):
     """Refuse new locks on a range that is about to leave. Reads are still answered. `undo`: accept locks again.
 
@@ -866,6 +874,10 @@ class GroupLoad(msgspec.Struct, frozen=True, gc=False):
     written: list[tuple[bytes, int]] = []  # Keys written since the last query, and the bytes that each stands for.
 
 
+class ReadSize(msgspec.Struct, frozen=True, gc=False):
+    """Ask a replica's node for the approximate bytes of its data. Since command version 13."""
+
+
 class IsNewest(msgspec.Struct, frozen=True, gc=False):
     """Look up whether the ledger's clock has not passed this timestamp. Answer: True or False."""
 
@@ -973,12 +985,15 @@ _LockCommand = (
     Prepare | LockFirst | PrepareBatch | Execute | ExecuteIfSmall | ExecuteWithinLimits | Reserve | ReserveKeys
 )
 _DataCommand = _LockCommand | Resolve | Floor | CompactHistory | CloseHistory | BeginCopy | Freeze | Load | Adopt | Drop
+_CheckCommand = RequestComparison | CompareStates | ReportHash
 _RegistryReply = Answered | EntryTime | LeaseRenewed | SessionBegun
 _LedgerReply = _RegistryReply | Outcome | BatchOutcome | Forgotten | ExecutedBefore | Swept | RangeChanged | TimeFound
 _LockReply = Prepared | LockedFirst | TooManyKeys | BatchPrepared | Executed | Reserved
 _DataReply = _LockReply | Busy | Changed | NotMine | TooLate | StillPrepared | Frozen | Loaded
 
-decode_command: Final[Callable[[bytes], Command]] = msgspec.msgpack.Decoder(_LedgerCommand | _DataCommand).decode
+decode_command: Final[Callable[[bytes], Command]] = msgspec.msgpack.Decoder(
+    _LedgerCommand | _DataCommand | _CheckCommand
+).decode
 """Decodes a command of the ledger or of a data group. Raises as `database.commands.decode_command` does."""
 
 decode_reply: Final[Callable[[bytes], Reply]] = msgspec.msgpack.Decoder(

@@ -37,6 +37,7 @@ ANSWER_TYPES: Final[dict[type, Any]] = {
     c.IsQueued: bool,
     c.ReadLastCommit: tuple[c.TxnId | None, int | None],
     c.ReadProgress: c.Progress,
+    c.ReadSize: int,
 }
 """Each query that a work may `Ask`, except `ReadClock`, and the type of its answer. Its place here is its number."""
 

@@ -292,8 +292,16 @@ class Probe(Frame, frozen=True, gc=False, tag=32):
     is_at_url: bool | None = None  # In the answer: see `Greeting`.
 
 
+class AuthVersion(Frame, frozen=True, gc=False, tag=60):
+    """The newest version of users and roles that the sender has heard of. Since command version 13."""
+
+    group: GroupId  # The default group.
+    version: int
+
+
 AnyFrame = (
     ConsensusMessage
+    | AuthVersion
     | Calls
     | Answers
     | ReplicaMessage

@@ -109,9 +109,12 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
         processes=_number(settings, "processes", 1, minimum=1),
         process_peer_port=_number(settings, "process-peer-port", 0),
     )
-    if config.join and (config.backups.directory or config.corruption_checks != CorruptionChecks()):
-        warnings.append("only members make regular backups and compare their states: a data node ignores these flags")
-        config = msgspec.structs.replace(config, backups=BackupSettings(), corruption_checks=CorruptionChecks())
+    if config.join and (
+        config.backups.directory or config.corruption_checks.interval or config.corruption_checks.after_compaction
+    ):
+        warnings.append("only members make regular backups and schedule checks: a data node ignores these flags")
+        checks = CorruptionChecks(config.corruption_checks.at_start)
+        config = msgspec.structs.replace(config, backups=BackupSettings(), corruption_checks=checks)
     check(config)
     _add_warnings(config, text, warnings)
     return config

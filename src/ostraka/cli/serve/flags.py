@@ -193,7 +193,7 @@ SUPPORTED: tuple[Flag, ...] = (
     ),
     Flag("experimental-initial-corrupt-check", B, "false", "Older form of --feature-gates=InitialCorruptCheck=true."),
     Flag("experimental-compact-hash-check-enabled", B, "false", "Older form of --feature-gates=CompactHashCheck=true."),
-    Flag("corrupt-check-time", D, "0s", "Time between two comparisons of the members' states; 0s: never."),
+    Flag("corrupt-check-time", D, "0s", "Time between two comparisons of all replicas; 0s: never."),
     Flag("experimental-corrupt-check-time", D, "0s", "Older name of --corrupt-check-time."),
     Flag("compact-hash-check-time", D, "1m", "Minimum time between two comparisons after compactions."),
     Flag("experimental-compact-hash-check-time", D, "1m", "Older name of --compact-hash-check-time."),

@@ -1,7 +1,7 @@
 """Nodes: the members and the data nodes, with their addresses, zones and states.
 
 A row `zn` and an id holds a `Node`. A removed data node keeps its row, so that its id is never used again. A member has
-a row only for its zone and state: see `members` for the rest.
+a row only for its zone and state: see `members` for the rest. A row `zu` and an id holds `KeyspaceUrls`.
 
 Replies are stored and compared between members, so the text of an error must not change.
 """
@@ -15,7 +15,18 @@ from msgspec.structs import replace
 
 from ostraka.database.cluster.lineage import forked_nodes
 from ostraka.database.cluster.members import MembershipStatus, known_members
-from ostraka.database.commands import AddNode, Code, Done, Failure, Node, NodeState, SetNodeState, UpdateNode
+from ostraka.database.commands import (
+    AddNode,
+    Code,
+    Done,
+    Failure,
+    KeyspaceUrls,
+    Node,
+    NodeState,
+    SetKeyspaceUrls,
+    SetNodeState,
+    UpdateNode,
+)
 from ostraka.database.digest import TrackedTable
 from ostraka.model.ids import NodeId
 from ostraka.model.machine import Table
@@ -24,6 +35,7 @@ MAX_NODES: Final = 250
 """Maximum number of nodes in a cluster. Each member keeps two connections to each of them."""
 
 NODE_ROWS: Final = b"zn", b"zo"
+_URLS: Final = b"zu"
 
 FEWER_ACTIVE: Final = Failure(Code.UNAVAILABLE, "ostraka: another node has just left: try again; nothing was done")
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -87,6 +99,18 @@ def set_state(table: TrackedTable, command: SetNodeState) -> Done | Failure:
     return _put(table, replace(node, state=command.state))
 
 
+def keyspace_urls(table: Table, node_id: NodeId) -> KeyspaceUrls:
+    row = table.get(_key(node_id, _URLS))
+    return {} if row is None else msgspec.msgpack.decode(row, type=KeyspaceUrls)
+
+
+def set_keyspace_urls(table: TrackedTable, command: SetKeyspaceUrls) -> Done | Failure:
+    if find(table.table, command.id) is None:
+        return unknown(f"{command.id:x}")
+    table.put(_key(command.id, _URLS), _encode(command.urls))
+    return Done()
+
+
 def unknown(name: str) -> Failure:
     """The refusal of a command about a node that does not exist. `name`: its name, or its id in hexadecimal."""
     return _refusal(f"there is no node {name[:80]!r}: see `ostraka nodes`", Code.NOT_FOUND)
@@ -146,8 +170,8 @@ def _put(table: TrackedTable, node: Node) -> Done:
     return Done()
 
 
-def _key(node_id: NodeId) -> bytes:
-    return NODE_ROWS[0] + node_id.to_bytes(8, "big")
+def _key(node_id: NodeId, prefix: bytes = NODE_ROWS[0]) -> bytes:
+    return prefix + node_id.to_bytes(8, "big")
 
 
 def _refusal(reason: str, code: Code = Code.FAILED_PRECONDITION) -> Failure:

@@ -77,7 +77,7 @@ def choose(context: Context) -> None:
         context.handlers |= dict.fromkeys(_SINCE_VERSION_12, _refuse_unknown)
     if context.state.cluster_version < VERSION_13:
         context.handlers[commands.MarkTime] = _refuse_unknown
-        context.handlers[commands.SetForked] = _refuse_unknown
+        context.handlers[commands.SetForked] = context.handlers[commands.SetKeyspaceUrls] = _refuse_unknown
     if context.byzantine:
         byzantine.restrict(context)
 
@@ -110,6 +110,7 @@ def _member_handlers() -> dict[type[Command], Handler]:
         commands.UpdateMember: partial(cluster.change_members, members.update),
         commands.AddNode: partial(cluster.change_nodes, nodes.add),
         commands.UpdateNode: partial(cluster.change_nodes, nodes.update),
+        commands.SetKeyspaceUrls: partial(cluster.notify_if_done, nodes.set_keyspace_urls),
         commands.SetNodeState: partial(cluster.change_nodes, nodes.set_state),
         commands.SetForked: partial(cluster.change_nodes, lineage.set_forked),
         commands.RegisterSession: users.register_session,

@@ -111,6 +111,8 @@ def _read_catalog(query: Any, table: Table) -> Any:
             return members.known_members(table)
         case commands.ListNodes():
             return nodes.known(table)
+        case commands.ReadKeyspaceUrls():
+            return nodes.keyspace_urls(table, query.id)
         case commands.FindNode():
             return nodes.find(table, query.id)
         case commands.ListKeyspaces():

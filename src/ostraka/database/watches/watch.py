@@ -185,7 +185,11 @@ class Watchers:
     number at a time.
     """
 
-    def __init__(self, reader: HistoryReader, revision: int, limits: WatchLimits) -> None:
+    def __init__(
+        self, reader: HistoryReader, revision: int, limits: WatchLimits, held_by_others: Callable[[], int] = int
+    ) -> None:
+        """`held_by_others`: the `pending_bytes` of the node's other keyspaces, which share that limit."""
+        self._held_by_others: Final = held_by_others
         self.revision = revision  # The applied state's revision.
         self.count = 0
         self._reader: Final = reader
@@ -275,6 +279,7 @@ class Watchers:
                 self.revision = changes[-1].revision
             return False
         ranges_containing, needs_previous = self._index.containing, False
+        room = self._limits.pending_bytes - self._held_by_others()
         for change in changes:
             self.revision = change.revision
             for watched in ranges_containing(change.key):
@@ -286,7 +291,7 @@ class Watchers:
                 size = memory_size(change)
                 watched.pending_bytes += size
                 self.pending_bytes += size
-                if self.pending_bytes > self._limits.pending_bytes:
+                if self.pending_bytes > room:
                     needs_previous |= watched.prev_kv
                     for watcher in self._detach_watchers(watched):
                         self._assign(watcher)

@@ -17,10 +17,14 @@ from msgspec.structs import replace
 
 from ostraka.database.commands import (
     VERSION_12,
+    VERSION_13,
     Failure,
     FindNode,
+    KeyspaceUrls,
     Node,
+    ReadKeyspaceUrls,
     ReadStatus,
+    SetKeyspaceUrls,
     UpdateNode,
     decode_reply,
     encode,
@@ -109,6 +113,26 @@ class NodeRegistration:
     def _check_again(self, is_current: bool = False) -> None:
         self._is_busy = False
         self._host.attempt(partial(self._check, is_current))
+
+
+def publish_keyspace_urls(host: Host, group: Group, urls: KeyspaceUrls) -> None:
+    """Record this node's ports for single keyspaces, as soon as the cluster's version allows it."""
+    own = host.identity.member
+
+    def again(*result: object) -> None:
+        pause = group.engine.settings.election_timeout // 2
+        host.clock.call_at(host.clock.now() + pause, partial(host.attempt, partial(group.read_index, check)))
+
+    def check(error: OstrakaError | None) -> None:
+        if error is None and group.query(ReadKeyspaceUrls(own)) == urls:
+            return
+        if error is None and group.query(ReadStatus()).cluster_version >= VERSION_13:
+            group.propose(Request(encode(SetKeyspaceUrls(own, urls))), again)
+        else:
+            again()
+
+    if urls or group.query(ReadKeyspaceUrls(own)):
+        group.read_index(check)
 
 
 def _waiting_message(node: Node, before: str) -> str:

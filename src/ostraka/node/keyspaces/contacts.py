@@ -6,14 +6,16 @@ someone asks about it, or while it does not answer. An unused keyspace therefore
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
+from ostraka.database.commands import VERSION_13
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
 from ostraka.node.keyspaces.routes import Done, Routes
-from ostraka.sharding.steps import ReadIndex, Work
+from ostraka.sharding.commands import ReadSize
+from ostraka.sharding.steps import Ask, ReadIndex, Work
 
 PROBE_PAUSE: Final[Duration] = 250 * MILLISECOND
 """The shortest time between two probes of a group."""
@@ -22,7 +24,7 @@ PROBE_PAUSE: Final[Duration] = 250 * MILLISECOND
 class Contacts:
     """The probes for one keyspace."""
 
-    def __init__(self, routes: Routes, run: Callable[[Work[None], Done], None]) -> None:
+    def __init__(self, routes: Routes, run: Callable[[Work[Any], Done], None]) -> None:
         self._routes: Final = routes
         self._host: Final = routes.host
         self._run: Final = run
@@ -36,6 +38,30 @@ class Contacts:
             self._silent_since[group] = now
             self._probe(group)
         return now - self._silent_since.get(group, now)
+
+    def survey(self, groups: Sequence[GroupId], limit: Duration, done: Callable[[dict[GroupId, int]], None]) -> None:
+        """Call `done` with the size in bytes of each group whose leader answers within this time."""
+        sizes: dict[GroupId, int] = {}
+        awaited = set(groups)
+
+        def answered(some: Sequence[GroupId], size: int | None, error: OstrakaError | None) -> None:
+            if awaited:
+                awaited.difference_update(some)
+                sizes.update({} if size is None else dict.fromkeys(some, size))
+                if not awaited:
+                    done(sizes)
+
+        host = self._host
+        host.clock.call_at(host.clock.now() + limit, partial(host.attempt, partial(answered, groups, None, None)))
+        for group in groups:
+            self._run(self._measure(group), partial(answered, [group]))
+
+    def _measure(self, group: GroupId) -> Work[int]:
+        yield ReadIndex(group)
+        if self._routes.version() < VERSION_13 and self._routes.to(group).local() is None:
+            return 0
+        size: int = yield Ask(group, ReadSize())
+        return size
 
     def _probe(self, group: GroupId) -> None:
         if not self._routes.has_ended:

@@ -29,6 +29,7 @@ from ostraka.sharding.commands import (
     ReadKeys,
     ReadLoad,
     ReadProgress,
+    ReadSize,
     Snapshot,
     encode,
 )
@@ -82,6 +83,8 @@ class LocalReplica:
         """Answer a query from the applied state."""
         if type(query) is IsQueued:
             return self._reservations.is_queued(query.reservation)
+        if type(query) is ReadSize:
+            return self.group.live_size() + min(self.group.unflushed_bytes, self._host.store.unflushed_size())
         found = self.group.query(query)
         if type(query) is not ReadLoad:
             return found

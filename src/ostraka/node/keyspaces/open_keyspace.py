@@ -98,6 +98,11 @@ class OpenKeyspace:
         self.coordinator.data = keyspace.data
         self._changed()
 
+    def check_detours(self) -> None:
+        """See `GroupRoute.check_detour`."""
+        for group in list(self.groups):
+            self.routes.to(group).check_detour(self._changed)
+
     def _changed(self) -> None:
         for group in self.keyspace.data:  # Each other group is checked before its first step.
             if group in self.groups or self.keyspace.ledger in self.groups:

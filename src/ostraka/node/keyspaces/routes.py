@@ -103,6 +103,7 @@ class GroupRoute:
         self._passed: Final = routes.checks.passed
         self._group: Final = group
         self._replica: LocalReplica | None = None
+        self._has_detour = self._seeks_detour = False  # See `check_detour`.
         self._epoch: Epoch = 0
         self._leader: NodeId = 0
         self._avoided: NodeId = 0  # The last node that has failed, or that had no leader.
@@ -135,10 +136,38 @@ class GroupRoute:
         if replica is None:
             return None
         nodes = routes.nodes_of(self._group)
-        if not nodes or (self._host.identity.member in nodes and replica.is_voter) or routes.version() < VERSION_12:
+        serves = self._host.identity.member in nodes and replica.is_voter and not self._has_detour
+        if not nodes or serves or routes.version() < VERSION_12:
             return replica
         self._note_local(replica)
         return None
+
+    def check_detour(self, changed: Callable[[], None]) -> None:
+        """Send the steps to other replicas while these reach a leader, and the local one does not. Call this regularly.
+
+        A missing leader alone is no reason: a node that reaches nobody still serves eventual reads from its replica.
+        """
+
+        def is_cut_off() -> bool:
+            return self._replica is not None and not self._replica.group.leader
+
+        def take(detour: bool) -> None:
+            if detour != self._has_detour and not self._routes.has_ended:
+                self._has_detour = detour
+                changed()
+
+        def answered(result: Any, error: OstrakaError | None) -> None:
+            self._seeks_detour = False
+            take(error is None and is_cut_off())
+
+        if not is_cut_off():
+            take(False)
+        elif not self._seeks_detour and self._routes.version() >= VERSION_12:
+            step = _OpenStep(
+                Action.READ_INDEX, READ_CLOCK, 0, self._host.clock.now() + self._routes.timeout // 2, answered
+            )
+            self._seeks_detour = step.is_remote = True
+            self._call(step)
 
     @property
     def leader(self) -> NodeId:
@@ -222,7 +251,9 @@ class GroupRoute:
     def _try(self, step: _OpenStep) -> None:
         """Give a step to the best replica that has not failed it."""
         replica = self.local()
-        if self._group not in self._passed and type(step.subject) is not ReadProgress:
+        if step.is_remote:
+            self._call(step)
+        elif self._group not in self._passed and type(step.subject) is not ReadProgress:
             self._checks.wait(self._group, partial(self._on_checked, step))
         elif replica is None:
             self._call(step)
@@ -376,7 +407,7 @@ class GroupRoute:
 class _OpenStep:
     """A step on its way through the replicas, until one of them has carried it out."""
 
-    __slots__ = ("action", "call", "deadline", "failed", "problem", "seen", "subject", "wait", "waiting")
+    __slots__ = ("action", "call", "deadline", "failed", "is_remote", "problem", "seen", "subject", "wait", "waiting")
 
     def __init__(self, action: Action, subject: Any, wait: Duration, deadline: Instant, done: Done) -> None:
         self.action: Final = action
@@ -384,6 +415,7 @@ class _OpenStep:
         self.wait: Final = wait
         self.deadline: Final = deadline  # No call begins later.
         self.waiting = [done]
+        self.is_remote = False  # True if the local replica must not get it.
         self.call: PeerCall | None = None  # The last call.
         self.seen: Index = 0  # The entry that the last call requires.
         self.failed: Final[list[NodeId]] = []

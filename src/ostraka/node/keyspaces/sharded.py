@@ -108,6 +108,7 @@ class Keyspaces:
         self._settings: Final = settings
         self._timeout: Final = timeout
         self._open: Final[dict[str, OpenKeyspace]] = {}
+        self.on_opened: Final[list[Callable[[OpenKeyspace, Group], None]]] = []  # Called with each new replica.
         self._next_compaction: Timer | None = None
         self.placer: Final = Placer(host, group, settings.election_timeout)
         self._followed = NodeHoldings(host, group)  # The last durable catalog on which this node has acted.
@@ -301,6 +302,9 @@ class Keyspaces:
             self._open[keyspace.name] = OpenKeyspace(
                 host, keyspace, groups, self._timeout, self._version, first, self.nodes_of
             )
+        for opened in groups.values():
+            for tell in self.on_opened:
+                tell(self._open[keyspace.name], opened)
 
     def _group_settings(self, keyspace: Keyspace, group: GroupId) -> Settings:
         """The settings of a keyspace's group."""
@@ -334,6 +338,7 @@ class Keyspaces:
         auth = self._group.query(ReadAuth())
         for keyspace in self.open():
             keyspace.checks.note_version()
+            keyspace.check_detours()
         for keyspace in [each for each in self.open() if each.is_leader]:
             if not keyspace.is_closed:
                 has_room = not self.placer.lacks_space(keyspace.keyspace, ())

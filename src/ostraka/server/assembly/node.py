@@ -29,7 +29,7 @@ from ostraka.node.admission.peer_keys import MemberKeys
 from ostraka.node.catalog.directory import CatalogDirectory, Directory
 from ostraka.node.catalog.follower import CatalogFollower
 from ostraka.node.catalog.publisher import CatalogPublisher
-from ostraka.node.catalog.registration import NodeRegistration
+from ostraka.node.catalog.registration import NodeRegistration, publish_keyspace_urls
 from ostraka.node.clock import Clock
 from ostraka.node.group import Group
 from ostraka.node.handover import Handover
@@ -222,7 +222,6 @@ class ServerNode:
             pause_after_reads=platform.pause_after_reads,
         )
         self._configure_logins()
-        self.corruption_check = CorruptionCheck(self.member, checks, platform.mark_damaged)
         self.monitor = Monitor(
             self.member,
             config,
@@ -234,6 +233,7 @@ class ServerNode:
         )
         self.router = router_of(self.member, config.watch_progress_interval, platform.watch_limits)
         self.watch = self.member.served.default.watch
+        self.corruption_check = CorruptionCheck(self.member, checks, platform.mark_damaged)
         self.router.on_error = self.member.internal_errors.report
         if isinstance(self.group.engine, CatalogFollower):
             self.router = self._forwarding(self.router, self.group.engine)
@@ -291,7 +291,7 @@ class ServerNode:
         disk.start()
         self._expire_calls()
         if self.lifecycle is None:
-            self._registration.start(self._serve_clients)
+            self._registration.start(self._check_replicas)
         else:
             self.lifecycle.start()
 
@@ -320,13 +320,18 @@ class ServerNode:
             return
         if view.awaits_vote(self.member.id):
             self.host.clock.call_at(self.host.clock.now() + VOTE_CHECK_INTERVAL, self._await_vote)
-        elif self.config.corruption_checks.at_start:
+        else:
+            self._check_replicas()
+
+    def _check_replicas(self) -> None:
+        if self.config.corruption_checks.at_start:
             self.corruption_check.check_first(self._serve_clients)
         else:
             self._serve_clients()
 
     def _serve_clients(self) -> None:
         self.member.begin_serving()
+        publish_keyspace_urls(self.host, self.group, self.config.advertised_keyspace_urls())
         self.monitor.check()  # Every change that a client makes from now on is an event.
         if self.config.backups.directory is not None:
             save = partial(self._platform.save_backups, self.member)

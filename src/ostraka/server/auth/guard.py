@@ -78,6 +78,8 @@ METHODS_FOR_USERS: Final = frozenset(
         *(path for path in NEEDS if path.startswith(("/etcdserverpb.Lease/", "/v3lockpb.", "/v3electionpb."))),
         "/ostraka.v1.History/Find",
         "/ostraka.v1.Sessions/Register",
+        "/etcdserverpb.Cluster/MemberList",
+        "/etcdserverpb.Maintenance/Status",
         "/etcdserverpb.Watch/Watch",
         "/ostraka.v1.Transactions/Commit",
         "/ostraka.v1.Transactions/Reserve",

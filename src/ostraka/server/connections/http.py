@@ -21,7 +21,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
-from ostraka.api.services import KEYSPACE
+from ostraka.api.services import KEYSPACE, KEYSPACE_PORT
 from ostraka.server.connections.browsers import BrowserRules
 from ostraka.server.connections.gateway import JsonGateway, send_error
 from ostraka.server.connections.probe_metrics import ProbeMetrics
@@ -82,7 +82,7 @@ class HttpPages:
 
     async def probe(self, request: Request) -> Response:
         query = request.scope["query_string"].decode("latin-1")
-        status, text = await self._probes.respond(request.scope["path"], query)
+        status, text = await self._probes.respond(request.scope["path"], query, request.scope.get(KEYSPACE, ""))
         return PlainTextResponse(text, status, {"x-content-type-options": "nosniff"})
 
     async def version(self, request: Request) -> Response:
@@ -162,7 +162,8 @@ class KeyspacePort:
             elif refusal := port_refusal(self._keyspace, field[1].decode("latin-1")):
                 await send_error(send, Outcome(*refusal))
                 return
-        await self._app({**scope, "headers": [*headers, self._header]}, receive, send)
+        headers += [self._header, (b"grpc-metadata-" + KEYSPACE_PORT.encode(), b"true")]
+        await self._app({**scope, "headers": headers, KEYSPACE: self._keyspace}, receive, send)
 
 
 def _configuration(app: ASGIApp) -> uvicorn.Config:

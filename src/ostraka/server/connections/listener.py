@@ -206,7 +206,8 @@ class Listener:
             self.http1.shutdown()
         member = self.member
         await self._wait_while(
-            lambda: member.pending_calls and member.group.leader and not member.failed, member.request_timeout / SECOND
+            lambda: not member.failed and any(each.rpc.keyspace.has_leader() for each in list(member.pending_calls)),
+            member.request_timeout / SECOND,
         )
         await self._wait_while(
             lambda: self._http1_connections or any(protocol.connection.streams for protocol in self.grpc)
@@ -485,7 +486,7 @@ class ProtocolDetector(asyncio.Protocol):
             self._listener.finish(self._transport)
 
     async def _answer_probe(self, path: str, query: str) -> None:
-        self._answer(*await self._listener.probes.respond(path, query))
+        self._answer(*await self._listener.probes.respond(path, query, self._keyspace))
 
     def _grpc(self, refusing: Router | None = None) -> GrpcProtocol:
         listener = self._listener

@@ -2,6 +2,7 @@
 
 `/livez` fails if this process should be restarted, so it needs no other member. `/readyz` fails if this member can't
 serve clients. `?exclude=NAME` leaves a check out, `?verbose` lists them all, and `/readyz/NAME` is one alone.
+At the port of a keyspace, or with `?keyspace=NAME`, they describe that keyspace.
 """
 
 from __future__ import annotations
@@ -15,13 +16,16 @@ from urllib.parse import parse_qs
 
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import DatabaseStatus, ReadStatus
-from ostraka.errors import Corruption, OstrakaError
+from ostraka.errors import Corruption
 from ostraka.model.ids import SECOND
+from ostraka.server.keyspaces.interface import ServedKeyspace
+from ostraka.server.keyspaces.readiness import confirm_node, lag
 from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.options import DEFAULT
 from ostraka.translation.refusals import NO_LEADER, TIMED_OUT
 
-Check = Callable[[], Awaitable[str]]
-"""A check returns the reason of its failure, or "" if it passes."""
+Check = Callable[[str], Awaitable[str]]
+"""A check gets the name of the keyspace, if the probe has one. It returns the reason of its failure, or ""."""
 
 
 class Probes:
@@ -36,6 +40,7 @@ class Probes:
                 "serializable_read": self.serializable_read,
                 "linearizable_read": self.linearizable_read,
                 "non_learner": self.non_learner,
+                "replicas": self.replicas,
             },
         }
         self.paths = ["/health"]
@@ -45,38 +50,41 @@ class Probes:
         self.last: Final[dict[tuple[str, str], bool]] = {}
         self.health_counts: Final[Counter[bool]] = Counter()
 
-    async def respond(self, path: str, query: str) -> tuple[int, str]:
+    async def respond(self, path: str, query: str, keyspace: str = "") -> tuple[int, str]:
         """Return the HTTP status and the text of the response to a probe. `path` is one of `paths`."""
         options = parse_qs(query, keep_blank_values=True)
+        keyspace = keyspace or options.get("keyspace", [""])[-1]
         _, kind, *names = path.split("/")
-        return await (self._health(options) if kind == "health" else self._run_checks(kind, names, options))
+        if kind == "health":
+            return await self._health(options, keyspace)
+        return await self._run_checks(kind, names, options, keyspace)
 
-    async def _health(self, options: dict[str, list[str]]) -> tuple[int, str]:
+    async def _health(self, options: dict[str, list[str]], keyspace: str) -> tuple[int, str]:
         """etcd's /health. With `serializable=true` only this member has to answer."""
         reason = self.unready() or self.alarm(options.get("exclude", []))
         if reason:
             pass
         elif options.get("serializable", [""])[-1] != "true":
-            led = self.member.group.leader or self.member.failed is not None
-            if not led:
-                reason = "RAFT NO LEADER"
-            elif error := await self.linearizable_read():
-                reason = f"RANGE ERROR:{error}"
-        elif error := await self.serializable_read():
+            error = await self.linearizable_read(keyspace, whole=True)
+            reason = error and ("RAFT NO LEADER" if error == NO_LEADER[1] else f"RANGE ERROR:{error}")
+        elif error := await self.serializable_read(keyspace):
             reason = f"RANGE ERROR:{error}"
         self.health_counts[not reason] += 1
         body = json.dumps({"health": "false" if reason else "true", "reason": reason}, separators=(",", ":"))
         return (503, f"{body}\n") if reason else (200, body)
 
-    async def _run_checks(self, kind: str, names: list[str], options: dict[str, list[str]]) -> tuple[int, str]:
+    async def _run_checks(
+        self, kind: str, names: list[str], options: dict[str, list[str]], keyspace: str
+    ) -> tuple[int, str]:
         """Run all checks of a kind, or only those with these names."""
         excluded = [] if names else options.get("exclude", [])
         lines, failed = "", False
         for name, check in self.checks[kind].items():
             if name in excluded or (names and name not in names):
                 continue
-            reason = await check()
-            lines += f"[-]{name} failed: {reason}\n" if reason else f"[+]{name} ok\n"
+            reason = await check(keyspace)
+            if reason or names or name != "replicas" or len(self.member.served.all()) > 1:  # Else the list is etcd's.
+                lines += f"[-]{name} failed: {reason}\n" if reason else f"[+]{name} ok\n"
             failed = failed or bool(reason)
             self.counts[kind, name, not reason] += 1
             self.last[kind, name] = not reason
@@ -106,38 +114,48 @@ class Probes:
 
     # The checks: each returns the reason of its failure, or "".
 
-    async def serializable_read(self) -> str:
+    async def serializable_read(self, keyspace: str) -> str:
         """Check that this member can read its own state."""
         return "" if self.member.failed is None else str(self.member.failed)
 
-    async def linearizable_read(self) -> str:
+    async def linearizable_read(self, keyspace: str, whole: bool = False) -> str:
         """Check that the leader confirms its leadership, and that this member has applied all committed entries."""
         if self.member.failed is not None:
             return str(self.member.failed)
         if reason := self.unready():
             return reason
-        if not self.member.group.leader:
-            return NO_LEADER[1]
-        done: asyncio.Future[OstrakaError | None] = asyncio.get_running_loop().create_future()
+        done: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
-        def ready(error: OstrakaError | None) -> None:
+        def confirmed(reason: str) -> None:
             if not done.done():
-                done.set_result(error)
+                done.set_result(reason)
 
-        self.member.group.read_index(ready)
+        if not keyspace:
+            confirm_node(self.member, confirmed)
+        elif (served := self._find(keyspace)) is not None:
+            served.confirm(confirmed, whole)
+        else:
+            return "this node knows no such keyspace"
         try:
             async with asyncio.timeout(self.member.request_timeout / SECOND):
-                error = await done
+                return await done
         except TimeoutError:
             return TIMED_OUT[1]
-        return "" if error is None else self.member.refusal(error)[1]
 
-    async def data_corruption(self) -> str:
+    async def replicas(self, keyspace: str) -> str:
+        """Check that this node's replicas have caught up, so that an update may stop the next node."""
+        served = self._find(keyspace)
+        return lag(self.member) if served is None else served.lag()
+
+    def _find(self, name: str) -> ServedKeyspace | None:
+        return self.member.served.default if name == DEFAULT else self.member.served.get(name)
+
+    async def data_corruption(self, keyspace: str) -> str:
         """Check that neither this member nor an alarm reports damage of the stored data."""
         if isinstance(self.member.failed, Corruption):
             return str(self.member.failed)
         return "alarm activated: CORRUPT" if AlarmKind.CORRUPT.name in self._alarms() else ""
 
-    async def non_learner(self) -> str:
+    async def non_learner(self, keyspace: str) -> str:
         """Check that this member is a voter, and no learner."""
         return "not supported for learner" if self.member.id in self.member.group.meta.members.learners else ""

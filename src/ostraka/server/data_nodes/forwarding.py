@@ -19,7 +19,7 @@ from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import SECOND, Duration, NodeId
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
-from ostraka.server.rpc.options import SHARDED_METHODS, keyspace_named_by
+from ostraka.server.rpc.options import SHARDED_METHODS, describes_keyspace, keyspace_named_by
 from ostraka.translation.refusals import CONNECTION_LOST, NO_LEADER, SERVER_STOPPED, TIMED_OUT
 from ostraka.transport.http2.client import ClientCall, ClientConnection, Outcome
 from ostraka.transport.http2.errors import Status
@@ -103,7 +103,7 @@ class Forwarder:
 def _needs_no_member(call: ServerCall) -> bool:
     if call.head.path == _LIST_KEYSPACES:  # The Python client asks this before its first call on a keyspace.
         return call.metadata.get(CONSISTENCY) == Consistency.EVENTUAL
-    return call.head.path in SHARDED_METHODS and keyspace_named_by(call) is not None
+    return (call.head.path in SHARDED_METHODS or describes_keyspace(call.head)) and keyspace_named_by(call) is not None
 
 
 class _Upstream(asyncio.Protocol):

@@ -40,7 +40,7 @@ from ostraka.model.requests import Request
 from ostraka.server.data_nodes.joining import new_node, require_free_ports
 from ostraka.server.data_nodes.process_pages import fetch_page
 from ostraka.server.process.bootstrap import REMOVED_FILE, JoinInfo, deletion_advice, is_new
-from ostraka.server.process.config import MAX_PROCESSES, BackupSettings, CorruptionChecks, ServerConfig
+from ostraka.server.process.config import MAX_PROCESSES, BackupSettings, ServerConfig
 from ostraka.server.rpc.member import Member
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles
@@ -86,7 +86,6 @@ def process_config(first: ServerConfig, number: int) -> ServerConfig:
         listen_keyspace_urls={name: shared(urls) for name, urls in first.listen_keyspace_urls.items()},
         listen_metrics_urls=(),
         backups=BackupSettings(),
-        corruption_checks=CorruptionChecks(),
     )
 
 
@@ -125,11 +124,11 @@ class Processes:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    async def liveness(self) -> str:
+    async def liveness(self, keyspace: str = "") -> str:
         """The check of /livez. A process that waits for a broken disk survives SIGKILL, and keeps its port."""
         return f"these processes hang: {', '.join(sorted(self.hung))}" if self.hung else ""
 
-    async def readiness(self) -> str:
+    async def readiness(self, keyspace: str = "") -> str:
         """The check of /readyz: all further processes are ready."""
         try:
             for each in self._configs:

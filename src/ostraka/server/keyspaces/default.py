@@ -12,15 +12,18 @@ from ostraka.api import etcd
 from ostraka.api.packing import Packer
 from ostraka.database import time_map
 from ostraka.database.commands import (
+    VERSION_11,
     VERSION_13,
     Command,
     CommitDone,
     Compact,
+    DatabaseStatus,
     Failure,
     ForServer,
     HasTransactions,
     LeaseList,
     ListLeases,
+    MemberInfo,
     Range,
     RangeDone,
     ReadCurrent,
@@ -39,29 +42,32 @@ from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import Duration
 from ostraka.model.machine import TableView
 from ostraka.model.requests import Request
+from ostraka.node.catalog.follower import CatalogFollower
 from ostraka.node.group import Group
 from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.node.keyspaces.routes import Done
-from ostraka.server.keyspaces.interface import LocalHistory, ServedKeyspace
+from ostraka.server.keyspaces.interface import KeyspaceStatus, LocalHistory, ServedKeyspace
 from ostraka.server.kv.default import DefaultKV, propose_write, request_of
 from ostraka.server.kv.levels import Levels
 from ostraka.server.kv.transactions import check_commit
 from ostraka.server.rpc.calls import Rpc
-from ostraka.server.rpc.catching_up import RUN, reads_local_state
+from ostraka.server.rpc.catching_up import RUN, catch_up_briefly, reads_local_state
 from ostraka.server.rpc.commands import execute, read_index_for_root
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.steps import CallRefused, Propose, ReadIndex, Result, Steps, Wait
 from ostraka.server.services.cluster.hashing import KeyspaceHash, hash_history, hash_state
+from ostraka.server.services.cluster.service import known_members
 from ostraka.server.services.cluster.snapshot import Source, StartBackup
 from ostraka.server.services.leases.renewals import LeaseRenewals
 from ostraka.server.services.locks.election import Election, Observer
 from ostraka.server.services.locks.lock_queue import LockWaiter
 from ostraka.server.services.watch.service import Watch
-from ostraka.translation.refusals import NO_SPACE, Refusal
+from ostraka.translation.refusals import NO_LEADER, NO_SPACE, Refusal
 from ostraka.translation.transactions import commit_of, granted_keys, reserve_response
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.headers import RequestHead
 
+_SMALL_STATE_BYTES: Final = 1 << 20  # Up to this size, most of it are RocksDB's own files: defragmentation is no use.
 NO_SESSION: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
     "ostraka: the call names no sharded keyspace, and a commit in the default one needs a session: add the metadata of "
@@ -174,10 +180,19 @@ class DefaultKeyspace(ServedKeyspace):
         return time_map.find(self.member.read(time_map.ReadTimeMarks(self.member.id)), time)
 
     def replicas(self) -> list[Group]:
-        return [self.member.group]
+        return [] if isinstance(self.member.group.engine, CatalogFollower) else [self.member.group]
+
+    def can_compare(self) -> bool:
+        group = self.member.group  # PBFT compares the states at each checkpoint.
+        return not group.byzantine and group.query(ReadStatus()).cluster_version >= VERSION_11
+
+    def compacted(self, replica: Group) -> int:
+        overview: DatabaseStatus = replica.query(ReadStatus())
+        return 0 if overview.is_sweeping else overview.compact_revision
 
     def hash(self, rpc: Rpc, revision: int | None) -> Steps[KeyspaceHash]:
-        return hash_state(rpc) if revision is None else hash_history(rpc, revision)
+        yield from catch_up_briefly(rpc)
+        return (yield from hash_state(rpc) if revision is None else hash_history(rpc, revision))
 
     def backup(self, rpc: Rpc, start: StartBackup) -> Steps[Callable[..., Source]]:
         if rpc.call.head.metadata.get(CONSISTENCY) == Consistency.LINEARIZABLE:
@@ -192,3 +207,28 @@ class DefaultKeyspace(ServedKeyspace):
 
     def is_stalled(self, path: str) -> bool:
         return not self.member.has_leader
+
+    def lag(self) -> str:
+        is_behind = any(group.read_waiters.is_behind for group in self.replicas())
+        return "this member has not caught up since its start" if is_behind else ""
+
+    def confirm(self, done: Callable[[str], None], whole: bool = False) -> None:
+        if self.has_leader():
+            self.member.group.read_index(lambda error: done("" if error is None else self.member.refusal(error)[1]))
+        else:
+            done(NO_LEADER[1])
+
+    def status(self, rpc: Rpc) -> Steps[KeyspaceStatus]:
+        yield from catch_up_briefly(rpc)
+        member = self.member
+        revision, log, size = member.read(ReadStatus()).revision, member.group.status(), member.reported_size()
+        in_use = min(size, member.size_in_use()) if member.quota or size > _SMALL_STATE_BYTES else size
+        errors = [f"ostraka: {self.lag()}, so its revision may be too low"] if self.lag() else []
+        return KeyspaceStatus(
+            revision, log.leader, log.commit, member.group.applied, size, in_use, member.capacity(), errors
+        )
+
+    def members(self, rpc: Rpc, linearizable: bool) -> Steps[list[MemberInfo] | None]:
+        if linearizable:
+            yield ReadIndex()
+        return known_members(self.member)

@@ -11,7 +11,18 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ostraka.api.packing import Packer
 from ostraka.api.services import KEYSPACE, METHODS
-from ostraka.database.commands import Command, Failure, LeaseId, LeaseList, Range, RangeDone, ReserveKeys, TimeFound
+from ostraka.database.commands import (
+    Command,
+    Failure,
+    LeaseId,
+    LeaseList,
+    MemberInfo,
+    Range,
+    RangeDone,
+    ReserveKeys,
+    TimeFound,
+)
+from ostraka.model.ids import Index, NodeId
 from ostraka.model.machine import TableView
 from ostraka.node.group import Group
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
@@ -44,6 +55,19 @@ class LocalHistory(NamedTuple):
     revision: int
     compacted: int
     led: Group | None  # The group with the time map, if this node maintains the history.
+
+
+class KeyspaceStatus(NamedTuple):
+    """The fields of etcd's status that depend on the keyspace. Sizes are in bytes."""
+
+    revision: int
+    leader: NodeId
+    committed: Index
+    applied: Index
+    size: int
+    size_in_use: int
+    capacity: int
+    errors: list[str]
 
 
 class ServedKeyspace(ABC):
@@ -132,6 +156,17 @@ class ServedKeyspace(ABC):
         """This node's replicas of the keyspace's groups."""
 
     @abstractmethod
+    def can_compare(self) -> bool:
+        """True if all nodes know the commands of `tasks.corruption_check` for this keyspace."""
+
+    def request_comparisons(self, after_compaction: bool) -> None:  # noqa: B027
+        """Pass a request of the members' leader to the groups that have other leaders."""
+
+    @abstractmethod
+    def compacted(self, replica: Group) -> int:
+        """The revision of a replica's last compaction; at most 0 while its rows are being removed."""
+
+    @abstractmethod
     def hash(self, rpc: Rpc, revision: int | None) -> Steps[KeyspaceHash]:
         """Hash the keys at a revision, 0 being the present one. None: hash the whole state."""
 
@@ -170,6 +205,22 @@ class ServedKeyspace(ABC):
     def is_stalled(self, path: str) -> bool:
         """True if this method's streams have been cut off from the keyspace for `Member.leader_timeout`."""
 
+    @abstractmethod
+    def lag(self) -> str:
+        """Names a voting replica on this node that has not caught up since its start; "" if there is none."""
+
+    @abstractmethod
+    def confirm(self, done: Callable[[str], None], whole: bool = False) -> None:
+        """Try a linearizable read. `done` gets the reason of its failure, or "". `whole`: of all keys."""
+
+    @abstractmethod
+    def status(self, rpc: Rpc) -> Steps[KeyspaceStatus]:
+        """Describe the keyspace. It waits only briefly, since it must also work without a quorum."""
+
+    @abstractmethod
+    def members(self, rpc: Rpc, linearizable: bool) -> Steps[list[MemberInfo] | None]:
+        """The nodes that clients can use, with their URLs for this keyspace, and those that can lead it."""
+
     def check_streams(self) -> None:
         """End the streams that would otherwise go silent. As in etcd, only those that require a leader need one."""
         refusal = self.suspension() or self.refusal()
@@ -207,6 +258,14 @@ class ServedKeyspaces:
         keyspaces = self.default.member.keyspaces
         opened = [] if keyspaces is None else keyspaces.open()
         return [self.default, *[self._sharded.get(each) or self._add(each) for each in opened]]
+
+    def observe_replicas(self, observe: Callable[[ServedKeyspace, Group], None]) -> None:
+        """Call `observe` with each replica on this node, and with each later one before it applies an entry."""
+        for keyspace in self.all():
+            for group in keyspace.replicas():
+                observe(keyspace, group)
+        if (keyspaces := self.default.member.keyspaces) is not None:
+            keyspaces.on_opened.append(lambda opened, new: observe(self._sharded.get(opened) or self._add(opened), new))
 
     def _add(self, opened: OpenKeyspace) -> ServedKeyspace:
         def forget() -> None:

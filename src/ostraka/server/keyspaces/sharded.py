@@ -8,15 +8,21 @@ from typing import Any, Final
 
 from ostraka.api.packing import Packer
 from ostraka.database.commands import (
+    VERSION_13,
     Command,
     Compact,
     Failure,
+    KeyspaceUrls,
     LeaseGrant,
     LeaseId,
     LeaseList,
     LeaseTimeToLive,
+    ListNodes,
+    MemberInfo,
+    NodeState,
     Range,
     RangeDone,
+    ReadKeyspaceUrls,
     RegisterSession,
     ReserveKeys,
     TimeFound,
@@ -28,19 +34,21 @@ from ostraka.database.mirror.steps import is_write
 from ostraka.database.txn import has_puts
 from ostraka.errors import NotExecuted
 from ostraka.model.consistency import CONSISTENCY, Consistency
+from ostraka.model.ids import GroupId, NodeId
 from ostraka.model.machine import TableView
 from ostraka.node.group import Group
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.node.keyspaces.routes import Done
-from ostraka.server.keyspaces.interface import LocalHistory, ServedKeyspace
+from ostraka.server.keyspaces.interface import KeyspaceStatus, LocalHistory, ServedKeyspace
 from ostraka.server.kv.sharded import ShardedKV, reply_of
 from ostraka.server.kv.sharded_commands import caller_of, using_leases, work_of
 from ostraka.server.kv.sharded_pages import hash_keys
 from ostraka.server.kv.transactions import commit_sharded, reserve_sharded
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.catching_up import RANGE, RUN, WATCH, reads_local_state
+from ostraka.server.rpc.commands import wait_for_version
 from ostraka.server.rpc.member import Member
-from ostraka.server.rpc.steps import CallRefused, Coordinate, Result, Steps, Wait
+from ostraka.server.rpc.steps import CallRefused, Coordinate, ReadIndex, Result, Steps, Wait
 from ostraka.server.services.cluster.hashing import KeyspaceHash
 from ostraka.server.services.cluster.snapshot import Source, StartBackup
 from ostraka.server.services.leases.renewals import LeaseRenewals
@@ -50,7 +58,7 @@ from ostraka.server.services.locks.sharded_waiter import ShardedWaiter
 from ostraka.server.services.watch.sharded import ShardedWatch
 from ostraka.server.tasks.keyspace_backup import KeyspaceBackup
 from ostraka.sharding import steps
-from ostraka.sharding.commands import FindTime, ListHeldRanges, Snapshot
+from ostraka.sharding.commands import FindTime, HeldRanges, ListHeldRanges, RequestComparison, Snapshot
 from ostraka.sharding.permissions import permitted
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.routing import owner_of
@@ -60,6 +68,11 @@ from ostraka.translation.refusals import NO_SPACE, Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.headers import RequestHead
 
+_NO_URLS: Final[Refusal] = (
+    Status.UNIMPLEMENTED,
+    "ostraka: the port of a keyspace lists its nodes once all nodes are upgraded, and have registered their ports",
+)
+_OLD_PERMISSIONS: Final = "ostraka: users or roles have changed, and this node can't get them from the members"
 _AS_ROOT: Final = Compact(0)  # A command that needs the role root.
 _packer: Final = lru_cache(maxsize=64)(Packer)
 
@@ -148,7 +161,8 @@ class ShardedKeyspace(ServedKeyspace):
         return self._permitted(rpc, LeaseTimeToLive(0), partial(_list_leases, rpc))
 
     def check_renewal(self, rpc: Rpc, lease: LeaseId, done: Done) -> None:
-        self._opened.run(using_leases(rpc, caller_of(rpc), (lease,), None), done, rpc.call.abort)
+        work = using_leases(rpc, caller_of(rpc), (lease,), None)
+        self._opened.run(permitted(self._ledger, self.member.access.state.version, work), done, rpc.call.abort)
 
     def history(self) -> LocalHistory | None:
         opened = self._opened
@@ -167,6 +181,17 @@ class ShardedKeyspace(ServedKeyspace):
 
     def replicas(self) -> list[Group]:
         return list(self._opened.groups.values())
+
+    def can_compare(self) -> bool:
+        return self._opened.version() >= VERSION_13
+
+    def request_comparisons(self, after_compaction: bool) -> None:
+        for group in self._opened.keyspace.groups if self.can_compare() else ():
+            self._opened.run(propose(group, RequestComparison(after_compaction)), lambda _result, _error: None)
+
+    def compacted(self, replica: Group) -> int:
+        held: HeldRanges = replica.query(ListHeldRanges())
+        return 0 if held.is_sweeping else held.compacted
 
     def hash(self, rpc: Rpc, revision: int | None) -> Steps[KeyspaceHash]:
         snapshot: Snapshot = yield from self._permitted(rpc, _AS_ROOT, self._opened.coordinator.snapshot)
@@ -228,6 +253,65 @@ class ShardedKeyspace(ServedKeyspace):
         if path not in (WATCH, OBSERVE) or self._watch is None or self._watch.waiting_time() < timeout // 2:
             return False
         return max([contacts.silence(group) for group in self._opened.keyspace.data]) >= timeout
+
+    def lag(self) -> str:
+        for group in self.replicas():
+            if (group.read_waiters.is_behind or group.log_damage) and self.member.id in self._opened.nodes_of(group.id):
+                return f"the replica of group {group.id} of the keyspace {self.name} has not caught up"
+        return ""
+
+    def confirm(self, done: Callable[[str], None], whole: bool = False) -> None:
+        groups = self._opened.keyspace.groups if whole else (self._ledger,)
+
+        def answered(sizes: dict[GroupId, int]) -> None:
+            refusal, silent = self.suspension() or self.refusal(), self._silent(groups, sizes)
+            if refusal is not None or silent:
+                done(silent[0] if refusal is None else refusal[1])
+            elif self.knows_permissions():
+                done("")
+            else:
+                self.member.group.read_index(lambda _: done("" if self.knows_permissions() else _OLD_PERMISSIONS))
+
+        self._opened.contacts.survey(groups, self.member.leader_timeout // 2, answered)
+
+    def _silent(self, groups: tuple[GroupId, ...], sizes: dict[GroupId, int]) -> list[str]:
+        silent = ", ".join([str(group) for group in groups if group not in sizes])
+        return [f"ostraka: this node reaches no leader of group {silent} of the keyspace {self.name}"] if silent else []
+
+    def status(self, rpc: Rpc) -> Steps[KeyspaceStatus]:
+        member, ledger, groups = self.member, self._opened.ledger, self._opened.keyspace.groups
+        sizes = yield Wait(partial(self._opened.contacts.survey, groups, member.leader_timeout // 2))
+        if not self.knows_permissions():
+            yield ReadIndex()
+        if member.access.enabled and (refusal := member.access.keyspace_refusal(rpc.call, self.name)) is not None:
+            raise CallRefused(refusal)
+        local, size = ledger.local(), sum(sizes.values())
+        index = ledger.seen if local is None else local.group.applied
+        leader = ledger.leader if self._ledger in sizes else 0
+        capacity = size + max(member.capacity() - member.reported_size(), 0)
+        return KeyspaceStatus(ledger.revision, leader, index, index, size, size, capacity, self._silent(groups, sizes))
+
+    def members(self, rpc: Rpc, linearizable: bool) -> Steps[list[MemberInfo] | None]:
+        member = self.member
+        if linearizable and member.group.leader:  # etcd's clients always ask for it, and need no member otherwise.
+            yield ReadIndex()
+
+        def urls_of(node: NodeId) -> tuple[str, ...]:
+            urls: KeyspaceUrls = member.read(ReadKeyspaceUrls(node))
+            return urls.get(self.name, ())
+
+        yield from wait_for_version(rpc, lambda: self._opened.version() >= VERSION_13 and not urls_of(member.id))
+        nodes = [each for each in member.read(ListNodes()) if each.state is not NodeState.REMOVED]
+        learners, leaders = (
+            member.group.meta.members.learners,
+            {self._opened.ledger.leader, *self._opened.nodes_of(self._ledger)},
+        )
+        found = [
+            MemberInfo(each.id, each.name, each.peer_urls, urls_of(each.id), each.id in learners) for each in nodes
+        ]
+        if not any(each.client_urls for each in found):  # A client would replace its endpoints by none.
+            raise CallRefused(_NO_URLS)
+        return [each for each in found if each.client_urls or each.id in leaders]
 
     def end_streams(self, refusal: Refusal) -> None:
         super().end_streams(refusal)

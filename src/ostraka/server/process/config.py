@@ -184,6 +184,20 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
         """The URLs on which this member listens for all clients."""
         return (*self.listen_client_urls, *self.listen_client_http_urls)
 
+    def advertised_keyspace_urls(self) -> dict[str, tuple[str, ...]]:
+        """The URLs of the keyspaces' ports. One that listens on all addresses gets the advertised client hosts."""
+        hosts = [url.partition("://")[2].rpartition(":")[0] for url in self.advertise_client_urls if endpoint(url)[1]]
+
+        def advertised(url: str) -> list[str]:
+            address, port = endpoint(url)
+            is_wildcard = address in ("0.0.0.0", "::")
+            return [f"{url.partition('://')[0]}://{host}:{port}" for host in hosts] if is_wildcard else [url]
+
+        return {
+            name: tuple(sorted({each for url in urls for each in advertised(url)}))
+            for name, urls in self.listen_keyspace_urls.items()
+        }
+
     def request_timeout(self) -> Duration:
         """The timeout of a request inside the server: 5 s and two election timeouts, as in etcd."""
         return 5_000 * MILLISECOND + 2 * self.settings.election_timeout

@@ -31,14 +31,14 @@ class Traffic:
 
 
 class Activity:
-    """Counts the keys that one member has set and deleted since this object was created."""
+    """Counts the keys that a node's replicas have set and deleted since this object was created."""
 
     def __init__(self, member: Member, extensive: bool = False) -> None:
         """`extensive`: also show the durations of all unary calls."""
         self.puts = 0
         self.deletes = 0
         self.is_extensive: Final = extensive
-        member.group.observers.append(self._count_changes)
+        member.served.observe_replicas(lambda _, group: group.observers.append(self._count_changes))
 
     def _count_changes(self, entry: Entry, outcome: Outcome) -> None:
         self.deletes += len(outcome.removed_keys)

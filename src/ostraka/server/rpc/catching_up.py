@@ -66,3 +66,13 @@ def catch_up(rpc: Rpc) -> Steps[None]:
         yield from rpc.keyspace.catch_up()
         if rpc.keyspace.is_behind(call.head):
             yield Pause(CHECK_INTERVAL)
+
+
+def catch_up_briefly(rpc: Rpc) -> Steps[None]:
+    """Let a diagnostic call wait for the default group, but only as long as an election may take."""
+    member, clock = rpc.member, rpc.member.host.clock
+    deadline = clock.now() + member.leader_timeout
+    while member.group.read_waiters.is_behind and member.has_leader and clock.now() < deadline:
+        if member.host.stopped or member.is_stopping:
+            raise CallRefused(SERVER_STOPPED)
+        yield Pause(CHECK_INTERVAL)

@@ -60,8 +60,10 @@ class LargeRequests:
         self._readers.pop(reader, None)
 
     def _is_full(self) -> bool:
-        """True if a further request must wait. Without a leader, none waits, since each is refused."""
-        return self._size >= MAX_LARGE_REQUEST_BYTES * self.scale and self._member.has_leader
+        """True if a further request must wait. Without any leader, none waits, since each is refused."""
+        if self._size < MAX_LARGE_REQUEST_BYTES * self.scale:
+            return False
+        return self._member.has_leader or any(each.has_leader() for each in self._member.served.all())
 
     def _begin(self, call: ServerCall, message: bytes) -> None:
         self._size += len(message)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Final
 
-from ostraka.api.services import COPIER, KEYSPACE, METHODS
+from ostraka.api.services import COPIER, KEYSPACE, KEYSPACE_PORT, METHODS
 from ostraka.database.commands import ListKeyspaces
 from ostraka.database.mirror.actions import ReadMirror
 from ostraka.database.mirror.steps import RESTORING
@@ -50,6 +50,8 @@ _SHARDED: Final = (
 SHARDED_METHODS: Final = frozenset(path for path in METHODS if path.startswith(_SHARDED))
 """The methods that sharded keyspaces have."""
 
+_DESCRIPTIONS: Final = "/etcdserverpb.Maintenance/Status", "/etcdserverpb.Cluster/MemberList"
+
 _NOT_SHARDED: Final = {
     "/ostraka.v1.Signed/": "PBFT clusters have no sharded keyspaces yet",
 }
@@ -66,6 +68,11 @@ def keyspace_named_by(call: ServerCall) -> str | None:
     """The name of the call's sharded keyspace; None: it uses the default one."""
     name = call.head.metadata.get(KEYSPACE, DEFAULT)
     return None if name == DEFAULT else name
+
+
+def describes_keyspace(head: RequestHead) -> bool:
+    """True for a status or member list at the port of a keyspace. At other ports, they describe the members."""
+    return head.path in _DESCRIPTIONS and KEYSPACE_PORT in head.metadata
 
 
 def port_refusal(keyspace: str, named: str) -> Refusal | None:

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
-from ostraka.api.services import KEYSPACE, METHODS
+from ostraka.api.services import KEYSPACE, KEYSPACE_PORT, METHODS
 from ostraka.server.auth.guard import Guard
 from ostraka.server.rpc.calls import CANCELLED, Rpc, malformed
 from ostraka.server.rpc.catching_up import catch_up
@@ -28,6 +28,7 @@ from ostraka.server.rpc.options import (
     OPENING,
     OPENING_CHECK_INTERVAL,
     SHARDED_METHODS,
+    describes_keyspace,
     find_keyspace,
     has_levels,
     keyspace_named_by,
@@ -54,12 +55,6 @@ It returns None if there was none, so that strangers don't learn of the keyspace
 
 MAX_OPENING_CHECKS: Final = 150
 """Maximum number of checks if a keyspace is open, before a call is refused. They take three seconds."""
-
-_MEMBER_LIST: Final = "/etcdserverpb.Cluster/MemberList"
-_MEMBERS_ARE_ELSEWHERE: Final = (
-    "ostraka: the port of a keyspace does not list members, since their client URLs lead to the default keyspace: use "
-    "the default port"
-)
 
 
 class Methods:
@@ -136,7 +131,7 @@ class Pipeline:
         """Authorize the call, and set its keyspace. `is_current`: it has waited for a read index."""
         call = rpc.call
         name = keyspace_named_by(call) if call.head.has_options else None
-        if name is None or not (self._is_sharded or self._not_sharded is not None):
+        if name is None or not (self._is_sharded or self._not_sharded is not None or describes_keyspace(call.head)):
             return self._guard.refusal(call, message, is_current)
         found = self._not_sharded or self._guard.sharded_refusal(call, name) or find_keyspace(self._member, name)
         rpc.keyspace = self._member.served.default if isinstance(found, tuple) else found
@@ -234,7 +229,7 @@ def port_router(member: Member, router: Router, keyspace: str) -> Router:
         if refusal := port_refusal(keyspace, head.metadata.get(KEYSPACE, "")):
             Rpc(member, member.tally(head.path), call, 0).refuse(refusal)
             return False
-        metadata = {**head.metadata, KEYSPACE: keyspace}
+        metadata = {**head.metadata, KEYSPACE: keyspace, KEYSPACE_PORT: "true"}
         call.head = RequestHead(head.path, metadata, head.encoding, head.content_length)
         return True
 
@@ -245,13 +240,8 @@ def port_router(member: Member, router: Router, keyspace: str) -> Router:
     def stream(serve: StreamHandler, call: ServerCall) -> Receiver:
         return serve(call) if add_name(call) else _WaitingStream(call)
 
-    def refuse_list(call: ServerCall, message: bytes) -> None:
-        Rpc(member, member.tally(_MEMBER_LIST), call, 0).refuse((Status.UNIMPLEMENTED, _MEMBERS_ARE_ELSEWHERE))
-
     for path, route in router.routes.items():
-        if path == _MEMBER_LIST:
-            port.unary(path, refuse_list)
-        elif route.unary is not None:
+        if route.unary is not None:
             port.unary(path, partial(unary, route.unary))
         elif route.stream is not None:
             port.stream(path, partial(stream, route.stream))

@@ -38,11 +38,12 @@ from ostraka.database.commands import (
     ReadStatus,
 )
 from ostraka.database.error_messages import NO_BUCKETS_WITH_PBFT, NO_BUCKETS_YET
-from ostraka.errors import Conflict, NoSpace, OstrakaError, Overloaded, Refused, StorageError
+from ostraka.errors import Conflict, NoSpace, NotExecuted, OstrakaError, Overloaded, Refused, StorageError
 from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.server.auth.access import refusal_of
-from ostraka.server.rpc.calls import CANCELLED, Rpc
+from ostraka.server.auth.announcements import Announcements
+from ostraka.server.rpc.calls import CANCELLED, NOT_EXECUTED, Rpc
 from ostraka.server.rpc.commands import read_index_for_root, wait_for_version
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
@@ -72,6 +73,10 @@ _STATUS: Final[tuple[tuple[type[OstrakaError], Status], ...]] = (
 )
 """The gRPC status of an error. Others have UNAVAILABLE."""
 
+_OLD_PERMISSIONS: Final[Refusal] = (
+    Status.UNAVAILABLE,
+    f"{NOT_EXECUTED}users or roles have changed, and this node can't get them from the members: use another node",
+)
 _NO_SPACE: Final = (
     Status.RESOURCE_EXHAUSTED,
     "ostraka: a member has no space left on its disk or in its quota: delete values or buckets, and return their space "
@@ -90,6 +95,7 @@ class Buckets:
 
     def __init__(self, member: Member) -> None:
         self.member: Final = member
+        self._announced: Final = Announcements(member.host, member.group, member.access)
         self._sessions: Final = Tokens(member.cluster_id, "session", Session)
         self._contexts: Final = Tokens(member.cluster_id, "context", Seen)
 
@@ -205,6 +211,8 @@ class Buckets:
     def _serve_values(self, method: str, make: MakeRequest, pack: PackReply, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Pass a request about the values of one bucket to the replica."""
         member, most = self.member, self.member.max_request_bytes
+        if self._announced.is_outdated:
+            yield from self._update_permissions()
         if member.access.enabled and _permission_error(member, method, rpc.call, ask) is not None:
             yield from self._check_permission_again(method, rpc, ask)
         if rpc.size > most and _content_size(method, ask) > most:
@@ -231,7 +239,19 @@ class Buckets:
         except OstrakaError as error:
             status = next((status for kind, status in _STATUS if isinstance(error, kind)), Status.UNAVAILABLE)
             raise CallRefused((status, f"ostraka: {error}"), error=type(error).__name__) from None
+        if self._announced.is_outdated and not rpc.writes:  # The values may have come over a new link.
+            yield from self._update_permissions()
+            self._check_caller(method, rpc, ask)
         return member.packer.header(0) + pack(bucket, reply)
+
+    def _update_permissions(self) -> Steps[None]:
+        heard = self._announced.heard
+        try:
+            yield ReadIndex()
+        except (NotExecuted, CallTimedOut):
+            raise CallRefused(_OLD_PERMISSIONS) from None
+        if self._announced.heard == heard:  # If it is still higher, the members have gone back to an older state.
+            self._announced.heard = self.member.access.state.version
 
     def _check_permission_again(self, method: str, rpc: Rpc, ask: Any) -> Steps[None]:
         """A member that is cut off decides by the permissions that it knew last. With a leader, it is only slow."""

@@ -1,187 +1,145 @@
-"""Compares the states of the members, to find damage that checksums don't detect, and bugs of the database.
+"""Compares the replicas of all keyspaces, to find damage that checksums don't detect, and bugs of the database.
 
-The command `CompareStates` makes each member hash its replicated rows, in their state after this log entry. Each member
-then reports its hash in the log, so all members see all hashes. The state of a member whose hash differs from that of a
-majority is wrong. Such a member marks its table as damaged and stops. Its next start fills a new table from the log or
-from the other members. If no majority agrees, the alarm CORRUPT is raised, as in etcd.
+The members' leader asks each group for a comparison, at an interval or after compactions. Its flags therefore also
+cover groups that lie only on data nodes. A node can also compare its replicas when it starts, before it serves clients.
 
-Depending on the flags, checks run at an interval, after compactions, and when a member starts. In the last case, the
-member serves clients only after the comparison.
+A node with a wrong replica marks its table as damaged, and stops. Its next start fills a new table from the log or from
+the other replicas. If that could lose data, or no majority agrees, the alarm CORRUPT is raised, as in etcd.
+
+Evidence: tests/server/test_corruption_check.py, tests/process/test_corruption.py.
 """
 
 from __future__ import annotations
 
 import logging
-from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from typing import Final
-from zlib import crc32
 
 from ostraka.database.cluster.alarms import AlarmKind
-from ostraka.database.commands import (
-    VERSION_11,
-    Command,
-    CompareStates,
-    DatabaseStatus,
-    ReadStatus,
-    ReportHash,
-    SetAlarm,
-    encode,
-)
-from ostraka.errors import OstrakaError, StorageError
-from ostraka.model.ids import MILLISECOND, SECOND, Duration, Index, Instant, NodeId
-from ostraka.model.machine import Outcome
-from ostraka.model.requests import Entry, Request
+from ostraka.database.commands import CompareStates, SetAlarm
+from ostraka.errors import StorageError
+from ostraka.model.ids import SECOND, Duration, GroupId
+from ostraka.node.group import Group
+from ostraka.node.host_core import Problem
+from ostraka.node.recovery.log_damage import has_quorum_without
+from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.process.config import CorruptionChecks
 from ostraka.server.rpc.member import Member
-from ostraka.storage.table.backing import Pair, Pinned
+from ostraka.server.tasks.replica_comparison import ReplicaComparison, Verdict, propose_while
 
-ROWS_PER_STEP: Final = 500
-"""Number of rows that are hashed in one step, which takes about a millisecond."""
-PAUSE: Final[Duration] = 3 * MILLISECOND
-"""The time between two steps, in which the member serves requests."""
 INITIAL_CHECK_TIMEOUT: Final[Duration] = 60 * SECOND
-"""The time after which a member serves clients although its state could not be compared."""
+"""The time after which a node serves clients although its replicas could not be compared."""
+
+_ADVICE: Final = "writes are refused until `etcdctl alarm disarm`: see docs/disks.md"
 
 log = logging.getLogger("ostraka.server")
 
 
 class CorruptionCheck:
-    """Compares this member's state with those of the others."""
+    """Schedules the comparisons of one node's replicas, and acts on their results."""
 
     def __init__(self, member: Member, times: CorruptionChecks, repair: Callable[[str], StorageError]) -> None:
         """`repair` marks the table as damaged, and returns the error to stop with."""
         self._member: Final = member
+        self._host: Final = member.host
         self._times: Final = times
         self._repair: Final = repair
-        self._index: Index = 0  # The log index after which states are compared.
-        self._hashes: dict[NodeId, int] = {}  # The other members' hashes for this index.
-        self._own_hash: int | None = None
-        self._checked_at: Instant = member.host.clock.now()
-        self._compact_revision = -1  # The compacted revision at the last check.
-        self._on_checked: Callable[[], None] | None = None  # Called when this member's state was found to be right.
-        member.group.notice_observers.append(self._observe)
+        self._comparisons: Final[dict[GroupId, ReplicaComparison]] = {}
+        self._hashing: Final[set[ReplicaComparison]] = set()
+        self._unchecked: Final[set[GroupId]] = set()  # The replicas for which `_on_checked` waits.
+        self._on_checked: Callable[[], None] | None = None
+        member.served.observe_replicas(self._add)
+
+    def _add(self, keyspace: ServedKeyspace, group: Group) -> None:
+        compacted, judged = partial(keyspace.compacted, group), partial(self._judged, keyspace)
+        self._comparisons[group.id] = ReplicaComparison(self._host, group, compacted, self._hashing, judged)
 
     def start(self) -> None:
         """Start the regular checks. They stop when the host stops."""
-        # PBFT compares the states at each checkpoint.
-        if (self._times.interval or self._times.after_compaction) and not self._member.group.byzantine:
-            self._check_time()
+        self._repeat(SECOND, self._forget_ended)
+        if self._times.interval:
+            self._repeat(self._times.interval, partial(self._request, False))
+        if self._times.after_compaction:
+            self._repeat(self._times.after_compaction, partial(self._request, True))
+
+    def _repeat(self, interval: Duration, act: Callable[[], None]) -> None:
+        def due() -> None:
+            self._repeat(interval, act)
+            act()
+
+        self._host.clock.call_at(self._host.clock.now() + max(interval, SECOND), partial(self._host.attempt, due))
+
+    def _request(self, after_compaction: bool) -> None:
+        default = self._member.group
+        if default.role == "leader" and self._member.served.default.can_compare():
+            self._comparisons[default.id].request(after_compaction)
+            for keyspace in self._member.served.all():
+                keyspace.request_comparisons(after_compaction)
+
+    def _forget_ended(self) -> None:
+        for group in [each.group for each in self._comparisons.values() if not self._host.runs(each.group)]:
+            del self._comparisons[group.id]
+            self._passed(group)
+
+    # The check at the start.
 
     def check_first(self, serve: Callable[[], None]) -> None:
-        """Call `serve` after this member's state was compared, or at once if no comparison is possible."""
-        member = self._member
-        status: DatabaseStatus | None = member.query(ReadStatus())
-        if status is None or status.cluster_version < VERSION_11 or self._voters() < 2 or member.group.byzantine:
-            serve()
-            return
+        """Call `serve` after this node's replicas were compared, or at once if no comparison is possible."""
+        host = self._host
+        for group in [group for each in self._member.served.all() if each.can_compare() for group in each.replicas()]:
+            if self._comparisons[group.id].is_possible:
+                self._unchecked.add(group.id)
+                propose_while(host, group, CompareStates(), partial(self._unchecked.__contains__, group.id))
         self._on_checked = serve
-        self._propose(CompareStates())
-        member.host.clock.call_at(member.host.clock.now() + INITIAL_CHECK_TIMEOUT, self._give_up)
+        self._serve_if_checked()
+        host.clock.call_at(host.clock.now() + INITIAL_CHECK_TIMEOUT, partial(host.attempt, self._give_up))
 
     def _give_up(self) -> None:
-        if self._on_checked is not None and not self._member.host.stopped:
-            log.warning("the state could not be compared with those of the other members: clients are served anyway")
-            self._end_first_check()
+        if self._unchecked:
+            log.warning("the state could not be compared with those of the other replicas: clients are served anyway")
+            self._unchecked.clear()
+            self._serve_if_checked()
 
-    def _end_first_check(self) -> None:
-        serve, self._on_checked = self._on_checked, None
-        if serve is not None:
+    def _serve_if_checked(self) -> None:
+        if self._on_checked is not None and not self._unchecked:
+            serve, self._on_checked = self._on_checked, None
             serve()
 
-    def _check_time(self) -> None:
-        member, times = self._member, self._times
-        status: DatabaseStatus | None = None if member.host.stopped else member.query(ReadStatus())
-        if status is None:
-            return
-        now = member.host.clock.now()
-        member.host.clock.call_at(now + SECOND, self._check_time)
-        compacted = status.compact_revision > self._compact_revision and not status.is_sweeping
-        due = times.interval and now - self._checked_at >= times.interval
-        due = due or (compacted and times.after_compaction and now - self._checked_at >= times.after_compaction)
-        if (
-            due
-            and not self._in_progress(now)
-            and member.group.role == "leader"
-            and status.cluster_version >= VERSION_11
-        ):
-            self._checked_at, self._compact_revision = now, status.compact_revision
-            self._propose(CompareStates())
+    # Results.
 
-    def _in_progress(self, now: Instant) -> bool:
-        """True if this member or a connected one has not reported its hash yet."""
-        if not self._index or now - self._checked_at >= INITIAL_CHECK_TIMEOUT:
-            return False
-        return self._own_hash is None or not self._hashes.keys() >= self._member.host.connected
+    def _passed(self, group: Group) -> None:
+        self._host.report(f"corruption {group.id}", None)
+        self._unchecked.discard(group.id)
+        self._serve_if_checked()
 
-    def _observe(self, entry: Entry, outcome: Outcome) -> None:
-        for notice in outcome.notices:
-            if isinstance(notice, CompareStates) and self._voters() > 1:
-                self._index, self._hashes, self._own_hash = entry.index, {}, None
-                pinned = self._member.group.pin()
-                self._hash(entry.index, pinned, pinned.scan(b"\x01", None), 0)
-            elif isinstance(notice, ReportHash) and notice.index == self._index and notice.member != self._member.id:
-                self._hashes[notice.member] = notice.hash
-                self._compare()
-
-    def _hash(self, index: Index, pinned: Pinned, rows: Iterator[Pair], crc: int) -> None:
-        """Hash the next rows, and continue later. Report the hash at the end. A newer check replaces this one."""
-        host = self._member.host
-        if host.stopped or index != self._index:
-            pinned.release()
-            return
-        try:
-            for _ in range(ROWS_PER_STEP):
-                key, row = next(rows)
-                crc = crc32(row, crc32(key, crc))
-        except StopIteration:
-            pinned.release()
-            self._own_hash = crc
-            self._propose(ReportHash(self._member.id, index, crc))
-            self._compare()
-        except StorageError as failure:
-            pinned.release()
-            host.fail(failure)
+    def _judged(self, keyspace: ServedKeyspace, comparison: ReplicaComparison, verdict: Verdict) -> None:
+        host, group = self._host, comparison.group
+        state = f"the state of group {group.id} of the keyspace {keyspace.name}" if keyspace.name else "the state"
+        if verdict is Verdict.RIGHT:
+            self._passed(group)
+        elif verdict is Verdict.NO_MAJORITY:
+            self._raise_alarm(comparison, 0, f"{state} differs between its replicas, and no majority agrees")
+        elif self._can_refill():
+            reason = (
+                f"{state} after log entry {comparison.index} differs from that of {comparison.agreeing} other members"
+            )
+            host.clock.call_soon(partial(host.attempt, lambda: host.fail(self._repair(reason))))
         else:
-            host.clock.call_at(host.clock.now() + PAUSE, partial(self._hash, index, pinned, rows, crc))
+            reason = f"{state} differs from that of a majority, and a repair would endanger other data on this node"
+            self._raise_alarm(comparison, self._member.id, reason)
 
-    def _voters(self) -> int:
-        return len(self._member.group.meta.members.voters)
+    def _can_refill(self) -> bool:
+        """True if the other nodes can do without this node's table, which all of its replicas share."""
+        buckets = () if self._member.buckets is None else self._member.buckets.known().buckets
+        return all(each.replicas > 1 for each in buckets) and all(
+            has_quorum_without(group.meta.members, group.ids.own) for group in self._host.groups.values()
+        )
 
-    def _compare(self) -> None:
-        """Compare this member's hash with those that were reported so far."""
-        own, member = self._own_hash, self._member
-        if own is None:
-            return
-        hashes = {**self._hashes, member.id: own}
-        voters = member.group.meta.members.voters
-        votes = Counter([hashes[each] for each in voters if each in hashes])
-        [(right, count)] = votes.most_common(1) or [(own, 0)]
-        if 2 * count > len(voters):
-            if own == right:
-                self._end_first_check()
-            else:
-                # The majority that agrees is a quorum, so it can fill a new table.
-                reason = f"the state after log entry {self._index} differs from that of {count} other members"
-                member.host.clock.call_soon(lambda: member.host.fail(self._repair(reason)))
-        elif votes.total() == len(voters):
-            self._raise_alarm(f"the members' states after log entry {self._index} differ, and no majority agrees")
-
-    def _raise_alarm(self, reason: str) -> None:
-        log.critical("%s: writes are refused until `etcdctl alarm disarm`", reason)
-        self._propose(SetAlarm(0, AlarmKind.CORRUPT, True, self._index))
-
-    def _propose(self, command: Command) -> None:
-        self._member.group.propose(Request(encode(command)), partial(self._answered, command))
-
-    def _answered(self, command: Command, reply: bytes | None, error: OstrakaError | None) -> None:
-        """Propose the command again if it failed, except if the next regular check has the same effect."""
-        clock = self._member.host.clock
-        waits = self._on_checked is not None or isinstance(command, SetAlarm)
-        if error is not None and (waits or (isinstance(command, ReportHash) and command.index == self._index)):
-            clock.call_at(clock.now() + SECOND, partial(self._repeat, command))
-
-    def _repeat(self, command: Command) -> None:
-        if not self._member.host.stopped:
-            self._propose(command)
+    def _raise_alarm(self, comparison: ReplicaComparison, node: int, reason: str) -> None:
+        """A restart must not raise a cleared alarm again. The default group knows that only of its own comparisons."""
+        default = self._member.group
+        self._host.report(f"corruption {comparison.group.id}", Problem(reason, _ADVICE, outage=True))
+        if comparison.group is default or not comparison.is_replayed:
+            check = comparison.index if comparison.group is default else 0
+            propose_while(self._host, default, SetAlarm(node, AlarmKind.CORRUPT, True, check), lambda: True)

@@ -111,7 +111,7 @@ class DiskSpaceMonitor:
 
     def start(self) -> None:
         """Start the regular checks. They stop when the host stops."""
-        self._member.group.observers.append(self._applied)
+        self._member.served.observe_replicas(lambda _, group: group.observers.append(self._applied))
         self._member.on_quota_reached.append(self._check_request)
         self._check_regularly()
 

@@ -9,12 +9,12 @@ from struct import Struct
 from typing import Any, Final, NoReturn
 
 from ostraka.database import error_messages
-from ostraka.database.commands import Command, Reply
+from ostraka.database.commands import Command, CompareStates, Reply, ReportHash
 from ostraka.database.machine import UNDECODABLE
 from ostraka.model.ids import ClusterTime, Index
 from ostraka.model.machine import Change, Outcome, Table
 from ostraka.model.requests import Entry, unpack
-from ostraka.sharding.commands import Done, Timestamp, TxnId, decode_command, encode
+from ostraka.sharding.commands import Done, RequestComparison, Timestamp, TxnId, decode_command, encode
 
 OLD_ROWS_PER_ENTRY: Final = 100
 """Maximum number of old rows of one kind that each entry deletes, besides two for each new row."""
@@ -124,6 +124,8 @@ class GroupMachine(ABC):
         except (*UNDECODABLE, RecursionError):
             return _UNKNOWN_COMMAND
         execute = self.commands.get(type(command))
+        if execute is None and isinstance(command, (RequestComparison, CompareStates, ReportHash)):
+            return encode(self._notify(command))
         return _UNKNOWN_COMMAND if execute is None else encode(execute(command))
 
 

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 from ostraka import __version__
 from ostraka.api import etcd
-from ostraka.api.services import BUILD, DATA_NODE, ENGINE, VERSION
+from ostraka.api.services import BUILD, DATA_NODE, ENGINE, KEYSPACE_PORT, VERSION
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import (
     COMMAND_VERSION,
@@ -34,20 +34,25 @@ from ostraka.server.process.version import (
     STORAGE_VERSION,
 )
 from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.catching_up import catch_up_briefly
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallTimedOut, Pause, Propose, Result, Steps, Wait
-from ostraka.translation.refusals import SERVER_STOPPED, Refusal
+from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.headers import metadata_block
 
-_SMALL_STATE_BYTES: Final = 1 << 20  # Up to this size, most of it are RocksDB's own files: defragmentation is no use.
 _SERVICE: Final = "/etcdserverpb.Maintenance"
 _NOT_LEADER: Final = (Status.FAILED_PRECONDITION, "etcdserver: not leader")
 _BAD_TRANSFEREE: Final = (Status.FAILED_PRECONDITION, "etcdserver: bad leader transferee")
 NO_CHOICE: Final = (
     Status.FAILED_PRECONDITION,
     "ostraka: PBFT has no leadership transfer: the members replace a primary only when it fails",
+)
+_PLACED_LEADERS: Final = (
+    Status.FAILED_PRECONDITION,
+    "ostraka: the cluster chooses the leaders of a sharded keyspace, and a node hands them over when it stops; for the "
+    "members' leader, use the default port; nothing was done",
 )
 _TOO_LONG: Final = (Status.UNAVAILABLE, "etcdserver: request timed out, leader transfer took too long")
 _NO_ALARMS_YET: Final = (
@@ -76,29 +81,21 @@ class Maintenance:
         self.member: Final = member
 
     def register(self, methods: Methods) -> None:
-        methods.unary(f"{_SERVICE}/Status", self._status_with_build, ServedBy.LEARNERS)
+        methods.unary(f"{_SERVICE}/Status", self.status, ServedBy.LEARNERS)
         methods.unary(f"{_SERVICE}/MoveLeader", self.move_leader)
         methods.unary(f"{_SERVICE}/Alarm", self.alarm)
         methods.unary(f"{_SERVICE}/Defragment", self.defragment)
         methods.unary(f"{_SERVICE}/Downgrade", self.downgrade)
 
-    def _status_with_build(self, rpc: Rpc, ask: Any) -> Result:
+    def status(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Answer with the status. etcd's reply has no fields for build, engine and version: the trailers name them."""
         trailers = [(BUILD, BUILD_NAME), (ENGINE, self.member.group.engine_name), (VERSION, __version__)]
         own = self.member.query(FindNode(self.member.id)) if DATA_NODE in rpc.call.metadata else None
         if own is not None and not own.is_member:
             trailers.append((DATA_NODE, quote(own.name)))
         rpc.call.reply_trailers = lambda: metadata_block(trailers)
-        return self.status()
-
-    def status(self) -> bytes | Refusal:
-        """The status of this member, leader or not."""
-        member = self.member
-        overview: DatabaseStatus | None = member.query(ReadStatus())
-        if overview is None:
-            return SERVER_STOPPED
-        status = member.group.status()
-        size = member.reported_size()
+        member, status = self.member, (yield from rpc.keyspace.status(rpc))
+        overview: DatabaseStatus = member.read(ReadStatus())
         errors = [  # As in etcd, an unknown member is omitted.
             f"memberID:{each} alarm:{AlarmKind(kind).name} " if each else f"alarm:{AlarmKind(kind).name} "
             for kind, each in overview.alarms
@@ -109,23 +106,25 @@ class Maintenance:
             errors.append("etcdserver: no leader")
         response = etcd.StatusResponse(
             version=SERVER_VERSION,
-            dbSize=size,
-            dbSizeInUse=min(size, member.size_in_use()) if member.quota or size > _SMALL_STATE_BYTES else size,
+            dbSize=status.size,
+            dbSizeInUse=status.size_in_use,
             leader=status.leader,
-            raftIndex=status.commit,
-            raftTerm=self.member.term,
-            raftAppliedIndex=member.group.applied,
-            errors=errors,
-            isLearner=member.id in status.members.learners,
+            raftIndex=status.committed,
+            raftTerm=rpc.keyspace.packer.term,
+            raftAppliedIndex=status.applied,
+            errors=errors + status.errors,
+            isLearner=member.id in member.group.status().members.learners,
             storageVersion=STORAGE_VERSION,
-            dbSizeQuota=member.capacity(),
+            dbSizeQuota=status.capacity,
             downgradeInfo=etcd.DowngradeInfo(),
         )
-        return member.packer.header(overview.revision) + bytes(response.SerializeToString())
+        return rpc.keyspace.packer.header(status.revision) + bytes(response.SerializeToString())
 
     def move_leader(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Transfer leadership to another voter. Only the leader accepts this call."""
         group = self.member.group
+        if KEYSPACE_PORT in rpc.call.metadata:
+            return _PLACED_LEADERS
         if group.byzantine:
             return NO_CHOICE
         if group.role != "leader":
@@ -158,6 +157,8 @@ class Maintenance:
     def alarm(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """List, raise or clear alarms. A member without disk space raises its alarm again after it was cleared."""
         member = self.member
+        if ask.action == etcd.AlarmRequest.GET:
+            yield from catch_up_briefly(rpc)
         overview: DatabaseStatus = member.read(ReadStatus())
         header, alarm = member.packer.header(overview.revision), (ask.alarm, ask.memberID)
         raises = ask.action == etcd.AlarmRequest.ACTIVATE

@@ -16,7 +16,7 @@ from ostraka.server.process.config import parse_urls
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
-from ostraka.server.rpc.steps import CallRefused, ReadIndex, Result, Steps, Wait
+from ostraka.server.rpc.steps import CallRefused, Result, Steps, Wait
 from ostraka.server.services.cluster.member_changes import (
     BAD_URLS,
     Answer,
@@ -58,9 +58,7 @@ class Cluster:
 
     def member_list(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """List the members by id. One that has not registered yet has no name and no client URLs."""
-        if ask.linearizable:
-            yield ReadIndex()
-        return self._response(rpc)
+        return self._response(rpc, (yield from rpc.keyspace.members(rpc, ask.linearizable)))
 
     def _change(self, make: MakeChange, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Change the members."""
@@ -80,13 +78,12 @@ class Cluster:
 
         rpc.writes = True
         try:
-            return (yield Wait(begin)) or self._response(rpc, change)
+            return (yield Wait(begin)) or self._response(rpc, known_members(member), change)
         finally:
             waiting.clear()
 
-    def _response(self, rpc: Rpc, change: MemberChange | None = None) -> Result:
+    def _response(self, rpc: Rpc, members: list[MemberInfo] | None, change: MemberChange | None = None) -> Result:
         """The response with the present members."""
-        members = known_members(self.member)
         if members is None:
             return SERVER_STOPPED
         response = METHODS[rpc.call.path].response(members=[_message(each) for each in members])
@@ -96,7 +93,7 @@ class Cluster:
             if not isinstance(change, MemberReplace):
                 added.isLearner = change.learner  # As in etcd, the reply shows the role that was requested.
             response.member.CopyFrom(added)
-        return self.member.packer.header(0) + bytes(response.SerializeToString())
+        return rpc.keyspace.packer.header(0) + bytes(response.SerializeToString())
 
     def _add(self, call: ServerCall, ask: Any, answer: Answer) -> MemberChange:
         host = self.member.host

@@ -27,6 +27,7 @@ from ostraka.server.rpc.commands import command_handler
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import Result, Steps
+from ostraka.sharding.permissions import PermissionsChanged
 from ostraka.translation.leases import grant_response, time_to_live_response
 from ostraka.translation.refusals import NO_LEADER, Refusal
 from ostraka.transport.http2.errors import Status
@@ -87,19 +88,9 @@ class KeepAlives:
     def on_message(self, message: bytes) -> None:
         """Renew a lease."""
         ask = parse_message(etcd.LeaseKeepAliveRequest, message, self.end)
-        if ask is None:
-            return
-        access, keyspace = self._member.access, self.rpc.keyspace
-        if (refusal := access.command_refusal(self._call, LeaseRevoke(ask.ID), keyspace.name)) is not None:
-            self.end(refusal)  # As in etcd, renewing a lease needs the same permission as revoking it.
-            return
-        self._pending += 1
-        if not keyspace.knows_permissions():
-            self._member.group.read_index(self._call.guarded(partial(self._repeat, message)))
-        elif self._permitted.get(ask.ID) == access.state.version:
-            self._renew(ask.ID)
-        else:
-            keyspace.check_renewal(self.rpc, ask.ID, partial(self._checked, ask.ID, access.state.version))
+        if ask is not None:
+            self._pending += 1
+            self._check(ask.ID)
         if self._is_full():
             self._call.pause()
 
@@ -124,15 +115,25 @@ class KeepAlives:
             refuse(self._call, self.rpc.tally, refusal)
             self._close()
 
-    def _repeat(self, message: bytes, error: OstrakaError | None) -> None:
-        self._pending -= 1
-        if error is not None or not self.rpc.keyspace.knows_permissions():
-            self.end(NO_LEADER)
-        elif not self._ended:
-            self.on_message(message)
+    def _check(self, lease: LeaseId, is_current: bool = False) -> None:
+        """Renew a lease if that is permitted. `is_current`: this node has just asked the members for their users."""
+        access, keyspace = self._member.access, self.rpc.keyspace
+        if (refusal := access.command_refusal(self._call, LeaseRevoke(lease), keyspace.name)) is not None:
+            self.end(refusal)  # As in etcd, renewing a lease needs the same permission as revoking it.
+        elif not keyspace.knows_permissions():
+            if is_current:
+                self.end(NO_LEADER)
+            else:
+                self._member.group.read_index(self._call.guarded(lambda _: self._check(lease, True)))
+        elif self._permitted.get(lease) == access.state.version:
+            self._renew(lease)
+        else:
+            keyspace.check_renewal(self.rpc, lease, partial(self._checked, lease, access.state.version))
 
     def _checked(self, lease: LeaseId, version: int, refused: Failure | None, error: OstrakaError | None) -> None:
-        if error is not None:
+        if isinstance(error, PermissionsChanged):
+            self._check(lease)
+        elif error is not None:
             self.end(self._member.refusal(error))
         elif refused is not None:
             self.end((refused.code, refused.message))

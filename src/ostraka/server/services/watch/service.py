@@ -82,7 +82,7 @@ class Watch:
         self.progress_interval: Final = max(progress_interval, MIN_PROGRESS_INTERVAL)
         self.streams: Final[dict[WatchStream, None]] = {}
         self.limits: Final = limits or WatchLimits()
-        self.watchers: Final = Watchers(self, self._revision(), self.limits)
+        self.watchers: Final[Watchers] = Watchers(self, self._revision(), self.limits, self._held_by_others)
         self.events_sent = 0  # Events sent so far.
         self.watch_bytes = 0  # Memory of all watches, in bytes.
         # Views of the table, by the revisions of an entry that live watches read from the history, the oldest first. A
@@ -93,6 +93,9 @@ class Watch:
         member.access.on_change.append(self._permissions_changed)
         member.on_stop.append(self._stop)
         member.watches.append(self)
+
+    def _held_by_others(self) -> int:
+        return sum([each.watchers.pending_bytes for each in self.member.watches if each is not self])
 
     def _observe(self) -> None:
         """Pass all changes of the state to `watchers` from now on."""

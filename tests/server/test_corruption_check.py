@@ -1,0 +1,73 @@
+"""Corruption checks of a sharded keyspace on data nodes. Only the members have the flags."""
+
+from functools import partial
+
+import pytest
+
+from ostraka.database import commands as c
+from ostraka.errors import Corruption
+from ostraka.model.ids import SECOND
+from ostraka.server.process.config import CorruptionChecks
+from ostraka.server.tasks.corruption_check import CorruptionCheck
+from tests.node.remote.test_torn_keyspaces import no_moves  # noqa: F401
+
+from .placed import HOLDERS, MEMBERS, SPARE, Placed, Port
+
+
+def start_checks(cluster, **times):
+    for number in MEMBERS:
+        CorruptionCheck(cluster.nodes[number].server.member, CorruptionChecks(**times), Corruption).start()
+
+
+def change_value(cluster, number, place=1):
+    cluster.wait(1)
+    table = cluster.nodes[number].host.groups[cluster.orders.data[place]].table
+    for key, row in list(table.scan(b"c", b"i")):
+        table.put(key, row.replace(b"100", b"999"))
+
+
+def failed(cluster):
+    return [number for number, node in cluster.nodes.items() if node.failures]
+
+
+def alarms(cluster):
+    return [member for _, member in cluster.nodes[1].default.query(c.ReadStatus()).alarms]
+
+
+@pytest.mark.parametrize(("number", "place"), [(4, 0), (6, 1)])
+def test_a_node_with_a_changed_value_stops_for_its_repair(number, place):
+    cluster = Placed()
+    start_checks(cluster, interval=SECOND)
+    cluster.wait(2)
+    assert not failed(cluster)
+    change_value(cluster, number, place)
+    assert cluster.until(lambda: failed(cluster), 3) == [number] and not alarms(cluster)
+    assert "of the keyspace orders" in str(cluster.nodes[number].failures[0])
+
+
+def test_a_keyspace_is_checked_after_its_own_compaction():
+    cluster = Placed()
+    start_checks(cluster, after_compaction=SECOND)
+    change_value(cluster, 5)
+    cluster.wait(3)
+    assert not failed(cluster)
+    assert Port(cluster, 1).ask("/etcdserverpb.KV/Compact", revision=2).header
+    assert cluster.until(lambda: failed(cluster)) == [5]
+
+
+def test_a_data_node_checks_its_replicas_before_it_serves():
+    cluster, serving = Placed(), []
+    change_value(cluster, 5)
+    for number in (4, 5, SPARE):
+        cluster.nodes[number].server.corruption_check.check_first(partial(serving.append, number))
+    cluster.wait(2)
+    assert serving == [SPARE, 4] and failed(cluster) == [5]
+
+
+@pytest.mark.parametrize(("groups", "alarm"), [(((4, 5), (4, 5)), 0), (((5,), HOLDERS), 5)])
+def test_no_table_is_given_up_without_a_majority_for_each_of_its_groups(groups, alarm):
+    cluster = Placed(groups)
+    change_value(cluster, 5)
+    start_checks(cluster, interval=SECOND)
+    assert cluster.until(lambda: alarms(cluster)) == [alarm] and not failed(cluster)
+    assert any("of the keyspace orders" in each.what for each in cluster.nodes[5].host.problems.values())

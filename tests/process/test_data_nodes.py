@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.harness.cluster import SERVE, Cluster, free_ports
 from tests.process.recorder import until
@@ -56,6 +57,9 @@ def test_processes_share_a_port_and_start_and_stop_together(tmp_path):
         until(lambda: has_ended(first), "the hung process is killed", cluster)
         first = second_process()
         until(lambda: "[+]processes ok" in node.fetch("/readyz?verbose")[1], "the whole server is ready", cluster)
+        drain = ["node", "drain", f"--endpoints={node.endpoint}", f"--timeout={WHILE_STARTING}"]
+        assert main([*drain, node.name]) == 0 and 'ostraka_nodes{state="active"} 0' in node.fetch("/metrics")[1]
+        assert [main([*drain, "--cancel", name]) for name in (f"{node.name}.2", node.name)] == [1, 0]
         other = subprocess.run(
             [*SERVE, *cluster.node_flags(node), *flags, f"--data-dir={tmp_path / 'other'}"],
             capture_output=True,

@@ -9,9 +9,11 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
 from ostraka import __version__
 from ostraka.api.findings import find
+from ostraka.api.monitoring import Health
 from ostraka.cli.__main__ import main
 from ostraka.client import diagnosis
 from ostraka.errors import NotSupported
@@ -105,7 +107,7 @@ def test_an_endpoint_with_the_wrong_scheme_is_reported(three: Cluster, capsys: p
 
 
 def test_members_of_different_versions_are_reported(
-    start: Start, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    start: Start, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = start(3)
     (tmp_path / "sitecustomize.py").write_text("import ostraka\nostraka.__version__ = '99.9'\n")
@@ -116,6 +118,11 @@ def test_members_of_different_versions_are_reported(
     code, shown = said(capsys, *cluster.endpoints)
     assert code == 1 and f"the nodes run ostraka {__version__} and ostraka 99.9" in shown, shown
     assert "upgrade the older nodes" in shown
+    listed, earlier = diagnosis.list_nodes, Health(has_leader=True)
+    monkeypatch.setattr(
+        diagnosis, "list_nodes", lambda client: [replace(each, health=earlier) for each in listed(client)]
+    )
+    assert "and ostraka 99.9" in said(capsys, cluster.endpoints[1])[1], "an earlier release lists no versions"
 
 
 def test_a_clone_of_the_only_member_is_found(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

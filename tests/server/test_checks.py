@@ -22,6 +22,7 @@ from ostraka.server.monitoring.records import Records
 from ostraka.server.monitoring.status import node_statuses
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process.config import BackupSettings
+from ostraka.server.process.systemd import SystemdNotifier
 from ostraka.transport.tls import Credentials, TlsConfig
 from tests.certificates import DAY, Authority
 from tests.timeouts import WHILE_STARTING
@@ -155,3 +156,23 @@ async def test_an_idle_data_node_has_no_lag_and_compacts_as_the_members_do(tmp_p
         await until(lambda: answers)
         assert group.status().commit == group.applied < member.server.group.applied
         assert "settings" not in findings(member)
+
+
+@in_loop
+async def test_a_quota_warns_before_it_refuses_puts(tmp_path):
+    async with Machines(tmp_path) as machines:
+        await (member := machines.new("m", "--quota-backend-bytes=2000000")).start()
+        async with member.client() as client:
+            while "space quota" not in member.server.host.problems:
+                await client.put("key", bytes(50_000))
+                member.server.node.monitor._checks.run(time.time())
+        assert "space" in findings(member) and "alarm" not in findings(member)
+
+
+@in_loop
+async def test_the_watchdog_is_not_fed_while_a_process_hangs():
+    notifier, sent = SystemdNotifier({"NOTIFY_SOCKET": "unused", "WATCHDOG_USEC": "1000"}), []
+    notifier.send, answers = sent.append, [True, False, False, True]
+    notifier.start_watchdog(lambda: answers and answers.pop())
+    await until(lambda: not answers)
+    assert sent == ["WATCHDOG=1"] * 2

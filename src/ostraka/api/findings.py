@@ -70,8 +70,6 @@ def find(nodes: Sequence[NodeStatus]) -> list[Finding]:
     running = [each for each in nodes if each.health or each.id in heard]
     down = [each for each in nodes if not each.health and each.id not in heard]
     reported = [finding for each in nodes for finding in each.findings]
-    if not down:  # A group only seems to lack its quorum if its nodes run, and are cut off from the answering one.
-        reported = [replace(each, outage=False) if each.kind == "quorum" else each for each in reported]
     places: dict[Finding, set[str]] = {}
     for each in (*_leader(nodes, running), *_network(running), *map(_down, down), *reported, *of_health(nodes)):
         places.setdefault(replace(each, where=()), set()).update(each.where)

@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from ostraka.api import etcd
 from ostraka.api.findings import SETTLING_TIME, find
@@ -153,10 +154,12 @@ def _ask_nodes(client: Client, members: Sequence[Any], access: Access) -> list[N
             NodeStatus(f"{each.ID:x}", each.name, "".join(each.clientURLs[:1]), votes=not each.isLearner)
             for each in members
         ]
-    unheard = [each for each in nodes if each.health is None]
+    asked = [each for each in nodes if each.health is None or not each.health.version]
     with ThreadPoolExecutor(MAX_ASKED) as threads:
-        for node, health in zip(unheard, threads.map(access.health, unheard), strict=True):
-            node.health = health
+        for node, own in zip(asked, threads.map(access.health, asked), strict=True):
+            if node.health and own:  # Earlier releases neither report these fields, nor pass them on.
+                node.health = replace(node.health, version=own.version, tolerated_faults=own.tolerated_faults)
+            node.health = node.health or own
     return nodes
 
 

@@ -4,13 +4,14 @@ from collections import Counter
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from ostraka.database import commands as c
 from ostraka.database.cluster import keyspaces, nodes, placement
 from ostraka.database.digest import TrackedTable
 from ostraka.model.placement import MAX_GROUPS, ReplicaState
-from ostraka.node.placement.findings import problems
-from ostraka.node.placement.overview import Contact, GroupUsage, NodeView, Overview
+from ostraka.node.placement.findings import missing_replicas, problems
+from ostraka.node.placement.overview import Contact, GroupUsage, NodeView, Overview, present_nodes
 from ostraka.node.placement.planner import GROWTH_BYTES, MAX_TRANSFERS, first_nodes, obstacles, plan
 from ostraka.storage.table.memory_store import MemoryStore
 
@@ -53,11 +54,10 @@ class Catalog:
 
     def overview(self):
         views, counts, placements = {}, self.counts, placement.known(self.table.table)
-        for node in nodes.known(self.table.table):
-            if node.state is not c.NodeState.REMOVED:
-                size = counts[node.id] * self.size
-                room = max(self.capacity.get(node.id, 1 << 50) - size, 0)
-                views[node.id] = NodeView(node, self.contact.get(node.id, Contact.ALIVE), 0, size, room)
+        for node in present_nodes(nodes.known(self.table.table)):
+            size = counts[node.id] * self.size
+            room = max(self.capacity.get(node.id, 1 << 50) - size, 0)
+            views[node.id] = NodeView(node, self.contact.get(node.id, Contact.ALIVE), 0, size, room)
         usage = {group: GroupUsage(each.leader, self.size) for group, each in placements.groups.items()}
         return Overview(views, keyspaces.known(self.table.table), placements, usage)
 
@@ -291,3 +291,32 @@ def test_a_dead_data_node_is_a_problem_until_it_is_removed():
     assert "n1" in problem.what and "ostraka node remove" in problem.advice
     catalog.set_state(1, c.NodeState.REMOVED)
     assert not [*problems(catalog.overview())]
+
+
+def test_a_server_drains_with_all_its_processes():
+    catalog = Catalog("abc").create(2)
+    catalog.set_state(3, c.NodeState.DRAINING)
+    catalog.join("c", machine=3)
+    catalog.join("a")
+    catalog.settle()
+    assert set(catalog.counts) == {1, 2, 5}
+
+
+def test_a_full_disk_gives_no_replica_to_another_process_on_it():
+    catalog = Catalog("abc").create(1)
+    catalog.join("c", machine=3)
+    catalog.join("a")
+    overview, sizes = catalog.overview(), {3: 1000, 4: 0}
+    for sharing, target in (({}, 4), (sizes, 5)):
+        for node, size in sizes.items():
+            overview.nodes[node] = replace(overview.nodes[node], size=size, room=50, sharing=sharing)
+        assert plan(overview)[0].nodes == (1, 2, target)
+
+
+def test_replicas_are_missing_also_if_there_is_no_machine_for_them():
+    catalog = Catalog("abc").create(1)
+    catalog.set_state(3, c.NodeState.REMOVED)
+    catalog.settle()
+    assert missing_replicas(catalog.overview()) == {2: 1}
+    assert [each.what for each in problems(catalog.overview())] == ["replicas are missing in the keyspace orders"]
+    assert not [*problems(Catalog("a").create(1).overview())], "a single server promises no redundancy"

@@ -171,7 +171,7 @@ def test_buckets_have_metrics(cluster: Cluster) -> None:
         for number in range(3):  # Each object has read nothing, so it adds a sibling.
             client.bucket("notes").change(b"key", etcd.BucketOperation(assign=b"%d" % number), b"")
         client.bucket("notes").register("key").siblings()
-    page = cluster.nodes[0].fetch("/metrics")[1]
+    page = "".join(node.fetch("/metrics")[1] for node in cluster.nodes)
     assert "\nostraka_bucket_tombstones " in page and "\nostraka_bucket_siblings 3" in page
 
 

@@ -164,7 +164,7 @@ async def test_a_quota_warns_before_it_refuses_puts(tmp_path):
         await (member := machines.new("m", "--quota-backend-bytes=2000000")).start()
         async with member.client() as client:
             while "space quota" not in member.server.host.problems:
-                await client.put("key", bytes(50_000))
+                await client.put(f"key {member.server.group.applied}", bytes(50_000))
                 member.server.node.monitor._checks.run(time.time())
         assert "space" in findings(member) and "alarm" not in findings(member)
 

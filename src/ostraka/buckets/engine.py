@@ -33,7 +33,7 @@ class BucketStatus(msgspec.Struct, frozen=True):
     handed_over: bool  # All owners have their data, so `Ring.before` can be emptied.
     hints: int  # Writes that are kept for other members.
     hint_bytes: int
-    siblings: int  # The largest number of siblings that a read has found since the start.
+    siblings: int  # The largest number of siblings that a recent read has found.
     tombstones: int  # Deleted keys whose owners have not all confirmed the deletion.
     repair_lag: int  # Nanoseconds since the oldest complete comparison of a partition with all its owners.
     unreachable: tuple[NodeId, ...]  # The members of the ring that it can't reach.
@@ -89,7 +89,7 @@ class BucketEngine(BucketReplica):
             handed_over=self._all_have_handed_over(),
             hints=self.hints.count,
             hint_bytes=self.hints.size,
-            siblings=self.siblings,
+            siblings=self.siblings if self.now < self.siblings_until else 0,
             tombstones=self.data.tombstones,
             repair_lag=self._repair_lag(),
             unreachable=tuple([each for each in self.ring_members() if not self.is_reachable(each)]),

@@ -16,9 +16,11 @@ from ostraka.buckets.serving.quorum_reads import QuorumRead, Reply
 from ostraka.buckets.sessions import after_seeing
 from ostraka.buckets.state.data import digest_of, merged
 from ostraka.buckets.values import is_deleted, value
-from ostraka.model.buckets import Bucket
+from ostraka.model.buckets import Bucket, ValueType
 from ostraka.model.events import Message
-from ostraka.model.ids import NodeId
+from ostraka.model.ids import SECOND, NodeId
+
+SIBLINGS_REPORT_TIME: Final = 900 * SECOND  # The time for which the status shows a read with many siblings.
 
 
 def begin(replica: BucketReplica, bucket: Bucket, request: Get, reply: Reply) -> None:
@@ -76,7 +78,14 @@ class _Reading(QuorumRead):
             return Found(None, Seen({}), session or Session())
         session = after_seeing(session, self._bucket.number, self._partition, row, self._replica.data.deleted)
         found = None if is_deleted(row.cell) else value(self._bucket.type, row.cell)
+        if self._bucket.type is ValueType.MULTI_VALUE_REGISTER and isinstance(found, tuple):
+            self._note_siblings(len(found))
         return Found(found, Seen(row.cell.context), session)
+
+    def _note_siblings(self, count: int) -> None:
+        replica = self._replica
+        if count >= replica.siblings or replica.now >= replica.siblings_until:
+            replica.siblings, replica.siblings_until = count, replica.now + SIBLINGS_REPORT_TIME
 
 
 def on_read(replica: BucketReplica, sender: NodeId, message: Read) -> None:

@@ -131,3 +131,11 @@ def test_the_first_process_of_a_machine_is_removed_last():
         world.drain(name)
     assert "first remove a.2" in world.remove("a")[1]
     assert world.remove("a.2").removed and world.remove("a").removed
+
+
+def test_a_server_drains_only_if_other_machines_can_take_the_replicas_of_all_its_processes():
+    world = NodesWorld()
+    world.execute(c.AddNode(c.Node(104, "n103.2", (), (), "z103", 103)))
+    for member in (ME, OTHER):
+        world.drain(f"{member:x}")
+    assert "too few machines" in world.drain("n103")[1] and world.drain("n103.2").id == 104

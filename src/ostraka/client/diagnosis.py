@@ -32,6 +32,7 @@ from ostraka.transport.http2 import PREFACE, frames
 MAX_ASKED: Final = 8
 """Maximum number of nodes that are asked for their metrics at the same time."""
 
+_STATUS: Final = "/etcdserverpb.Maintenance/Status"
 _PLAIN: Final = re.compile(r"^(\w+) (\d+(?:\.\d+)?(?:e\+\d\d)?)$", re.MULTILINE)
 _ALARMS: Final = re.compile(r'^etcd_debugging_server_alarms\{.*alarm_type="(\w+)".*\} 1\.0$', re.MULTILINE)
 _LINKS: Final = re.compile(r'^ostraka_link_works\{From="(\w+)"\} (\d)', re.MULTILINE)
@@ -86,7 +87,7 @@ def _examine(endpoint: str, open_client: Callable[[str], Client], timeout: float
         if problem := find_protocol_problem(endpoint, timeout):
             return problem
         with open_client(endpoint) as client:
-            return client.call("/etcdserverpb.Maintenance/Status", etcd.StatusRequest(), None, ((DATA_NODE, "own"),))
+            return client.call(_STATUS, etcd.StatusRequest(), None, ((DATA_NODE, "own"),))
     except TlsError as error:
         return "it can't be reached with TLS", str(error).partition(f"{endpoint}: ")[2]
     except (Unauthenticated, PermissionDenied) as error:
@@ -150,10 +151,8 @@ def _ask_nodes(client: Client, members: Sequence[Any], access: Access) -> list[N
     try:
         nodes = list_nodes(client)
     except NotSupported:  # etcd, or an early release.
-        nodes = [
-            NodeStatus(f"{each.ID:x}", each.name, "".join(each.clientURLs[:1]), votes=not each.isLearner)
-            for each in members
-        ]
+        status = client.call(_STATUS, etcd.StatusRequest())
+        return [_without_reports(each, status, access) for each in members]
     asked = [each for each in nodes if each.health is None or not each.health.version]
     with ThreadPoolExecutor(MAX_ASKED) as threads:
         for node, own in zip(asked, threads.map(access.health, asked), strict=True):
@@ -161,6 +160,15 @@ def _ask_nodes(client: Client, members: Sequence[Any], access: Access) -> list[N
                 node.health = replace(node.health, version=own.version, tolerated_faults=own.tolerated_faults)
             node.health = node.health or own
     return nodes
+
+
+def _without_reports(member: Any, status: Any, access: Access) -> NodeStatus:
+    """A member by its metrics. Those may be at another port, and lack the alarms, so any member's status helps out."""
+    node = NodeStatus(f"{member.ID:x}", member.name, "".join(member.clientURLs[:1]), votes=not member.isLearner)
+    if status.header.member_id == member.ID or (node.url and answers(node.url, access.timeout)):
+        health = access.health(node) or Health(has_leader=status.leader != 0, version=f"etcd {status.version}")
+        node.health = replace(health, alarms=tuple(re.findall(r"alarm:(\w+)", " ".join(status.errors))))
+    return node
 
 
 def _closed_ports(members: Sequence[Any], timeout: float) -> Iterator[Finding]:

@@ -19,6 +19,7 @@ import sys
 from contextlib import suppress
 from subprocess import Popen
 from typing import Final
+from urllib.parse import quote
 
 from msgspec.structs import replace
 
@@ -133,7 +134,9 @@ class Processes:
         try:
             for each in self._configs:
                 if not (each.data_dir / REMOVED_FILE).exists() and not is_new(each):  # A new one has no replicas.
-                    await fetch_page(self._member, self._network, str(each.process), "/readyz")
+                    await fetch_page(
+                        self._member, self._network, str(each.process), f"/readyz?keyspace={quote(keyspace)}"
+                    )
         except OSError as error:
             return f"{each.name} is not ready: {error}"
         return ""

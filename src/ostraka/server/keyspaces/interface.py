@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ostraka.api.packing import Packer
@@ -241,36 +242,31 @@ class ServedKeyspaces:
 
     def __init__(self, default: ServedKeyspace, serve: Callable[[OpenKeyspace], ServedKeyspace]) -> None:
         self.default: Final = default
+        self._keyspaces: Final = default.member.keyspaces
         self._serve: Final = serve
         self._sharded: Final[dict[OpenKeyspace, ServedKeyspace]] = {}
 
     def get(self, name: str) -> ServedKeyspace | None:
         """The sharded keyspace of this name, if it is open."""
-        keyspaces = self.default.member.keyspaces
-        opened = None if keyspaces is None else keyspaces.get(name)
-        return None if opened is None else self._sharded.get(opened) or self._add(opened)
+        opened = self._keyspaces.get(name)
+        return None if opened is None else self._of(opened)
 
     def named_by(self, head: RequestHead) -> ServedKeyspace:
         return self.get(head.metadata.get(KEYSPACE, "")) or self.default
 
     def all(self) -> list[ServedKeyspace]:
         """The default keyspace, and then the others."""
-        keyspaces = self.default.member.keyspaces
-        opened = [] if keyspaces is None else keyspaces.open()
-        return [self.default, *[self._sharded.get(each) or self._add(each) for each in opened]]
+        return [self.default, *[self._of(each) for each in self._keyspaces.open()]]
 
     def observe_replicas(self, observe: Callable[[ServedKeyspace, Group], None]) -> None:
         """Call `observe` with each replica on this node, and with each later one before it applies an entry."""
         for keyspace in self.all():
             for group in keyspace.replicas():
                 observe(keyspace, group)
-        if (keyspaces := self.default.member.keyspaces) is not None:
-            keyspaces.on_opened.append(lambda opened, new: observe(self._sharded.get(opened) or self._add(opened), new))
+        self._keyspaces.on_opened.append(lambda opened, new: observe(self._of(opened), new))
 
-    def _add(self, opened: OpenKeyspace) -> ServedKeyspace:
-        def forget() -> None:
-            del self._sharded[opened]
-
-        self._sharded[opened] = self._serve(opened)
-        opened.on_deleted.append(forget)
+    def _of(self, opened: OpenKeyspace) -> ServedKeyspace:
+        if opened not in self._sharded:
+            self._sharded[opened] = self._serve(opened)
+            opened.on_deleted.append(partial(self._sharded.__delitem__, opened))
         return self._sharded[opened]

@@ -15,7 +15,7 @@ def lag(member: Member) -> str:
     """The reason why the other replicas can't rely on this node's yet; "" once all have caught up since its start."""
     if not member.host.connected and _has_data_port(member):  # Its catalog may lack replicas, too.
         return "this node reaches no other node"
-    if member.keyspaces is not None and len(member.keyspaces.open()) < len(member.keyspaces.known()):
+    if len(member.keyspaces.open()) < len(member.keyspaces.known()):
         return "this node has not opened all keyspaces yet"
     return next(filter(None, [keyspace.lag() for keyspace in member.served.all()]), "")
 
@@ -26,7 +26,7 @@ def confirm_node(member: Member, done: Callable[[str], None]) -> None:
     If a data node needed all of them, the loss of one keyspace would take the others out of their load balancer.
     """
     default, *sharded = member.served.all()
-    has_buckets = member.buckets is not None and member.buckets.known().buckets
+    has_buckets = member.buckets.known().buckets
     if not (sharded or has_buckets) or not _has_data_port(member):
         default.confirm(done)
         return

@@ -129,7 +129,6 @@ class ShardedKeyspace(ServedKeyspace):
 
     def lacks_space(self, rpc: Rpc, size: int) -> bool:
         member, keyspace = self.member, self._opened.keyspace
-        assert member.keyspaces is not None, "it has this keyspace"
         placer = member.keyspaces.placer
         if member.quota and not placer.can_move(keyspace) and member.exceeds_quota(rpc.call, size):
             return True

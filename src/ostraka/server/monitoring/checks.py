@@ -98,7 +98,7 @@ class Checks:
             yield "mirror", Problem(f"the mirror lags behind its source by over {MAX_MIRROR_LAG} s", advice)
 
     def _buckets(self) -> Problems:
-        status = self._member.buckets.status() if self._member.buckets is not None else None
+        status = self._member.buckets.status()
         if status is None:
             return
         if status.hints:

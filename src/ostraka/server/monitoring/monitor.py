@@ -144,7 +144,7 @@ class Monitor:
     def _for_data_nodes(self) -> tuple[Finding, ...] | None:
         """A member's findings, without those of the links, which each node judges itself."""
         keyspaces = self._member.keyspaces
-        if keyspaces is None or not (keyspaces.is_member and keyspaces.placer.has_data_nodes):
+        if not (keyspaces.is_member and keyspaces.placer.has_data_nodes):
             return None
         nodes = node_statuses(self._member, for_root=True)
         return (*[finding for each in nodes for finding in each.findings], *of_health(nodes))

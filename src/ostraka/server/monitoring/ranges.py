@@ -28,7 +28,7 @@ class Ranges:
         self._seen: dict[GroupId, tuple[Sequence[OwnedRange], int]] = {}  # Ranges and compaction, by local ledger.
 
     def _open(self) -> list[OpenKeyspace]:
-        return [] if self._member.keyspaces is None else self._member.keyspaces.open()
+        return self._member.keyspaces.open()
 
     def check(self) -> None:
         """Record the changes since the last call, in the keyspaces whose ledger has a replica here."""

@@ -93,12 +93,12 @@ def _findings(member: Member, nodes: Sequence[Node]) -> Iterator[Finding]:
     for node, (where, record) in zip(nodes, records, strict=True):
         reported = own_problems(member) if node.id == member.id else record.details.problems if record.details else ()
         yield from [replace(each, where=(where,)) for each in reported]
-    if member.keyspaces is not None and not member.keyspaces.is_member:
+    if not member.keyspaces.is_member:
         sources = [each for _, each in records if each.findings is not None]
         sources.sort(key=lambda each: not (each.health and each.health.has_leader))
         yield from (sources and sources[0].findings) or ()
         return
-    if nodes and member.keyspaces is not None and not member.host.suspension:  # A suspended node has no links.
+    if nodes and not member.host.suspension:  # A suspended node has no links.
         yield from problems(member.keyspaces.placer.overview())
     yield from _different_settings(records)
     yield from _different_clocks(records)

@@ -178,7 +178,7 @@ class NodeCollector(Collector):
         yield _gauge("ostraka_replicas", "Replicas of keyspaces' groups on this node.", len(groups))
         yield _gauge("ostraka_replicas_leading", "Those that lead.", sum(each.role == "leader" for each in groups))
         keyspaces = self.member.keyspaces
-        if keyspaces is None or self.member.failed or not keyspaces.is_member:
+        if self.member.failed or not keyspaces.is_member:
             return
         overview = keyspaces.placer.overview()
         placed, states = overview.placements.groups.values(), list(map(state_of, overview.nodes.values()))
@@ -225,7 +225,7 @@ class NodeCollector(Collector):
 
     def _buckets(self) -> Iterator[Metric]:
         """The replica of all buckets. A cluster without buckets has none."""
-        status = None if self.member.buckets is None else self.member.buckets.status()
+        status = self.member.buckets.status()
         if status is None:
             return
         yield _gauge("ostraka_bucket_hints", "Writes kept for members that can't be reached.", status.hints)

@@ -67,8 +67,8 @@ class Member:
         quota: int = 0,
         max_learners: int = 1,
         checks_additions: bool = True,
-        keyspaces: Keyspaces | None = None,
-        buckets: Buckets | None = None,
+        keyspaces: Keyspaces,
+        buckets: Buckets,
         start_backup: StartBackup | None = None,
         ready: bool = True,
         call_last: Callable[[Callable[[], None]], object] | None = None,
@@ -97,9 +97,9 @@ class Member:
         self.pending_calls: Final[dict[PendingCall, Instant]] = {}  # Calls with their deadlines, the earliest first.
         self.fence: Final = WriteFence(host, group, self.pending_calls)
         self.start_backup = start_backup  # None: the data is only in memory.
-        self.keyspaces = keyspaces  # The sharded keyspaces, if this cluster can have any.
+        self.keyspaces = keyspaces  # The groups of the sharded keyspaces, and their placement.
         self.watches: Final[list[Watch]] = []  # Those of each keyspace that has had any.
-        self.buckets = buckets  # None: this member can't have any.
+        self.buckets = buckets
         self.on_stop: Final[list[Callable[[], None]]] = []  # Called by `stop`, to end streams.
         self.tallies: Final[dict[str, Tally]] = {}
         self.records: Final = Records(host.timeline.name)  # `Monitor` fills them.
@@ -184,8 +184,8 @@ class Member:
         """Bytes of the files that hold live data. With a quota: of all live data, without compression."""
         # A flush can end at any moment. If the files were measured first, its rows would count in neither place.
         unflushed = self.host.store.unflushed_size() if self.quota else 0
-        keyspaces = self.keyspaces.live_size() if self.keyspaces is not None else 0
-        buckets = self.buckets.live_size() if self.buckets is not None else 0
+        keyspaces = self.keyspaces.live_size()
+        buckets = self.buckets.live_size()
         live, store = self.group.live_size() + keyspaces + buckets, self.host.store
         return store.uncompressed_size(live) + unflushed if self.quota else min(self.state_size(), live)
 
@@ -207,7 +207,7 @@ class Member:
 
     def buckets_lack_space(self, call: ServerCall, size: int) -> bool:
         """The same for a change of a bucket."""
-        if self.buckets is None or self.keyspaces is None or not self.keyspaces.placer.has_data_nodes:
+        if not self.keyspaces.placer.has_data_nodes:
             return self.lacks_space(call, size)
         return self.may_lack_space() and self.buckets.lack_space(self.full_members)
 
@@ -225,7 +225,7 @@ class Member:
 
     def may_lack_space(self) -> bool:
         """False if `lacks_space` would do nothing."""
-        return bool(self.full_members or self.quota or (self.keyspaces and self.keyspaces.placer.placements.full_nodes))
+        return bool(self.full_members or self.quota or self.keyspaces.placer.placements.full_nodes)
 
     def capacity(self) -> int:
         """The maximum size of the state in bytes: the quota, or the space on the disk if there is no quota."""

@@ -132,12 +132,12 @@ class Buckets:
         except Refused as error:
             return Status.INVALID_ARGUMENT, f"ostraka: {error}"
         before = _known(member).buckets
-        if isinstance(command, CreateBucket) and buckets is not None:
+        if isinstance(command, CreateBucket):
             yield Wait(buckets.with_session_key)
         done = yield Propose(command)
         if isinstance(done, Failure):
             return done
-        if isinstance(command, DeleteBucket) and buckets is not None:
+        if isinstance(command, DeleteBucket):
             yield Wait(partial(buckets.announce_deletion, before), has_timeout=False)
         response = b""
         if isinstance(done, BucketCreated):
@@ -194,7 +194,7 @@ class Buckets:
         clock.call_at(clock.now() + MAX_STATE_WAIT, lambda: done() if gives_up() else None)
 
     def _replica(self) -> Any:
-        status = None if self.member.buckets is None else self.member.buckets.status()
+        status = self.member.buckets.status()
         if status is None:
             return None
         return etcd.BucketReplica(
@@ -271,7 +271,7 @@ class Buckets:
             raise CallRefused(refusal or CANCELLED)
 
     def _open_bucket(self, name: str) -> Bucket | None:
-        return None if self.member.buckets is None else self.member.buckets.get(name)
+        return self.member.buckets.get(name)
 
     def _find_bucket(self, name: str) -> Steps[Bucket]:
         """Look for a bucket that this member does not know in the newest state."""
@@ -289,7 +289,6 @@ class Buckets:
         return bucket
 
     def _ask(self, call: ServerCall, request: BucketRequest, done: Callable[..., None]) -> None:
-        assert self.member.buckets is not None, "it has found the bucket"
         call.on_cancel = self.member.buckets.ask(request, done)
 
     def _get(self, bucket: Bucket, ask: Any) -> Get:
@@ -334,9 +333,9 @@ class Buckets:
             raise Refused(f"a bucket has the parts 0 to {PARTITIONS - 1}, and no part {ask.part}; nothing was done")
         limit = min(ask.limit or MAX_SCANNED_KEYS, MAX_SCANNED_KEYS)
         read = ask.read
-        if ask.complete and self.member.buckets is not None:
+        if ask.complete:
             read = self.member.buckets.backup_quorum(bucket)
-        elif read == bucket.replicas and self.member.buckets is not None:
+        elif read == bucket.replicas:
             # After the loss of a member, there may be fewer owners than replicas.
             read = self.member.buckets.owners_of(bucket)
         return Scan(bucket.number, ask.part, ask.after or None, limit, read, ask.complete, self._session(ask))
@@ -350,7 +349,7 @@ class Buckets:
             raise Refused("this session was changed: leave it empty to begin again; nothing was done")
         # Without users, all clients have the same rights. So none of them gains anything from an invented session.
         needs_check = key and self.member.access.enabled and not self._sessions.is_signed(ask.session)
-        if needs_check and buckets is not None and not buckets.has_seen(session):
+        if needs_check and not buckets.has_seen(session):
             raise Refused(
                 "this session is older than the upgrade of the cluster, so it has no signature, and this member lacks "
                 "some of its writes: leave it empty to begin again; nothing was done"
@@ -358,7 +357,7 @@ class Buckets:
         return session
 
     def _session_key(self) -> bytes:
-        return b"" if self.member.buckets is None else self.member.buckets.session_key
+        return self.member.buckets.session_key
 
     def _session_token(self, session: Session | None) -> bytes:
         return b"" if session is None else self._sessions.pack(session, 0, self._session_key())

@@ -143,7 +143,7 @@ class Keyspaces:
         member = self.member
         yield from read_index_for_root(rpc)
         require_placement(member)
-        if member.keyspaces is not None and (reason := member.keyspaces.change_refusal()):
+        if reason := member.keyspaces.change_refusal():
             return Status.FAILED_PRECONDITION, f"ostraka: {reason}"
         members = member.group.meta.members
         done = yield Propose(SetReplicas(ask.name, ask.replicas, members.voters, members.learners))
@@ -167,7 +167,6 @@ class Keyspaces:
         if isinstance(found, tuple):
             return found
         keyspace = found.sharded
-        assert member.keyspaces is not None, "it has this keyspace"
         if keyspace.checks.tears and not ask.force:
             return refusal(str(keyspace.checks.refusal()), Status.FAILED_PRECONDITION)
         overview = overview_of(member)

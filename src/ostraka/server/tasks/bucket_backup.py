@@ -60,7 +60,7 @@ class BucketBackup:
 
     def _read(self) -> None:
         buckets, number = self._member.buckets, self._bucket.number
-        if buckets is None or buckets.get(self._bucket.name) != self._bucket:
+        if buckets.get(self._bucket.name) != self._bucket:
             self._fail("the bucket was deleted during the backup")
             return
         read = buckets.backup_quorum(self._bucket)
@@ -70,7 +70,7 @@ class BucketBackup:
         if self._stopped:
             return
         if not isinstance(reply, Scanned):
-            status = None if self._member.buckets is None else self._member.buckets.status()
+            status = self._member.buckets.status()
             lost = ", ".join([f"{node:x}" for node in status.unreachable]) if status is not None else ""
             hint = (
                 f"; this member can't reach {lost}: see `ostraka bucket ring --help` if a disk is lost" if lost else ""

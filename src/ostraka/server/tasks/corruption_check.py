@@ -131,7 +131,7 @@ class CorruptionCheck:
 
     def _can_refill(self) -> bool:
         """True if the other nodes can do without this node's table, which all of its replicas share."""
-        buckets = () if self._member.buckets is None else self._member.buckets.known().buckets
+        buckets = self._member.buckets.known().buckets
         return all(each.replicas > 1 for each in buckets) and all(
             has_quorum_without(group.meta.members, group.ids.own) for group in self._host.groups.values()
         )

@@ -160,16 +160,15 @@ class DiskSpaceMonitor:
         full = tuple([each for kind, each in overview.alarms if kind == AlarmKind.NOSPACE])
         headroom = max(self._free() - self.min_free, 0)
         keyspaces = member.keyspaces
-        member.raises_alarms = keyspaces is None or keyspaces.is_member
+        member.raises_alarms = keyspaces.is_member
         said = member.id in overview.full_members if member.raises_alarms else self._was_raised
         if self._was_raised and not said:  # A client may have cleared it.
             self._refused = 0, 0
         self._was_raised = said
         reason = self._why_full(said)
-        if keyspaces is not None:
-            keyspaces.placer.reports.space = partial(self._space, 0 if reason else headroom)
-            if member.quota:
-                keyspaces.placer.reports.counted_size = member.host.store.uncompressed_size
+        keyspaces.placer.reports.space = partial(self._space, 0 if reason else headroom)
+        if member.quota:
+            keyspaces.placer.reports.counted_size = member.host.store.uncompressed_size
         if not member.raises_alarms:
             said = self._was_raised = bool(reason)
         # This member refuses puts at once. The others do so when they have applied the alarm.
@@ -211,7 +210,7 @@ class DiskSpaceMonitor:
     def _compaction(self, overview: DatabaseStatus) -> tuple[int, bool]:
         """A number that changes whenever a history is compacted, and whether compacted rows are still there."""
         keyspaces = self._member.keyspaces
-        others = [each.compaction() for each in keyspaces.open()] if keyspaces is not None else []
+        others = [each.compaction() for each in keyspaces.open()]
         return (
             max(overview.compact_revision, 0) + sum(revision for revision, _ in others),
             overview.is_sweeping or any(is_sweeping for _, is_sweeping in others),

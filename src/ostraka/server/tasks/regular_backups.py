@@ -81,10 +81,10 @@ class RegularBackups:
                 )
             # After a backup of the default keyspace, the others are due in any case.
             self._keyspace_interval = interval / SECOND / (2 if report.saved else 1)
-            if (keyspaces := self._member.keyspaces) is not None:
-                self._keyspaces = [each.name for each in keyspaces.known() if keyspaces.get(each.name)]
-            if (buckets := self._member.buckets) is not None:
-                self._buckets = [each.name for each in buckets.known().buckets]
+            self._keyspaces = [
+                each.name for each in self._member.keyspaces.known() if self._member.keyspaces.get(each.name)
+            ]
+            self._buckets = [each.name for each in self._member.buckets.known().buckets]
             counts.last_backup = time.time() - (interval / SECOND - report.next_seconds)
             self._pause = int(report.next_seconds * SECOND) + MILLISECOND
         self._save_next_keyspace()
@@ -93,7 +93,7 @@ class RegularBackups:
         """Save a backup of the next sharded keyspace, or begin with the buckets."""
         host, keyspaces = self._member.host, self._member.keyspaces
         keyspace = None
-        while keyspace is None and keyspaces is not None and self._keyspaces:
+        while keyspace is None and self._keyspaces:
             keyspace = keyspaces.get(self._keyspaces.pop())  # None: it was deleted meanwhile.
         if keyspace is None:
             self._save_next_bucket()
@@ -133,7 +133,7 @@ class RegularBackups:
         """Save a backup of the next bucket, or end the round."""
         buckets = self._member.buckets
         bucket = None
-        while bucket is None and buckets is not None and self._buckets:
+        while bucket is None and self._buckets:
             bucket = buckets.get(self._buckets.pop())  # None: it was deleted meanwhile.
         if bucket is None:
             self._done(self._pause, self._has_failed)

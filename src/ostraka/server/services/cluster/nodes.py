@@ -22,7 +22,7 @@ from ostraka.database.commands import (
     SetNodeState,
 )
 from ostraka.model.ids import SECOND, NodeId
-from ostraka.model.placement import Placements, ReplicaState
+from ostraka.model.placement import ReplicaState
 from ostraka.node.placement.findings import missing_replicas, state_of, stuck_nodes
 from ostraka.node.placement.overview import UNKNOWN_ROOM, Overview
 from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
@@ -116,7 +116,7 @@ class NodesService:
 
 def overview_of(member: Member) -> Overview:
     """The nodes and groups, as this member sees them."""
-    return Overview({}, (), Placements()) if member.keyspaces is None else member.keyspaces.placer.overview()
+    return member.keyspaces.placer.overview()
 
 
 def require_placement(member: Member) -> None:

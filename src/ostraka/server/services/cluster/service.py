@@ -112,8 +112,7 @@ class Cluster:
 
     def _remove(self, call: ServerCall, ask: Any, answer: Answer) -> MemberChange:
         change = MemberRemove(self.member.host, self.member.group, ask.ID, answer)
-        if self.member.buckets is not None:
-            change.obstacle = partial(self.member.buckets.removal_refusal, ask.ID)
+        change.obstacle = partial(self.member.buckets.removal_refusal, ask.ID)
         return change
 
     def _update(self, call: ServerCall, ask: Any, answer: Answer) -> MemberChange:

@@ -89,8 +89,8 @@ class Snapshots:
 
 def left_out(member: Member) -> tuple[tuple[str, str], ...]:
     """The metadata with the sharded keyspaces and buckets, which a backup of the default keyspace does not contain."""
-    keyspaces = ", ".join([each.name for each in member.keyspaces.known()]) if member.keyspaces else ""
-    buckets = ", ".join([each.name for each in member.buckets.known().buckets]) if member.buckets else ""
+    keyspaces = ", ".join([each.name for each in member.keyspaces.known()])
+    buckets = ", ".join([each.name for each in member.buckets.known().buckets])
     return tuple([pair for pair in ((LEFT_OUT, keyspaces), (LEFT_OUT_BUCKETS, buckets)) if pair[1]])
 
 

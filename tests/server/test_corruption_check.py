@@ -3,6 +3,7 @@
 from functools import partial
 
 import pytest
+from msgspec import msgpack
 
 from ostraka.database import commands as c
 from ostraka.errors import Corruption
@@ -71,3 +72,13 @@ def test_no_table_is_given_up_without_a_majority_for_each_of_its_groups(groups, 
     start_checks(cluster, interval=SECOND)
     assert cluster.until(lambda: alarms(cluster)) == [alarm] and not failed(cluster)
     assert any("of the keyspace orders" in each.what for each in cluster.nodes[5].host.problems.values())
+
+
+def test_rows_in_the_format_of_an_earlier_release_are_no_corruption():
+    cluster = Placed()
+    table = cluster.nodes[5].host.groups[cluster.orders.ledger].table
+    for key, row in list(table.scan(b"lg", b"lh")):
+        table.put(key, msgpack.encode(msgpack.decode(row)[:2]))
+    served = []
+    cluster.nodes[5].server.corruption_check.check_first(lambda: served.append(5))
+    assert cluster.until(lambda: served, 2) and not failed(cluster)

@@ -15,7 +15,7 @@ from zlib import crc32
 
 from ostraka.database.commands import Command, CompareStates, ReportHash, encode
 from ostraka.errors import OstrakaError, StorageError
-from ostraka.model.ids import MILLISECOND, SECOND, Duration, Index, Instant, NodeId
+from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND, Duration, Index, Instant, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request
 from ostraka.node.group import Group
@@ -23,6 +23,9 @@ from ostraka.node.host import Host
 from ostraka.sharding.commands import RequestComparison
 from ostraka.storage.table.backing import Pair, Pinned
 
+SHARDED_ROWS: Final = b"c", b"l"
+"""The compared rows of a sharded keyspace: keys, their history and their leases. The rows about transactions have
+more fields if a later release has written them, so they differ between correct replicas after an upgrade."""
 ROWS_PER_STEP: Final = 500
 BYTES_PER_STEP: Final = 1 << 20
 """Limits for the rows that are hashed in one step, which takes about a millisecond."""
@@ -87,7 +90,8 @@ class ReplicaComparison:
                 self.is_replayed = self.group.read_waiters.is_behind
                 self._hashing.add(self)
                 pinned = self.group.pin()
-                self._hash(entry.index, pinned, pinned.scan(b"\x01", None), 0)
+                rows = pinned.scan(b"\x01", None) if self.group.id == DEFAULT_GROUP else pinned.scan(*SHARDED_ROWS)
+                self._hash(entry.index, pinned, rows, 0)
             elif isinstance(notice, ReportHash) and notice.index == self.index and notice.member != self.group.ids.own:
                 self._note(notice.member, notice.hash)
 

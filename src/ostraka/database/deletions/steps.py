@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from ostraka.database import error_messages, lease, mvcc
 from ostraka.database.commands import DeleteDone, DeleteRange, Deleting, Deletion, Put, Reply, Response, TxnDone
+from ostraka.database.deletions.events import KeysDeleted
 from ostraka.database.deletions.view import VisibleTable, hidden_by, needs_copy
 from ostraka.database.digest import TrackedTable, scan_in_slices
 from ostraka.model.machine import Table
@@ -168,6 +169,13 @@ class Deletions:
                     sub += 1
 
     # The reply.
+
+    def total(self, notice: KeysDeleted) -> int | None:
+        """The number of keys that a command has deleted; None while some are hidden."""
+        if any(each.revision == notice.revision for each in self.pending):
+            return None
+        start, stop = mvcc.encode_change_id(notice.revision, 0), mvcc.encode_change_id(notice.revision + 1, 0)
+        return notice.count + sum([int(row) for _, row in self._rows.scan(b"x" + start, b"x" + stop)])
 
     def completed(self, reply: Deleting) -> Reply:
         """The reply with the full numbers of deleted keys; or the same reply while keys are hidden."""

@@ -9,6 +9,7 @@ import msgspec
 from ostraka.database import commands, commits, error_messages, mvcc, txn
 from ostraka.database.access.users import Caller
 from ostraka.database.commands import DeleteRange, Deleting, Failure, Put, Range, Reply, Txn, TxnDone
+from ostraka.database.deletions.events import MIN_KEYS_FOR_EVENT, KeysDeleted
 from ostraka.database.execution.context import Context
 from ostraka.database.results import Cost, ResultBudget
 from ostraka.model.machine import Change
@@ -71,6 +72,10 @@ def execute_txn(context: Context, command: Txn, budget: ResultBudget) -> Reply:
     if changes:
         state.revision += 1
         context.changes += changes
+    if len(changes) >= MIN_KEYS_FOR_EVENT or len(deletions.begun) > earlier:
+        count = len([each for each in changes if each.new is None])
+        if count:
+            context.notices.append(KeysDeleted(state.revision, count, context.user if context.auth.enabled else ""))
     if len(deletions.begun) > earlier and isinstance(done, TxnDone):
         return Deleting(done.revision, done, tuple([each.number for each in deletions.begun[earlier:]]))
     return done

@@ -11,6 +11,7 @@ from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.cluster.catalog import TakeWrittenKeys
 from ostraka.database.cluster.witnesses import ReadWitnesses
 from ostraka.database.commands import VERSION_12, CheckSize, Failure, Range, ReadCurrent, ReadHistory, ReadStatus, Txn
+from ostraka.database.deletions.events import KeysDeleted
 from ostraka.database.execution import keys, revisions
 from ostraka.database.execution.context import Context
 from ostraka.database.mirror.actions import ReadCoverage, ReadMirror
@@ -42,6 +43,8 @@ def answer(context: Context, query: Any) -> Any:
             return context.deletions.pending
         case commands.Deleting():
             return context.deletions.completed(query)
+        case KeysDeleted():
+            return context.deletions.total(query)
         case TakeWrittenKeys():
             written, context.tracked.written = context.tracked.written, set()
             return written

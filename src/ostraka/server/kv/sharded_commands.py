@@ -10,6 +10,7 @@ from ostraka.database.commands import (
     ClientCommand,
     Code,
     Command,
+    DeleteDone,
     DeleteRange,
     Failure,
     LeaseGrant,
@@ -20,7 +21,9 @@ from ostraka.database.commands import (
     Range,
     RegisterSession,
     Txn,
+    TxnDone,
 )
+from ostraka.database.deletions.events import MIN_KEYS_FOR_EVENT, event_text
 from ostraka.database.error_messages import PERMISSION_DENIED
 from ostraka.database.etcd_enums import PermissionKind
 from ostraka.errors import OstrakaError
@@ -31,6 +34,7 @@ from ostraka.sharding.leases import leases_of
 from ostraka.sharding.permissions import PermissionsChanged, check, permitted, permitted_before
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.steps import Work
+from ostraka.sharding.writes.interactive import Committed
 
 NOT_UPGRADED: Final = Failure(
     Code.UNIMPLEMENTED,
@@ -50,6 +54,8 @@ def work_of(
 ) -> Work[Any]:
     """The work of a command whose own keys are permitted at this version of users and roles."""
     work = _work_of(rpc.sharded, command, version, session)
+    if isinstance(command, DeleteRange | Txn):
+        work = recording_deletions(rpc, caller, work)
     if caller is None and rpc.sharded.coordinator.is_upgraded():
         return work
     if isinstance(command, LeaseTimeToLive):
@@ -77,6 +83,23 @@ def _work_of(keyspace: OpenKeyspace, command: Command, version: int, session: Se
             return permitted_before(ledger, version, propose(ledger, BeginSession(command.nonce)))
         case _:
             raise AssertionError(f"not a command for a sharded keyspace: {command}")
+
+
+def recording_deletions(rpc: Rpc, caller: Caller | None, work: Work[Any]) -> Work[Any]:
+    """Run a command or a commit, and record an event if it has deleted many keys."""
+    done = yield from work
+    count = _deleted_keys(done)
+    if count >= MIN_KEYS_FOR_EVENT:
+        revision = done.timestamp if isinstance(done, Committed) else done.revision
+        text = event_text(rpc.sharded.keyspace.name, count, caller.user if caller else "", revision)
+        rpc.member.host.timeline.record("deletion", text)
+    return done
+
+
+def _deleted_keys(done: object) -> int:
+    if isinstance(done, TxnDone):
+        return sum([_deleted_keys(each) for each in done.responses])
+    return done.deleted if isinstance(done, (DeleteDone, Committed)) else 0
 
 
 def using_leases(

@@ -18,7 +18,7 @@ from ostraka.database.commands import VERSION_12, DeleteRange, Failure, Range, R
 from ostraka.database.error_messages import EMPTY_KEY, LEASE_NOT_FOUND, NO_TRANSACTIONS_YET
 from ostraka.errors import LeaseNotFound, OutcomeUnknown
 from ostraka.server.kv.sharded import coordinate
-from ostraka.server.kv.sharded_commands import caller_of, using_leases
+from ostraka.server.kv.sharded_commands import caller_of, recording_deletions, using_leases
 from ostraka.server.rpc.calls import Rpc, parse_message
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
@@ -213,7 +213,7 @@ def _commit_work(rpc: Rpc, ask: CommitFields, version: int) -> Work[Committed | 
         work = commit_and_end(coordinator.ledger, ask.request, work)
     elif ask.reservation:
         work = end_and_commit(coordinator, ask.reservation, ask.request, ask.revision, work)
-    work = permitted(coordinator.ledger, version, work)
+    work = recording_deletions(rpc, caller_of(rpc), permitted(coordinator.ledger, version, work))
     leases = {each.value.lease for each in ask.writes if isinstance(each, Write) and isinstance(each.value, Leased)}
     return using_leases(rpc, caller_of(rpc), tuple(sorted(leases)), work) if leases else work
 

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from ostraka.database import commands
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import DatabaseStatus, Node, NodeState
+from ostraka.database.deletions.events import MIN_KEYS_FOR_EVENT, KeysDeleted, event_text
 from ostraka.model.ids import Epoch, GroupId, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
@@ -51,6 +52,7 @@ class Changes:
         self._leader: tuple[NodeId, Epoch] = (0, 0)
         self._led: dict[GroupId, Epoch] = {}  # The groups of keyspaces that this node leads.
         self._snapshots = 0
+        self._deletions: list[KeysDeleted] = []  # They wait until their keys are counted.
         member.group.notice_observers.append(self._applied)
 
     def check(self, nodes: Sequence[Node], status: DatabaseStatus) -> None:
@@ -58,6 +60,16 @@ class Changes:
         self.check_leader()
         self._check_facts(nodes, status)
         self._check_groups()
+        self._check_deletions()
+
+    def _check_deletions(self) -> None:
+        waiting, self._deletions = self._deletions, []
+        for each in waiting:
+            count = self._member.group.query(each)
+            if count is None:
+                self._deletions.append(each)
+            elif count >= MIN_KEYS_FOR_EVENT:
+                self._timeline.record("deletion", event_text("", count, each.user, each.revision))
 
     def _check_facts(self, nodes: Sequence[Node], status: DatabaseStatus) -> None:
         before, group = self._facts, self._member.group
@@ -100,8 +112,10 @@ class Changes:
             self._timeline.record("snapshot", f"{own} has installed {snapshots} to catch up")
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
-        for notice in outcome.notices:
-            if type(notice) in USER_EVENTS and self._member.ready and entry.index > self._replayed:
+        for notice in outcome.notices if self._member.ready and entry.index > self._replayed else ():
+            if isinstance(notice, KeysDeleted):
+                self._deletions.append(notice)
+            elif type(notice) in USER_EVENTS:
                 self._timeline.record("user", USER_EVENTS[type(notice)].format(notice))
 
     def _node_facts(self, nodes: Sequence[Node]) -> Iterator[Fact]:

@@ -69,6 +69,15 @@ class Committed(NamedTuple):
     """The result of an interactive transaction."""
 
     timestamp: Timestamp
+    deleted: int = 0  # The number of deleted keys, if this call has counted them.
+
+
+class _Writes(NamedTuple):
+    """The effect of all writes of a transaction."""
+
+    values: dict[bytes, Value]  # The last value of each key; None: it is deleted.
+    deletions: Sequence[DeletedRange]  # Deleted ranges with many keys, which `values` omits.
+    omitted: int  # The number of these keys.
 
 
 class Committer:
@@ -122,12 +131,12 @@ class Committer:
         start = read_at or snapshot.timestamp
         first_start = min(first_start or start, start)  # The ledger would never forget a request from the future.
         locked = dict.fromkeys(reads)
-        deletions: list[DeletedRange] = []
-        values = yield from self._last_writes(snapshot, start, writes, locked, deletions)
-        if values == COMPACTED:
+        found = yield from self._last_writes(snapshot, start, writes, locked)
+        if found == COMPACTED:
             return (yield from self._earlier_result(request, start, first_start, TooLate()))
-        if isinstance(values, Failure):
-            raise Refused(values.message)
+        if isinstance(found, Failure):
+            raise Refused(found.message)
+        values, deletions = found.values, found.deletions
         if not (values or deletions) and (
             read_at or not writes
         ):  # A range that is empty in an old snapshot may have keys by now.
@@ -155,7 +164,7 @@ class Committer:
                 commit = self._memory.run(partial(with_room_for, changes, commit))
             done = yield from commit
             timestamp = done.timestamp
-            return done
+            return Committed(timestamp, found.omitted + list(values.values()).count(None))
         finally:
             for key in entered:
                 self._attempts.queues.leave(
@@ -201,12 +210,8 @@ class Committer:
         start: Timestamp,
         writes: Iterable[Write | DeleteRange],
         locked: dict[KeyRange, None],
-        deletions: list[DeletedRange],
-    ) -> Work[dict[bytes, Value] | Failure]:
-        """The last value of each written key; None: it is deleted. Adds the ranges that it has to read to `locked`.
-
-        If the deleted ranges have many keys, it adds them to `deletions`, and omits their keys.
-        """
+    ) -> Work[_Writes | Failure]:
+        """Combine the writes. Adds the ranges that it has to read to `locked`."""
         values: dict[bytes, Value] = {}
         order, ranges = SortedKeys(values), []
         for write in writes:
@@ -218,16 +223,16 @@ class Committer:
                 for key in order.between(*ranges[-1]):
                     del values[key]
         if not ranges:
-            return values
+            return _Writes(values, (), 0)
         locked.update(dict.fromkeys(ranges))
         deleted = yield from self._memory.run(partial(self._keys_in, snapshot, start, ranges))
         if isinstance(deleted, Failure):
             return deleted
         is_large = len(deleted) - len(ranges) > footprints.MAX_LISTED_KEYS and len(ranges) < footprints.MAX_PIECES // 2
         if is_large and self._attempts.knows(VERSION_13):
-            deletions += [DeletedRange(keys) for keys in merged(ranges)]
-            return values
-        return {**dict.fromkeys(deleted), **values}
+            omitted = len([key for key in deleted if key not in values])
+            return _Writes(values, [DeletedRange(keys) for keys in merged(ranges)], omitted)
+        return _Writes({**dict.fromkeys(deleted), **values}, (), 0)
 
     def _keys_in(
         self, snapshot: Snapshot, at: Timestamp, ranges: Iterable[KeyRange], share: Share

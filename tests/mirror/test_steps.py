@@ -60,13 +60,18 @@ class Mirror(LocalDatabase):
     @property
     def status(self):
         compacted = self.ask(c.ReadStatus()).compact_revision
-        return etcd.MirrorStatus(phase=self.ask(a.ReadMirror()).phase, compact_revision=compacted)
+        return etcd.MirrorStatus(
+            phase=self.ask(a.ReadMirror()).phase, compact_revision=compacted, command_version=c.COMMAND_VERSION
+        )
 
     async def send(self, action):
         self.steps_until_crash -= 1
         if self.steps_until_crash == 0:
             raise InterruptedError
         assert self.step(action) == c.Done()
+
+    async def range(self, key, **fields):
+        return self.read(key=key, **fields)
 
     async def pages(self):
         yield b"", b"", self.read(**ALL)

@@ -9,7 +9,7 @@ from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.database import commands as c
 from ostraka.model.requests import Request
-from ostraka.server.kv.default import DELETION_CHECK_INTERVAL
+from ostraka.server.kv.deletions import DELETION_CHECK_INTERVAL
 from ostraka.server.services.locks import election
 from ostraka.server.tasks.deletion_sweeper import DeletionSweeper
 from ostraka.server.tasks.key_count import KeyCount

@@ -84,11 +84,14 @@ def pack_found_key(pair: KeyValueLike, header: bytes = b"") -> bytes:
     return b"".join((header, *_key_value_field(b"\x12", pair), b" \x01"))
 
 
-def pack_more_keys(pairs: Iterable[KeyValueLike]) -> bytes:
-    """Pack more keys to append to an `etcdserverpb.RangeResponse` that is too large to be packed at once."""
+def pack_more_keys(pairs: Iterable[KeyValueLike], tag: bytes = b"\x12") -> bytes:
+    """Pack more keys to append to an `etcdserverpb.RangeResponse` that is too large to be packed at once.
+
+    `tag`: that of the field with the keys, for another kind of response.
+    """
     parts: list[bytes] = []
     for pair in pairs:
-        parts += _key_value_field(b"\x12", pair)
+        parts += _key_value_field(tag, pair)
     return b"".join(parts)
 
 

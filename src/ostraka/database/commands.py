@@ -1065,13 +1065,13 @@ class Deletion(msgspec.Struct, frozen=True, array_like=True, gc=False):
     revision: int
     number: int  # Its position among the `DeleteRange`s that its command has executed.
     start: bytes
-    stop: bytes
+    stop: bytes  # Empty, in a sharded keyspace: no end.
     lease: int = 0  # It hides only the keys of this lease; 0: all.
     removed: int = 0  # The number of keys that were hidden, and are removed now.
 
     def overlaps(self, start: bytes, stop: bytes | None) -> bool:
         """True if it may hide keys between these two. None as `stop` means no end."""
-        return start < self.stop and (stop is None or self.start < stop)
+        return (start < self.stop or not self.stop) and (stop is None or self.start < stop)
 
 
 class DatabaseStatus(msgspec.Struct, frozen=True, gc=False):

@@ -340,7 +340,8 @@ def delete_row(table: Table, present: bytes, revision: int, sub: int) -> KeyValu
     """Delete the key with this present row. Returns its pair."""
     old = decode_pair(present)
     row = deletion_row(old.key, present, revision, sub)
-    lease.move_key(table, old.key, old.lease, 0)
+    if old.lease:
+        lease.move_key(table, old.key, old.lease, 0)
     table.delete(b"c" + old.key)
     table.put(b"d" + old.key, row)
     table.put(b"h" + change_id_of(row), row)

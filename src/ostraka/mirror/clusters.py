@@ -236,7 +236,7 @@ class Target(Side):
     async def send(self, action: Action) -> None:
         """Send an action, in as many steps as it needs. After an error, only `begin` continues."""
         data = memoryview(encode(action))
-        # The last step executes all parts at once, which takes many seconds for the revision of a large deletion.
+        # The last step executes all parts at once, which takes many seconds for a very large revision.
         last_timeout = self.calls.timeout * (1 + len(data) // PART_BYTES)
         async with self._sending:
             if self._is_interrupted:  # The mirror might take the next step for a repetition, or for another part.

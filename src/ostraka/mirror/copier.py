@@ -23,6 +23,7 @@ from ostraka.database.mvcc import OPEN_END
 from ostraka.errors import Compacted, Conflict, NoSpace, NotExecuted, NotSupported, OstrakaError, Refused, TooLarge
 from ostraka.mirror import snapshots
 from ostraka.mirror.clusters import FIRST_KEY, Source, Target
+from ostraka.mirror.deletions import send_changes
 
 POLL_INTERVAL = 1.0  # Seconds between two reports of the lag, and at least between two reads of leases and users.
 POLL_PAUSE_FACTOR: Final = 4  # After a slow poll, the pause is this multiple of its duration.
@@ -232,7 +233,7 @@ class Copier:
         for batch in snapshots.batches(pairs):
             # Known leases are read, too: a client may have granted the same id again, with another TTL.
             await self._copy_ttls({pair.lease for pair in batch if pair.lease})
-            await self.target.send(Append(batch))
+            await send_changes(self.target, Append(batch))
             if self.changed_keys is not None:
                 self.changed_keys.update(pair.key for pair in batch)
             self._copied = batch[-1].mod_revision

@@ -20,6 +20,7 @@ from ostraka.database.mirror.actions import Load, Loaded, Phase, SetLeases, SetU
 from ostraka.database.mirror.steps import OTHER_HISTORY
 from ostraka.errors import NotExecuted, Refused
 from ostraka.mirror.clusters import Source, Target
+from ostraka.mirror.deletions import send_changes
 
 BATCH_CHANGES: Final = 500  # Changes or leases in one action, unless one revision has more.
 BATCH_BYTES: Final = 256 << 10  # Size of keys and values after which an action ends with its revision.
@@ -93,7 +94,7 @@ async def load(snapshot: SourceSnapshot, target: Target) -> None:
     # The true revisions of these deletions are compacted. So no client can read that they have another one here.
     deletions = [KeyValue(key, 0, present + 1, 0, b"") for key in deleted]
     for part in batches(chain(deletions, await snapshot.pairs_after(present))):
-        await target.send(Load(part, snapshot.compact_revision))
+        await send_changes(target, Load(part, snapshot.compact_revision))
     await target.send(Loaded(snapshot.revision, snapshot.compact_revision))
 
 

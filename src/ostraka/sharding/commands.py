@@ -966,6 +966,12 @@ class ListPrepared(msgspec.Struct, frozen=True, gc=False):
     """List the transactions with locks in a data group, the oldest first. Answer: a tuple of `TxnId`."""
 
 
+class ReadRemoval(msgspec.Struct, frozen=True, gc=False):
+    """Read a transaction's remaining `DeletedRange`s in a local replica. They are empty while it has other locks."""
+
+    txn: TxnId
+
+
 class HasLocks(msgspec.Struct, frozen=True, gc=False):
     """Look up whether a transaction has locks in a data group. Answer: True or False."""
 

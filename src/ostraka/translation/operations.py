@@ -7,10 +7,10 @@ type gets an unknown target.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from typing import Any, Final
 
-from ostraka.api.packing import Packer
+from ostraka.api.packing import Packer, pack_more_keys
 from ostraka.database.commands import (
     Compare,
     DeleteDone,
@@ -129,6 +129,26 @@ def txn_response(packer: Packer, done: TxnDone) -> bytes:
     """The encoded `etcdserverpb.TxnResponse`."""
     return packer.txn_response(done.revision, done.succeeded, [_response_op(each) for each in done.responses])
 
+
+def response_in_steps(packer: Packer, done: DeleteDone | TxnDone, pause: object) -> Generator[Any, Any, bytes]:
+    """The same as `delete_response` or `txn_response`, but it yields `pause` between the parts of many deleted keys."""
+    if isinstance(done, DeleteDone):
+        parts = [packer.delete_response(done.revision, done.deleted, done.previous[:PAIRS_PER_STEP])]
+        for first in range(PAIRS_PER_STEP, len(done.previous), PAIRS_PER_STEP):
+            yield pause
+            parts.append(pack_more_keys(done.previous[first : first + PAIRS_PER_STEP], b"\x1a"))
+        return b"".join(parts)
+    responses = []
+    for each in done.responses:
+        if isinstance(each, DeleteDone):
+            packed = yield from response_in_steps(_NESTED, each, pause)
+            responses.append((b"\x1a", packed))
+        else:
+            responses.append(_response_op(each))
+    return packer.txn_response(done.revision, done.succeeded, responses)
+
+
+PAIRS_PER_STEP: Final = 500
 
 _NESTED: Final = Packer(0, 0, 0)
 """The packer for the responses to a transaction's operations. Their headers have no field but the revision, and the

@@ -34,6 +34,7 @@ from ostraka.database.mirror import actions
 from ostraka.database.mirror.actions import OPEN, Action, Phase
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, Refused
 from ostraka.mirror.clusters import Target
+from ostraka.mirror.deletions import send_changes
 from ostraka.mirror.snapshots import SourceSnapshot, batches, send_leases
 from ostraka.model.placement import DEFAULT_REPLICAS, MAX_GROUPS
 from ostraka.server.services.keyspaces import MAX_FIRST_GROUPS
@@ -127,7 +128,8 @@ class Restore:
         wait_for(self._client, send_leases(self._target, self._backup.ttls, []))
         for pairs in batches(snapshot.pairs()):
             if missing := [pair for pair in pairs if pair.mod_revision > self._target.revision]:
-                self._send(actions.Load(missing, snapshot.compact_revision))
+                load = actions.Load(missing, snapshot.compact_revision)
+                wait_for(self._client, send_changes(self._target, load, keeps_history=False))
             progress.advance(len(pairs))
 
     def _load_keyspace(self, part: Part, path: Path, progress: Progress) -> None:

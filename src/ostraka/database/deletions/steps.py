@@ -89,6 +89,12 @@ class Deletions:
         last = next(lease.attached_keys(self.table, ended, start, reverse=True))
         self._begin(Deletion(revision, 0, start, last + b"\0", ended))
 
+    def hide(self, deletion: Deletion) -> None:
+        """Copy the deletion of another cluster. Its revision must have a change already."""
+        while len(self.pending) >= MAX_DELETIONS:
+            self.step()
+        self._begin(deletion)
+
     def _begin(self, deletion: Deletion) -> None:
         self.begun.append(deletion)
         self._tracked.put(b"y" + _id(deletion), _encode(deletion))
@@ -137,7 +143,8 @@ class Deletions:
         """Remove the hidden keys with these present rows. The deletion then continues at `rest`."""
         tracked = self._tracked
         for sub, row in enumerate(rows, self._next_change(deletion.revision)):
-            tracked.track(b"h" + mvcc.encode_change_id(deletion.revision, sub))  # It is not at the history's end.
+            if tracked.previous_rows is not None:  # The digest finds only the new rows at the history's end.
+                tracked.track(b"h" + mvcc.encode_change_id(deletion.revision, sub))
             self.removed.append(mvcc.delete_row(self._rows, row, deletion.revision, sub).key)
         after = replace(deletion, start=rest, removed=deletion.removed + len(rows))
         if rest < deletion.stop:

@@ -119,6 +119,8 @@ class VisibleTable(VisibleRows):
 
     def put(self, key: bytes, value: bytes) -> None:
         self._table.put(key, value)
+        if key[:1] == b"c" and needs_copy(self._deletions, key[1:]):
+            self._table.put(b"e" + key[1:], value)
 
     def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:
         self._table.append_with_copy(key, copy, value, summary)

@@ -56,7 +56,7 @@ class Context:
         self.consent = Consent(self.tracked)
         self.witnesses = Witnesses(self.tracked, self.leases, self.consent)
         self.auth.visible_rows = partial(getattr, self.deletions, "table")
-        self.mirror = MirrorSteps(self.tracked, self.state, self.leases, self.auth)
+        self.mirror = MirrorSteps(self.tracked, self.state, self.leases, self.auth, self.deletions)
         self.application = None if make_application is None else make_application(self.tracked, byzantine)
         self.handlers: dict[type[Command], Handler] = {}  # Set by `handlers.choose`.
         self.client_handlers: dict[type[Command], Handler] = {}  # For commands whose permissions have been checked.

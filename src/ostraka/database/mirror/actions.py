@@ -14,6 +14,8 @@ from ostraka.database.commands import MAX_RAISED_REVISION, KeyValue, LeaseId, Un
 MAX_ACTION_BYTES: Final = 256 << 20
 """Maximum size of an action, and so of one revision's changes. Each member decodes it at once."""
 
+MAX_DELETED_RANGES: Final = 128
+
 MIRROR_KEY: Final = b"ps"
 """The row with the `MirrorState`."""
 
@@ -150,6 +152,16 @@ class ReportNotCopied(Action, frozen=True, tag=12):
     parts: list[str]
 
 
+class WithDeletions(Action, frozen=True, tag=13):
+    """Execute an action whose last revision also deletes these ranges, in steps. Since version 13.
+
+    Each has the `start`, `stop` and `lease` of a `Deletion`, and none of the action's keys of that revision.
+    """
+
+    action: Append | Load
+    ranges: Annotated[list[tuple[bytes, bytes, LeaseId]], msgspec.Meta(max_length=MAX_DELETED_RANGES)]
+
+
 class LoadObjects(Action, frozen=True, tag=20):
     """Store all rows of a backup's replicated objects. It is one action, since a member can't start with a part."""
 
@@ -175,6 +187,7 @@ decode_action: Final[Callable[[bytes], Action]] = msgspec.msgpack.Decoder(
     | Finish
     | FailOver
     | ReportNotCopied
+    | WithDeletions
     | LoadObjects
     | Restored
 ).decode

@@ -22,6 +22,7 @@ from ostraka.database.commands import (
     VERSION_13,
     Code,
     Command,
+    Deletion,
     Failure,
     ForServer,
     ForUser,
@@ -32,6 +33,7 @@ from ostraka.database.commands import (
     Txn,
     encode,
 )
+from ostraka.database.deletions.steps import Deletions
 from ostraka.database.digest import TrackedTable
 from ostraka.database.mirror import actions
 from ostraka.database.mirror.actions import CLOSED, OPEN, Action, MirrorState, Phase
@@ -96,7 +98,10 @@ def stored_state(table: TableView) -> MirrorState:
 class MirrorSteps:
     """The part of a database that a copier changes."""
 
-    def __init__(self, table: TrackedTable, database: DatabaseState, leases: lease.Leases, auth: AuthState) -> None:
+    def __init__(
+        self, table: TrackedTable, database: DatabaseState, leases: lease.Leases, auth: AuthState, deletions: Deletions
+    ) -> None:
+        self._deletions: Final = deletions
         self._table: Final = table
         self._database: Final = database
         self._leases: Final = leases
@@ -216,6 +221,8 @@ class MirrorSteps:
                 state.phase = Phase.SWITCHED
             case actions.Append() | actions.Load() | actions.Loaded() | actions.Switch():
                 return OTHER_HISTORY
+            case actions.WithDeletions() if action.action.pairs and database.cluster_version >= VERSION_13:
+                return self._act_and_delete(action, now)
             case actions.CompactHistory():
                 return Executed((), action.revision)
             case actions.SetLeases():
@@ -237,6 +244,15 @@ class MirrorSteps:
                 return error_messages.UNKNOWN_COMMAND
         return Executed()
 
+    def _act_and_delete(self, action: actions.WithDeletions, now: ClusterTime) -> Executed | Failure:
+        if not all(start < stop for start, stop, _ in action.ranges):
+            return error_messages.UNKNOWN_COMMAND
+        done = self._act(action.action, now)
+        if isinstance(done, Executed):
+            for number, (start, stop, owner) in enumerate(action.ranges):
+                self._deletions.hide(Deletion(self._database.revision, number, start, stop, owner))
+        return done
+
     def _is_in_order(self, pairs: list[KeyValue]) -> bool:
         """True if these changes are well-formed, in the order of revisions, and after the present revision."""
         lowest = self._database.revision + 1
@@ -253,7 +269,7 @@ class MirrorSteps:
         revision = self._database.revision
         latest: dict[bytes, KeyValue | None] = {}
         for pair in pairs:
-            old = latest[pair.key] if pair.key in latest else mvcc.current(self._table.table, pair.key)
+            old = latest[pair.key] if pair.key in latest else mvcc.current(self._deletions.table, pair.key)
             expected = (pair.mod_revision, 1) if old is None else (old.create_revision, old.version + 1)
             fits = (pair.create_revision, pair.version) == expected if pair.version else old is not None
             if not fits or pair.mod_revision > revision + 1:
@@ -262,11 +278,12 @@ class MirrorSteps:
         return True
 
     def _append(self, pairs: list[KeyValue]) -> list[Change]:
-        table, database = self._table.table, self._database
+        table, database = self._deletions.table, self._database
         changes, sub = [], 0
         for pair in pairs:
             sub = sub + 1 if pair.mod_revision == database.revision else 0
             database.revision = pair.mod_revision
+            self._deletions.prepare_put(pair.key)
             old, new = mvcc.current(table, pair.key), pair if pair.version else None
             mvcc.append_change(table, pair, sub)
             if pair.lease and self._leases.get(pair.lease) is None:

@@ -8,17 +8,22 @@ locks. Only local replicas are read, so this needs no messages. A node that lack
 The feed observes the changes while the groups apply them. Changes that it has not observed, or not kept, are only in
 the history. It publishes nothing until it has passed all of them, and tells the watches to read the history instead.
 
+The feed does not wait while the keys of a large deletion are removed. Watches read that revision from the history, and
+only those of the remaining keys wait.
+
 Evidence: tests/node/test_change_feed.py.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from heapq import merge
+from itertools import chain, groupby
 from operator import attrgetter
 from typing import Final
 
-from ostraka.database.commands import HistoryPage, Keyspace, KeyValue, Range, ReadHistory
+from ostraka.database.commands import Deletion, HistoryPage, Keyspace, KeyValue, Range, ReadHistory, RevisionInParts
 from ostraka.database.mvcc import UNREAD
 from ostraka.database.watches.watch import memory_size
 from ostraka.model.ids import GroupId
@@ -36,6 +41,7 @@ from ostraka.sharding.commands import (
     ReadAt,
     ReadClock,
     ReadOutcomes,
+    ReadRemoval,
     Snapshot,
     Timestamp,
 )
@@ -66,7 +72,8 @@ class ChangeFeed:
         version of users and roles that this node knows. Changes wait while the ledger requires a newer one. Call
         `advance` when it changes.
         """
-        self.revision: Timestamp = 0  # All changes up to this revision are known.
+        self.revision: Timestamp = 0  # All changes up to this revision are known, except those of `deletions`.
+        self.deletions: list[Deletion] = []  # Committed deletions that still have keys to remove.
         self._clock: Final = clock
         self._ledger: Final = groups[keyspace.ledger]
         self._data: Final = {group: groups[group] for group in keyspace.data}
@@ -99,7 +106,10 @@ class ChangeFeed:
         if not self._has_all_ranges():
             return None
         pages: list[HistoryPage] = []
-        upto = self.revision
+        incomplete = [each for each in self.deletions if each.revision == first]
+        upto = min(
+            [self.revision, *[max(each.revision - 1, first) for each in self.deletions if each.revision >= first]]
+        )
         # All pages are cut off at the end of the shortest one. That is probably in the same group as the last time.
         for number in sorted(self._data, key=lambda each: each != self._busiest):
             pages.append(self._data[number].query(ReadHistory(first, max_changes, max_bytes, wants, upto)))
@@ -108,6 +118,8 @@ class ChangeFeed:
         compacted = max([page.compact_revision for page in pages])
         if first < compacted:
             return HistoryPage([], first - 1, compacted)
+        if incomplete or any(isinstance(page, RevisionInParts) for page in pages):
+            return RevisionInParts([], first, compacted, _merged_parts(pages, first, max_changes), incomplete)
         # After a move, two groups have the same changes.
         found = {_order(each): each for page in pages for each in page.changes if each.revision <= upto}
         return HistoryPage(sorted(found.values(), key=_order), upto, compacted)
@@ -146,6 +158,8 @@ class ChangeFeed:
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         is_incomplete = False
         for change in outcome.changes:
+            if change.revision <= self.revision:  # A step of a large deletion.
+                continue
             is_incomplete |= change.old is UNREAD
             self._waiting.setdefault(change.revision, []).append(change)
             self._waiting_bytes += memory_size(change)
@@ -182,7 +196,7 @@ class ChangeFeed:
         for revision in sorted([revision for revision in self._waiting if revision <= complete]):
             ready += sorted(self._waiting.pop(revision), key=_order)
         self._waiting_bytes -= sum(map(memory_size, ready))
-        if before < self._unobserved:
+        if before < self._unobserved or any(before < each.revision <= complete for each in self.deletions):
             self._restart(complete)
         else:
             self._publish(ready, complete)
@@ -197,12 +211,32 @@ class ChangeFeed:
             return self.revision
         self._snapshot = None
         complete: Timestamp = snapshot.timestamp
+        deletions: list[Deletion] = []
         for group in self._data.values():
             if not (holders := group.query(ListPrepared())):
                 continue
-            for outcome in self._ledger.query(ReadOutcomes(holders)):
+            for holder, outcome in zip(holders, self._ledger.query(ReadOutcomes(holders)), strict=True):
                 if isinstance(outcome, Forgotten):  # It was resolved long ago, so this replica lags behind.
                     return self.revision
                 if outcome is not None and outcome.timestamp != ABORTED:
-                    complete = min(complete, outcome.timestamp - 1)
+                    removal = group.query(ReadRemoval(holder))
+                    deletions += [Deletion(outcome.timestamp, 0, *each.keys) for each in removal]
+                    if not removal:
+                        complete = min(complete, outcome.timestamp - 1)
+        self.deletions = deletions
         return complete
+
+
+def _merged_parts(pages: Sequence[HistoryPage], revision: Timestamp, max_changes: int) -> Iterator[list[Change]]:
+    """The changes of the first revision of these pages, each once."""
+    sources = [
+        chain.from_iterable(page.parts if isinstance(page, RevisionInParts) else [page.changes]) for page in pages
+    ]
+    part: list[Change] = []
+    for order, copies in groupby(merge(*sources, key=_order), _order):
+        if order[0] == revision:
+            part.append(next(copies))
+        if len(part) == max_changes:
+            yield part
+            part = []
+    yield part

@@ -7,7 +7,7 @@ cached, so that a popular key is neither decoded nor packed again.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -38,14 +38,15 @@ from ostraka.database.mirror.steps import STILL_LOADING
 from ostraka.database.mvcc import decode_pair
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.consistency import Consistency
-from ostraka.model.ids import MILLISECOND, Instant
+from ostraka.model.ids import Instant
 from ostraka.model.requests import Request
 from ostraka.node.keyspaces.reservations import Reservations
+from ostraka.server.kv import deletions
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, parse_point_read, response_of
 from ostraka.server.kv.levels import Levels
 from ostraka.server.kv.ranges import RangeReader, has_unread_reply, note_long_reply
 from ostraka.server.rpc.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES
-from ostraka.server.rpc.calls import CANCELLED, PendingCall, Rpc
+from ostraka.server.rpc.calls import PendingCall, Rpc
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.options import level_of
 from ostraka.server.rpc.runner import answer
@@ -61,9 +62,6 @@ MAX_CACHE_BYTES = 16 << 20
 
 MAX_CACHED_ROW_BYTES: Final = 4 << 10
 """Maximum size of a cached row, in bytes. For longer rows, packing is only a small part of the work."""
-
-DELETION_CHECK_INTERVAL: Final = 5 * MILLISECOND
-"""Interval at which the call of a large deletion checks if its keys are counted."""
 
 INVALID_SESSION_METADATA: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
@@ -102,8 +100,20 @@ class DefaultKV(KeyspaceKV):
             self._check_result_size(rpc, command, request)
         if rpc.level is not None:
             rpc.call.reply_trailers = self._levels.token_trailers
+        if not isinstance(command, Put) and deletions.wants_previous_ranges(command):
+            return self._write_with_previous(rpc, command, expected)
         propose_write(rpc, self._reservations, command, request, expected)
         return None
+
+    def _write_with_previous(self, rpc: Rpc, command: DeleteRange | Txn, expected: type) -> Steps[Result]:
+        proposed = yield from deletions.without_large_results(rpc, command)
+        encoded = yield Wait(partial(_propose, rpc, self._reservations, proposed, request_of(rpc, proposed)))
+        yield StopTimeout()
+        reply: Any = decode_reply(encoded)
+        if type(reply.partial if type(reply) is Deleting else reply) is not expected:
+            return _refusal_for(reply)
+        done = yield from deletions.with_previous(rpc, command, reply)
+        return done if type(done) is Failure else (yield from deletions.packed(self._member.packer, done))
 
     def _check_result_size(self, rpc: Rpc, command: DeleteRange | Txn, request: Request) -> None:
         """Refuse too large results, in a cluster whose members would still execute the command."""
@@ -264,32 +274,26 @@ class _Write(PendingCall):
             elif type(done := decode_reply(reply)) is self._expected:
                 rpc.reply(response_of(rpc.member.packer, done))
             elif type(done) is Deleting and type(done.partial) is self._expected:
-                answer(rpc, _when_counted(rpc, done))
+                answer(rpc, _answer_when_counted(rpc, done))
             else:
                 rpc.refuse(_refusal_for(done))
         except Exception as unexpected:  # noqa: BLE001
             rpc.call.abort(unexpected)
 
 
-def _when_counted(rpc: Rpc, reply: Deleting) -> Steps[Result]:
-    """Answer a large deletion when its keys are counted. The timeout applies to each step, not to all of them."""
-    member, clock = rpc.member, rpc.member.host.clock
-    applied = deadline = -1
-    while not rpc.call.over:
-        done = member.query(reply)
-        if done is not None and type(done) is not Deleting:
-            return done if type(done) is Failure else response_of(member.packer, done)
-        if member.group.applied != applied:
-            applied, deadline = member.group.applied, clock.now() + member.request_timeout
-        if member.host.stopped or clock.now() >= deadline:
-            raise CallRefused(TIMED_OUT, "the request was executed, but its deleted keys are not counted yet")
-        yield Pause(DELETION_CHECK_INTERVAL)
-    return CANCELLED
+def _answer_when_counted(rpc: Rpc, reply: Deleting) -> Steps[Result]:
+    done = yield from deletions.when_counted(rpc, reply)
+    return done if type(done) is Failure else response_of(rpc.member.packer, done)
 
 
 def propose_write(rpc: Rpc, reservations: Reservations, command: Command, request: Request, expected: type) -> None:
     """Propose a command's request when its keys are not reserved, and answer with its reply of the `expected` type."""
-    answered = _Write(rpc, expected).answered
+    _propose(rpc, reservations, command, request, _Write(rpc, expected).answered)
+
+
+def _propose(
+    rpc: Rpc, reservations: Reservations, command: Command, request: Request, answered: Callable[..., None]
+) -> None:
     if reservations.by_id:
         reservations.when_free(command, partial(rpc.call.attempt, rpc.propose, request, answered))
     else:

@@ -28,6 +28,7 @@ from ostraka.model.consistency import Consistency
 from ostraka.model.ids import GroupId
 from ostraka.node.keyspaces.read_rounds import ReadRounds, Round
 from ostraka.node.keyspaces.routes import MUST_WAIT, Done
+from ostraka.server.kv import deletions
 from ostraka.server.kv.default import NUMBER_USED, session_named_by
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, response_of
 from ostraka.server.kv.ranges import counting_of
@@ -61,6 +62,8 @@ class ShardedKV(KeyspaceKV):
         rpc.begin_write()
         if "ostraka-client" in rpc.call.head.metadata:
             return _write_in_session(rpc, command)
+        if not isinstance(command, Put) and deletions.wants_previous_ranges(command):
+            return _write_with_previous(rpc, command)
         return coordinate(rpc, lambda: command, partial(_execute, rpc, command), response_of)
 
     def query(self, rpc: Rpc, txn: Txn, serializable: bool) -> Steps[Result]:
@@ -205,13 +208,18 @@ def _execute(rpc: Rpc, command: Command, version: int) -> Work[Any]:
     return work_of(rpc, caller_of(rpc), command, version)
 
 
+def _write_with_previous(rpc: Rpc, command: Command) -> Steps[Result]:
+    done = yield from reply_of(rpc, command, partial(_execute, rpc, command))
+    return (yield from _response_to(rpc, type(command), done))
+
+
 def _write_in_session(rpc: Rpc, command: Command) -> Steps[Result]:
     done = yield from reply_of(
         rpc, command, lambda version: work_of(rpc, caller_of(rpc), command, version, _session_request(rpc))
     )
     if done == PERMISSION_DENIED:
         done = yield from _deny_in_session(rpc)
-    return _stored_response(rpc, type(command), done)
+    return (yield from _response_to(rpc, type(command), done))
 
 
 def recall_write(kind: type, rpc: Rpc, message: bytes) -> Steps[Result]:
@@ -222,7 +230,7 @@ def recall_write(kind: type, rpc: Rpc, message: bytes) -> Steps[Result]:
         return None
     rpc.writes = True
     done = yield from _deny_in_session(rpc)
-    return None if done == SESSION_UNKNOWN else _stored_response(rpc, kind, done)
+    return None if done == SESSION_UNKNOWN else (yield from _response_to(rpc, kind, done))
 
 
 def _deny_in_session(rpc: Rpc) -> Steps[Any]:
@@ -241,10 +249,15 @@ def _session_request(rpc: Rpc) -> SessionRequest:
     return SessionRequest(*session_named_by(rpc), caller.user if caller else "")
 
 
-def _stored_response(rpc: Rpc, kind: type, done: Any) -> Result:
+def _response_to(rpc: Rpc, kind: type, done: Any) -> Steps[Result]:
     if isinstance(done, Failure):
         return done
-    return response_of(rpc.keyspace.packer, done) if type(done) is _RESULTS[kind] else NUMBER_USED
+    if type(done) is not _RESULTS[kind]:
+        return NUMBER_USED
+    packer = rpc.keyspace.packer
+    if isinstance(done, DeleteDone | TxnDone):
+        return (yield from deletions.packed(packer, done))
+    return response_of(packer, done)
 
 
 def reply_of(rpc: Rpc, needs: Command, begin: Callable[[int], Work[Any]]) -> Steps[Any]:

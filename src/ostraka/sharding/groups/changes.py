@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator
+from itertools import chain
 from typing import Final
 
 from ostraka.database import mvcc
-from ostraka.database.commands import HistoryPage, KeyValue, Range, RangeDone, ReadHistory
+from ostraka.database.commands import HistoryPage, KeyValue, Range, RangeDone, ReadHistory, RevisionInParts
 from ostraka.database.ranges.listing import read_range
+from ostraka.database.watches.history import LONG_REVISION_PAGES
 from ostraka.model.machine import Change, TableView
 from ostraka.sharding.commands import ReadChanges, Timestamp
 from ostraka.sharding.groups.locks import contains
@@ -29,7 +31,7 @@ def _sub(name: bytes) -> int:
 
 
 def read_history(table: TableView, query: ReadHistory, compacted: Timestamp) -> HistoryPage:
-    """Changes in the order of revisions. Unresolved transactions are missing."""
+    """Changes in the order of revisions. Unresolved transactions are missing. A long revision has its own page."""
     if query.first_revision < compacted:
         return HistoryPage([], query.first_revision - 1, compacted)
     changes: list[Change] = []
@@ -38,11 +40,27 @@ def read_history(table: TableView, query: ReadHistory, compacted: Timestamp) -> 
         is_full = number >= query.max_changes or size >= query.max_bytes
         if is_full and mvcc.revision_of(row) != mvcc.revision_of(previous):
             return HistoryPage(changes, mvcc.revision_of(previous), compacted)
+        if number >= LONG_REVISION_PAGES * query.max_changes:
+            revision = mvcc.revision_of(row)
+            if revision > query.first_revision:
+                return HistoryPage([each for each in changes if each.revision < revision], revision - 1, compacted)
+            rows = _history(table, revision, revision)
+            begun = chain([next(rows)], rows)  # The scan begins now, before a compaction can remove rows.
+            return RevisionInParts([], revision, compacted, _single_changes(begun), ())
         size, previous = size + len(row), row
         if query.wants(mvcc.key_of(row)):
-            pair = mvcc.decode_pair(row)
-            changes.append(Change(pair.mod_revision, pair.key, None, pair if pair.version else None, _sub(name)))
+            changes.append(_change(name, row))
     return HistoryPage(changes, query.last_revision, compacted)
+
+
+def _single_changes(rows: Iterator[tuple[bytes, bytes]]) -> Iterator[list[Change]]:
+    for name, row in rows:
+        yield [_change(name, row)]
+
+
+def _change(name: bytes, row: bytes) -> Change:
+    pair = mvcc.decode_pair(row)
+    return Change(pair.mod_revision, pair.key, None, pair if pair.version else None, _sub(name))
 
 
 def read_changes(

@@ -96,6 +96,7 @@ from ostraka.sharding.commands import (
     ReadLoad,
     ReadOlderVersions,
     ReadProgress,
+    ReadRemoval,
     ReadVersions,
     Reserve,
     Reserved,
@@ -253,6 +254,9 @@ class Shard(GroupMachine):
                 return None if self._holdings.refusal(query.ranges, READABLE) else read_lease_keys(self._table, query)
             case HasLocks():
                 return self._locks.get(query.txn) is not None
+            case ReadRemoval():
+                prepared = self._locks.get(query.txn)
+                return () if prepared is None or prepared.reads or prepared.writes else prepared.deletions
             case ListPrepared():
                 return self._locks.holders()
             case ReadHistory():

@@ -131,6 +131,8 @@ class ShardedWatch(Watch):
             return
         self.watchers.add_changes(changes)
         self.watchers.revision = revision
+        if self.watchers.held and isinstance(self._feed, ChangeFeed):
+            self.watchers.release_held(self._feed.deletions)
         self.schedule()
 
     def _restart(self, revision: int) -> None:

@@ -1,0 +1,57 @@
+"""A mirror gets large deletions as ranges, and ends up with the same history as with single keys."""
+
+from __future__ import annotations
+
+import pytest
+
+from ostraka.database import commands as c
+from ostraka.database import mvcc
+from ostraka.database.mirror import actions as a
+from ostraka.mirror import deletions
+
+from .test_steps import ALL, Mirror, created
+
+KEYS = [b"k%02d" % number for number in range(60)]
+
+
+def gone(keys):
+    return [c.KeyValue(key, 0, 3, 0, b"") for key in keys]
+
+
+@pytest.fixture(autouse=True)
+def small_limits(monkeypatch):
+    monkeypatch.setattr(deletions, "MAX_LISTED_DELETIONS", 5)
+    monkeypatch.setattr(deletions, "PAGE_BYTES", 500)
+
+
+@pytest.mark.parametrize("action", [a.Append, lambda pairs: a.Load(pairs, 0)], ids=["append", "load"])
+@pytest.mark.parametrize(
+    "revision",
+    [
+        gone(KEYS),
+        gone(KEYS[30:] + KEYS[:20]),
+        gone(KEYS[:50:2]),
+        [*gone(KEYS), created(b"k20", 3), created(b"k305", 3)],
+    ],
+    ids=["a range", "two ranges", "keys of a lease", "with puts"],
+)
+async def test_a_large_deletion_is_copied_in_steps(action, revision):
+    first = [created(key, 2, 7 + number % 2) for number, key in enumerate(KEYS)]
+    mirror, expected = [Mirror(a.Claim(99, 1), a.Loaded(1, 0)) for _ in range(2)]
+    for pairs in (first + revision, [created(b"k10", 4, 7), created(b"k105", 4)]):
+        await deletions.send_changes(mirror, action(pairs))
+        await expected.send(action(pairs))
+        assert mirror.read(**ALL) == expected.read(**ALL)
+    assert len(list(mvcc.history(mirror.table, 3))) < 8
+    while mirror.ask(c.ListDeletions()):
+        mirror.do(c.Sweep())
+    for at in (2, 3, 4):
+        assert mirror.read(**ALL, revision=at) == expected.read(**ALL, revision=at)
+    assert set(mvcc.history(mirror.table, 0)) == set(mvcc.history(expected.table, 0))
+
+
+@pytest.mark.parametrize("keeps_history", [False, True])
+async def test_only_a_restore_omits_the_deletions_of_compacted_keys(keeps_history):
+    mirror = Mirror(a.Claim(99, 1))
+    await deletions.send_changes(mirror, a.Load(gone(KEYS), 3), keeps_history)
+    assert mirror.revision == 3 and len(list(mvcc.history(mirror.table, 3))) == (len(KEYS) if keeps_history else 1)

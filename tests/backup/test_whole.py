@@ -25,9 +25,9 @@ from ostraka.client import Client
 from ostraka.database.commands import KeyValue
 from ostraka.database.mvcc import encode_change_id
 from ostraka.errors import Compacted, ConfigurationError, PermissionDenied, Refused
-from ostraka.harness.cluster import choose_addresses
+from ostraka.harness.cluster import Cluster, choose_addresses
+from tests.backup.minio import running_minio
 from tests.backup.test_migration import TOOLS
-from tests.process.recorder import until
 from tests.timeouts import WHILE_STARTING
 
 pytestmark = pytest.mark.process
@@ -168,6 +168,10 @@ def test_a_restore_that_is_interrupted_at_each_step_stays_closed_and_is_repeated
         for line in (
             "put key 3",
             "get key",
+            "watch key --rev 1 --count 1",
+            "lease list",
+            "bucket get hits a",
+            "bucket add hits a 1",
             "get a --keyspace orders",
             "put a 3 --keyspace orders",
             "mirror failover --source-is-down",
@@ -182,16 +186,30 @@ def test_a_restore_that_is_interrupted_at_each_step_stays_closed_and_is_repeated
 
 
 def test_a_restore_stops_when_another_one_has_taken_over(old, new, monkeypatch):
-    def overtaken(*arguments):
+    def overtaken(*arguments, **named):
         monkeypatch.setattr(restoring, "put_values", put_values)
         assert new.run(f"backup restore {old.backup} {ROOT}") == 0
-        return put_values(*arguments)
+        return put_values(*arguments, **named)
 
     put_values = restoring.put_values
     monkeypatch.setattr(restoring, "put_values", overtaken)
     monkeypatch.setattr(restoring, "CONFIRM_INTERVAL", 0)
     assert new.run(f"backup restore {old.backup} {ROOT}") == 3
     assert new.content() == old.saved
+
+
+def test_a_restore_needs_no_room_for_the_history(new, tmp_path):
+    with Client(new.endpoints, timeout=WHILE_STARTING) as client:
+        for key in ["kept", "deleted"] * 20:
+            client.put(key, os.urandom(200_000))
+        client.delete("deleted")
+        wanted = list(client.scan(prefix=""))
+    assert new.run(f"backup save {tmp_path}/backup") == 0
+    with Cluster(tmp_path / "small", 1, flags=["--quota-backend-bytes=2000000"]) as small:
+        small.start()
+        assert main(["backup", "restore", f"{tmp_path}/backup", "--endpoints", small.endpoints[0], "--timeout=60"]) == 0
+        with Client(small.endpoints, timeout=WHILE_STARTING) as client:
+            assert list(client.scan(prefix="")) == wanted
 
 
 def test_a_cluster_with_data_is_not_overwritten(old, new, capsys):
@@ -226,33 +244,12 @@ def test_each_missing_or_changed_file_is_found(old, tmp_path, capsys):
 
 @pytest.fixture
 def s3(tmp_path, monkeypatch):
-    """The URL of a prefix in a MinIO on loopback. No setting or credential of this machine is used."""
-    if not (program := shutil.which("minio")):
+    """The URL of a prefix in a MinIO on loopback."""
+    if not shutil.which("minio"):
         pytest.skip("minio is not installed")
-    boto3 = pytest.importorskip("boto3")
-    [at] = choose_addresses(1)
-    for name in [name for name in os.environ if name.startswith("AWS_") or name.lower().endswith("_proxy")]:
-        monkeypatch.delenv(name)
-    for name, value in {
-        "AWS_ACCESS_KEY_ID": "dummy",
-        "AWS_SECRET_ACCESS_KEY": "dummy-secret",
-        "AWS_DEFAULT_REGION": "us-east-1",
-        "AWS_ENDPOINT_URL": f"http://127.0.0.1:{at.client}",
-        "AWS_EC2_METADATA_DISABLED": "true",
-        "AWS_CONFIG_FILE": os.devnull,
-        "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
-    }.items():
-        monkeypatch.setenv(name, value)
-    environment = {"HOME": str(tmp_path), "MINIO_ROOT_USER": "dummy", "MINIO_ROOT_PASSWORD": "dummy-secret"}
-    environment |= dict.fromkeys(("MINIO_UPDATE", "MINIO_CALLHOME_ENABLE", "MINIO_BROWSER"), "off")
-    command, log = [program, "server", "--address", f"127.0.0.1:{at.client}", tmp_path / "s3"], tmp_path / "s3.log"
-    with log.open("wb") as out, subprocess.Popen(command, env=environment, stdout=out, stderr=out) as server:
-        try:
-            until(lambda: "API:" in log.read_text(), "minio serves")
-            boto3.Session().client("s3").create_bucket(Bucket="backups")
-            yield "s3://backups/grün+1/monday"
-        finally:
-            server.kill()
+    pytest.importorskip("boto3")
+    with running_minio(tmp_path, monkeypatch):
+        yield "s3://backups/grün+1/monday"
 
 
 @pytest.mark.parametrize("kind", ["tmp_path", "s3"])

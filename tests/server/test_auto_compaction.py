@@ -61,6 +61,19 @@ def test_history_is_compacted_when_it_is_older_than_the_retention_time() -> None
     assert scene.status.compact_revision == scene.status.revision
 
 
+def test_a_restarted_leader_knows_the_age_of_revisions() -> None:
+    scene = Scene(Retention())
+    scene.world.execute(c.ClusterVersion(c.VERSION_13))
+    for _ in range(2):
+        scene.put(10)
+        scene.world.execute(c.MarkTime(scene.status.revision, scene.clock.time))
+        scene.wait(2 * HOUR // 3)
+    scene.put()
+    AutoCompaction(scene.member, Retention(age=HOUR)).start()
+    scene.engine.decide()
+    assert scene.status.compact_revision == 11
+
+
 def test_the_given_number_of_revisions_is_kept() -> None:
     scene = Scene(Retention(revisions=7))
     scene.put(5)

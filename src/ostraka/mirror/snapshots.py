@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from ostraka.backup.bbolt import BboltFile
-from ostraka.backup.contents import changes, lease_ttls
+from ostraka.backup.contents import changes, lease_ttls, newest_pairs
 from ostraka.backup.own_buckets import OBJECTS
 from ostraka.backup.restore import stored_pair
 from ostraka.backup.users import read_users
@@ -43,6 +43,10 @@ class SourceSnapshot:
             self.revision = max(self.revision, change.revision)
             if change.pair.key:
                 yield stored_pair(change.pair, change.revision, change.is_deletion)
+
+    def present_pairs(self) -> Iterator[KeyValue]:
+        """The last change of each key that exists, in order."""
+        return (stored_pair(pair, pair.mod_revision, False) for pair in newest_pairs(self._file))
 
     async def pairs_after(self, revision: int) -> Iterator[KeyValue]:
         """The history after this revision. A thread skips the older changes, which may take seconds."""

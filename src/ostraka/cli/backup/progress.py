@@ -20,10 +20,6 @@ def in_keys(count: int) -> str:
     return f"{count:,} keys"
 
 
-def in_changes(count: int) -> str:
-    return f"{count:,} changes"
-
-
 def report(text: str) -> None:
     """Print a line that stays."""
     clear()

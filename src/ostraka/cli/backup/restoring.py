@@ -24,7 +24,7 @@ from ostraka.backup.contents import by_creation, newest_pairs
 from ostraka.backup.own_buckets import restored_objects
 from ostraka.backup.revisions import next_revision
 from ostraka.backup.whole.manifest import Part
-from ostraka.cli.backup.progress import Progress, in_changes, in_keys, report
+from ostraka.cli.backup.progress import Progress, in_keys, report
 from ostraka.cli.backup.verifying import VerifiedBackup
 from ostraka.cli.bulk_puts import put_all, put_with_leases
 from ostraka.cli.commands.admin.bucket_backup import LIST, create_bucket, put_values
@@ -34,7 +34,6 @@ from ostraka.database.mirror import actions
 from ostraka.database.mirror.actions import OPEN, Action, Phase
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, Refused
 from ostraka.mirror.clusters import Target
-from ostraka.mirror.deletions import send_changes
 from ostraka.mirror.snapshots import SourceSnapshot, batches, send_leases
 from ostraka.model.placement import DEFAULT_REPLICAS, MAX_GROUPS
 from ostraka.server.services.keyspaces import MAX_FIRST_GROUPS
@@ -60,7 +59,8 @@ class Restore:
         options, backup = self._options, self._backup
         if backup.users.enabled and not (options.user or options.cert):
             raise ConfigurationError("the backup requires a login: give one of its users with the role root in --user")
-        source, revision = int(backup.manifest.sha256[:16], 16), backup.revisions[backup.manifest.parts[0].name]
+        # Earlier releases take the first digits. They also load deleted keys, so their restores can't be continued.
+        source, revision = int(backup.manifest.sha256[-16:], 16), backup.revisions[backup.manifest.parts[0].name]
         status = wait_for(self._client, self._target.read_status())
         if status.phase != Phase.NONE and status.source != source:
             raise Refused("this cluster has data of another backup or cluster: start a new one; nothing was done")
@@ -115,8 +115,7 @@ class Restore:
         for part in backup.manifest.parts:
             report(f"restoring the {part.title}")
             with backup.reading(part) as path:
-                unit = in_changes if part.kind == "default" else in_keys
-                loaders[part.kind](part, path, Progress("wrote", backup.counts[part.name], unit))
+                loaders[part.kind](part, path, Progress("wrote", backup.counts[part.name], in_keys))
         if backup.whole_roles != backup.users.roles:
             revision, _ = wait_for(self._client, self._target.auth_version())
             self._send(replace(backup.users, roles=backup.whole_roles, revision=revision + 1))
@@ -126,10 +125,9 @@ class Restore:
         snapshot = SourceSnapshot(file)
         self._send(actions.LoadObjects(list(restored_objects(file))))
         wait_for(self._client, send_leases(self._target, self._backup.ttls, []))
-        for pairs in batches(snapshot.pairs()):
+        for pairs in batches(snapshot.present_pairs()):
             if missing := [pair for pair in pairs if pair.mod_revision > self._target.revision]:
-                load = actions.Load(missing, snapshot.compact_revision)
-                wait_for(self._client, send_changes(self._target, load, keeps_history=False))
+                self._send(actions.Load(missing, missing[-1].mod_revision))
             progress.advance(len(pairs))
 
     def _load_keyspace(self, part: Part, path: Path, progress: Progress) -> None:
@@ -162,7 +160,7 @@ class Restore:
         for quorum in ("read", "write", "durable_write"):  # Quorums that have overlapped still do.
             setattr(settings, quorum, min(getattr(settings, quorum), settings.replicas))
         create_bucket(self._client, part.name, settings)
-        for count in put_values(self._client, part.name, self._confirmed(pairs)):
+        for count in put_values(self._client, part.name, self._confirmed(pairs), is_root=True):
             progress.advance(count)
 
     def _confirmed(self, items: Iterable[Any]) -> Iterator[Any]:

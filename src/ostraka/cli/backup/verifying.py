@@ -12,7 +12,7 @@ from ostraka.backup.contents import open_backup, summary
 from ostraka.backup.own_buckets import restored_objects, with_keyspace_permissions
 from ostraka.backup.whole.locations import Location
 from ostraka.backup.whole.manifest import MANIFEST, Part, read_manifest, size_and_digest
-from ostraka.cli.backup.progress import Progress, in_changes, report
+from ostraka.cli.backup.progress import Progress, in_keys, report
 from ostraka.database.commands import encode
 from ostraka.database.mirror.actions import MAX_ACTION_BYTES, Action, Load, LoadObjects
 from ostraka.errors import Corruption, Refused, TooLarge
@@ -24,7 +24,7 @@ class VerifiedBackup:
 
     def __init__(self, location: Location) -> None:
         self._location: Final = location
-        self.counts: Final[dict[str, int]] = {}  # By the name of a part: its keys, or the default keyspace's changes.
+        self.counts: Final[dict[str, int]] = {}  # By the name of a part: its keys.
         self.revisions: Final[dict[str, int]] = {}  # By the name of a keyspace.
         names = location.names()
         if MANIFEST not in names:
@@ -54,17 +54,17 @@ class VerifiedBackup:
 
     def _read_default(self, name: str, path: Path) -> None:
         file = open_backup(path)
-        snapshot, progress = SourceSnapshot(file), Progress("read", unit=in_changes)
+        snapshot, progress = SourceSnapshot(file), Progress("read", unit=in_keys)
         self.users = snapshot.users()
         self.whole_roles = with_keyspace_permissions(file, self.users.roles)
         self.ttls = snapshot.ttls()
         _require_size(LoadObjects(list(restored_objects(file))), "the replicated objects")
         self.counts[name] = 0
-        for pairs in batches(snapshot.pairs()):
-            _require_size(Load(pairs, snapshot.compact_revision), "the changes of one revision")
+        for pairs in batches(snapshot.present_pairs()):
+            _require_size(Load(pairs, snapshot.compact_revision), "the keys of one revision")
             self.counts[name] += len(pairs)
             progress.advance(len(pairs))
-        self.revisions[name] = snapshot.revision
+        self.revisions[name] = max(summary(file).revision, 1)
 
 
 def _require_size(action: Action, what: str) -> None:

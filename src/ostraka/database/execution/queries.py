@@ -31,6 +31,8 @@ def answer(context: Context, query: Any) -> Any:
     match query:
         case ReadCurrent():
             return context.state.revision, mvcc.rows_of(context.deletions.table, query.keys)
+        case ReadMirror():
+            return context.mirror.state
         case CheckSize():
             return _size_error(context, query)
         case Range():
@@ -52,8 +54,6 @@ def answer(context: Context, query: Any) -> Any:
             return _status(context)
         case time_map.ReadTimeMarks():
             return time_map.marks(table, revisions.time_prefix(context, query.reader))
-        case ReadMirror():
-            return context.mirror.state
         case ReadCoverage():
             return context.mirror.coverage()
         case ReadAuth():

@@ -36,6 +36,7 @@ from ostraka.database.commands import (
 from ostraka.database.commits import needs_space
 from ostraka.database.error_messages import NO_TRANSACTIONS_YET
 from ostraka.database.mirror.actions import CLOSED, ReadMirror
+from ostraka.database.mirror.steps import RESTORING
 from ostraka.database.mvcc import decode_pair
 from ostraka.database.watches.watch import WatchLimits
 from ostraka.model.consistency import CONSISTENCY, Consistency
@@ -198,6 +199,10 @@ class DefaultKeyspace(ServedKeyspace):
         if rpc.call.head.metadata.get(CONSISTENCY) == Consistency.LINEARIZABLE:
             yield from read_index_for_root(rpc)
         return start
+
+    def refusal(self) -> Refusal | None:
+        mirror = self.member.query(ReadMirror())
+        return (RESTORING.code, RESTORING.message) if mirror is not None and mirror.restores else None
 
     def is_behind(self, head: RequestHead) -> bool:
         return self.member.group.read_waiters.is_behind and (head.path == RUN or reads_local_state(head))

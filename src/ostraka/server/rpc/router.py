@@ -105,6 +105,8 @@ class Pipeline:
         self._served_by: Final = served_by
         self._parse: Final = parse or METHODS[path].request.FromString
         self._is_sharded: Final = path in SHARDED_METHODS
+        # Reads and writes of keys make this check later, where it costs nothing.
+        self._needs_whole_data: Final = self._is_sharded and ".KV/" not in path and ".Transactions/" not in path
         self._not_sharded: Final = not_sharded(path)
 
     def serve(self, call: ServerCall, message: bytes) -> None:
@@ -132,7 +134,8 @@ class Pipeline:
         call = rpc.call
         name = keyspace_named_by(call) if call.head.has_options else None
         if name is None or not (self._is_sharded or self._not_sharded is not None or describes_keyspace(call.head)):
-            return self._guard.refusal(call, message, is_current)
+            refusal = self._guard.refusal(call, message, is_current)
+            return rpc.keyspace.refusal() if refusal is None and self._needs_whole_data else refusal
         found = self._not_sharded or self._guard.sharded_refusal(call, name) or find_keyspace(self._member, name)
         rpc.keyspace = self._member.served.default if isinstance(found, tuple) else found
         if isinstance(found, tuple):

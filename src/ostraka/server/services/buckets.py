@@ -215,6 +215,10 @@ class Buckets:
             yield from self._update_permissions()
         if member.access.enabled and _permission_error(member, method, rpc.call, ask) is not None:
             yield from self._check_permission_again(method, rpc, ask)
+        if member.served.default.refusal() is not None and not (method == "Change" and ask.restores):
+            yield ReadIndex()  # The restore may just have ended.
+            if (restoring := member.served.default.refusal()) is not None:
+                return restoring
         if rpc.size > most and _content_size(method, ask) > most:
             return TOO_LARGE
         if method == "Change":

@@ -195,14 +195,14 @@ def _put_all(client: Client, bucket: str, pairs: Iterator[Any]) -> None:
         ) from error
 
 
-def put_values(client: Client, bucket: str, pairs: Iterator[Any]) -> Iterator[int]:
+def put_values(client: Client, bucket: str, pairs: Iterator[Any], is_root: bool = False) -> Iterator[int]:
     """Write all values, several at a time so that they share syncs. Yields the number of keys after each round."""
     target = client.bucket(bucket)
 
     def put(pair: Any) -> None:
         for operation in _operations(pair.value, BATCH_BYTES - len(pair.key)):
             try:
-                target.change(pair.key, operation, b"", omit_value=True)
+                target.change(pair.key, operation, b"", omit_value=True, restores=is_root)
             except Refused:  # Merges may have taken the value over a limit. Only root can restore it.
                 target.change(pair.key, operation, b"", omit_value=True, restores=True)
 

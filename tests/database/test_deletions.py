@@ -20,6 +20,7 @@ from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from ostraka.simulation.judges.reference import Reference, plain
 from ostraka.storage.table.memory_store import UNLIMITED, MemoryStore
+from ostraka.translation.locks import owner_query
 
 from .dict_table import DictTable
 from .local_database import LocalDatabase
@@ -202,3 +203,14 @@ def test_the_number_of_unfinished_deletions_is_limited(monkeypatch):
     store = filled()
     assert isinstance(store.do(c.DeleteRange(b"a", b"d")), c.Deleting)
     assert store.do(c.DeleteRange(*ALL)).deleted == len(KEYS) - 6
+
+
+def test_the_order_of_waiters_has_a_key_that_was_put_again_while_it_was_hidden():
+    store, names = filled(), [b"lock/%02d" % number for number in range(20)]
+    for name in names:
+        store.do(c.Put(name))
+    assert store.database.read(owner_query(b"lock"), store.table).count == 20
+    store.do(c.DeleteRange(names[0], names[-1]))
+    store.do(c.Put(names[-2]))
+    finish(store)
+    assert store.database.read(owner_query(b"lock"), store.table).count == 2

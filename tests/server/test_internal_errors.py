@@ -13,7 +13,7 @@ from ostraka.api.services import METHODS
 from ostraka.database.watches.watch import Watchers
 from ostraka.errors import StorageError
 from ostraka.harness.cluster import free_ports
-from ostraka.server.services.locks.queue_index import QueueOrder
+from ostraka.server.services.locks.queue_index import ByQueue
 from ostraka.server.services.watch import service as watch
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Route
@@ -167,7 +167,7 @@ def test_any_text_of_a_client_fits_into_a_trailer(url):
     [
         (LONG_CALLS[0], Watchers, "_begin_round"),
         (LONG_CALLS[0], Watchers, "add_changes"),
-        (LONG_CALLS[2], QueueOrder, "apply"),
+        (LONG_CALLS[2], ByQueue, "containing"),
     ],
 )
 def test_an_error_in_a_state_that_calls_share_ends_only_these_calls(long_call, owner, method, monkeypatch):

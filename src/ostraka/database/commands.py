@@ -768,6 +768,13 @@ class ReadHistory(msgspec.Struct, frozen=True, gc=False):
     last_revision: int = (1 << 63) - 1  # A data group reads no further.
 
 
+class GetIndexes(msgspec.Struct, frozen=True, gc=False):
+    """Get the `RangeIndexes` for a read at this revision. Answer None: they are useless or invalid for its range."""
+
+    query: Range
+    revision: int
+
+
 class ListDeletions(msgspec.Struct, frozen=True, gc=False):
     """Read the deletions that have hidden keys. Answer: a tuple of `Deletion`."""
 

@@ -111,6 +111,9 @@ class Database:
         moved, context.members_changed = context.members_changed, False
         changes, context.changes = context.changes, []  # Freeing them is faster while they are in the CPU's cache.
         deletions = context.deletions
+        if context.indexes is not None:
+            context.indexes.note_changes(changes)
+            context.indexes.note_removed(deletions.removed, context.state.revision)
         if not (deletions.begun or deletions.removed):
             return Outcome(replies, changes, moved, context.notices)
         outcome = Outcome(replies, changes, moved, context.notices, deletions.begun, deletions.removed)

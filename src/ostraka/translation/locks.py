@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from ostraka.api.packing import Packer
 from ostraka.database.commands import (
     Compare,
@@ -61,6 +63,12 @@ def queue_key(name: bytes, lease: LeaseId) -> bytes:
 def owner_query(name: bytes) -> Range:
     """A query for the key of the owner: the key in the queue that was created first."""
     return Range(*queue_range(name), 1, sort_order=SortOrder.ASCEND, sort_target=SortTarget.CREATE)
+
+
+def predecessor_query(name: bytes, token: int) -> Range:
+    """A query for the last key in the queue that was created before this revision."""
+    newest = Range(*queue_range(name), 1, sort_order=SortOrder.DESCEND, sort_target=SortTarget.CREATE, keys_only=True)
+    return replace(newest, max_create_revision=token - 1)
 
 
 def if_created_in(key: bytes, revision: int, then: Put | DeleteRange) -> Txn:

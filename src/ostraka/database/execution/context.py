@@ -25,6 +25,7 @@ from ostraka.database.commands import (
 from ostraka.database.deletions.steps import Deletions
 from ostraka.database.digest import StateDigest, TrackedTable
 from ostraka.database.mirror.steps import MirrorSteps
+from ostraka.database.ranges.indexes import RangeIndexes
 from ostraka.database.results import ResultBudget
 from ostraka.database.sessions import Sessions
 from ostraka.database.state import FIRST_REVISION_KEY, STATE_KEY, USES_TRANSACTIONS_KEY, DatabaseState, decode_state
@@ -58,6 +59,7 @@ class Context:
         self.auth.visible_rows = partial(getattr, self.deletions, "table")
         self.mirror = MirrorSteps(self.tracked, self.state, self.leases, self.auth, self.deletions)
         self.application = None if make_application is None else make_application(self.tracked, byzantine)
+        self.indexes: RangeIndexes | None = None  # None until a query needs them.
         self.handlers: dict[type[Command], Handler] = {}  # Set by `handlers.choose`.
         self.client_handlers: dict[type[Command], Handler] = {}  # For commands whose permissions have been checked.
 

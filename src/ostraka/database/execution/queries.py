@@ -15,7 +15,9 @@ from ostraka.database.deletions.events import KeysDeleted
 from ostraka.database.execution import keys, revisions
 from ostraka.database.execution.context import Context
 from ostraka.database.mirror.actions import ReadCoverage, ReadMirror
+from ostraka.database.ranges.indexes import RangeIndexes
 from ostraka.database.ranges.listing import read_range
+from ostraka.database.ranges.pages import needs_indexes
 from ostraka.database.results import ResultBudget
 from ostraka.database.state import RESTORED_KEY
 from ostraka.database.watches.history import read_page
@@ -36,7 +38,11 @@ def answer(context: Context, query: Any) -> Any:
         case CheckSize():
             return _size_error(context, query)
         case Range():
-            return read_range(context.deletions.table, query, context.state.revision, context.state.compact_revision)
+            state = context.state
+            indexes = _indexes_for(context, query, state.revision)
+            return read_range(context.deletions.table, query, state.revision, state.compact_revision, indexes)
+        case commands.GetIndexes():
+            return _indexes_for(context, query.query, query.revision)
         case Txn() if txn.is_read_only(query):
             return keys.execute_txn(context, query, ResultBudget())
         case ReadHistory():
@@ -96,6 +102,17 @@ def _due_leases(context: Context, query: commands.ListDueLeases) -> commands.Due
     if context.alarms.has(AlarmKind.CORRUPT) or context.needs_consent():  # Then cluster time ends no lease.
         return commands.DueLeaseList((), False, len(context.leases))
     return commands.DueLeaseList(*context.leases.due(query.now, query.limit), len(context.leases))
+
+
+def _indexes_for(context: Context, query: Range, revision: int) -> RangeIndexes | None:
+    if not needs_indexes(query, revision, context.state.revision):
+        return None
+    stop = None if query.range_end == mvcc.OPEN_END else query.range_end
+    if any(each.overlaps(query.key, stop) for each in context.deletions.pending):
+        return None  # They include the hidden keys.
+    context.indexes = context.indexes or RangeIndexes(context.state.revision)
+    context.indexes.note_compaction(context.state.compact_revision)
+    return context.indexes
 
 
 def _size_error(context: Context, query: CheckSize) -> Failure | None:

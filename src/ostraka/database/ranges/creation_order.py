@@ -57,5 +57,10 @@ class CreationOrder:
             high = self._place_of(self._order[low + query.limit][0] + 1)
         return sorted([key for _, key in self._order[low:high]]) if high - low <= MAX_CANDIDATES else None
 
+    def before(self, revision: int) -> bytes:
+        """The last key that was created before this revision; empty if there is none."""
+        place = self._place_of(revision)
+        return self._order[place - 1][1] if place else b""
+
     def _place_of(self, revision: int) -> int:
         return bisect_left(self._order, (revision, b""))

@@ -49,6 +49,12 @@ class RangeIndexes:
             if not 0 < order.key_bytes <= MAX_ORDERED_BYTES:
                 del self.orders[prefix]
 
+    def note_removed(self, keys: Sequence[bytes], revision: int) -> None:
+        """Report hidden keys whose rows are gone now. They were deleted earlier, but no read has used their blocks."""
+        if keys:
+            self.orders.clear()  # The entry may have created one of these keys, before or after its removal.
+            self.note_changes([Change(revision, key, mvcc.UNREAD, None) for key in keys])
+
     def note_compaction(self, compacted: int) -> None:
         """Report the compact revision."""
         for counts in self._counts:
@@ -71,7 +77,7 @@ class RangeIndexes:
         order, left = CreationOrder(self.keys.last_change), MAX_ROWS_TO_ORDER
         for row in mvcc.current_rows(table, query.key, query.range_end):
             left -= mvcc.row_cost(row)
-            if left < 0:
+            if left < 0 or order.key_bytes > MAX_ORDERED_BYTES:
                 return
             pair = mvcc.decode_pair(row)
             order.note(pair.key, pair, 0)

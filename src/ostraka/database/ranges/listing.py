@@ -18,6 +18,7 @@ from ostraka.api.packing import pack_more_keys, pack_range_end
 from ostraka.database import mvcc
 from ostraka.database.commands import Failure, KeyValue, Range, RangeDone
 from ostraka.database.etcd_enums import SortTarget
+from ostraka.database.ranges.indexes import RangeIndexes
 from ostraka.database.ranges.order import ends_at_limit, has_surplus, is_as_stored, sort, wants_last_keys
 from ostraka.database.ranges.pages import Page, PageReader
 from ostraka.model.machine import TableView
@@ -176,7 +177,9 @@ def size_of(pairs: Iterable[KeyValue]) -> int:
     return sum([mvcc.PAIR_BYTES + len(pair.key) + len(pair.value) for pair in pairs])
 
 
-def read_range(table: TableView, query: Range, revision: int, compact_revision: int) -> RangeDone | Failure:
+def read_range(
+    table: TableView, query: Range, revision: int, compact_revision: int, indexes: RangeIndexes | None = None
+) -> RangeDone | Failure:
     """Answer a range query at once. `revision`: the store's current one."""
     if query.key and query.revision <= 0 and mvcc.is_point_read(query):
         pair = mvcc.current(table, query.key)  # A fast path for the most frequent query.
@@ -185,7 +188,7 @@ def read_range(table: TableView, query: Range, revision: int, compact_revision: 
         return refused
     if query.revision > 0 and (refused := mvcc.revision_error(query.revision, revision, compact_revision)):
         return refused
-    listing, reader = Listing(query, revision), PageReader(table, revision)
+    listing, reader = Listing(query, revision), PageReader(table, revision, indexes)
     while not listing.is_complete:
         listing.add(reader.read(listing.unread, max(query.revision, 0) or revision, listing.backwards, False))
     return listing.result()

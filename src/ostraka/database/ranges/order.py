@@ -8,10 +8,10 @@ from typing import Any, Final
 
 from ostraka.database.commands import KeyValue, Range
 from ostraka.database.etcd_enums import SortOrder, SortTarget
-from ostraka.database.mvcc import is_filtered, is_limited_before_sorting
+from ostraka.database.mvcc import BYTES_PER_ROW_COST, is_filtered, is_limited_before_sorting
 
 SPARE_PAIRS: Final = 16
-"""Number of pairs that a sorted read collects beyond twice its limit, so that it sorts less often."""
+"""Number of small pairs that a sorted read collects beyond twice its limit, so that it sorts less often."""
 
 _SORT_KEYS: Final[dict[int, Callable[[KeyValue], Any]]] = {
     SortTarget.KEY: attrgetter("key"),
@@ -49,4 +49,6 @@ def sort(query: Range, pairs: list[KeyValue]) -> None:
 
 def has_surplus(limit: int, pairs: list[KeyValue]) -> bool:
     """True if `sort` would now free much memory."""
-    return limit > 0 and len(pairs) > 2 * limit + SPARE_PAIRS
+    if limit <= 0 or len(pairs) <= 2 * limit:
+        return False
+    return len(pairs) > 2 * limit + SPARE_PAIRS or len(pairs[-1].key) + len(pairs[-1].value) > BYTES_PER_ROW_COST

@@ -12,35 +12,40 @@ All reads share one `ReadMemory`, until their replies are sent. A read that find
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from functools import partial
-from typing import Final
+from typing import Any, Final
+
+from msgspec.structs import replace
 
 from ostraka.api.packing import pack_stream_part
+from ostraka.database import results
 from ostraka.database.commands import (
     DatabaseStatus,
     Failure,
+    GetIndexes,
     ListDeletions,
+    Operation,
     Range,
     ReadStatus,
     Txn,
+    TxnDone,
 )
 from ostraka.database.deletions.view import without_hidden
-from ostraka.database.error_messages import COMPACTED
+from ostraka.database.error_messages import COMPACTED, RESULTS_TOO_LARGE
 from ostraka.database.mvcc import (
     BYTES_PER_ROW_COST,
     range_error,
     revision_error,
 )
 from ostraka.database.ranges.listing import Counting, Listing
-from ostraka.database.ranges.pages import Page, PageReader, needs_indexes
+from ostraka.database.ranges.pages import Page, PageReader
 from ostraka.database.watches.history import PinnedHistory
 from ostraka.errors import Overloaded, StorageError
 from ostraka.model.ids import MILLISECOND, Duration, Instant
 from ostraka.model.machine import TableView
 from ostraka.model.queue_items import COUNT_ITEMS
 from ostraka.server.auth.access import AccessControl, refusal_of
-from ostraka.server.kv.range_indexes import DefaultIndexes
 from ostraka.server.process.allocator import MAX_UNUSED_BYTES, release_unused_memory
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
@@ -89,7 +94,6 @@ class RangeReader:
     """Reads the ranges that the clients of one member request."""
 
     def __init__(self, member: Member) -> None:
-        self.indexes: Final = DefaultIndexes(member.group)
         self.member: Final = member
         self._rows_left = ROWS_PER_TURN  # Rows that this turn may still read.
         self._time_used: Duration = 0  # The time that this turn has used.
@@ -328,7 +332,6 @@ class _RangeRead:
         self.call: Final = rpc.call
         self.share: Final = Share(reader.member.host.read_memory)
         self._member: Final = reader.member
-        self._indexes: Final = reader.indexes
         self._rpc: Final = rpc
         self._query: Final = query
         self._is_stream: Final = is_stream
@@ -393,6 +396,7 @@ class _RangeRead:
             if error.refusal != refusal_of(COMPACTED) or self._query.revision > 0 or self._is_stream:
                 raise error
             # The client has named no revision, so a compaction must not fail its read, however often one happens.
+            self.share.clear()
             group = self._member.group
             pinned = group.pin()
             try:
@@ -408,30 +412,33 @@ class _RangeRead:
         return pack_stream_part(listing.response) if self._is_stream else listing.response
 
     def _list(self, pinned: TableView | None) -> Generator[None, None, Listing]:
-        """Read all pages, from the changing table or from a view of the present one. Raises CallRefused."""
         status = self._status()
         listing = Listing(self._query, status.revision, counting_of(self._rpc, Counting.FIRST), packs=True)
+        yield from self._complete(listing, status, pinned)
+        return listing
+
+    def _complete(self, listing: Listing, status: DatabaseStatus, pinned: TableView | None) -> Iterator[None]:
+        """Read all pages, from the changing table or from a view of the present one. Raises CallRefused."""
         sends_parts = self._is_stream and listing.packs
         while not listing.is_complete:
             self._page_rows = ROWS_PER_TURN if sends_parts else MAX_PAGE_ROWS
+            size = listing.size
             listing.add(self._page(listing, status, pinned))
             sent = send_part(self._rpc, listing) if sends_parts else 0
             if sent:
                 self.sent, self._has_sent = self.sent + sent, True
                 note_long_reply(self.call)
-            elif not sends_parts and not self.share.add(listing.size - self.share.used):
+            elif not sends_parts and not self.share.add(listing.size - size):
                 raise CallRefused(RANGE_TOO_LARGE)
             if sent or (not listing.is_complete and self._is_late()):
                 yield
                 status = self._status() if pinned is None else status
-        return listing
 
     def _page(self, listing: Listing, status: DatabaseStatus, pinned: TableView | None) -> Page:
-        query, revision = listing.unread, max(self._query.revision, 0) or listing.revision
+        query, revision = listing.unread, max(listing.unread.revision, 0) or listing.revision
         if refused := revision_error(revision, status.revision, status.compact_revision):
             raise CallRefused(refused)
-        is_indexed = pinned is None and needs_indexes(query, revision, status.revision)
-        indexes = self._indexes.for_range(query, status) if is_indexed else None
+        indexes = None if pinned else self._member.group.query(GetIndexes(query, revision))
         table = pinned or self._visible(self._member.group.table)
         reader = PageReader(table, status.revision, indexes, self._take_rows(), self._more_rows)
         page = reader.read(query, revision, listing.backwards, listing.packs, listing.item_depth)
@@ -464,7 +471,7 @@ class _RangeRead:
 
 
 class _TxnRead(_RangeRead):
-    """A read-only transaction, which is done in one piece."""
+    """A read-only transaction. It is done in one piece, except for ranges that return only a part of their keys."""
 
     def __init__(self, reader: RangeReader, rpc: Rpc, txn: Txn) -> None:
         super().__init__(reader, rpc, Range(b""), False)
@@ -475,8 +482,41 @@ class _TxnRead(_RangeRead):
 
     def _read(self) -> Generator[None, None, bytes | Refusal]:
         self.cost = TXN_COST
-        yield from ()
-        found = self._member.query(self._txn)
+        txn = self._txn
+        is_paged = any(map(_is_partial, txn.success + txn.failure))
+        found = (yield from self._with_pages()) if is_paged else self._member.query(txn)
         if found is None:
             return SERVER_STOPPED
         return refusal_of(found) if type(found) is Failure else txn_response(self._member.packer, found)
+
+    def _with_pages(self) -> Generator[None, None, Any]:
+        """Execute the transaction without its partial ranges, and then read these at its revision."""
+        txn = self._txn
+        done = self._member.query(Txn(txn.compares, _shortened(txn.success), _shortened(txn.failure)))
+        if not isinstance(done, TxnDone):
+            return done
+        responses = list(done.responses)
+        for place, query in enumerate(txn.success if done.succeeded else txn.failure):
+            if isinstance(query, Range) and _is_partial(query):
+                if self._is_late():
+                    yield
+                listing = Listing(query, done.revision, Counting.FIRST)
+                try:
+                    yield from self._complete(listing, self._status(), None)
+                except CallRefused:  # Probably after a compaction. One piece has the result, or the proper error.
+                    return self._member.query(txn)
+                if self.share.used > results.MAX_RESULT_BYTES:
+                    return RESULTS_TOO_LARGE
+                responses[place] = listing.result()
+        return replace(done, responses=tuple(responses))
+
+
+def _is_partial(operation: Operation | None) -> bool:
+    return type(operation) is Range and bool(operation.range_end) and (operation.limit > 0 or operation.count_only)
+
+
+def _shortened(operations: tuple[Operation | None, ...]) -> tuple[Operation | None, ...]:
+    """These operations, with a count of one key in place of each partial one. It has the same errors."""
+    return tuple(
+        [replace(each, range_end=b"", count_only=True) if each and _is_partial(each) else each for each in operations]
+    )

@@ -203,6 +203,10 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def _process_events(self, events: list[Any]) -> None:
         """Do nothing: connections add their callbacks themselves."""
 
+    def _write_to_self(self) -> None:
+        """asyncio calls this to close an unfinished asynchronous generator."""
+        self._process.wake()
+
     def call_soon(self, *args: Any, **options: Any) -> asyncio.Handle:  # type: ignore[override]
         self._process.wake()
         return super().call_soon(*args, **options)

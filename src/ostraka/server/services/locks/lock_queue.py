@@ -40,6 +40,7 @@ from ostraka.database.deletions.view import without_hidden
 from ostraka.database.error_messages import AUTH_OLD_REVISION
 from ostraka.database.etcd_enums import CompareResult, CompareTarget
 from ostraka.database.mvcc import current_rows, decode_pair
+from ostraka.database.ranges.creation_order import CreationOrder
 from ostraka.errors import NotExecuted, OstrakaError, StorageError
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request
@@ -48,12 +49,13 @@ from ostraka.node.host import Host
 from ostraka.server.auth.access import AccessControl
 from ostraka.server.rpc.calls import abort_all
 from ostraka.server.services.leases.service import new_id
-from ostraka.server.services.locks.queue_index import ByQueue, QueueOrder, key_id
+from ostraka.server.services.locks.queue_index import ByQueue, key_id
 from ostraka.translation.locks import (
     NOT_LEADER,
     SESSION_EXPIRED,
     SESSION_TTL,
     if_created_in,
+    predecessor_query,
     queue_key,
     queue_range,
 )
@@ -76,7 +78,7 @@ class _Name:
 
     def __init__(self) -> None:
         self.waiters: Final[dict[LockWaiter, None]] = {}
-        self.order: QueueOrder | None = None  # None: it must be read from the state.
+        self.order: CreationOrder | None = None  # With the `key_id` of each key. None: it must be read from the state.
 
 
 class LockQueue:
@@ -127,8 +129,13 @@ class LockQueue:
         name.waiters[waiter] = None
         if name.order is None:
             try:
+                if len(name.waiters) == 1:  # An order of its own would cost more than it saves.
+                    found = self.group.query(predecessor_query(waiter.name, waiter.token))
+                    return key_id(found.kvs[0].key) if found.kvs else b""
                 table = without_hidden(self.group.table, self.group.query(ListDeletions()))
-                name.order = QueueOrder(map(decode_pair, current_rows(table, *queue_range(waiter.name))))
+                name.order = CreationOrder(0)
+                for pair in map(decode_pair, current_rows(table, *queue_range(waiter.name))):
+                    name.order.note(key_id(pair.key), pair, 0)
             except StorageError as failure:
                 self.host.fail(failure)
                 return None
@@ -161,7 +168,7 @@ class LockQueue:
             for change in outcome.changes:
                 for name in self._names.containing(change.key):
                     if name.order is not None:
-                        name.order.apply(change)
+                        name.order.note(key_id(change.key), change.new, change.revision)
                 if change.new is None:
                     self._check_soon(self._waiting.pop(key_id(change.key), ()))
         except Exception as error:  # noqa: BLE001

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from hashlib import blake2b
 from typing import Final, Generic, TypeVar
 
-from ostraka.database.commands import KeyValue
 from ostraka.database.watches.watch_index import Interval, WatchedRange, WatchIndex
-from ostraka.model.machine import Change
 from ostraka.translation.locks import queue_range
 
 T = TypeVar("T")
@@ -51,25 +48,3 @@ class ByQueue(Generic[T]):
 def key_id(key: bytes) -> bytes:
     """A short text that identifies a key. All keys of a queue together may not fit into memory."""
     return key if len(key) <= MAX_PLAIN_KEY_BYTES else blake2b(key).digest().ljust(MAX_PLAIN_KEY_BYTES + 1)
-
-
-class QueueOrder:
-    """The keys of one queue, each as its `key_id`, in the order of their creation."""
-
-    def __init__(self, pairs: Iterable[KeyValue]) -> None:
-        self._created: Final = {key_id(pair.key): pair.create_revision for pair in pairs}
-        self._order: Final = sorted((revision, key) for key, revision in self._created.items())
-
-    def apply(self, change: Change) -> None:
-        """Follow the change of a key in this queue."""
-        key = key_id(change.key)
-        if change.new is None:
-            del self._order[bisect_left(self._order, (self._created.pop(key), key))]
-        elif key not in self._created:
-            self._created[key] = change.new.create_revision
-            insort(self._order, (change.new.create_revision, key))
-
-    def before(self, revision: int) -> bytes:
-        """The last key that was created before this revision; empty if there is none."""
-        at = bisect_left(self._order, (revision, b""))
-        return self._order[at - 1][1] if at else b""

@@ -10,7 +10,6 @@ from typing import Any, Final
 
 from ostraka.database.access.users import Caller
 from ostraka.database.commands import Failure, Range, Txn
-from ostraka.database.etcd_enums import SortOrder, SortTarget
 from ostraka.database.watches.watch_index import Interval
 from ostraka.errors import OstrakaError
 from ostraka.model.machine import Change
@@ -18,7 +17,7 @@ from ostraka.server.kv.sharded_commands import execute_for
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.services.locks.lock_queue import LockWaiter
 from ostraka.server.services.watch.sharded import InnerWatch
-from ostraka.translation.locks import SESSION_EXPIRED, queue_range
+from ostraka.translation.locks import SESSION_EXPIRED, predecessor_query
 
 
 class ShardedWaiter(LockWaiter):
@@ -34,15 +33,7 @@ class ShardedWaiter(LockWaiter):
     def check(self) -> None:
         self._stop_waiting()
         if not self.end_if_refused():
-            last = Range(
-                *queue_range(self.name),
-                1,
-                0,
-                SortOrder.DESCEND,
-                SortTarget.CREATE,
-                keys_only=True,
-                max_create_revision=self.token - 1,
-            )
+            last = predecessor_query(self.name, self.token)
             self._propose(Txn((), (last, Range(self.key, keys_only=True))), self._checked)
 
     def _checked(self, done: Any) -> None:

@@ -1,0 +1,102 @@
+"""With ten times the keys, deleted keys and waiters, a request reads and sends at most twice as much.
+
+A simulated member counts rows and bytes, not time. tests/node/remote/test_range_costs.py has the bytes between nodes.
+"""
+
+from collections import Counter
+
+import pytest
+
+from ostraka import recipes
+from ostraka.api.services import METHODS
+from ostraka.client import AsyncClient
+from ostraka.database.ranges import key_counts
+from ostraka.model.engine import Settings
+from ostraka.model.ids import SECOND
+from ostraka.simulation.cluster.client_process import ClientProcess, Connection
+from ostraka.simulation.cluster.world import World
+from ostraka.simulation.workloads.programs import Programs
+from ostraka.storage.table.table import Table
+
+from .requests import REQUESTS, Data
+
+FEW = 30
+ATTEMPTS = 3  # The cheapest one counts: the first fills the indexes, and another may meet a regular task.
+NOT_COUNTED = {
+    "all keys are their subject": "KV/Compact Maintenance/Defragment Maintenance/Hash Maintenance/Snapshot Mirror/",
+    "they manage the cluster": "Auth/ Cluster/ Joining/ Keyspaces/ Maintenance/Downgrade Maintenance/MoveLeader Nodes/",
+    "they use no keyspace": "Buckets/ Health/ Monitoring/ ServerReflection/",
+    "they carry the other requests": "Signed/",
+}
+
+
+@pytest.fixture
+def work(monkeypatch):
+    """The rows that tables return, and the bytes that clients receive."""
+    counted = Counter()
+
+    def count(owner, name, unit, amount):
+        def counting(*arguments, original=getattr(owner, name)):  # noqa: B008
+            result = original(*arguments)
+            counted[unit] += amount(result, *arguments[1:])
+            return result
+
+        monkeypatch.setattr(owner, name, counting)
+
+    def scan(*arguments, original=Table.scan, **options):
+        counted["rows"] += 1
+        return (counted.update(rows=1) or row for row in original(*arguments, **options))
+
+    monkeypatch.setattr(Table, "scan", scan)
+    count(Table, "get", "rows", lambda *_: 1)
+    count(Table, "peek", "rows", lambda *_: 1)
+    count(Table, "count", "rows", lambda found, *_: found[0])
+    count(Connection, "receive", "bytes", lambda _, data: len(data))
+    monkeypatch.setattr(key_counts, "BLOCK_KEYS", 6)
+    monkeypatch.setattr(key_counts, "MIN_BLOCK_KEYS", 2)
+    return counted
+
+
+def simulate(program):
+    """Run a client's coroutine against one member."""
+    world, ended = World(1, nodes=1, faults=[], workload=Programs, settings=Settings()), []
+    world.boot(1)
+    world.run_for(3 * SECOND)
+    ClientProcess(world, world.dice("client"), world.workload._ports.get).start(program, ended.append)
+    assert world.run_until(lambda: ended, 600 * SECOND)
+    if ended[0] is not None:
+        raise ended[0]
+
+
+@pytest.mark.parametrize("keyspace", ["", "sharded"], ids=["default", "sharded"])
+def test_ten_times_the_data_cost_at_most_twice_the_work(work, keyspace):
+    few, many = {}, {}
+
+    async def measure(data, costs):
+        for name, request in REQUESTS.items():
+            for _ in range(ATTEMPTS):
+                work.clear()
+                await request(data)
+                for unit in ("rows", "bytes"):
+                    costs[name, unit] = min(work[unit], costs.get((name, unit), work[unit]))
+
+    async def program():
+        async with AsyncClient("n1:2379") as admin, AsyncClient("n1:2379", keyspace=keyspace) as client:
+            if keyspace:
+                splits = [b"keys/0025", b"r"]
+                await Data(admin, 0).call("Keyspaces/Create", name=keyspace, sharded=True, data_groups=2, splits=splits)
+            async with client.lease(3600) as lease, (data := Data(client, lease.id)).queue:
+                for size, costs in ((FEW, few), (10 * FEW, many)):
+                    await data.grow(size)
+                    await measure(data, costs)
+
+    simulate(program())
+    assert few["KV/Range: a page", "rows"] > 10 and few["KV/Range: a page", "bytes"] > 200
+    assert not {name: (few[name], many[name]) for name in few if many[name] > 2 * few[name]}
+
+
+def test_each_method_and_recipe_is_counted_or_has_a_reason():
+    counted = {word for name in REQUESTS for word in name.partition(":")[0].split()}
+    names = {path.rpartition(".")[2] for path in METHODS}
+    names |= {name.removeprefix("Async") for name in recipes.__all__ if name.startswith("Async")}
+    assert not [name for name in names - counted if not name.startswith(tuple(" ".join(NOT_COUNTED.values()).split()))]

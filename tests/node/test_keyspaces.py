@@ -107,9 +107,8 @@ def test_the_only_voter_of_all_groups_is_replaced(cluster):
 
 
 def test_leaders_are_spread_over_the_members(cluster):
-    """Only the ledger, which is group 2, has the same leader as the next group."""
     cluster.create(data_groups=5)
-    expected = {2: 3, 3: 3, 4: 1, 5: 2, 6: 3}
+    expected = {2: 3, 3: 1, 4: 2, 5: 3, 6: 1}
     cluster.until(lambda: all(cluster.leader(group) is cluster.nodes[expected[group]] for group in expected))
     cluster.restart(1)
     cluster.until(lambda: all(cluster.leader(group) for group in expected))

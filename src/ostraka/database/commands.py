@@ -712,6 +712,12 @@ class EndPlacement(Command, frozen=True, tag=103):
     version: Unsigned
 
 
+class RemoveDataGroup(Command, frozen=True, tag=162):
+    """Remove a group that its keyspace's ledger has retired. Since version 13."""
+
+    group: GroupId
+
+
 class AddDataGroup(Command, frozen=True, tag=104):
     """Add a group without ranges to the placed keyspace with this number, if that still has this many `groups`."""
 
@@ -726,7 +732,9 @@ class SetFullNodes(Command, frozen=True, tag=105):
     nodes: tuple[Unsigned, ...]
 
 
-PlacementCommand = CreatePlacedKeyspace | SetReplicas | BeginPlacement | EndPlacement | AddDataGroup | SetFullNodes
+PlacementCommand = (
+    CreatePlacedKeyspace | SetReplicas | BeginPlacement | EndPlacement | AddDataGroup | RemoveDataGroup | SetFullNodes
+)
 
 
 class Calls(Command, frozen=True, tag=60):

@@ -1,6 +1,6 @@
-"""Balancing: key ranges are split, moved and merged, so that all data groups get similar amounts of written data.
+"""Balancing: key ranges are split, moved and merged, so that all data groups get a similar load.
 
-Each replica samples the changes that it applies. The node that leads the ledger asks one replica of each group, so the
+Each replica samples its writes and reads. The node that leads the ledger asks the leader of each group, so the
 samples need not be the same on all nodes. A wrong decision causes a useless move, but no wrong result.
 
 While there are few writes, groups that had no range get their share of the stored data.
@@ -24,6 +24,9 @@ from ostraka.sharding.steps import Ask, Work, all_of, ask
 
 SAMPLE_INTERVAL: Final = 16
 """Number of changes from one sample to the next."""
+READ_WEIGHT: Final = 32
+SCAN_WEIGHT: Final = 512
+"""The written bytes for which the read of a key counts, and that of a range."""
 MAX_SAMPLES: Final = 1024
 """Maximum number of samples of one group. The oldest ones are dropped."""
 MAX_SAMPLE_BYTES: Final = 1 << 10
@@ -49,7 +52,7 @@ TOLERANCE: Final = 1.25
 
 
 class Sampler:
-    """Samples of the keys that one replica writes."""
+    """Samples of the keys that one replica writes, or of those that it reads."""
 
     def __init__(self, now: Instant) -> None:
         self._samples: Final = deque[tuple[bytes, int]](maxlen=MAX_SAMPLES)
@@ -63,6 +66,11 @@ class Sampler:
             if self._changes % SAMPLE_INTERVAL == 0:
                 value = change.new.value if change.new else b""
                 self._samples.append((change.key[:MAX_SAMPLE_BYTES], len(change.key) + len(value)))
+
+    def observe_reads(self, keys: Sequence[bytes], weight: int) -> None:
+        for key in keys[-self._changes % SAMPLE_INTERVAL :: SAMPLE_INTERVAL]:
+            self._samples.append((key[:MAX_SAMPLE_BYTES], weight))
+        self._changes += len(keys)
 
     def take(self, now: Instant) -> list[tuple[bytes, int]]:
         """The keys that were sampled since the last call, and the bytes that each stands for."""
@@ -98,6 +106,7 @@ class Balancer:
         starts = [owned.start for owned in ranges]
         for key, size in samples:
             self._written[starts[bisect_right(starts, key) - 1]] += size
+        samples = sorted(samples + [sample for load in loads for sample in load.read])
         command = next_change(ranges, data, samples, self._written)
         if command is None and self._filling and sum([size for _, size in samples]) < MIN_WRITTEN:
             command = self._fill(ranges, dict(zip(data, loads, strict=True)))
@@ -129,7 +138,7 @@ def next_change(
 ) -> Command | None:
     """The next useful change of the ranges, or None. There is at most one move at a time.
 
-    `samples`: written keys and their bytes, sorted by key. `written`: the bytes written to each range since its last
+    `samples`: used keys and their weights, sorted by key. `written`: the bytes written to each range since its last
     split, by its first key.
     """
     if any(owned.moving_to for owned in ranges):

@@ -243,11 +243,17 @@ class DecideBatchWithSpans(DecideBatch, frozen=True, tag=35):
 class AddGroup(Command, frozen=True, tag=14):
     """Add a data group without ranges, which has this floor. Since command version 12.
 
-    Reply: `Done`, or `Forgotten` if the floor is lower than that of all other groups.
+    Reply: `Done`; `Forgotten` if the floor is lower than that of all other groups; `GROUP_RETIRED`.
     """
 
     group: GroupId
     floor: Timestamp
+
+
+class RetireGroup(Command, frozen=True, tag=162):
+    """Forget a data group for good, unless a range names it: see `retirement`. Since command version 13."""
+
+    group: GroupId
 
 
 class Abort(Command, frozen=True, tag=2):
@@ -691,6 +697,10 @@ class OwnedRange(msgspec.Struct, frozen=True, array_like=True, gc=False):
     owners: tuple[tuple[Timestamp, GroupId], ...]
     moving_to: GroupId = 0  # 0: the range is not moving.
 
+    def names(self, group: GroupId) -> bool:
+        """True for the range's present, recent and next owners."""
+        return group == self.moving_to or any(group == owner for _, owner in self.owners)
+
 
 class Holding(IntEnum):
     """The state of a key range in a data group."""
@@ -872,6 +882,7 @@ class GroupLoad(msgspec.Struct, frozen=True, gc=False):
     stored: list[bytes]
     size: int = 0  # Approximate bytes of the group's data.
     written: list[tuple[bytes, int]] = []  # Keys written since the last query, and the bytes that each stands for.
+    read: list[tuple[bytes, int]] = []  # The same for the reads at this replica.
 
 
 class ReadSize(msgspec.Struct, frozen=True, gc=False):
@@ -982,7 +993,7 @@ encode: Final = msgspec.msgpack.Encoder().encode
 """Encodes a command or reply."""
 
 _PermissionCommand = RequirePermissions | DecideIfPermitted
-_RangeCommand = AddGroup | Split | Merge | BeginMove | EndMove
+_RangeCommand = AddGroup | RetireGroup | Split | Merge | BeginMove | EndMove
 _RegistryCommand = DecideOnTerms | RenewLeases | ExpireLeases | CorrectLeaseSize | DecideBatchWithSpans | BeginSession
 _DecisionCommand = _RegistryCommand | Decide | DecideBatch | PrepareAndDecide | Abort | AbortRequest
 _ClockCommand = RaiseClock | MarkTime | FindTime

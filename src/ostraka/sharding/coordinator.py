@@ -45,6 +45,7 @@ from ostraka.sharding.commands import (
     TxnId,
     Write,
 )
+from ostraka.sharding.groups.ledger import GROUP_RETIRED
 from ostraka.sharding.leases import Leases
 from ostraka.sharding.moves import Moves
 from ostraka.sharding.read_memory import ReadMemory
@@ -52,6 +53,7 @@ from ostraka.sharding.reads import (
     fresh_snapshot,
 )
 from ostraka.sharding.recovery import propose, recover
+from ostraka.sharding.retirement import retire
 from ostraka.sharding.steps import Work
 from ostraka.sharding.writes.attempts import Attempts
 from ostraka.sharding.writes.executor import Executor
@@ -159,14 +161,15 @@ class Coordinator:
         """
         return compact(self.ledger, revision, self.is_upgraded())
 
-    def tidy(self, has_room: bool = True) -> Work[None]:
+    def tidy(self, has_room: bool = True, surplus: Sequence[GroupId] = ()) -> Work[None]:
         """Release old locks, forget old transactions, balance the groups, and move ranges between them.
 
         The node that leads the ledger calls this every second. Without `has_room` on all nodes, no move begins.
+        `surplus`: the groups to retire. Balancing waits until they are gone.
         """
         yield from self._cleanup.run()
         if has_room:
-            yield from self._balancer.run()
+            yield from retire(self.ledger, surplus) if surplus else self._balancer.run()
         yield from self._moves.run()
 
     def change_ranges(self, command: Split | Merge | BeginMove | EndMove) -> Work[RangeChanged]:
@@ -176,8 +179,10 @@ class Coordinator:
             return reply
         raise Refused(reply.message if isinstance(reply, Failure) else f"the range map was not changed: {reply}")
 
-    def add_group(self, group: GroupId) -> Work[None]:
-        """Tell the ledger of a new data group, so that ranges can move there. This needs command version 12."""
+    def add_group(self, group: GroupId) -> Work[bool]:
+        """Tell the ledger of a new data group, which needs command version 12. False: it has retired the group."""
         while group not in (snapshot := (yield from fresh_snapshot(self.ledger))).needed:
             yield from propose(group, Floor(snapshot.forgotten))
-            yield from propose(self.ledger, AddGroup(group, snapshot.forgotten))
+            if (yield from propose(self.ledger, AddGroup(group, snapshot.forgotten))) == GROUP_RETIRED:
+                return False
+        return True

@@ -61,7 +61,7 @@ def find_tear(ledger: GroupId, group: GroupId) -> Work[Tear | None]:
 def is_behind(group: GroupId, progress: Progress, snapshot: Snapshot) -> bool:
     """True if a data group lacks a change that this snapshot relies on."""
     if group not in snapshot.needed:
-        return False  # It is being added.
+        return False  # It is being added or removed.
     lacks_entry = progress.prepared is not None and progress.prepared < snapshot.needed[group]
     return lacks_entry or progress.lacks_commit or progress.held.floor < snapshot.forgotten
 

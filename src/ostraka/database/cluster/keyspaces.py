@@ -31,6 +31,7 @@ from ostraka.database.commands import (
     Keyspace,
     KeyspaceCreated,
     NodeState,
+    RemoveDataGroup,
     SetReplicas,
 )
 from ostraka.database.digest import TrackedTable
@@ -131,6 +132,18 @@ def add_group(table: TrackedTable, command: AddDataGroup) -> Done | Failure:
     return Done()
 
 
+def remove_group(table: TrackedTable, command: RemoveDataGroup) -> Done | Failure:
+    keyspace = next((each for each in known(table.table) if command.group in each.data[1:]), None)
+    if keyspace is None:
+        return placement.OUTDATED
+    table.put(_LAST_IDS, _encode(_last_ids(table.table)))
+    _put(
+        table, msgspec.structs.replace(keyspace, data=tuple([each for each in keyspace.data if each != command.group]))
+    )
+    placement.forget_group(table, command.group)
+    return Done()
+
+
 def replicas_error(replicas: int) -> Failure | None:
     """The refusal of this number of replicas, or None."""
     if 1 <= replicas <= MAX_REPLICAS:
@@ -165,7 +178,7 @@ def delete(table: TrackedTable, command: DeleteKeyspace | DeleteClosedKeyspace) 
 
 
 def deleted_groups(table: Table) -> tuple[GroupId, ...]:
-    """The ids of all groups of deleted keyspaces."""
+    """The ids of all retired groups, and of those of deleted keyspaces."""
     present = {group for each in known(table) for group in each.groups}
     return tuple([group for group in range(DEFAULT_GROUP + 1, _last_ids(table)[1] + 1) if group not in present])
 

@@ -82,7 +82,11 @@ def forget(table: TrackedTable, keyspace: Keyspace) -> None:
     if table.get(_key(_KEYSPACES, keyspace.number)) is not None:
         table.delete(_key(_KEYSPACES, keyspace.number))
         for group in keyspace.groups:
-            table.delete(_key(_GROUPS, group))
+            forget_group(table, group)
+
+
+def forget_group(table: TrackedTable, group: GroupId) -> None:
+    table.delete(_key(_GROUPS, group))
 
 
 def begin(table: TrackedTable, command: BeginPlacement) -> Done | Failure:

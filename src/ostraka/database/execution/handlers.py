@@ -133,6 +133,7 @@ def _member_handlers() -> dict[type[Command], Handler]:
         commands.CreateKeyspace: partial(cluster.create, keyspaces.create),
         commands.CreatePlacedKeyspace: partial(cluster.create, keyspaces.create_placed),
         commands.SetReplicas: partial(cluster.notify_if_done, keyspaces.set_replicas),
+        commands.RemoveDataGroup: partial(cluster.notify_if_done, keyspaces.remove_group),
         commands.AddDataGroup: partial(cluster.notify_if_done, keyspaces.add_group),
         commands.BeginPlacement: partial(cluster.notify_if_done, placement.begin),
         commands.EndPlacement: partial(cluster.notify_if_done, placement.end),

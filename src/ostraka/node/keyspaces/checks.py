@@ -41,6 +41,7 @@ class GroupChecks:
         """`version`: the cluster's command version. `run` runs a work of the keyspace."""
         self.passed: Final = {keyspace.ledger}  # The groups that get steps.
         self.tears: Final[dict[GroupId, Tear]] = {}
+        self.deleted: frozenset[GroupId] = frozenset()  # They will never answer.
         self._has_ended = False
         self._host: Final = host
         self._keyspace: Final = keyspace
@@ -146,5 +147,5 @@ class GroupChecks:
 
     def _repeat(self, group: GroupId) -> None:
         self._paused.discard(group)
-        if not self._has_ended and not self._host.stopped:
+        if not (self._has_ended or self._host.stopped or group in self.deleted):
             self.begin(group)

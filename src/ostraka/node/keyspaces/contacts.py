@@ -64,7 +64,7 @@ class Contacts:
         return size
 
     def _probe(self, group: GroupId) -> None:
-        if not self._routes.has_ended:
+        if not (self._routes.has_ended or group in self._routes.checks.deleted):
             self._run(reach(group), partial(self._answered, group))
 
     def _answered(self, group: GroupId, result: None, error: OstrakaError | None) -> None:

@@ -20,7 +20,7 @@ from ostraka.node.keyspaces.checks import GroupChecks
 from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.node.reads.cold import KeyLoader
 from ostraka.node.reads.waiting import Ready
-from ostraka.sharding.balancing import MAX_SAMPLE_BYTES, Sampler
+from ostraka.sharding.balancing import MAX_SAMPLE_BYTES, READ_WEIGHT, SCAN_WEIGHT, Sampler
 from ostraka.sharding.commands import (
     GroupLoad,
     IsQueued,
@@ -51,6 +51,7 @@ class LocalReplica:
         self._is_ledger: Final = is_ledger
         self._checks: Final = checks
         self._sampler: Final = Sampler(host.clock.now())
+        self._reads: Final = Sampler(host.clock.now())
         self._waiting: Final[dict[Any, dict[Ready, None]]] = {}  # By the query whose answer must become False.
         self._voter_in: Members | None = None  # The last applied configuration at which this replica was a voter.
         self._ranges: tuple[OwnedRange, ...] = ()
@@ -85,13 +86,16 @@ class LocalReplica:
             return self._reservations.is_queued(query.reservation)
         if type(query) is ReadSize:
             return self.group.live_size() + min(self.group.unflushed_bytes, self._host.store.unflushed_size())
+        if type(query) is ReadKeys:
+            self._reads.observe_reads(query.keys, READ_WEIGHT)
+        elif type(query) is ReadAt:
+            self._reads.observe_reads([query.query.key], SCAN_WEIGHT if query.query.range_end else READ_WEIGHT)
         found = self.group.query(query)
         if type(query) is not ReadLoad:
             return found
         size = self.group.live_size() if query.stored else 0
-        return GroupLoad(
-            [key[:MAX_SAMPLE_BYTES] for key in found.stored], size, self._sampler.take(self._host.clock.now())
-        )
+        stored, now = [key[:MAX_SAMPLE_BYTES] for key in found.stored], self._host.clock.now()
+        return GroupLoad(stored, size, self._sampler.take(now), self._reads.take(now))
 
     def prepare(self, seen: Index, query: Any, wait: Duration, ready: Ready) -> None:
         """Call `ready` when the entry `seen` is applied, and then the query's answer is False or `wait` has passed."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -72,6 +72,7 @@ class OpenKeyspace:
         self.rounds: Final[dict[bool, ReadRounds]] = {}  # At True, those of the reads that need no fresh snapshot.
         self.contacts: Final = Contacts(self.routes, self.run_even_if_torn)
         self._is_tidying = False
+        self.retired: list[GroupId] = []  # Groups that the ledger has given up, and the catalog may still have.
         self.is_deleted = False
         self.may_be_restoring = True  # A restore creates its keyspaces. So once this is False, it stays so.
         self.load = RangeLoad()
@@ -92,8 +93,12 @@ class OpenKeyspace:
         self.routes.to(group).remove_replica()
         self._changed()
 
-    def update(self, keyspace: Keyspace) -> None:
-        """Follow a change of the keyspace's groups, or of their nodes."""
+    def update(self, keyspace: Keyspace, deleted: Sequence[GroupId] = ()) -> None:
+        """Follow a change of the keyspace's groups, or of their nodes. `deleted`: the cluster's former groups."""
+        self.checks.deleted = frozenset(deleted)
+        for group in sorted(self.checks.deleted.intersection(self.groups)):
+            del self.groups[group]
+            self.routes.to(group).remove_replica()
         self.keyspace = keyspace
         self.coordinator.data = keyspace.data
         self._changed()
@@ -187,19 +192,21 @@ class OpenKeyspace:
         if group.role == "leader":
             self.load.count_changes(outcome.changes)
 
-    def tidy(self, auth: AuthState, has_room: bool, expires_leases: bool) -> None:
+    def tidy(self, auth: AuthState, has_room: bool, expires_leases: bool, surplus: Sequence[GroupId] = ()) -> None:
         """Run one round of the clean-up, if this node leads the ledger. `auth`: the node's users and roles."""
         if self.is_leader and expires_leases:
             self.run(self.coordinator.leases.expire(), lambda _result, _error: None)
         if self.is_leader and not self._is_tidying:
             self._is_tidying = True
-            self.run(self._tidy(auth.version if auth.enabled else 0, has_room), self._tidied)
+            self.run(self._tidy(auth.version if auth.enabled else 0, has_room, surplus), self._tidied)
 
-    def _tidy(self, permissions: int, has_room: bool) -> Work[None]:
+    def _tidy(self, permissions: int, has_room: bool, surplus: Sequence[GroupId]) -> Work[None]:
         yield from require(self.keyspace.ledger, permissions)  # Usually, the ledger requires this version already.
         needed = self.ledger.last_snapshot().needed
-        yield Together(tuple([self.coordinator.add_group(each) for each in self.keyspace.data if each not in needed]))
-        yield from self.coordinator.tidy(has_room)
+        unknown = [each for each in self.keyspace.data if each not in needed]
+        added = yield Together(tuple([self.coordinator.add_group(each) for each in unknown]))
+        self.retired = [group for group, result in zip(unknown, added, strict=True) if result is False]
+        yield from self.coordinator.tidy(has_room, surplus)
 
     def _tidied(self, result: None, error: OstrakaError | None) -> None:
         self._is_tidying = False  # After an error, the next round tries again.

@@ -26,7 +26,7 @@ from ostraka.node.host import Host
 from ostraka.node.keyspaces.calls import PeerCall
 from ostraka.node.keyspaces.checks import GroupChecks
 from ostraka.node.keyspaces.local_replica import LocalReplica
-from ostraka.sharding.commands import OwnedRange, ReadAt, ReadClock, ReadKeys, ReadProgress, Snapshot, encode
+from ostraka.sharding.commands import OwnedRange, ReadAt, ReadClock, ReadKeys, ReadLoad, ReadProgress, Snapshot, encode
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.remote_steps import (
     ANSWER_DECODERS,
@@ -207,7 +207,7 @@ class GroupRoute:
 
     def ask_now(self, query: Any, needed: Index = 0) -> Any:
         """The answer to a query, or `MUST_WAIT`. `needed`: an entry that a data group must have applied."""
-        if self._group not in self._passed and not self._reads_own_disk():
+        if type(query) is ReadLoad or (self._group not in self._passed and not self._reads_own_disk()):
             return MUST_WAIT
         replica = self.local()
         if replica is not None:
@@ -256,6 +256,9 @@ class GroupRoute:
         elif self._group not in self._passed and type(step.subject) is not ReadProgress:
             self._checks.wait(self._group, partial(self._on_checked, step))
         elif replica is None:
+            self._call(step)
+        elif type(step.subject) is ReadLoad and replica.group.role != "leader" and self._routes.version() >= VERSION_12:
+            self._leader = replica.group.leader  # Clients that call the owner read only there.
             self._call(step)
         elif step.action is Action.PROPOSE:
             replica.group.propose(Request(step.subject), partial(self._on_local_result, step, replica))

@@ -26,6 +26,7 @@ from ostraka.database.access.users import ReadAuth
 from ostraka.database.cluster.alarms import corrupt_members
 from ostraka.database.cluster.keyspaces import unknown
 from ostraka.database.commands import (
+    VERSION_13,
     AddNode,
     CreateKeyspace,
     DeleteClosedKeyspace,
@@ -228,7 +229,7 @@ class Keyspaces:
         self.placer.follow(holdings.placements)
         for keyspace in holdings.keyspaces:
             if keyspace.name in self._open:
-                self._open[keyspace.name].update(keyspace)
+                self._open[keyspace.name].update(keyspace, holdings.deleted)
         if not holdings.is_outdated and holdings.differs_from(self._followed, self._removed.kept):
             self._host.attempt(partial(self._host.flusher.flush, partial(self._follow, holdings)))
 
@@ -292,7 +293,7 @@ class Keyspaces:
         for group, machine in machines(keyspace, first, replication.first_groups if replication else 0).items():
             if group in holdings.replicas and group not in host.groups and group not in self._removed.kept:
                 founders = Members(placements.groups[group].founders if replication else keyspace.voters)
-                settings, since = self._group_settings(keyspace, group), holdings.replicas[group]
+                settings, since = self._group_settings(group), holdings.replicas[group]
                 groups[group] = host.open_group(group, self._consensus, machine, founders, settings, since)
                 groups[group].catch_up()
         if keyspace.name in self._open:
@@ -306,7 +307,7 @@ class Keyspaces:
             for tell in self.on_opened:
                 tell(self._open[keyspace.name], opened)
 
-    def _group_settings(self, keyspace: Keyspace, group: GroupId) -> Settings:
+    def _group_settings(self, group: GroupId) -> Settings:
         """The settings of a keyspace's group."""
         base = self._settings
         return msgspec.structs.replace(
@@ -316,19 +317,15 @@ class Keyspaces:
             linger=LINGER_FACTOR * base.linger,
             max_held=base.max_held // MAX_HELD_SHARE,
             tail_bytes=base.tail_bytes // TAIL_SHARE,
-            priority=self._priority(keyspace, group),
+            priority=self._priority(group),
         )
 
     # Leaders and members.
 
-    def _priority(self, keyspace: Keyspace, group: GroupId) -> int:
-        """1 if this member is the group's preferred leader, else 0.
-
-        The ledger and the next group prefer the same leader. So they share turns, syncs and messages.
-        """
+    def _priority(self, group: GroupId) -> int:
+        """1 if this member is the group's preferred leader, else 0."""
         voters = sorted(self._group.meta.members.voters)
-        place = max(keyspace.groups.index(group) - 1, 0) + keyspace.ledger
-        return int(bool(voters) and voters[place % len(voters)] == self._host.identity.member)
+        return int(bool(voters) and voters[group % len(voters)] == self._host.identity.member)
 
     def _maintain(self) -> None:
         if self._host.stopped:
@@ -342,7 +339,11 @@ class Keyspaces:
         for keyspace in [each for each in self.open() if each.is_leader]:
             if not keyspace.is_closed:
                 has_room = not self.placer.lacks_space(keyspace.keyspace, ())
-                keyspace.tidy(auth, has_room, expires_leases=not corrupt_members(self._group.query(ReadStatus())))
+                is_sound = not corrupt_members(self._group.query(ReadStatus()))
+                may_shrink = is_sound and self._version() >= VERSION_13
+                keyspace.tidy(auth, has_room, is_sound, self.placer.surplus(keyspace.keyspace) if may_shrink else ())
+                while keyspace.retired:
+                    self.placer.remove_group(keyspace.keyspace, keyspace.retired.pop())
             else:
                 self.delete(keyspace, _ignore)
 
@@ -352,9 +353,8 @@ class Keyspaces:
             return
         keyspaces = [each for each in self.open() if each.keyspace.number not in self.placer.placements.keyspaces]
         groups = [group for keyspace in keyspaces for group in keyspace.groups.values()]
-        for keyspace in keyspaces:
-            for group in keyspace.groups.values():
-                group.set_priority(self._priority(keyspace.keyspace, group.id))
+        for group in groups:
+            group.set_priority(self._priority(group.id))
         # Each member of a group requests the change: the group's leader may have been removed before it learned of the
         # last change, and the default group's leader may not belong to the group yet.
         own = self._host.identity.member
@@ -407,7 +407,7 @@ def machines(
     keyspace: Keyspace, first_revision: Timestamp = 0, first_groups: int = 0
 ) -> dict[GroupId, Callable[[Table], Machine]]:
     """The state machines of the keyspace's groups, with its first ranges. `first_groups`: see `Replication`."""
-    data = keyspace.data[: first_groups or None]
+    data = range(keyspace.ledger, keyspace.ledger + (first_groups or len(keyspace.data)))  # Also retired ones.
     starts = (b"", *keyspace.splits)
     ranges = [KeyRange(start, end) for start, end in zip(starts, (*keyspace.splits, b""), strict=True)]
     owners = [data[place % len(data)] for place in range(len(ranges))]

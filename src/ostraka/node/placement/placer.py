@@ -17,6 +17,7 @@ from ostraka.database.commands import (
     ListNodes,
     NodeState,
     ReadStatus,
+    RemoveDataGroup,
     SetNodeState,
     decode_reply,
     encode,
@@ -32,6 +33,7 @@ from ostraka.node.placement.overview import Overview, present_nodes
 from ostraka.node.placement.planner import plan
 from ostraka.node.placement.reconfiguration import Reconfiguration
 from ostraka.node.placement.reports import Reports
+from ostraka.node.placement.shrinking import surplus_groups
 
 IDLE_ROUNDS: Final = 5
 """While only sizes and loads change, an idle planner runs once in this many rounds."""
@@ -87,6 +89,15 @@ class Placer:
         """True if there are more machines than this keyspace needs."""
         replication = self.placements.keyspaces.get(keyspace.number)
         return replication is not None and replication.replicas < self.machines
+
+    def surplus(self, keyspace: Keyspace) -> tuple[GroupId, ...]:
+        return surplus_groups(keyspace, self.placements, self._catalog.query(ListNodes()))
+
+    def remove_group(self, keyspace: Keyspace, group: GroupId) -> None:
+        """Remove a retired group from the catalog."""
+        self._proposed += 1
+        event = f"the keyspace {keyspace.name} has given up its group {group}, since nodes have left"
+        self._catalog.propose(Request(encode(RemoveDataGroup(group))), partial(self._answered, event))
 
     def lacks_space(self, keyspace: Keyspace, alarmed: Sequence[NodeId]) -> bool:
         """True if this keyspace must refuse puts. `alarmed`: the members with the alarm NOSPACE."""

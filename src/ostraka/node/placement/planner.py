@@ -43,9 +43,6 @@ def first_nodes(overview: Overview, groups: int, replicas: int) -> list[tuple[No
     """The nodes for the groups of a new keyspace. There are fewer groups if the nodes have no room for all."""
     planned, found = _Plan(overview), list[tuple[NodeId, ...]]()
     while len(found) < groups and (nodes := planned.new_group(_NEW_KEYSPACE, replicas, MAX_GROUPS, planned.usable)):
-        if len(found) == 1 and planned.is_small(replicas):
-            planned.leaders.add(_NEW_KEYSPACE, nodes[:1], -1)
-            nodes = found[0]
         found.append(nodes)
     return found
 
@@ -264,14 +261,6 @@ class _Plan:
                         break
 
     def _even_out_leaders(self) -> None:
-        """Change preferred leaders. In a small cluster, the ledger and the next group share turns, syncs and frames."""
-        paired = [each for each in self._keyspaces if each.groups[1:] and self.is_small(self._wanted[each.number])]
-        for keyspace in paired:
-            ledger, second = (self._overview.placements.groups[each] for each in keyspace.groups[:2])
-            if self._movable.pop(ledger.group, None) and second.leader in ledger.nodes[1:]:
-                self._prefer(ledger, second.leader)
-                return
-            self.leaders.add(keyspace.number, [ledger.leader], -1)
         for keyspace in self._keyspaces:
             while self._pass_leadership(keyspace):
                 pass

@@ -11,6 +11,7 @@ Rows, by their first byte:
     f timestamp, request  the same requests by the start of their first attempt, so that the oldest are found
     r timestamp, request  a request whose attempts with this start are aborted
     g group               `DataGroup`
+    x group               a retired group
     o key                 the `OwnedRange` that begins with this key
     w                     the `time_map`
     a e l s               leases and sessions: see `registry`
@@ -69,6 +70,7 @@ from ostraka.sharding.commands import (
     ReadRequest,
     RenewLeases,
     RequirePermissions,
+    RetireGroup,
     Snapshot,
     Split,
     Sweep,
@@ -88,6 +90,7 @@ TRANSACTION_TIME: Final[Duration] = 60 * SECOND
 REQUEST_TIME: Final[Duration] = 3600 * SECOND
 """The time after the start of its first attempt in which a client may repeat a request."""
 
+GROUP_RETIRED: Final = Failure(Code.FAILED_PRECONDITION, "ostraka: the keyspace has given this group up")
 UNKNOWN_GROUP: Final = Failure(
     Code.INVALID_ARGUMENT, "ostraka: this group is no data group of the keyspace; nothing was done"
 )
@@ -150,6 +153,7 @@ class Ledger(GroupMachine):
             RaiseClock: self._raise_clock,
             MarkTime: self._mark_time,
             FindTime: self._find_time,
+            RetireGroup: self._retire_group,
             AddGroup: self._add_group,
             Split: self._split,
             Merge: self._merge,
@@ -408,12 +412,12 @@ class Ledger(GroupMachine):
         if command.floor > group.floor:
             group.floor = command.floor
             self._changed_groups.add(command.group)
-            self._state.forgotten = min(each.floor for each in self._groups.values())
-            self._forget_owners()
+            self._forget()
         return Done()
 
-    def _forget_owners(self) -> None:
-        """Forget the former owners of ranges that no current transaction needs. The present ones have all versions."""
+    def _forget(self) -> None:
+        """Forget the transactions below all floors, and the former owners that only they need."""
+        self._state.forgotten = min(each.floor for each in self._groups.values())
         for each in self._ranges.all():
             if len(each.owners) > 1 and each.owners[1][0] <= self._state.forgotten:
                 owners = [owner for owner in each.owners if owner[0] > self._state.forgotten]
@@ -422,7 +426,19 @@ class Ledger(GroupMachine):
 
     # ---- Range map ---------------------------------------------------------------------------------------------------
 
+    def _retire_group(self, command: RetireGroup) -> Reply:
+        if any(owned.names(command.group) for owned in self._ranges.all()):
+            return RANGE_CHANGED
+        self._groups.pop(command.group, None)
+        self._changed_groups.discard(command.group)
+        self._table.delete(b"g" + command.group.to_bytes(8, "big"))
+        self._table.put(b"x" + command.group.to_bytes(8, "big"), b"")
+        self._forget()
+        return Done()
+
     def _add_group(self, command: AddGroup) -> Reply:
+        if self._table.get(b"x" + command.group.to_bytes(8, "big")) is not None:
+            return GROUP_RETIRED
         if command.group not in self._groups:
             if command.floor < self._state.forgotten:
                 return Forgotten()

@@ -1,0 +1,103 @@
+"""A keyspace gives up groups when nodes leave, its leaders spread, and reads count for balancing."""
+
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from ostraka.api import etcd
+from ostraka.database import commands as c
+from ostraka.model.engine import Settings
+from ostraka.model.ids import SECOND
+from ostraka.model.placement import PlacedReplica, Placement, Placements, Replication
+from ostraka.node.placement.shrinking import surplus_groups
+from ostraka.sharding import balancing
+from ostraka.sharding.commands import RetireGroup
+from ostraka.sharding.groups.ledger import RANGE_CHANGED
+from ostraka.sharding.recovery import propose
+from tests.node.small_cluster import Cluster
+from tests.seeds import IS_SOAK
+from tests.server.scripted import Caller
+
+KEYS = [bytes([letter]) for letter in b"abcdef"]
+
+
+def with_groups(nodes, splits, data_nodes=()):
+    cluster = Cluster(settings=Settings(heartbeat=SECOND // 3))
+    for number in data_nodes:
+        cluster.join(number)
+    cluster.do(c.CreatePlacedKeyspace("orders", tuple(splits), len(nodes[0]), nodes))
+    cluster.until(lambda: all(node.keyspaces.get("orders") for node in cluster.nodes.values()))
+    cluster.wait(4)
+    return cluster
+
+
+@pytest.mark.parametrize("seed", range(20 if IS_SOAK else 1))
+def test_groups_end_while_keys_history_and_watches_stay(seed):
+    places = ((4, 2, 3), (1, 5, 6), (2, 3, 1), (5, 6, 4), (3, 4, 5), (6, 1, 2))
+    cluster, dice = with_groups(places, KEYS[1:], (4, 5, 6)), Random(seed)
+    catalog, caller = cluster.nodes[1].default, Caller(cluster.nodes[1].server)
+    request = etcd.WatchRequest(create_request={"key": b"a", "range_end": b"z", "start_revision": 1})
+    watch = caller.stream("/etcdserverpb.Watch/Watch", request, **{"ostraka-keyspace": "orders"})
+    written = [(key, cluster.put(1, key, b"first").revision) for key in KEYS]
+    assert cluster.run(1, propose(2, RetireGroup(7))) == RANGE_CHANGED
+
+    for node in (5, 6):
+        cluster.do(c.SetNodeState(node, c.NodeState.DRAINING))
+    cluster.until(lambda: all(max(each.nodes) < 5 for each in catalog.query(c.ListPlacements()).groups.values()), 90)
+    for node in (5, 6):
+        cluster.kill(node)
+        assert cluster.do(c.SetNodeState(node, c.NodeState.REMOVED)) == c.Done()
+    while len(catalog.query(c.ListKeyspaces())[0].groups) > 4:
+        assert len(written) < 60, "the groups are still there"
+        cluster.restart(dice.choice((2, 3, 4)))
+        cluster.wait(dice.randint(8, 14))
+        written.append((key := dice.choice(KEYS), cluster.put(1, key, b"later").revision))
+    cluster.until(lambda: all(max(node.host.groups) <= 5 for node in cluster.nodes.values()))
+
+    for number in (2, 3, 4):
+        cluster.restart(number)
+    cluster.wait(8)
+    old = c.Range(b"a", b"z", revision=written[5][1])
+    assert [
+        each.value for each in cluster.run(2, cluster.nodes[2].keyspaces.get("orders").coordinator.execute(old)).kvs
+    ] == [b"first"] * 6
+    written += [(key, cluster.put(1, key, b"last").revision) for key in KEYS]
+    cluster.wait(2)
+    caller.deliver()
+    events = [(event.kv.key, event.kv.mod_revision) for reply in watch.heard for event in reply.events]
+    assert events == written
+    assert cluster.do(c.AddDataGroup(1, 4, (1, 2, 3))) == c.Done()
+    assert cluster.leader(1).default.query(c.ListKeyspaces())[0].groups[-1] == 8, "an id is never used again"
+
+
+@pytest.mark.parametrize(
+    ("first", "groups", "states", "kept"),
+    [
+        (3, 6, "AAARRR", 3),
+        (3, 6, "AAADDD", 6),
+        (16, 16, "AAA", 16),
+        (16, 16, "AAAR", 12),
+        (100, 100, "AAADDD", 50),
+    ],
+)
+def test_the_groups_that_stay(first, groups, states, kept):
+    """The nodes are active, draining or removed."""
+    by_letter = {each.name[0]: each for each in c.NodeState}
+    nodes = [SimpleNamespace(state=by_letter[letter]) for letter in states]
+    keyspace, placed = c.Keyspace("orders", 1, 0, tuple(range(groups)), (), ()), {}
+    for group in keyspace.groups:
+        founders = tuple((group + step) % len(nodes) for step in range(3))
+        placed[group] = Placement(group, 1, founders, tuple(map(PlacedReplica, founders)))
+    assert surplus_groups(keyspace, Placements(1, placed, {1: Replication(3, first)}), nodes) == keyspace.groups[kept:]
+
+
+def test_three_groups_get_three_leaders_and_reads_alone_move_a_range(monkeypatch):
+    monkeypatch.setattr(balancing, "MIN_WRITTEN", 1000)
+    cluster = with_groups(((1, 2, 3),) * 3, KEYS[1:])
+    cluster.until(lambda: {cluster.leader(group) for group in (2, 3, 4)} == set(cluster.nodes.values()))
+    cluster.wait(2)
+    for key in [b"b"] * 64 + [b"e"] * 64:  # Both belong to group 3.
+        cluster.get(cluster.leader(3).number, key)
+    ledger = cluster.nodes[1].keyspaces.get("orders").ledger
+    cluster.until(lambda: len({ledger.last_snapshot().ranges[place].owners[-1][1] for place in (1, 4)}) == 2)

@@ -7,14 +7,13 @@ import errno
 import os
 import re
 import sys
-from collections.abc import Iterable
 from pathlib import Path
 from typing import BinaryIO, Final, Self
 
 if sys.platform != "win32":
     import fcntl
 
-MAX_UNSYNCED_BYTES: Final = 2 << 20  # See `WholeFile.write_evenly`.
+MAX_UNSYNCED_BYTES: Final = 2 << 20  # See `WholeFile.sync_evenly`.
 
 
 class WholeFile:
@@ -24,19 +23,19 @@ class WholeFile:
     killed, and the next writer deletes it.
     """
 
-    def __init__(self, path: Path, series: str = "") -> None:
-        """`series`: a common name for files that are written one after the other. Raises OSError."""
+    def __init__(self, path: Path) -> None:
+        """Raises OSError."""
         if path.exists() and not path.is_file():
             raise OSError(errno.EINVAL, "This is not a regular file", str(path))
         self._path: Final = path
-        stem = series or path.name
-        pattern = re.compile(re.escape(stem) + r"\.[0-9a-f]{12}\.part")
+        self._synced = 0
+        pattern = re.compile(re.escape(path.name) + r"\.[0-9a-f]{12}\.part")
         with contextlib.suppress(PermissionError):  # This user may only write to the directory.
             for other in path.parent.iterdir():
                 if pattern.fullmatch(other.name):
                     _delete_if_abandoned(other)
         while True:
-            self.temporary = path.with_name(f"{stem}.{os.urandom(6).hex()}.part")
+            self.temporary = path.with_name(f"{path.name}.{os.urandom(6).hex()}.part")
             self.file: BinaryIO = open(self.temporary, "xb", opener=_open_private)  # noqa: SIM115
             if sys.platform != "win32":  # There, an open file can't be deleted.
                 with contextlib.suppress(OSError):  # If locks don't work, no writer deletes the file either.
@@ -53,14 +52,11 @@ class WholeFile:
             self.file.close()
         self.temporary.unlink(missing_ok=True)
 
-    def write_evenly(self, pieces: Iterable[bytes]) -> None:
-        """Write with many small syncs. One large sync would delay the log of a member on this disk. Raises OSError."""
-        synced = 0
-        for piece in pieces:
-            self.file.write(piece)
-            if self.file.tell() >= synced + MAX_UNSYNCED_BYTES:
-                os.fsync(self.file.fileno())
-                synced = self.file.tell()
+    def sync_evenly(self) -> None:
+        """Call this after each write. One large sync would delay the log of a member on this disk. Raises OSError."""
+        if self.file.tell() >= self._synced + MAX_UNSYNCED_BYTES:
+            os.fsync(self.file.fileno())
+            self._synced = self.file.tell()
 
     def finish(self, replaces: bool = True) -> int:
         """Make the file durable under its name, and return its size. Raises OSError.

@@ -7,7 +7,6 @@ import shutil
 import subprocess
 import tracemalloc
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
 
 import pytest
 
@@ -238,7 +237,7 @@ def test_each_missing_or_changed_file_is_found(old, tmp_path, capsys):
         file.write_bytes(data)
     (copy / MANIFEST).write_text((copy / MANIFEST).read_text(), "utf-16", newline="\r\n")
     assert main(["backup", "verify", str(copy)]) == 0
-    (copy / MANIFEST).write_text('{"ostraka_backup": 2}')
+    (copy / MANIFEST).write_text('{"ostraka_backup": 3}')
     assert main(["backup", "verify", str(copy)]) == 1 and "newer version" in capsys.readouterr().err
 
 
@@ -260,7 +259,6 @@ def test_an_interrupted_save_is_no_backup_and_is_repeated(old, new, kind, reques
     place = f"{request.getfixturevalue(kind)}/a/b"
     location = location_of(place)
     with monkeypatch.context() as killed:
-        killed.setattr(saving, "_download", lambda client, path: Path(path).write_bytes(bytes(9 << 20)))
         killed.setattr(saving, "save_bucket", interrupt)
         killed.setattr(saving, "_delete_parts", interrupt)
         assert old.run(f"backup save {place} {ROOT}") == 130

@@ -16,7 +16,7 @@ from ostraka.errors import ConfigurationError
 from ostraka.model.paths import require_local
 
 URL = "s3://name:secret@company/prod"
-FLAGS = ("backup-dir", "data-dir", "wal-dir", "log-outputs", "config-file", "cert-file", "peer-key-file", "node-key")
+FLAGS = ("data-dir", "wal-dir", "log-outputs", "config-file", "cert-file", "peer-key-file", "node-key")
 COMMANDS = (
     *("snapshot save", "snapshot status", "bucket save cart", "bucket restore cart", "keyspace restore orders"),
     *("keys init", "recover", "recover old --save-keyspaces", "demo --data-dir", "demo --record", "get k --cacert"),
@@ -28,6 +28,13 @@ COMMANDS = (
 def test_a_server_refuses_a_url_and_does_not_log_its_password(flag):
     with pytest.raises(ConfigurationError, match=f"--{flag} begins with 's3:' like a URL") as refused:
         configure([f"--{flag}", URL], {})
+    assert "secret" not in str(refused.value)
+
+
+@pytest.mark.parametrize("url", [URL, "gs://company/secret", "s3:/company/secret"])
+def test_regular_backups_take_only_a_plain_url_of_s3(url):
+    with pytest.raises(ConfigurationError, match="--backup-dir: give a directory, or s3://") as refused:
+        configure(["--backup-dir", url], {})
     assert "secret" not in str(refused.value)
 
 

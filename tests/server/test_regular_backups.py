@@ -1,132 +1,140 @@
-"""When regular backups are saved."""
+"""The schedule of regular backups, and their process."""
 
 from __future__ import annotations
 
-import time
-from pathlib import Path
 from types import SimpleNamespace
 
-import msgspec
 import pytest
 
-from ostraka.backup.directory import BackupReport
+from ostraka.backup.whole.schedule import BackupRecord
 from ostraka.database.mirror.actions import MirrorState, Phase
 from ostraka.errors import NotLeader
 from ostraka.model.ids import SECOND
+from ostraka.node.metrics import NodeMetrics
 from ostraka.node.timeline import Timeline
-from ostraka.server.tasks import regular_backups
+from ostraka.server.tasks import backup_schedule
 from ostraka.server.tasks.backup_schedule import BackupSchedule
-from ostraka.server.tasks.regular_backups import RegularBackups
+from tests.server.machines import Machines, ostraka, start, until
 from tests.server.scripted import SteppedClock
 
+from .test_listener import in_loop
 
-@pytest.fixture
-def world(monkeypatch):
-    """A member with the keyspace `orders`, and backups each hour. `results` has those of the next processes."""
-    found = SimpleNamespace(results=[], started=[], timers=[], problems={})
-
-    def process(module, arguments, on_data, on_end):
-        found.started.append(arguments)
-        result = found.results.pop(0)
-        if isinstance(result, BackupReport):
-            on_data(msgspec.json.encode(result))
-        on_end(result if isinstance(result, str) else "")
-
-    monkeypatch.setattr(regular_backups, "BackupProcess", process)
-    orders = SimpleNamespace(
-        keyspace=SimpleNamespace(name="orders", ledger=2, number=1),
-        coordinator=SimpleNamespace(complete_snapshot=lambda: None),
-        holds=lambda snapshot: True,
-        run=lambda work, done: done(SimpleNamespace(timestamp=7), None),
-    )
-    host = SimpleNamespace(
-        stopped=False,
-        identity=SimpleNamespace(disk=1),
-        timeline=Timeline(),
-        report=found.problems.__setitem__,
-        flush=lambda done: done(),
-        attempt=lambda act: act(),
-        metrics=SimpleNamespace(backups_failed=0, backups_saved=0),
-        clock=SimpleNamespace(
-            now=lambda: 0, call_soon=lambda act: act(), call_at=lambda at, act: found.timers.append(at // SECOND)
-        ),
-    )
-    found.keyspaces = {"orders": orders}
-    keyspaces = SimpleNamespace(
-        known=lambda: [SimpleNamespace(name=name) for name in found.keyspaces], get=found.keyspaces.get
-    )
-    settings = SimpleNamespace(directory=Path("backups"), interval=3600 * SECOND, keep=24)
-    config = SimpleNamespace(data_dir=Path("data"), backups=settings, name="a")
-    host.flusher = host
-    found.mirror = MirrorState()
-    group = SimpleNamespace(read_index=lambda ready: ready(None), query=lambda query: found.mirror)
-    found.member = SimpleNamespace(id=1, host=host, group=group, keyspaces=keyspaces, buckets=None)
-    found.member.fence, found.member.request_timeout = SimpleNamespace(alarms=()), 7 * SECOND
-    found.backups = BackupSchedule(
-        found.member, settings.interval, time.time_ns, RegularBackups(found.member, config).save
-    )
-    return found
+EPOCH = 10**9  # The members' time at the start, in seconds.
 
 
-def test_a_failed_backup_of_a_keyspace_is_repeated_soon(world):
-    world.results = [BackupReport(3600, "a.db"), "no majority"]
-    world.backups.start()
-    assert world.timers == [360] and world.problems["backup_failed"]
-    world.results = [BackupReport(3240), BackupReport(3600, "a@orders.db")]
-    world.backups.start()
-    assert not world.results, "the keyspace has a backup, though that of the default one was not due"
-    assert world.timers == [360, 3240]
-    assert [float(arguments[3]) for arguments in world.started] == [3600, 1800, 3600, 3600]
+class Scheduled:
+    """A member with a backup every 100 s, as far as the schedule sees it."""
+
+    def __init__(self, cluster, number):
+        self.id, self.cluster, self.failure, self.problems = number, cluster, "", {}
+        self.mirror, self.saved, self.request_timeout = MirrorState(), BackupRecord(""), 7 * SECOND
+        self.host = SimpleNamespace(stopped=False, clock=cluster.clock, metrics=NodeMetrics(), timeline=Timeline())
+        self.host.report, self.host.attempt = self.problems.__setitem__, lambda act: act()
+        self.group = SimpleNamespace(read_index=lambda ready: ready(None), query=self.query, byzantine=False)
+        self.group.meta = SimpleNamespace(members=SimpleNamespace(everyone=lambda: cluster.members))
+        self.fence, self.records = SimpleNamespace(alarms=()), SimpleNamespace(of={}, backups=None)
+
+    def query(self, query):
+        return self.mirror
+
+    def record(self):
+        return self.saved
+
+    def save(self, time, heard, done):
+        self.cluster.attempts.append(self.id)
+        self.heard = heard
+        if not self.failure:
+            self.saved = BackupRecord("", newest=f"of {self.id}", saved_at=time)
+        done(self.failure, "")
 
 
-def test_a_deleted_keyspace_does_not_prevent_the_backups_of_the_others(world):
-    world.results = [BackupReport(3600, "a.db"), BackupReport(3600, "a@last.db"), BackupReport(3600, "a@orders.db")]
-    orders = world.keyspaces["orders"]
+class Cluster:
+    def __init__(self, size, saved_at=0):
+        self.clock, self.attempts = SteppedClock(), []
+        self.members = [Scheduled(self, number + 1) for number in range(size)]
+        self.members[-1].saved.saved_at, offset = saved_at, EPOCH * SECOND - self.clock.now()
+        for each in self.members:
+            BackupSchedule(each, 100 * SECOND, lambda: offset + self.clock.now(), each).start()
 
-    def delete_another(work, done):
-        del world.keyspaces["deleted"]
-        orders.run(work, done)
+    def run(self, seconds):
+        """Returns the member of each attempt in this time."""
+        self.attempts = []
+        for _ in range(seconds):
+            running = [each for each in self.members if not each.host.stopped]
+            for member in running:
+                member.records.of = {each.id: SimpleNamespace(details=each.records) for each in running}
+            self.clock.pass_time(SECOND)
+            self.clock.turn()
+        return self.attempts
 
-    world.keyspaces["deleted"] = orders
-    world.keyspaces["last"] = SimpleNamespace(
-        keyspace=orders.keyspace, coordinator=orders.coordinator, holds=orders.holds, run=delete_another
-    )
-    world.backups.start()
-    assert not world.results, "orders has a backup"
+
+def test_one_member_saves_and_another_continues_when_it_dies():
+    cluster = Cluster(3)
+    assert cluster.run(150) == [1, 1]
+    cluster.members[0].host.stopped = True
+    assert cluster.run(40) == [] and cluster.run(150) == [2, 2]
+    assert "of 1" in cluster.members[1].heard
+    assert cluster.members[2].host.metrics.last_backup == cluster.members[1].saved.saved_at
+
+
+def test_the_next_member_repeats_a_failed_backup_soon():
+    cluster = Cluster(2)
+    first, second = cluster.members
+    first.failure = second.failure = "no room"
+    assert cluster.run(30) == [1, 2, 1] and first.problems["backup_failed"]
+    second.failure = ""
+    assert cluster.run(150) == [2, 2] and not first.problems["backup_failed"]
+
+
+@pytest.mark.parametrize(("saved_at", "expected"), [(EPOCH - 50, []), (EPOCH - 90, [1]), (EPOCH + 999, [1])])
+def test_the_interval_continues_after_a_restart_unless_a_clock_was_wrong(saved_at, expected):
+    assert Cluster(2, saved_at).run(40) == expected
+
+
+def test_with_pbft_no_member_relies_on_the_backups_of_another():
+    cluster = Cluster(2)
+    for each in cluster.members:
+        each.group.byzantine = True
+    assert sorted(cluster.run(50)) == [1, 2]
 
 
 @pytest.mark.parametrize("is_silent", [False, True])
-def test_a_member_that_is_cut_off_saves_nothing_until_it_is_current(world, is_silent, caplog):
-    def wait(seconds):
-        clock.pass_time(seconds * SECOND)
-        clock.turn()
-
-    world.member.host.clock = clock = SteppedClock()
-    world.member.group.read_index = lambda ready: is_silent or ready(NotLeader("no leader"))
-    world.backups.start()
-    wait(7)
-    assert not world.started and world.member.host.metrics.backups_failed == 1 and "majority" in caplog.text
-    world.results, answers = [BackupReport(3600, "a.db"), BackupReport(3600, "a@orders.db")], [None, NotLeader("")]
-    world.member.group.read_index = lambda ready: ready(answers.pop())
-    for seconds in (360, 1, 10):
-        wait(seconds)
-    assert not world.results and world.member.host.metrics.backups_failed == 1
+def test_a_member_that_is_cut_off_saves_nothing_until_it_is_current(is_silent, caplog):
+    cluster = Cluster(1)
+    [member], answers = cluster.members, [None, NotLeader("")]
+    member.group.read_index = lambda ready: is_silent or ready(NotLeader("no leader"))
+    assert cluster.run(12) == [] and "majority" in caplog.text
+    member.group.read_index = lambda ready: ready(answers.pop())
+    assert cluster.run(20) == [1] and member.host.metrics.backups_failed == 1
 
 
-def test_a_corrupt_member_and_a_stale_mirror_save_nothing(world):
-    world.member.fence.alarms = (1,)
-    world.backups.start()
-    world.member.fence.alarms, world.mirror = (), MirrorState(Phase.FOLLOWING, complete_at=1)
-    world.backups.start()
-    assert not world.started and world.timers == [360, 360]
-    world.results, world.mirror.complete_at = [BackupReport(3600), BackupReport(3600)], time.time_ns() // 1_000_000
-    world.backups.start()
-    assert not world.results
+def test_a_corrupt_member_a_stale_mirror_and_a_restore_save_nothing():
+    cluster = Cluster(1)
+    [member] = cluster.members
+    for alarms, mirror in (
+        ((1,), MirrorState()),
+        ((), MirrorState(Phase.FOLLOWING, complete_at=1)),
+        ((), MirrorState(Phase.LOADING, restores=True)),
+    ):
+        member.fence.alarms, member.mirror = alarms, mirror
+        assert cluster.run(15) == []
+    member.mirror = MirrorState(Phase.FOLLOWING, complete_at=EPOCH * 1000)
+    assert cluster.run(15) == [1]
 
 
-def test_a_keyspace_that_is_created_again_begins_another_series(world):
-    for number in (1, 1, 2):
-        world.results, world.keyspaces["orders"].keyspace.number = [BackupReport(3600)] * 2, number
-        world.backups.start()
-    first, same, other = [arguments[5] for arguments in world.started[1::2]]
-    assert first == same != other
+@pytest.mark.parametrize(("size", "flag"), [(1, "--consensus=raft"), (4, "--consensus=pbft")])
+@in_loop
+async def test_the_process_needs_no_login_and_saves_an_ordinary_backup(tmp_path, monkeypatch, size, flag):
+    monkeypatch.setattr(backup_schedule, "START_DELAY", 0)
+    async with Machines(tmp_path, flag) as machines:
+        first, *_ = await machines.found(size)
+        if size == 1:
+            await first.command("user", "add", "root", "--no-password")
+            await first.command("auth", "enable")
+        await first.kill()
+        first.flags += [f"--backup-dir={tmp_path}/saved", "--backup-interval=30s"]
+        await start(first)
+        await until(lambda: first.server.host.metrics.backups_saved)
+        assert not first.server.member.access.backup_token
+    assert len(list(tmp_path.glob("saved/m0-*Z-2.db"))) == 1
+    assert "can be restored" in await ostraka("backup", "verify", tmp_path / "saved")

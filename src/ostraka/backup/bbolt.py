@@ -12,6 +12,7 @@ leaf pages, and branch pages above them. A page with large rows continues on the
 from __future__ import annotations
 
 import mmap
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from struct import Struct, pack
@@ -250,6 +251,13 @@ class BboltFile:
     def rows(self, bucket: bytes) -> Iterator[Row]:
         """The rows of one bucket. A missing bucket has none."""
         return dict(self.buckets()).get(bucket, iter(()))
+
+    def last_key(self, bucket: bytes) -> bytes:
+        """The highest key of a bucket; empty if it has none. This decodes only one page."""
+        value = {name: value for name, _, value in self._tree(self._root)}[bucket]
+        root, _ = _BUCKET.unpack_from(value)
+        number, page = deque(self._leaves(root, 0), 1)[0] if root else (0, value[_BUCKET.size :])
+        return max([key for key, _, _ in self._page_rows(number, page)], default=b"")
 
     def blocks(self) -> Iterator[memoryview]:
         """The bytes of all pages, in blocks."""

@@ -80,6 +80,12 @@ def newest_pairs(file: BboltFile) -> Iterator[Any]:
             wanted = next(positions, None)
 
 
+def revision_of(file: BboltFile) -> int:
+    """The revision of a backup that Ostraka has saved. Raises Corruption."""
+    compacted = dict(file.rows(b"meta")).get(b"scheduledCompactRev", b"")
+    return max(int.from_bytes(max(file.last_key(b"key"), compacted)[:8], "big"), 1)
+
+
 def lease_ttls(file: BboltFile) -> list[tuple[int, int]]:
     """The id and the TTL of each lease. Raises Corruption."""
     try:

@@ -38,13 +38,12 @@ from ostraka.server.process import bootstrap
 from ostraka.server.process.config import CorruptionChecks, ServerConfig, check, parse_cluster, parse_urls
 from ostraka.server.process.server import Server, hello_of
 from ostraka.server.tasks.member_lifecycle import membership_view
-from ostraka.transport.urls import UNIX
+from ostraka.transport.urls import MAX_SOCKET_PATH, UNIX
 
 T = TypeVar("T")
 Marked = TypeVar("Marked", bound=Replicable)
 
 COMPARISON_INTERVAL: Final = 60 * SECOND  # The time between two comparisons of the members' states.
-MAX_SOCKET_PATH: Final = 100  # Bytes. Unix allows about 104.
 VERSION_INTERVAL: Final = 0.01  # Seconds between two checks that all members know the calls of objects.
 LEARNER_INTERVAL: Final = 0.05  # Seconds between two checks that the last added member votes.
 

@@ -8,6 +8,7 @@ from typing import Final
 from ostraka.errors import ConfigurationError
 
 CONFIG_DIR: Final = "${config-dir}"  # In a configuration file, this stands for the directory of the file.
+NEEDS_BOTO3: Final = "s3:// needs Ostraka's extra `s3`: install it with `pip install boto3`"
 
 # One slash is enough, since `Path` merges two. One letter is not, since it is a drive of Windows.
 _URL: Final = re.compile(r"""[\s"']*([a-z][a-z0-9+.-]+:(?=[/\\])|s3:)""", re.IGNORECASE)
@@ -17,11 +18,24 @@ def is_url(given: str) -> bool:
     return _URL.match(given) is not None
 
 
+def s3_place(given: str, option: str) -> tuple[str, str] | None:
+    """The bucket and the prefix of a URL; None for a path. Raises ConfigurationError."""
+    if given and "://" not in given and not is_url(given):
+        return None
+    # Other programs take credentials in the URL. Here they would be printed, and become part of the objects' names.
+    if found := re.fullmatch(r"[sS]3://([\w.-]+)(/[^?]*|)", given):
+        return found[1], found[2].strip("/")
+    raise ConfigurationError(
+        f"{option}: give a directory, or s3://BUCKET/PREFIX without `?` and credentials: the store's settings belong "
+        "in $AWS_ENDPOINT_URL, $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY"
+    )
+
+
 def require_local(given: str, option: str = "the path") -> str:
     """Return a path. Raises ConfigurationError for a URL, which the system would take for a folder such as `s3:`."""
     if found := _URL.match(given):  # The error omits the rest, which may have a password.
         raise ConfigurationError(
-            f"{option} begins with {found[1]!r} like a URL, but must be local: only `ostraka backup` can use S3. For a "
+            f"{option} begins with {found[1]!r} like a URL, but must be local: only whole backups can use S3. For a "
             "local folder with such a name, give its absolute path"
         )
     return given

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 UNIX: Final = "unix://"
 UNIX_TLS: Final = "unixs://"
+MAX_SOCKET_PATH: Final = 100  # Bytes. Unix allows about 104.
 
 
 def endpoint(url: str) -> tuple[str, int]:

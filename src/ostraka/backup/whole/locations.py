@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
@@ -11,7 +10,7 @@ from typing import Final, Protocol
 
 from ostraka.errors import ConfigurationError
 from ostraka.files import WholeFile, sync_directory
-from ostraka.model.paths import is_url
+from ostraka.model.paths import NEEDS_BOTO3, s3_place
 
 OnBytes = Callable[[int], None]
 """Gets the size of each piece of a transfer. It is called in several threads."""
@@ -26,8 +25,10 @@ class Location(Protocol):
     def reading(self, name: str, on_bytes: OnBytes) -> AbstractContextManager[Path]:
         """A local file with this file's content."""
 
-    def writing(self, name: str, on_bytes: OnBytes) -> AbstractContextManager[Path]:
-        """The path at which the caller writes a `WholeFile`. It is stored when the block ends."""
+    def staging(self) -> AbstractContextManager[Path]:
+        """A local directory in which the caller writes a `WholeFile`, and then calls `store`."""
+
+    def store(self, path: Path, name: str, on_bytes: OnBytes) -> None: ...
 
     def create(self, name: str, content: bytes) -> None:
         """Store a small file. Raises FileExistsError."""
@@ -35,17 +36,8 @@ class Location(Protocol):
 
 def location_of(text: str) -> Location:
     """The location with this path or URL. Raises ConfigurationError, OSError."""
-    scheme, _, rest = text.partition("://")
-    bucket, _, prefix = rest.partition("/")
-    if text and "://" not in text and not is_url(text):
-        return Directory(Path(text))
-    # Other programs take credentials in the URL. Here they would be printed, and become part of the objects' names.
-    if scheme.lower() != "s3" or not re.fullmatch(r"[\w.-]+", bucket) or "?" in prefix:
-        raise ConfigurationError(
-            "give a directory, or s3://BUCKET/PREFIX without `?` and credentials: the store's settings belong in "
-            "$AWS_ENDPOINT_URL, $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY"
-        )
-    return S3Prefix(bucket, prefix.strip("/"))
+    place = s3_place(text, "the location")
+    return Directory(Path(text)) if place is None else S3Prefix(*place)
 
 
 class Directory:
@@ -63,14 +55,22 @@ class Directory:
     def reading(self, name: str, on_bytes: OnBytes) -> AbstractContextManager[Path]:
         return nullcontext(self._path / name)
 
-    def writing(self, name: str, on_bytes: OnBytes) -> AbstractContextManager[Path]:
-        for directory in reversed((self._path / name).parents):
+    def staging(self) -> AbstractContextManager[Path]:
+        self._make()
+        return nullcontext(self._path)
+
+    def _make(self) -> None:
+        for directory in reversed([self._path, *self._path.parents]):
             if not directory.exists():
                 directory.mkdir(exist_ok=True)
                 sync_directory(directory.parent)
-        return nullcontext(self._path / name)
+
+    def store(self, path: Path, name: str, on_bytes: OnBytes) -> None:
+        path.replace(self._path / name)
+        sync_directory(self._path)
 
     def create(self, name: str, content: bytes) -> None:
+        self._make()
         with WholeFile(self._path / name) as new:
             new.file.write(content)
             new.finish(replaces=False)
@@ -85,7 +85,7 @@ class S3Prefix:
             import botocore.config
             import botocore.exceptions as errors
         except ImportError:
-            raise ConfigurationError("s3:// needs Ostraka's extra `s3`: install it with `pip install boto3`") from None
+            raise ConfigurationError(NEEDS_BOTO3) from None
         self._bucket: Final = bucket
         self._prefix: Final = prefix and f"{prefix}/"
         self._errors: Final = (boto3.exceptions.Boto3Error, errors.BotoCoreError, errors.ClientError, ValueError)
@@ -123,11 +123,13 @@ class S3Prefix:
             yield Path(directory, name)
 
     @contextmanager
-    def writing(self, name: str, on_bytes: OnBytes) -> Iterator[Path]:
+    def staging(self) -> Iterator[Path]:
         with TemporaryDirectory(prefix="ostraka-") as directory:
-            yield Path(directory, name)
-            with self._as_os_errors():
-                self._store.upload_file(f"{directory}/{name}", self._bucket, self._prefix + name, Callback=on_bytes)
+            yield Path(directory)
+
+    def store(self, path: Path, name: str, on_bytes: OnBytes) -> None:
+        with self._as_os_errors():
+            self._store.upload_file(str(path), self._bucket, self._prefix + name, Callback=on_bytes)
 
     def create(self, name: str, content: bytes) -> None:
         place = {"Bucket": self._bucket, "Key": self._prefix + name}

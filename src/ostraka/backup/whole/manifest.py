@@ -9,13 +9,16 @@ from pathlib import Path
 from typing import Annotated, Final, Literal
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
+from ostraka.backup.whole.locations import Location
 from ostraka.errors import Corruption, NewerFormat
 from ostraka.text import decode_text
 
 FORMAT: Final = 1
+NEWEST_FORMAT: Final = 2  # Only for regular and incomplete backups, so that the last release reads all others.
 MANIFEST: Final = "manifest.json"
-PART_FILE: Final = re.compile(r"ostraka-[0-9a-f]{16}-[a-z0-9._-]+\.(db|jsonl)(\.[0-9a-f]{12}\.part)?")
+PART_FILE: Final = re.compile(r"ostraka-[0-9a-f]{16}-[a-z0-9._-]+\.(db|jsonl)(\.new)?(\.[0-9a-f]{12}\.part)?")
 """The names of the other files, also while they are written. The digits are random, and differ for each save."""
 
 Count = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
@@ -26,13 +29,14 @@ class Part(msgspec.Struct, omit_defaults=True):
 
     kind: Literal["default", "keyspace", "bucket"]
     name: str
-    file: Annotated[str, msgspec.Meta(pattern=rf"^{PART_FILE.pattern}\Z")]
+    file: Annotated[str, msgspec.Meta(pattern=r"^[\w%~@.-]+\.(db|jsonl)\Z")]
     size: int = 0
     sha256: str = ""
     groups: Count = 0  # The following fields are only for a sharded keyspace.
     replicas: Count = 0
     splits: list[bytes] = []
     leases: dict[int, int] = {}  # The TTL of each, in seconds.
+    id: int = 0  # Only in a regular backup. A keyspace or bucket that is created again has another one.
 
     @property
     def title(self) -> str:
@@ -50,6 +54,13 @@ class Manifest(_Format):
     ended: datetime
     parts: Annotated[list[Part], msgspec.Meta(min_length=1)]
     sha256: str = ""
+    missing: dict[str, str] | UnsetType = UNSET  # The reason for each part that could not be saved, by its title.
+    earlier: list[str] | UnsetType = UNSET  # See `series`.
+    is_empty: bool | UnsetType = UNSET  # True for a regular backup of a cluster that has never had data.
+
+    @property
+    def failures(self) -> str:
+        return "; ".join([f"the {title} failed: {reason}" for title, reason in (self.missing or {}).items()])
 
     def digest(self) -> str:
         """The SHA-256 of all other fields, whatever the layout of their text is."""
@@ -59,17 +70,18 @@ class Manifest(_Format):
         return msgspec.json.format(msgspec.json.encode(msgspec.structs.replace(self, sha256=self.digest()))) + b"\n"
 
 
-def read_manifest(path: Path) -> Manifest:
+def read_manifest(location: Location, name: str) -> Manifest:
     """Raises Corruption, NewerFormat, OSError."""
-    text = decode_text(path.read_bytes())
+    with location.reading(name, lambda size: None) as path:
+        text = decode_text(path.read_bytes())
     try:
-        if msgspec.json.decode(text, type=_Format).ostraka_backup > FORMAT:
+        if msgspec.json.decode(text, type=_Format).ostraka_backup > NEWEST_FORMAT:
             raise NewerFormat("a newer version of Ostraka has saved this backup: use that version")
         manifest = msgspec.json.decode(text, type=Manifest)
     except (msgspec.DecodeError, RecursionError) as error:
-        raise Corruption(f"{MANIFEST} is damaged, or belongs to no backup: {error}; use another backup") from None
+        raise Corruption(f"{name} is damaged, or belongs to no backup: {error}; use another backup") from None
     if manifest.sha256 != manifest.digest():
-        raise Corruption(f"{MANIFEST} was changed or damaged: its SHA-256 is wrong; use another backup")
+        raise Corruption(f"{name} was changed or damaged: its SHA-256 is wrong; use another backup")
     return manifest
 
 

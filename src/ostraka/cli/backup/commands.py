@@ -17,9 +17,10 @@ from ostraka.cli.backup.verifying import VerifiedBackup
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import FORMATS, print_as
 from ostraka.cli.request import DONE, Subcommand, command_parser, print_error
-from ostraka.errors import NotExecuted, OstrakaError
+from ostraka.errors import NotExecuted, OstrakaError, Refused
 
 _LOCATION: Final = "a directory, or s3://BUCKET/PREFIX"
+_SAVED: Final = f"{_LOCATION}; for regular backups the --backup-dir, which means its newest one, or a manifest in it"
 
 
 def run(path: str, command: Subcommand, arguments: Sequence[str]) -> int:
@@ -44,10 +45,10 @@ def verify(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(
         prog="ostraka backup verify", description="Read a whole backup as a restore does, without a cluster."
     )
-    parser.add_argument("location", help=_LOCATION)
+    parser.add_argument("location", help=_SAVED)
     parser.add_argument("-o", "--output", choices=FORMATS, help="output format; default: plain lines")
     options = parser.parse_args(arguments)
-    return _print_result(options, VerifiedBackup(location_of(options.location)).manifest, "can be restored")
+    return _print_result(options, VerifiedBackup(options.location).manifest, "can be restored")
 
 
 def restore(arguments: Sequence[str]) -> int:
@@ -57,15 +58,26 @@ def restore(arguments: Sequence[str]) -> int:
         "Restore a backup into a running new cluster of any size. Start its clients afterwards. If the command is "
         "interrupted, run it again.",
     )
-    parser.add_argument("location", help=_LOCATION)
+    parser.add_argument("location", help=_SAVED)
+    parser.add_argument("--incomplete", action="store_true", help="accept a backup that lacks keyspaces or buckets")
     options = parser.parse_args(arguments)
     with open_client(options) as client:
-        backup = VerifiedBackup(location_of(options.location))
+        backup = VerifiedBackup(options.location)
+        if backup.manifest.missing and not options.incomplete:
+            raise Refused(f"{_incomplete(backup.manifest)}; nothing was done")
         Restore(options, client, backup).run()
     return _print_result(options, backup.manifest, "is restored")
 
 
+def _incomplete(manifest: Manifest) -> str:
+    return f"the backup is incomplete, since {manifest.failures}. Its other parts can be restored with --incomplete"
+
+
 def _print_result(options: argparse.Namespace, manifest: Manifest, result: str) -> int:
+    if manifest.missing:
+        if "incomplete" not in options:
+            raise Refused(_incomplete(manifest))
+        result += f", without the {' and the '.join(manifest.missing)}"
     size = decimal(sum(part.size for part in manifest.parts))
     line = f"{options.location}: the backup of {manifest.began:%Y-%m-%d %H:%M:%S} UTC, {size}, {result}"
     columns = ("kind", "name", "size", "file")

@@ -7,26 +7,31 @@ from __future__ import annotations
 
 import argparse
 import secrets
-from collections.abc import Callable, Iterator
+import shutil
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from msgspec import UNSET
+
 from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE, VERSION
+from ostraka.backup.bbolt import BboltFile
+from ostraka.backup.contents import lease_ttls, revision_of
+from ostraka.backup.own_buckets import OBJECTS
 from ostraka.backup.whole.locations import Location
-from ostraka.backup.whole.manifest import FORMAT, MANIFEST, PART_FILE, Manifest, Part, size_and_digest
+from ostraka.backup.whole.manifest import FORMAT, MANIFEST, NEWEST_FORMAT, PART_FILE, Manifest, Part, size_and_digest
 from ostraka.cli.backup.progress import Progress, in_keys, report
 from ostraka.cli.commands.admin.bucket_backup import LIST, save_bucket
 from ostraka.cli.connection import calls_of, open_client, wait_for
 from ostraka.client import Client
 from ostraka.client.backup import download_backup
 from ostraka.database.cluster.keyspaces import MAX_SPLITS
-from ostraka.errors import NotExecuted, NotSupported, OstrakaError, OutcomeUnknown, Refused
+from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Refused
 from ostraka.files import WholeFile
-from ostraka.mirror.clusters import Source
 from ostraka.model.consistency import CONSISTENCY, Consistency
 
 MAX_SPLIT_KEY_BYTES: Final = 512  # The saved beginning of a split key. All of them must fit into one request.
@@ -38,18 +43,22 @@ _TAKEN: Final = f"this location has a backup already, with its {MANIFEST}: give 
 
 def save_cluster(options: argparse.Namespace, location: Location) -> Manifest:
     """Raises NotExecuted if no backup was saved, or OutcomeUnknown."""
-    prefix, began = f"ostraka-{secrets.token_hex(8)}-", datetime.now(UTC)
+    prefix = f"ostraka-{secrets.token_hex(8)}-"
+
+    def file_name(part: Part, revision: int) -> str:
+        return f"{prefix}{part.name}.{'jsonl' if part.kind == 'bucket' else 'db'}"
+
     _require_free(location)
     try:
-        with open_client(options, [_usable_endpoint(options)]) as client:
-            parts = [_save_part(location, *each) for each in _parts(options, client, prefix)]
+        manifest = ClusterSave(partial(open_client, options, [_usable_endpoint(options)]), location, file_name).run()
         _require_free(location)
     except BaseException as error:
         _delete_parts(location, lambda name: name.startswith(prefix))
         if isinstance(error, NotExecuted | OutcomeUnknown | OSError):
             raise NotExecuted(f"no backup was saved: {error}") from error
         raise
-    manifest = Manifest(FORMAT, began, datetime.now(UTC), parts)
+    for part in manifest.parts:
+        part.id = 0  # The first format has none.
     try:
         location.create(MANIFEST, manifest.encode())
     except FileExistsError:
@@ -90,45 +99,102 @@ def _usable_endpoint(options: argparse.Namespace) -> str:
     raise NotExecuted("; ".join(failures))
 
 
-def _parts(options: argparse.Namespace, client: Client, prefix: str) -> Iterator[tuple[Part, Callable[[Path], object]]]:
-    """Each part, with the function that writes its file. A part gets its settings after that."""
-    keyspaces = client.call(_LIST_KEYSPACES, etcd.KeyspaceListRequest()).keyspaces
-    buckets = client.call(LIST, etcd.BucketListRequest()).buckets
-    yield Part("default", "default", f"{prefix}default.db"), partial(_download, client)
-    for each in keyspaces:
-        part = Part("keyspace", each.name, f"{prefix}{each.name}.db")
-        with open_client(options, client.endpoints, each.name) as inner:
-            yield part, partial(_download, inner)
-            # A lease that has ended since then is missing. So the restore omits its keys, as the cluster has done.
-            with suppress(NotSupported):  # It has no leases until all members are upgraded.
-                leases = inner.call("/etcdserverpb.Lease/LeaseLeases", etcd.LeaseLeasesRequest()).leases
-                part.leases = dict(wait_for(inner, Source(calls_of(inner)).ttls([lease.ID for lease in leases])))
-        described = client.call("/ostraka.v1.Keyspaces/Describe", etcd.KeyspaceDescribeRequest(name=each.name))
-        if described.keyspace.id != each.id:
-            raise Refused(f"the keyspace {each.name} was deleted and created again meanwhile: try again")
-        part.groups, part.replicas, part.splits = each.data_groups, each.replicas, _splits(described.ranges)
-    for each in buckets:
-        write = partial(save_bucket, client, each, on_keys=Progress("read", unit=in_keys).advance)
-        yield Part("bucket", each.name, f"{prefix}{each.name}.jsonl"), write
+class ClusterSave:
+    """The save of all parts, for the command and for regular backups. The caller stores the manifest."""
+
+    def __init__(
+        self, connect: Callable[..., Client], location: Location, name: Callable[[Part, int], str], spare: float = 0
+    ) -> None:
+        """`name` names the file of a part with a revision. `spare`: the part of the disk that must stay free."""
+        self.is_empty = False  # True if the cluster has never had data.
+        self.warnings: Final[list[str]] = []
+        self._connect: Final = connect
+        self._location: Final = location
+        self._name: Final = name
+        self._spare: Final = spare
+        self._parts: Final[list[Part]] = []
+        self._missing: Final[dict[str, str]] = {}
+
+    def run(self) -> Manifest:
+        """Raises OstrakaError or OSError if the default keyspace can't be saved: it has the users of all parts."""
+        began = datetime.now(UTC)
+        with self._connect() as client:
+            keyspaces = client.call(_LIST_KEYSPACES, etcd.KeyspaceListRequest()).keyspaces
+            buckets = client.call(LIST, etcd.BucketListRequest()).buckets
+            self._save(Part("default", "default", ""), partial(self._write_default, client))
+            for each in keyspaces:
+                self._try(Part("keyspace", each.name, "", id=each.id), partial(self._write_keyspace, client))
+            for each in buckets:
+                self._try(Part("bucket", each.name, "", id=each.id), partial(self._write_bucket, client, each))
+        version = NEWEST_FORMAT if self._missing else FORMAT
+        return Manifest(version, began, datetime.now(UTC), self._parts, missing=self._missing or UNSET)
+
+    def _try(self, part: Part, write: Callable[[Part, Path], int]) -> None:
+        self.is_empty = False
+        try:
+            self._save(part, write)
+        except (OstrakaError, OSError) as error:
+            self._missing[part.title] = str(error)
+
+    def _save(self, part: Part, write: Callable[[Part, Path], int]) -> None:
+        """`write` writes the file, completes the part's settings, and returns its revision."""
+        report(f"saving the {part.title}")
+        with self._location.staging() as directory:
+            path = directory / f"{self._name(part, 0)}.new"
+            try:
+                part.file = self._name(part, write(part, path))
+                part.size, part.sha256 = size_and_digest(path)
+                self._location.store(path, part.file, Progress("uploaded", part.size).advance)
+            finally:
+                path.unlink(missing_ok=True)
+        self._parts.append(part)
+
+    def _write_default(self, client: Client, part: Part, path: Path) -> int:
+        file = self._download(client, path)
+        revision = revision_of(file)
+        self.is_empty = revision == 1 and not any(file.rows(OBJECTS))
+        return revision
+
+    def _write_keyspace(self, client: Client, part: Part, path: Path) -> int:
+        with self._connect(keyspace=part.name) as inner:
+            file = self._download(inner, path)
+        described = client.call("/ostraka.v1.Keyspaces/Describe", etcd.KeyspaceDescribeRequest(name=part.name))
+        if described.keyspace.id != part.id:
+            raise Refused("it was deleted and created again meanwhile")
+        part.groups, part.replicas = described.keyspace.data_groups, described.keyspace.replicas
+        part.splits, part.leases = _splits(described.ranges), dict(lease_ttls(file))
+        return revision_of(file)
+
+    def _write_bucket(self, client: Client, bucket: Any, part: Part, path: Path) -> int:
+        def on_keys(count: int) -> None:
+            self._require_space(path.parent, 0)
+            progress.advance(count)
+
+        progress = Progress("read", unit=in_keys)
+        save_bucket(client, bucket, path, on_keys=on_keys)
+        return 0
+
+    def _download(self, client: Client, path: Path) -> BboltFile:
+        def on_data(size: int, remaining: int) -> None:
+            self._require_space(path.parent, remaining)
+            new.sync_evenly()
+            progress.advance(size, remaining)
+
+        progress = Progress("received")
+        with WholeFile(path) as new:
+            wait_for(client, download_backup(calls_of(client), new.file, on_data, _LINEARIZABLE))
+            new.finish()
+        return BboltFile(path)
+
+    def _require_space(self, directory: Path, size: int) -> None:
+        if self._spare and (disk := shutil.disk_usage(directory)).free < (needed := size + self._spare * disk.total):
+            raise OSError(
+                f"the backup must leave {self._spare:.0%} of the disk free: this needs {int(needed) >> 20} MiB, and "
+                f"{directory} has {disk.free >> 20} MiB; make room, or lower --backup-keep"
+            )
 
 
 def _splits(ranges: Any) -> list[bytes]:
     """The first keys of the ranges: as many as the request for a new keyspace can have, evenly spread."""
     keys = sorted({each.key[:MAX_SPLIT_KEY_BYTES] for each in ranges} - {b""})
     return keys[:: max(len(keys) - 1, 0) // MAX_SPLITS + 1]
-
-
-def _download(client: Client, path: Path) -> None:
-    with WholeFile(path) as new:
-        wait_for(client, download_backup(calls_of(client), new.file, Progress("received").advance, _LINEARIZABLE))
-        new.finish()
-
-
-def _save_part(location: Location, part: Part, write: Callable[[Path], object]) -> Part:
-    report(f"saving the {part.title}")
-    upload = Progress("uploaded")
-    with location.writing(part.file, upload.advance) as path:
-        write(path)
-        part.size, part.sha256 = size_and_digest(path)
-        upload.total = part.size
-    return part

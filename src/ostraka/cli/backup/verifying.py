@@ -10,8 +10,9 @@ from typing import Final
 from ostraka.backup import bucket_file
 from ostraka.backup.contents import open_backup, summary
 from ostraka.backup.own_buckets import restored_objects, with_keyspace_permissions
-from ostraka.backup.whole.locations import Location
+from ostraka.backup.whole.locations import Location, location_of
 from ostraka.backup.whole.manifest import MANIFEST, Part, read_manifest, size_and_digest
+from ostraka.backup.whole.series import INCOMPLETE, WHOLE, Series
 from ostraka.cli.backup.progress import Progress, in_keys, report
 from ostraka.database.commands import encode
 from ostraka.database.mirror.actions import MAX_ACTION_BYTES, Action, Load, LoadObjects
@@ -22,15 +23,16 @@ from ostraka.mirror.snapshots import SourceSnapshot, batches
 class VerifiedBackup:
     """A backup whose files were all read without an error. All methods raise OstrakaError, OSError."""
 
-    def __init__(self, location: Location) -> None:
+    def __init__(self, text: str) -> None:
+        """`text`: a backup's location or manifest, or a location of regular backups."""
+        location, name = _find(text)
         self._location: Final = location
         self.counts: Final[dict[str, int]] = {}  # By the name of a part: its keys.
         self.revisions: Final[dict[str, int]] = {}  # By the name of a keyspace.
         names = location.names()
-        if MANIFEST not in names:
-            raise Refused(f"this location has no {MANIFEST}: it is no backup, or its save has not finished")
-        with location.reading(MANIFEST, lambda size: None) as path:
-            self.manifest: Final = read_manifest(path)
+        if name not in names:
+            raise Refused(f"this location has no {name}: it is no backup, or its save has not finished")
+        self.manifest: Final = read_manifest(location, name)
         if missing := [part.file for part in self.manifest.parts if part.file not in names]:
             raise Corruption(f"the backup lacks {', '.join(missing)}: copy it again, or use another one")
         for part in self.manifest.parts:
@@ -65,6 +67,26 @@ class VerifiedBackup:
             self.counts[name] += len(pairs)
             progress.advance(len(pairs))
         self.revisions[name] = max(summary(file).revision, 1)
+
+
+def names_manifest(text: str) -> bool:
+    return Path(text).name == MANIFEST or text.endswith((WHOLE, INCOMPLETE))
+
+
+def _find(text: str) -> tuple[Location, str]:
+    """The location of a backup, and the name of its manifest."""
+    if names_manifest(text):
+        return location_of(text.removesuffix(Path(text).name) or "."), Path(text).name
+    location = location_of(text)
+    if MANIFEST in location.names():
+        return location, MANIFEST
+    series = Series(location)
+    whole, incomplete = series.newest(WHOLE), series.newest(INCOMPLETE)
+    if whole:
+        report(f"using {whole}, the newest whole backup in {text}; for another one, give the path of its manifest")
+    if incomplete:
+        report(f"the newest incomplete backup is {incomplete}")
+    return location, whole or incomplete or MANIFEST
 
 
 def _require_size(action: Action, what: str) -> None:

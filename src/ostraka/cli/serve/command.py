@@ -302,7 +302,7 @@ def _retention(settings: Mapping[str, Setting], default: Retention) -> Retention
 
 def _backup_settings(settings: Mapping[str, Setting], default: BackupSettings) -> BackupSettings:
     return BackupSettings(
-        _path(settings, "backup-dir"),
+        (settings["backup-dir"].text or None) if "backup-dir" in settings else None,
         _duration(settings, ("backup-interval",), default.interval),
         _number(settings, "backup-keep", default.keep),
     )

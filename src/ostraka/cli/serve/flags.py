@@ -197,7 +197,7 @@ SUPPORTED: tuple[Flag, ...] = (
     Flag("experimental-corrupt-check-time", D, "0s", "Older name of --corrupt-check-time."),
     Flag("compact-hash-check-time", D, "1m", "Minimum time between two comparisons after compactions."),
     Flag("experimental-compact-hash-check-time", D, "1m", "Older name of --compact-hash-check-time."),
-    Flag("backup-dir", T, "", "Directory for regular backups of this member. Default: no regular backups."),
+    Flag("backup-dir", T, "", "Directory or s3://BUCKET/PREFIX for regular backups of the cluster. Default: none."),
     Flag("backup-interval", D, "1h", "Time between regular backups."),
     Flag("backup-keep", N, "24", "Number of regular backups to keep. Older ones are deleted."),
     Flag("repair-after", D, "5m", "Time after which the replicas of a silent node are restored on other nodes."),

@@ -16,8 +16,7 @@ from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.backup.contents import newest_pairs, open_backup
-from ostraka.backup.whole.locations import location_of
-from ostraka.cli.backup.verifying import VerifiedBackup
+from ostraka.cli.backup.verifying import VerifiedBackup, names_manifest
 from ostraka.cli.connection import client_arguments, open_client
 from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import print_as, shell_word
@@ -119,10 +118,10 @@ async def _fill(plan: Plan, options: argparse.Namespace, revision: int) -> None:
 
 
 def _saved_pairs(location: str, keyspace: str) -> Iterator[Any]:
-    if Path(location).is_file():
+    if Path(location).is_file() and not names_manifest(location):
         yield from newest_pairs(open_backup(Path(location)))
         return
-    backup = VerifiedBackup(location_of(location))
+    backup = VerifiedBackup(location)
     for part in backup.manifest.parts:
         if (part.kind, part.name) == ("keyspace", keyspace) or (part.kind == "default" and not keyspace):
             with backup.reading(part) as path:

@@ -333,9 +333,8 @@ class ServerNode:
         self.member.begin_serving()
         publish_keyspace_urls(self.host, self.group, self.config.advertised_keyspace_urls())
         self.monitor.check()  # Every change that a client makes from now on is an event.
-        if self.config.backups.directory is not None:
-            save = partial(self._platform.save_backups, self.member)
-            BackupSchedule(self.member, self.config.backups.interval, self._platform.wall_clock, save).start()
+        if (saver := self._platform.backup_saver) is not None:
+            BackupSchedule(self.member, self.config.backups.interval, self._platform.wall_clock, saver).start()
         for ready in self.on_ready:
             ready()
 

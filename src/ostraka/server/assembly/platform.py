@@ -10,7 +10,6 @@ from ostraka.database.commands import COMMAND_VERSION
 from ostraka.database.machine import Database, MakeApplication
 from ostraka.database.watches.watch import WatchLimits
 from ostraka.errors import (
-    ConfigurationError,
     Corruption,
     StorageError,
 )
@@ -23,9 +22,8 @@ from ostraka.node.signing import Signer
 from ostraka.server.auth.passwords import RunInThread, run_at_once
 from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.vitals import Vitals
-from ostraka.server.rpc.member import Member
 from ostraka.server.services.cluster.snapshot import StartBackup
-from ostraka.server.tasks.backup_schedule import BackupEnded
+from ostraka.server.tasks.backup_schedule import BackupSaver
 from ostraka.server.tasks.disk_space import Reserves
 
 log = logging.getLogger("ostraka.server")
@@ -52,6 +50,7 @@ class Platform:
         self.vitals = Vitals()
         self.event_file: EventFile | None = None
         self.start_backup: StartBackup | None = None
+        self.backup_saver: BackupSaver | None = None  # None: no regular backups.
 
     def make_machine(self, byzantine: bool, table: Table) -> Machine:
         """The state machine of the default group."""
@@ -75,7 +74,3 @@ class Platform:
 
     def record_removal(self, reason: str) -> None:
         """Prevent further starts of a removed node."""
-
-    def save_backups(self, member: Member, done: BackupEnded) -> None:
-        """Save the regular backups that are due."""
-        raise ConfigurationError("--backup-dir: this node has its data only in memory: leave it out")

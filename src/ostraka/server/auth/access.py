@@ -13,12 +13,13 @@ executes them. While authentication is disabled, no call is identified or checke
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from hmac import compare_digest
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from ostraka.database import error_messages
-from ostraka.database.access.auth import AuthState
+from ostraka.database.access.auth import ROOT, AuthState
 from ostraka.database.access.users import NOBODY, Caller, ReadAuth
 from ostraka.database.commands import (
     ClientCommand,
@@ -59,6 +60,7 @@ class AccessControl:
         self.enabled = self.state.enabled  # True while authentication is enabled, as far as this member knows.
         self.tokens: SimpleTokens | JwtTokens = SimpleTokens(host, group)  # The kind that `--auth-token` selects.
         self.is_required = False  # True with `--require-users`.
+        self.backup_token = ""  # The secret of this member's own process, while that saves a regular backup.
         self.passwords: Final = Passwords(host.clock)
         self.on_change: Final[list[Callable[[], None]]] = []  # Called after users, roles or permissions have changed.
         self._host: Final = host
@@ -73,7 +75,14 @@ class AccessControl:
         """The caller of this call. `NOBODY` if the call has neither a token nor a certificate."""
         return self._identify(call.head, call.client_name)
 
+    def is_own_backup(self, head: RequestHead) -> bool:
+        if not self.backup_token:
+            return False
+        return compare_digest((_token_of(head) or "").encode(errors="replace"), self.backup_token.encode())
+
     def _identify(self, head: RequestHead, name: str) -> Caller | Refusal:
+        if self.is_own_backup(head):
+            return Caller(ROOT, self.state.revision)
         text = _token_of(head)
         if text is not None:
             return self.identify_token(text)

@@ -206,7 +206,7 @@ class ShardedKeyspace(ServedKeyspace):
         at = snapshot.timestamp
         if self._opened.holds(snapshot):
             return partial(start, keyspace=(self._ledger, at))
-        return partial(KeyspaceBackup, self._opened, at, "export_keyspace", ("", "0", str(at)))
+        return partial(KeyspaceBackup, self._opened, at)
 
     def refusal(self) -> Refusal | None:
         if self._opened.is_deleted:  # A new one may have the same name.

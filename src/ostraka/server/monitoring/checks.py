@@ -70,9 +70,7 @@ class Checks:
                 yield f"certificate {flag}", Problem(what, advice, outage=time >= end)
 
     def _backup(self, time: float) -> Problems:
-        member = self._member
-        others = [each.health.last_backup for each in member.records.of.values() if each.health]
-        last = max([member.host.metrics.last_backup, *others])
+        member, last = self._member, self._member.host.metrics.last_backup
         age = time - last if last else (member.host.clock.now() - self._started_at) / SECOND
         if self._backups.directory is not None and age > 2 * self._backups.interval / SECOND + BACKUP_GRACE:
             what = f"the regular backup is overdue: none was saved since {_date(last) if last else 'its start'}"

@@ -136,7 +136,8 @@ class Monitor:
             had_leader=now - self._led_at < SETTLING_TIME * SECOND,
             has_new_links=now - self._peers.changed_at < SETTLING_TIME * SECOND,
         )
-        details = Details(max(self._wall_clock(), 0) / SECOND, own_problems(self._member), *self._settings)
+        time = max(self._wall_clock(), 0) / SECOND
+        details = Details(time, own_problems(self._member), *self._settings, self._member.records.backups)
         self._own.add(Report(health, (), samples, loads, details))
         events, self._unsent = self._unsent, []
         self._peers.send(Report(health, events, samples, loads, details, self._for_data_nodes() if samples else None))

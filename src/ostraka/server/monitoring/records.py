@@ -28,6 +28,15 @@ CLOCK_READINGS: Final = 10  # The number of reports by which a node's clock is j
 T = TypeVar("T")
 
 
+class BackupState(msgspec.Struct, frozen=True):
+    """A member's part in the schedule of regular backups."""
+
+    newest: str  # As in `BackupRecord`, like the next field.
+    saved_at: Time
+    failed_at: Time = 0  # 0: its last attempt has not failed.
+    is_saving: bool = False
+
+
 class Details(msgspec.Struct, frozen=True):
     """The part of a node's present state that only other nodes see."""
 
@@ -35,6 +44,7 @@ class Details(msgspec.Struct, frozen=True):
     problems: tuple[Finding, ...]  # Those of `Host.report`.
     settings: dict[str, str]  # See `shared_settings`.
     retention: Retention
+    backups: BackupState | None = None
 
 
 class Report(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -80,6 +90,7 @@ class Records:
 
     def __init__(self, name: Callable[[NodeId], str]) -> None:
         self.of: Final[defaultdict[NodeId, NodeRecord]] = defaultdict(NodeRecord)
+        self.backups: BackupState | None = None  # That of this node; None: it saves none.
         self._name: Final = name
 
     def events(self) -> list[ClusterEvent]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Mapping
+from importlib.util import find_spec
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -14,7 +15,7 @@ from ostraka.consensus.quorum import phases
 from ostraka.errors import ConfigurationError
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId
-from ostraka.model.paths import require_local
+from ostraka.model.paths import NEEDS_BOTO3, require_local, s3_place
 from ostraka.model.placement import REPAIR_AFTER
 from ostraka.server.process import identity
 from ostraka.transport import tls
@@ -62,7 +63,7 @@ class CorruptionChecks(msgspec.Struct, frozen=True):
 class BackupSettings(msgspec.Struct, frozen=True):
     """The settings of regular backups."""
 
-    directory: Path | None = None  # None: no regular backups.
+    directory: str | None = None  # A path, or s3://BUCKET/PREFIX. None: no regular backups.
     interval: Duration = 3600 * SECOND
     keep: int = 24  # Number of backups that are kept.
 
@@ -259,7 +260,8 @@ def check_label(what: str, text: str) -> None:
 
 def _check_paths(config: ServerConfig) -> None:
     require_local(str(config.wal_dir or ""), "--wal-dir")
-    require_local(str(config.backups.directory or ""), "--backup-dir")
+    if s3_place(str(config.backups.directory), "--backup-dir") and find_spec("boto3") is None:
+        raise ConfigurationError(f"--backup-dir: {NEEDS_BOTO3}")
     for output in config.log_outputs:
         require_local(output, "--log-outputs")
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ostraka.backup.new_directory import require_finished
 from ostraka.errors import (
@@ -37,10 +37,8 @@ from ostraka.server.process.resources import (
     reserved_files,
     resident_bytes,
 )
-from ostraka.server.rpc.member import Member
 from ostraka.server.tasks import disk_space
 from ostraka.server.tasks.backup_process import start_export
-from ostraka.server.tasks.backup_schedule import BackupEnded
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.disk import Disk, ThreadDisk
 from ostraka.storage.identity import REJOIN_ADVICE, Identity
@@ -51,9 +49,6 @@ from ostraka.storage.table.damage import mark_damaged, set_aside
 from ostraka.storage.table.rocks import MEMTABLE_BYTES, MEMTABLES_PER_VOLUME
 from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import TABLE_DIRECTORY, Store
-
-if TYPE_CHECKING:
-    from ostraka.server.tasks.regular_backups import RegularBackups
 
 log = logging.getLogger("ostraka.server")
 
@@ -76,7 +71,6 @@ class ServerPlatform(Platform):
         self._table: Final = config.data_dir / TABLE_DIRECTORY
         self._table_size = 0
         self._store: RocksStore
-        self._backups: RegularBackups | None = None
         self.secrets, self.wall_clock, self.call_last = random.SystemRandom(), time.time_ns, clock.call_last
         self.open_files: Final = raise_file_limit()
         adopt_etcd_data(config)
@@ -164,14 +158,6 @@ class ServerPlatform(Platform):
 
     def record_removal(self, reason: str) -> None:
         bootstrap.record_removal(self._config, reason)
-
-    def save_backups(self, member: Member, done: BackupEnded) -> None:
-        if self._backups is None:
-            from ostraka.server.tasks.regular_backups import RegularBackups  # Imported late to save memory.
-
-            self._backups = RegularBackups(member, self._config)
-            self._closers.append(self._backups.stop)
-        self._backups.save(done)
 
 
 def directory_size(path: Path) -> int:

@@ -34,6 +34,7 @@ from ostraka.server.process.counters import Activity
 from ostraka.server.process.logs import ready_log
 from ostraka.server.process.loop_clock import LoopClock
 from ostraka.server.process.platform import ServerPlatform
+from ostraka.server.process.regular_backups import RegularBackups
 from ostraka.server.process.resources import connections_allowed
 from ostraka.server.process.systemd import SystemdNotifier
 from ostraka.server.rpc.member import Member
@@ -130,6 +131,9 @@ class Server:
         self.listener = Listener(loop, scheduler, node.member, node.router, make_http1, node.traffic, most)
         self.listener.large_requests.scale = platform.scale
         network.serve_client = self.listener.serve_forwarded
+        if config.backups.directory is not None:
+            platform.backup_saver = backups = RegularBackups(self.listener, config)
+            self._closers.append(backups.stop)
         if config.process == 1 and has_processes:
             from ostraka.server.data_nodes.processes import Processes  # Imported late to save memory.
 

@@ -174,7 +174,7 @@ class Member:
             return refusal
         if self.group.log_damage and served_by is not ServedBy.RECOVERING:
             return LOG_RECOVERY
-        if served_by is ServedBy.VOTERS and self.is_learner:
+        if served_by is ServedBy.VOTERS and self.is_learner and not self.access.is_own_backup(head):
             return NOT_FOR_LEARNERS
         if requires_leader(head) and not self.served.named_by(head).has_leader():
             return NO_LEADER

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from subprocess import DEVNULL, PIPE
 from typing import Final, cast
 
 MAX_ERROR_BYTES: Final = 2000  # Maximum size of an error message; only its end is kept.
@@ -16,7 +15,7 @@ def start_export(
     directory: Path, on_data: Callable[[bytes], None], on_end: Callable[[str], None], keyspace: Sequence[int] = ()
 ) -> BackupProcess:
     """Start a backup of the table in this directory: see `services.snapshot.StartBackup`."""
-    module = "export_keyspace" if keyspace else "export"
+    module = "backup.export_keyspace" if keyspace else "backup.export"
     return BackupProcess(module, [str(directory), *map(str, keyspace)], on_data, on_end)
 
 
@@ -29,26 +28,24 @@ class BackupProcess(asyncio.SubprocessProtocol):
         arguments: Sequence[str],
         on_data: Callable[[bytes], None],
         on_end: Callable[[str], None],
-        has_input: bool = False,
+        variables: Mapping[str, str] | None = None,
     ) -> None:
-        """Start a module of `ostraka.backup`. `arguments`: see its function `main`.
+        """Start a module of `ostraka`. `arguments`: see its function `main`.
 
-        `on_end` is called once, after all data: with "", or with the reason of the failure. `has_input`: the process
-        reads what `write` passes to it.
+        `on_end` is called once, after all data: with "", or with the reason of the failure.
         """
         self._on_data: Final = on_data
         self._on_end: Final = on_end
         self._process: asyncio.SubprocessTransport | None = None
         self._errors = b""
         self._stopped = False
-        self._stdin: Final = PIPE if has_input else DEVNULL
         # -P: import nothing from the working directory.
-        command = (sys.executable, "-P", "-m", f"ostraka.backup.{module}", *arguments)
-        self._starting: Final = asyncio.get_running_loop().create_task(self._start(command))
+        command = (sys.executable, "-P", "-m", f"ostraka.{module}", *arguments)
+        self._starting: Final = asyncio.get_running_loop().create_task(self._start(command, variables))
 
-    async def _start(self, command: Sequence[str]) -> None:
+    async def _start(self, command: Sequence[str], variables: Mapping[str, str] | None) -> None:
         try:
-            await asyncio.get_running_loop().subprocess_exec(lambda: self, *command, stdin=self._stdin)
+            await asyncio.get_running_loop().subprocess_exec(lambda: self, *command, env=variables)
         except OSError as error:
             self._on_end(f"its process can't be started: {error}")
 

@@ -1,43 +1,101 @@
-"""The schedule of regular backups: each begins only while this node's data is current, and is repeated if it fails."""
+"""The schedule of regular backups: one member saves each, while its data is current.
+
+The members with `--backup-dir` tell each other their `BackupState` in their reports. The one with the lowest id saves,
+and after a failure it goes to the end of the line. This needs no agreement: at worst, two members save a backup each.
+With PBFT each member saves its own, since a faulty one could claim backups that don't exist.
+
+Evidence: tests/server/test_regular_backups.py. Design: docs/decisions/0054-the-schedule-is-a-client.md.
+"""
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
+from msgspec.structs import replace
+
+from ostraka.backup.whole.schedule import BackupRecord
 from ostraka.database.mirror.actions import Phase, ReadMirror
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
 from ostraka.node.host_core import Problem
+from ostraka.server.monitoring.records import BackupState
 from ostraka.server.rpc.member import Member
 
+CHECK_INTERVAL: Final[Duration] = 500 * MILLISECOND
+START_DELAY: Duration = 3 * SECOND  # The time in which a starting member hears the reports of the others.
 MAX_RETRY_INTERVAL: Final[Duration] = 600 * SECOND
 """Maximum time before a failed backup is repeated. The usual time is a tenth of the interval."""
 READ_RETRY_INTERVAL: Final[Duration] = 100 * MILLISECOND  # Time between two attempts to get a read index.
 USUAL_MIRROR_LAG: Final[Duration] = 60 * SECOND  # A mirror with this lag is current, even for a shorter interval.
 
-BackupEnded = Callable[[Duration, bool], None]
-"""Gets the time until the next backup is due, and True if any part of this one has failed."""
+_FAILED: Final = Problem(
+    "its regular backup fails", "read the reason in its log; until that is solved, run `ostraka backup save`"
+)
 
 log = logging.getLogger("ostraka.server")
 
 
-class BackupSchedule:
-    """Decides when a node saves backups. It knows nothing of their contents."""
+class BackupSaver(Protocol):
+    """The part of a platform that saves regular backups."""
 
-    def __init__(
-        self, member: Member, interval: Duration, wall_clock: Callable[[], int], save: Callable[[BackupEnded], None]
-    ) -> None:
+    def record(self) -> BackupRecord: ...
+
+    def save(self, time: float, heard: list[str], done: Callable[[str, str], None]) -> None:
+        """See `BackupJob`. `done` gets the reason of a failure or "", and the description of a saved backup."""
+
+
+class BackupSchedule:
+    """Decides when a member saves backups. It knows nothing of their contents."""
+
+    def __init__(self, member: Member, interval: Duration, wall_clock: Callable[[], int], saver: BackupSaver) -> None:
         self._member: Final = member
         self._interval: Final = interval
         self._wall_clock: Final = wall_clock
-        self._save: Final = save
+        self._saver: Final = saver
+        self._states: Final[dict[NodeId, BackupState]] = {}  # The last one of each member, even if it has died.
         self._confirming: Instant | None = None  # The deadline of the present wait for a read index.
 
     def start(self) -> None:
-        """Save a backup if one is due, and repeat this at each interval until the host stops."""
+        """Take part in the schedule until the host stops."""
+        clock, record = self._member.host.clock, self._saver.record()
+        self._publish(BackupState(record.newest, record.saved_at))
+        is_alone = len(self._member.group.meta.members.everyone()) == 1
+        clock.call_at(clock.now() + (0 if is_alone else START_DELAY), self._check)
+
+    def _publish(self, state: BackupState) -> None:
+        self._member.records.backups = self._states[self._member.id] = state
+
+    def _check(self) -> None:
+        member, host, now = self._member, self._member.host, self._wall_clock() / SECOND
+        if host.stopped:
+            return
+        host.clock.call_at(host.clock.now() + CHECK_INTERVAL, self._check)
+        own, records = self._states[member.id], {} if member.group.byzantine else member.records.of
+        running = {
+            node: each.details.backups for node, each in records.items() if each.details and each.details.backups
+        }
+        running[member.id] = own
+        self._states.update(running)
+        # A time in the future comes from a wrong clock, and must not delay backups.
+        saved_at = max([each.saved_at for each in self._states.values() if each.saved_at <= now], default=0)
+        failed_at = max([each.failed_at for each in running.values() if each.failed_at <= now], default=0)
+        host.metrics.last_backup = saved_at
+        if saved_at > own.failed_at:
+            host.report("backup_failed", None)
+        pause = max(min(self._interval // 10, MAX_RETRY_INTERVAL), SECOND)
+        is_due = now >= max(saved_at + self._interval / SECOND, failed_at + pause / SECOND)
+        is_first = member.id == min(running, key=lambda node: (running[node].failed_at, node))
+        if is_due and is_first and not any(each.is_saving for each in running.values()):
+            mirror = member.query(ReadMirror())
+            if mirror is not None and not mirror.restores:
+                self._publish(replace(own, is_saving=True))
+                self._confirm()
+
+    def _confirm(self) -> None:
+        """Wait until this member's data is current."""
         host = self._member.host
         self._confirming = deadline = host.clock.now() + self._member.request_timeout
 
@@ -61,7 +119,7 @@ class BackupSchedule:
             host.clock.call_at(deadline, partial(end, "this member can't reach a majority, so its data may be stale"))
 
     def _begin(self, failure: str) -> None:
-        """Begin a round, unless its backups could be worse than those that they would replace."""
+        """Begin a backup, unless it could be worse than the one that it would replace."""
         mirror = self._member.group.query(ReadMirror())
         lag = self._wall_clock() - mirror.complete_at * MILLISECOND
         if self._member.fence.alarms:
@@ -70,27 +128,19 @@ class BackupSchedule:
             failure = failure or "this mirror lags behind its source: see `ostraka mirror status`"
         if failure:
             advice = "the earlier backups stay, and `ostraka snapshot save` saves the data as it is"
-            report_failure(self._member, "the regular backup", f"{failure}; {advice}")
-            self._ended(self._interval, True)
+            self._ended(f"{failure}; {advice}", "")
         else:
-            self._save(self._ended)
+            self._saver.save(self._wall_clock() / SECOND, [each.newest for each in self._states.values()], self._ended)
 
-    def _ended(self, pause: Duration, has_failed: bool) -> None:
-        if has_failed:
-            pause = min(pause, self._interval // 10, MAX_RETRY_INTERVAL)
-        advice = "read the reason in its log; until that is solved, run `ostraka backup save`"
-        self._member.host.report("backup_failed", Problem("its regular backup fails", advice) if has_failed else None)
-        clock = self._member.host.clock
-        clock.call_at(clock.now() + pause, self.start)
-
-
-def report_failure(member: Member, what: str, failure: str) -> None:
-    """Count and log a failed backup."""
-    member.host.metrics.backups_failed += 1
-    log.error("%s failed: %s", what, failure)
-    record_event(member, "could not save a regular backup: its log has the reason", warning=True)
-
-
-def record_event(member: Member, text: str, warning: bool = False) -> None:
-    timeline = member.host.timeline
-    timeline.record("backup", f"{timeline.name(member.id)} {text}", warning)
+    def _ended(self, failure: str, description: str) -> None:
+        host, record = self._member.host, self._saver.record()
+        self._publish(BackupState(record.newest, record.saved_at, self._wall_clock() / SECOND if failure else 0))
+        host.report("backup_failed", _FAILED if failure else None)
+        if failure:
+            host.metrics.backups_failed += 1
+            log.error("the regular backup failed: %s", failure)
+            text = "could not save a regular backup: its log has the reason"
+        else:
+            host.metrics.backups_saved += 1
+            text = f"has saved the backup {description}"
+        host.timeline.record("backup", f"{host.timeline.name(self._member.id)} {text}", bool(failure))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -88,12 +88,10 @@ class KeyspaceBackup(BackupProcess):
         self,
         keyspace: OpenKeyspace,
         timestamp: Timestamp,
-        module: str,
-        arguments: Sequence[str],
         on_data: Callable[[bytes], None],
         on_end: Callable[[str], None],
     ) -> None:
-        super().__init__(module, arguments, partial(self._received, on_data), on_end, has_input=True)
+        super().__init__("backup.export_keyspace", ("", "0", str(timestamp)), partial(self._received, on_data), on_end)
         self._keyspace: Final = keyspace
         self._pages: Final = BackupPages(keyspace.keyspace.ledger, timestamp)
         self._has_sent_all = False

@@ -64,6 +64,7 @@ def save_bucket(
         count = -2  # The first and the last line have no key.
         for line in bucket_file.lines(bucket, _all_pairs(client, bucket, read)):
             new.file.write(line)
+            new.sync_evenly()
             count += 1
             on_keys(int(count > 0))
         new.finish()
@@ -176,11 +177,11 @@ def _all_pairs(client: Client, bucket: Any, read: int) -> Iterator[Any]:
     except TooFewReplicas as error:
         names = _unreachable(client) or "an owner"
         raise TooFewReplicas(
-            f"{error}; no backup was saved, because acknowledged writes could be missing; this member "
+            f"{error}; the bucket was not saved, because acknowledged writes could be missing; this member "
             f"can't reach {names}: try again later, or after `ostraka bucket ring --drop ID` if its disk is lost"
         ) from None
     if find_bucket(client, bucket.name).id != bucket.id:
-        raise Refused(f"the bucket {bucket.name} was deleted and created again meanwhile; no backup was saved")
+        raise Refused(f"the bucket {bucket.name} was deleted and created again meanwhile; it was not saved")
 
 
 def _put_all(client: Client, bucket: str, pairs: Iterator[Any]) -> None:

@@ -177,7 +177,8 @@ class _Stream:
     def _ended(self, failure: str) -> None:
         member = self._snapshots.member
         text = f"could not send a backup to a client: {failure}" if failure else "has sent a backup to a client"
-        member.host.timeline.record("backup", f"{member.host.timeline.name(member.id)} {text}", bool(failure))
+        if not member.access.is_own_backup(self._call.head):
+            member.host.timeline.record("backup", f"{member.host.timeline.name(member.id)} {text}", bool(failure))
         if self._unsent and not failure:
             self._send()
         self.end((Status.INTERNAL, f"ostraka: the backup failed: {failure}") if failure else None)

@@ -1,0 +1,48 @@
+"""The documents that a member's schedule and the process of a regular backup exchange."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from ostraka.files import WholeFile
+
+JOB_VARIABLE: Final = "_OSTRAKA_BACKUP_JOB"  # Other users could read the token in a command line.
+
+
+class BackupJob(msgspec.Struct, frozen=True):
+    """The order to save one backup."""
+
+    location: str
+    keep: int
+    member: str  # Its name.
+    record: str  # The path of its `BackupRecord`. The file's name is the id of its data directory.
+    time: float  # Seconds since 1970.
+    heard: list[str]  # The newest backup of each other member.
+    endpoint: str
+    token: str
+
+
+class BackupRecord(msgspec.Struct):
+    """A member's memory of regular backups, in its data directory."""
+
+    location: str
+    own: list[str] = []  # The names of the backups that are known to be of this cluster's past.
+    newest: str = ""  # The last one that this member has saved.
+    saved_at: float = 0.0  # The time of its last whole one.
+
+    def write(self, path: Path) -> None:
+        with WholeFile(path) as new:
+            new.file.write(msgspec.json.encode(self))
+            new.finish()
+
+
+def read_record(path: Path, location: str) -> BackupRecord:
+    """Damage only makes a member forget backups, which then stay."""
+    try:
+        record = msgspec.json.decode(path.read_bytes(), type=BackupRecord)
+    except (OSError, ValueError):
+        return BackupRecord(location)
+    return record if record.location == location else BackupRecord(location, record.own)

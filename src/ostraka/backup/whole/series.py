@@ -1,0 +1,115 @@
+"""The regular backups in a location. One with the name `MEMBER-20270131T235900Z` has these files:
+
+    MEMBER-TIME.manifest.json          or MEMBER-TIME.incomplete.json, if it lacks a part
+    MEMBER-TIME-REVISION.db            the default keyspace
+    MEMBER@KEYSPACE-TIME-REVISION.db
+    MEMBER@BUCKET-TIME.jsonl
+    MEMBER-TIME.unfinished             during the save; it has the id of the member's data directory
+
+Neither a name nor a cluster's id proves that a backup is an older one of the same data: a new cluster, or an older copy
+of the disks, has those of the lost cluster. Only descent does. Each manifest lists the earlier backups that its member
+knew, and a member begins with those that it has saved itself, or that a running member has named.
+
+Evidence: tests/backup/test_series.py.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from typing import Final
+from urllib.parse import quote
+
+from ostraka.backup.whole.locations import Location
+from ostraka.backup.whole.manifest import Manifest, Part, read_manifest
+from ostraka.errors import StorageError
+
+WHOLE: Final = ".manifest.json"
+INCOMPLETE: Final = ".incomplete.json"
+UNFINISHED: Final = ".unfinished"
+MAX_CLOCK_ERROR: Final = timedelta(hours=1)  # A backup with a later date is not taken for the newest one.
+
+_FILE: Final = re.compile(r"([^@]+)(?:@.+)?(-\d{8}T\d{6}Z)[-.].+")
+
+
+def backup_name(member: str, time: datetime) -> str:
+    return f"{quote(member, safe='')}-{time:%Y%m%dT%H%M%SZ}"
+
+
+def file_name(backup: str, part: Part, revision: int) -> str:
+    member, _, time = backup.rpartition("-")
+    stem = backup if part.kind == "default" else f"{member}@{part.name}-{time}"
+    return f"{stem}.jsonl" if part.kind == "bucket" else f"{stem}-{revision}.db"
+
+
+def _time_of(backup: str) -> str:
+    return backup.rpartition("-")[2]
+
+
+class Series:
+    """The backups that a location had at the construction. All methods raise OSError."""
+
+    def __init__(self, location: Location) -> None:
+        self._location: Final = location
+        self.files: Final[dict[str, list[str]]] = {}  # By the name of their backup.
+        for match in filter(None, map(_FILE.fullmatch, location.names())):
+            self.files.setdefault(match[1] + match[2], []).append(match[0])
+
+    def _having(self, suffix: str) -> list[str]:
+        """The backups with such a file, the oldest first."""
+        return sorted([each for each, files in self.files.items() if each + suffix in files], key=_time_of)
+
+    def _manifest(self, backup: str) -> Manifest | None:
+        for name in {backup + WHOLE, backup + INCOMPLETE}.intersection(self.files.get(backup, ())):
+            with suppress(StorageError):
+                return read_manifest(self._location, name)
+        return None
+
+    def newest(self, suffix: str = WHOLE) -> str:
+        """The name of the manifest that a restore should take; "" if there is none.
+
+        A new cluster with the flags of the lost one saves a backup at its start, before anybody can restore.
+        """
+        limit = _time_of(backup_name("", datetime.now(UTC) + MAX_CLOCK_ERROR))
+        found = sorted(self._having(suffix), key=lambda each: (_time_of(each) <= limit, _time_of(each)), reverse=True)
+        for backup in found:
+            manifest = self._manifest(backup)
+            if manifest is None or not manifest.is_empty:  # Damage is for the caller to report.
+                return backup + suffix
+        return found[0] + suffix if found else ""
+
+    def ancestors(self, recorded: list[str], heard: Iterable[str]) -> list[str]:
+        """The backups of this cluster's past: those of a record, those of other members, and their earlier ones."""
+        known = {*recorded, *heard}
+        for manifest in map(self._manifest, known.difference(recorded)):
+            known.update((manifest and manifest.earlier) or ())
+        return sorted(known.intersection([*self._having(WHOLE), *self._having(INCOMPLETE)]))
+
+    def delete_unfinished(self, owner: bytes) -> None:
+        """Delete the remains of the saves of this data directory."""
+        finished = {*self._having(WHOLE), *self._having(INCOMPLETE)}
+        for backup in self._having(UNFINISHED):
+            if backup not in finished:
+                with self._location.reading(backup + UNFINISHED, lambda size: None) as path:
+                    if path.read_bytes() != owner:
+                        continue
+                for name in set(self.files[backup]) - {backup + UNFINISHED}:
+                    self._location.delete(name)
+            self._location.delete(backup + UNFINISHED)
+
+    def delete_old(self, name: str, new: Manifest, keep: int) -> None:
+        """Keep this many whole backups among a new one and its ancestors. Incomplete ones never replace those."""
+        # A later date shows that a clock is wrong, or was. The wrong one may be the present one.
+        own = {each for each in (*(new.earlier or ()), name) if _time_of(each) <= _time_of(name)}
+        whole, incomplete = [[each for each in self._having(kind) if each in own] for kind in (WHOLE, INCOMPLETE)]
+        oldest = _time_of(whole[-keep]) if len(whole) >= keep else ""
+        outdated = [each for each in incomplete if _time_of(each) < oldest or each in incomplete[:-keep]]
+        replaced = {(part.kind, part.id) for part in new.parts}
+        for backup, suffix in [(each, WHOLE) for each in whole[:-keep]] + [(each, INCOMPLETE) for each in outdated]:
+            if backup != name and (old := self._manifest(backup)) is not None:
+                for part in old.parts:
+                    if (part.kind, part.id) in replaced:  # Otherwise the file may be all that is left of a keyspace.
+                        self._location.delete(part.file)
+                self._location.delete(backup + suffix)  # It goes last, so that the next round continues after a crash.

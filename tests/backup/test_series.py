@@ -1,0 +1,138 @@
+"""The files of regular backups: their names, the deletion of old ones, and the choice of the newest."""
+
+from __future__ import annotations
+
+import shutil
+from datetime import UTC, datetime, timedelta
+from functools import partialmethod
+from types import SimpleNamespace
+
+import pytest
+
+from ostraka.backup.whole.locations import Directory
+from ostraka.backup.whole.manifest import Manifest, Part
+from ostraka.backup.whole.schedule import BackupJob
+from ostraka.backup.whole.series import Series
+from ostraka.cli.backup.regular import save_regular
+from ostraka.cli.backup.saving import ClusterSave
+from ostraka.errors import NotExecuted, Refused
+
+MIDNIGHT = datetime(2025, 1, 31, tzinfo=UTC)
+
+
+class Saver:
+    """Saves regular backups of a cluster with one keyspace, whose files are empty. It keeps two."""
+
+    def __init__(self, directory):
+        self.directory, self.place = directory, directory / "backups"
+        self.keyspace, self.failure, self.is_empty = 1, None, False
+
+    def save(self, *hours, member="a", disk="disk", heard=()):
+        for hour in hours:
+            time = (MIDNIGHT + timedelta(hours=hour)).timestamp()
+            text = save_regular(BackupJob(str(self.place), 2, member, str(self.directory / disk), time, heard, "", ""))
+        return text
+
+    def hours(self, pattern="*.manifest.json"):
+        return sorted(int(each.name.partition("T")[2][:2]) for each in self.place.glob(pattern))
+
+
+def save_empty_files(save, saver):
+    def write(part, path):
+        save._require_space(path.parent, 0)
+        path.touch()
+        if part.id and saver.failure:
+            raise saver.failure
+        return 41
+
+    save._save(Part("default", "default", ""), write)
+    save._try(Part("keyspace", "orders", "", id=saver.keyspace), write)
+    save.is_empty = saver.is_empty
+    return Manifest(2, MIDNIGHT, MIDNIGHT, save._parts, missing=save._missing)
+
+
+@pytest.fixture
+def saver(tmp_path, monkeypatch):
+    saver = Saver(tmp_path)
+    monkeypatch.setattr(ClusterSave, "run", partialmethod(save_empty_files, saver))
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(total=1000, free=100))
+    return saver
+
+
+def test_the_last_backups_are_kept_and_all_other_files(saver):
+    saver.save(1)
+    foreign = {"notes.txt", "a-20200101T000000Z-1.db", "a-20250131T010000Z-41.db.copy", "a-20261399T000000Z-1.db"}
+    for name in foreign:
+        (saver.place / name).touch()
+    saver.save(2, 3)
+    forms = "a-{}-41.db", "a@orders-{}-41.db", "a-{}.manifest.json"
+    names = {form.format(f"20250131T0{hour}0000Z") for form in forms for hour in (2, 3)}
+    assert {each.name for each in saver.place.iterdir()} == names | foreign
+
+
+def test_another_member_continues_the_series_whatever_its_name_is(saver):
+    saver.save(1, 2)
+    saver.save(3, 4, 5, member="rack/1 @*", disk="other", heard=["a-20250131T020000Z"])
+    assert saver.hours("*") == [4, 4, 4, 5, 5, 5]
+
+
+@pytest.mark.parametrize("is_older_copy", [False, True])
+def test_a_new_cluster_or_an_older_copy_keeps_the_backups_of_the_lost_one(saver, tmp_path, is_older_copy):
+    saver.save(0)
+    if is_older_copy:
+        shutil.copy(tmp_path / "disk", tmp_path / "other")
+    saver.save(1, 2)
+    assert "never deletes 6 similar files" in saver.save(3, 4, 5, 6, disk="other")
+    with pytest.raises(Refused, match="its own --backup-dir"):
+        saver.save(6)
+    assert saver.hours("*") == sorted([1, 2, 5, 6] * 3)
+
+
+def test_the_files_of_a_keyspace_stay_when_another_one_gets_its_name(saver):
+    saver.save(1, 2)
+    saver.keyspace = 2
+    saver.save(3, 4, 5)
+    assert (saver.hours(), saver.hours("a@*")) == ([4, 5], [1, 2, 4, 5])
+
+
+def test_backups_continue_after_the_clock_was_set_back_and_the_earlier_ones_stay(saver):
+    saver.save(8, 9, 1, 2, 3)
+    assert saver.hours() == [2, 3, 8, 9]
+
+
+def test_incomplete_backups_replace_no_whole_ones(saver):
+    saver.save(1, 2)
+    saver.failure = NotExecuted("no leader")
+    for hour in (3, 4, 5):
+        with pytest.raises(NotExecuted, match="keyspace orders failed: no leader"):
+            saver.save(hour)
+    assert (saver.hours(), saver.hours("*.incomplete.json")) == ([1, 2], [4, 5])
+    saver.failure = None
+    saver.save(6, 7)
+    assert set(saver.hours("*")) == {6, 7}
+
+
+def test_only_its_own_member_deletes_the_files_of_a_killed_save(saver, monkeypatch):
+    with monkeypatch.context() as killed, pytest.raises(KeyboardInterrupt):
+        killed.setattr(saver, "failure", KeyboardInterrupt())
+        killed.setattr(Directory, "delete", lambda self, name: None)
+        saver.save(1)
+    saver.save(2, disk="other")
+    assert set(saver.hours("*")) == {1, 2}
+    saver.save(3)
+    assert set(saver.hours("*")) == {2, 3}
+
+
+def test_neither_a_new_cluster_nor_a_wrong_clock_has_saved_the_newest_backup(saver):
+    saver.save(1, 2)
+    saver.save(10**7, disk="future")
+    saver.is_empty = True
+    saver.save(3, disk="new")
+    assert Series(Directory(saver.place)).newest() == "a-20250131T020000Z.manifest.json"
+
+
+def test_a_backup_leaves_a_part_of_the_disk_free(saver, monkeypatch):
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(total=1000, free=99))
+    with pytest.raises(OSError, match="make room, or lower --backup-keep"):
+        saver.save(1)
+    assert list(saver.place.iterdir()) == []

@@ -99,7 +99,7 @@ bench: install compiled $(if $(wildcard $(ETCD)/etcd),,etcd)
 	$(COMPILED)/bin/python benchmarks/sharded_writes.py
 	$(COMPILED)/bin/python benchmarks/ledger.py
 	$(COMPILED)/bin/python benchmarks/raft_figures.py --only elections --kills 4
-	$(COMPILED)/bin/python benchmarks/engines.py --only load --nodes 3 --callers 64 --rounds 2 --seconds 2
+	$(COMPILED)/bin/python benchmarks/engines.py --only load,signed --nodes 3 --callers 64 --rounds 2 --seconds 2
 	$(COMPILED)/bin/python benchmarks/consistency.py --rounds 3 --seconds 1
 	$(COMPILED)/bin/python benchmarks/buckets.py --rounds 2 --seconds 1
 	$(COMPILED)/bin/python benchmarks/clients.py --server ostraka --rounds 3 --seconds 0.5

@@ -16,8 +16,8 @@ messages between members had a keyed hash instead of a signature.
 
 Load: real processes with etcd's Go client, as in `run.py` (needs Go), one cluster after the other, in turns.
 
-Signed: the same for PBFT with `ostraka.client`, with a signature on each request, and a check of f + 1 replies. The
-client is one Python process, which uses much of a core.
+Signed: further rows of that table, for PBFT's verifying clients. They run in one Python process, which uses much of a
+core. The callers share one `AsyncClient`, or have one each.
 
 Elections: as in `raft_figures.py`.
 """
@@ -28,14 +28,13 @@ import argparse
 import asyncio
 import statistics
 import sys
-import tempfile
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
 from hashlib import blake2b
-from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -43,21 +42,20 @@ import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from raft_figures import elections, elections_table
 from versus.cluster import Cluster
-from versus.driver import Driver, build
+from versus.driver import KEYS, VALUE_BYTES, Driver, build
 from versus.main import REPOSITORY, find_ostraka, positive, positive_int, progress
 from versus.report import Row, Sample
-from versus.usage import describe_machine
+from versus.usage import describe_machine, node_cpu_us
 
 from ostraka.client import AsyncClient
 from ostraka.consensus.engines import ENGINES
 from ostraka.consensus.pbft.certificates import Kind
-from ostraka.harness.cluster import Cluster as Loopback
 from ostraka.model import effects, events
 from ostraka.model.effects import Claim
 from ostraka.model.engine import Consensus, Engine, Settings
 from ostraka.model.ids import MILLISECOND, Instant, NodeId
 from ostraka.model.requests import Members, Request, SnapshotMeta, genesis
-from ostraka.transport.keys import CLUSTER_KEYS_FILE, NodeKey
+from ostraka.transport.keys import NodeKey
 
 CPU_REQUESTS = 5000  # Requests whose CPU time is measured; a twentieth of them with signatures.
 BATCHES = (1, 4, 16, 64, 256, 1024)
@@ -217,12 +215,15 @@ def cpu_by_batch(name: str, size: int, hashed: Sequence[Kind] = ()) -> list[str]
     return found
 
 
-def load_table(names: Sequence[str], sizes: Sequence[int], callers: Sequence[int], rounds: int, seconds: float) -> str:
+def load_table(
+    names: Sequence[str], sizes: Sequence[int], callers: Sequence[int], rounds: int, seconds: float, signed: bool
+) -> str:
     rows = [Row(f"put-{each}", "put", each) for each in callers]
     directory = REPOSITORY / "build" / "bench"
     driver = Driver(build(directory), seconds=seconds, warmup=1.0)
     ostraka = find_ostraka()
     samples: dict[tuple[int, str, str], list[Sample]] = {}
+    verified: dict[tuple[int, int, int], list[tuple[float, float]]] = {}  # By size, callers and clients.
     for round_ in range(1, rounds + 1):
         for size in sizes:
             for name in names if round_ % 2 else reversed(names):
@@ -238,43 +239,60 @@ def load_table(names: Sequence[str], sizes: Sequence[int], callers: Sequence[int
                             continue
                         samples.setdefault((size, row.name, name), []).append(sample)
                         progress(f"  {row.name}: {sample.rate:,.0f}/s, {sample.cpu:.0f} µs")
+                    for each in callers if signed and system.signs else ():
+                        for clients in sorted({1, each}):
+                            found = asyncio.run(signed_puts(cluster, each, clients, seconds))
+                            verified.setdefault((size, each, clients), []).append(found)
     heads = [f"{name}: puts/s, p50 / p99 ms, CPU µs of all" for name in names]
     lines = [f"| members, callers | {' | '.join(heads)} |", "|---|" + "---|" * len(names)]
     for size in sizes:
         for row in rows:
             cells = [describe(samples.get((size, row.name, name), [])) for name in names]
             lines.append(f"| {size}, {row.callers} | {' | '.join(cells)} |")
-    return "\n".join(lines)
+    return "\n".join([*lines, *(pbft_table(samples, verified) if verified else ())])
 
 
-def signed_table(callers: Sequence[int], seconds: float) -> str:
-    lines = ["| callers | puts/s, each signed by its client |", "|---|---:|"]
-    with (
-        tempfile.TemporaryDirectory(dir=REPOSITORY / "build" / "bench") as directory,
-        Loopback(Path(directory) / "cluster", size_of("pbft", 3), consensus="pbft") as cluster,
-    ):
-        cluster.start()
-        lines += [f"| {each} | {asyncio.run(signed_puts(cluster, each, seconds)):,.0f} |" for each in callers]
-    return "\n".join(lines)
+def pbft_table(
+    samples: dict[tuple[int, str, str], list[Sample]], verified: dict[tuple[int, int, int], list[tuple[float, float]]]
+) -> list[str]:
+    lines = [
+        "",
+        "| PBFT: members, callers | clients | puts/s | CPU µs of all | times Raft's |",
+        "|---|---|---:|---:|---:|",
+    ]
+    for (size, callers, clients), found in verified.items():
+        plain, raft = (samples.get((size, f"put-{callers}", name), []) for name in ("pbft", "raft"))
+        kinds = {"plain": [(each.rate, each.cpu) for each in plain]} if plain and clients == 1 else {}
+        for kind, rounds in {**kinds, f"{clients} verifying": found}.items():
+            rate, cpu = map(statistics.median, zip(*rounds, strict=True))
+            ratio = f"{cpu / statistics.median(each.cpu for each in raft):.1f}" if raft else "–"
+            lines.append(f"| {size_of('pbft', size)}, {callers} | {kind} | {rate:,.0f} | {cpu:.0f} | {ratio} |")
+    return lines
 
 
-async def signed_puts(cluster: Loopback, callers: int, seconds: float) -> float:
-    """The number of answers per second, after a warm-up of one second."""
-    answered = 0
-    loop = asyncio.get_running_loop()
-    begins = loop.time() + 1.0
+async def signed_puts(cluster: Cluster, callers: int, clients: int, seconds: float) -> tuple[float, float]:
+    """Puts per second, and the members' CPU microseconds for each, with the keys and values of the other rows."""
+    dice, loop = Random(1), asyncio.get_running_loop()
 
-    async def put(client: AsyncClient, caller: int) -> None:
-        nonlocal answered
-        while loop.time() < begins + seconds:
-            await client.put(f"key{caller}", REQUEST.payload)
-            answered += begins < loop.time() < begins + seconds
+    async def put(client: AsyncClient, until: float) -> int:
+        answered = 0
+        while not answered or loop.time() < until:
+            await client.put(f"bench/{dice.randrange(KEYS)}", dice.randbytes(VALUE_BYTES))
+            answered += 1
+        return answered
 
-    keys = cluster.directory / "keys" / CLUSTER_KEYS_FILE
-    async with AsyncClient(cluster.endpoints, cluster_keys=keys, timeout=30.0) as client, asyncio.TaskGroup() as tasks:
-        for caller in range(callers):
-            tasks.create_task(put(client, caller))
-    return answered / seconds
+    async def load(lasting: float) -> int:
+        return sum(
+            await asyncio.gather(*[put(opened[each % clients], loop.time() + lasting) for each in range(callers)])
+        )
+
+    connect = partial(AsyncClient, [node.client_url for node in cluster.nodes], cluster_keys=cluster.keys, timeout=30.0)
+    async with AsyncExitStack() as stack:
+        opened = [await stack.enter_async_context(connect()) for _ in range(clients)]
+        await load(1.0)
+        began, cpu = loop.time(), sum(map(node_cpu_us, cluster.nodes))
+        answered = await load(seconds)
+        return answered / (loop.time() - began), (sum(map(node_cpu_us, cluster.nodes)) - cpu) / answered
 
 
 def describe(samples: Sequence[Sample]) -> str:
@@ -311,10 +329,8 @@ def main() -> int:
         print(batches_table(names, sizes) + "\n")
         if "pbft" in names:
             print(hashes_table() + "\n")
-    if "load" in wanted:
-        print(load_table(names, sizes, callers, options.rounds, options.seconds) + "\n")
-    if "signed" in wanted:
-        print(signed_table(callers, options.seconds) + "\n")
+    if "load" in wanted or "signed" in wanted:
+        print(load_table(names, sizes, callers, options.rounds, options.seconds, "signed" in wanted) + "\n")
     if "elections" in wanted:
         systems = {name: partial(elections, consensus=name, size=size_of(name, 3)) for name in names}
         print(elections_table(options.kills, systems))

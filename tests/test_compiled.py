@@ -18,6 +18,7 @@ import pytest
 from msgspec import Struct
 
 import ostraka
+from ostraka.consensus.engines import ENGINES
 from ostraka.model.ids import SECOND
 from ostraka.simulation.cluster.world import WORKLOADS, World
 
@@ -144,7 +145,8 @@ def test_exactly_the_listed_modules_are_compiled(modules: set[str]) -> None:
 @pytest.mark.skipif(not ostraka.is_compiled(), reason="only compiled code checks the types of its arguments")
 @pytest.mark.parametrize("workload", WORKLOADS)
 def test_the_stand_ins_of_each_workload_fit_the_compiled_code(workload: str) -> None:
-    World(1, workload=workload, nodes=1, clients=1, calls=5, faults=[]).run(SECOND // 2)
+    consensus = ENGINES["pbft" if workload == "verifying" else "raft"]
+    World(1, consensus=consensus, workload=workload, nodes=1, clients=1, calls=5, faults=[]).run(SECOND // 2)
 
 
 @pytest.mark.skipif(not ostraka.is_compiled(), reason="compares the compiled build with the source")

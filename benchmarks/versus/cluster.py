@@ -67,6 +67,7 @@ class Cluster:
         self.size = size
         self.directory = Path(tempfile.mkdtemp(prefix=f"{system.name}-", dir=root))
         self.nodes: list[Node] = []
+        self.keys: Path | None = None  # The file with the nodes' public keys, if they sign.
 
     def __enter__(self) -> Cluster:
         try:
@@ -113,6 +114,7 @@ class Cluster:
         if self.system.signs:
             keys = self.directory / f"keys-{ports[0]}"
             make_keys(keys, names)
+            self.keys = keys / CLUSTER_KEYS_FILE
         for name, client, peer in zip(names, clients, peers, strict=True):
             shutil.rmtree(self.directory / name, ignore_errors=True)
             command = [*self.system.command, *node_flags(name, self.directory / name, client, peer, everyone)]

@@ -69,8 +69,10 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "MOST_PENDING": "MAX_PENDING_RENEWALS", "ROOM": "MAX_UNSENT_BYTES", "TICK": "DEADLINE_CHECK_INTERVAL",
     },
     "ostraka.client.bft.quorum_calls": {
-        "PATIENCE": "FIRST_MEMBERS_TIMEOUT", "PAUSE": "RETRY_PAUSE", "SPOKEN": "TRANSLATIONS",
-        "Spoken": "Translation", "Witnesses": "QuorumCalls",
+        **dict.fromkeys(("PATIENCE", "FIRST_MEMBERS_TIMEOUT"), "ostraka.client.bft.replies.FIRST_MEMBERS_TIMEOUT"),
+        **dict.fromkeys(("PAUSE", "RETRY_PAUSE"), "ostraka.client.bft.replies.RETRY_PAUSE"),
+        **dict.fromkeys(("Spoken", "Translation"), "ostraka.client.bft.translations.Translation"),
+        "SPOKEN": "TRANSLATIONS", "Witnesses": "QuorumCalls",
     },
     "ostraka.client.bft.quorum_watches": {
         **_RETRY_PAUSES, "Hearing": "QuorumWatch", "MOST": "MAX_WATCHES", "MOST_HELD": "MAX_UNCONFIRMED_BYTES",

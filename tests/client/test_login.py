@@ -166,7 +166,7 @@ def guarded(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     """A cluster with authentication, and the users root and ada. ada may read and write keys that begin with `a`."""
     engine = CONSENSUS if request.param == "ostraka" else "raft"
     if ENGINES[engine].signs:
-        pytest.skip("PBFT clusters have no users")
+        pytest.skip("PBFT clusters have no passwords")
     directory = tmp_path_factory.mktemp("guarded")
     with Cluster(directory, 1, consensus=engine, command=COMMANDS[request.param], flags=ALONE) as cluster:
         cluster.start()

@@ -11,6 +11,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.api.services import SIGNED_EXECUTE
 from ostraka.client import AsyncClient
+from ostraka.database.access.signed_commands import OpenSession
 from ostraka.database.commands import (
     Command,
     KeyValue,
@@ -21,11 +22,11 @@ from ostraka.database.commands import (
     RegisterSession,
     Reply,
     SessionBegun,
-    decode_command,
     encode,
 )
-from ostraka.database.error_messages import SESSION_KEY_MISMATCH, SESSION_UNKNOWN
-from ostraka.errors import NotExecuted, NotSupported, OutcomeUnknown
+from ostraka.database.error_messages import SESSION_KEY_MISMATCH, SESSION_UNKNOWN, UNKNOWN_COMMAND
+from ostraka.database.execution.signed import decode_signed
+from ostraka.errors import NotExecuted, NotSupported
 from ostraka.model.requests import KEY_BYTES, Request, to_sign
 from ostraka.model.signing import domain, reply_to_sign
 from ostraka.transport.http2.server import ServerCall
@@ -55,7 +56,8 @@ class SigningMember(Server):
         key, signature = request.signature[:KEY_BYTES], request.signature[KEY_BYTES:]
         assert is_valid_signature(key, domain(CLUSTER, 1) + to_sign(request), signature)
         self.requests.append(request)
-        reply = self.reply_to(decode_command(request.payload), request)
+        command = decode_signed(request.payload)
+        reply = self.reply_to(command, request)
         if reply is MALFORMED:
             call.reply(b"\xff\xff")
         elif reply is not None:
@@ -68,6 +70,8 @@ def correct(command: Command, request: Request) -> Reply:
     match command:
         case RegisterSession():
             return SessionBegun(SESSION)
+        case OpenSession():
+            return UNKNOWN_COMMAND  # As members of earlier releases.
         case _ if request.client != SESSION:
             return SESSION_UNKNOWN
         case Put():
@@ -147,7 +151,7 @@ async def test_a_faulty_member_can_not_assign_another_clients_session(tmp_path):
     cluster = Cluster(tmp_path, assigning_another, refusing, refusing, refusing)
     async with cluster as client:
         for _ in range(4):  # A random member registers the session.
-            client._calls._series = None
+            client._calls.session._session = None
             assert (await client.get("k")).value == b"true"
 
 
@@ -155,7 +159,7 @@ async def test_a_reply_from_only_f_members_is_not_accepted(tmp_path):
     """The only member that replies is faulty."""
     cluster = Cluster(tmp_path, lying, silent, silent, silent)
     async with cluster as client:
-        with pytest.raises((NotExecuted, OutcomeUnknown)):  # NotExecuted: no session was registered in time.
+        with pytest.raises(NotExecuted):
             await client.get("k")
 
 
@@ -164,7 +168,7 @@ async def test_one_member_with_two_addresses_counts_once(tmp_path):
     cluster = Cluster(tmp_path, correct, lying, lying, silent)
     cluster.members[2].key = cluster.members[1].key
     async with cluster as client:
-        with pytest.raises(OutcomeUnknown, match="no 2 members sent the same reply"):
+        with pytest.raises(NotExecuted, match="no 2 members sent the same reply"):
             await client.get("k")
 
 
@@ -176,7 +180,7 @@ async def test_replies_signed_with_unknown_keys_are_ignored(tmp_path):
         member.key = unknown
     cluster.members[1].reply_to = cluster.members[2].reply_to = lying
     async with cluster as client:
-        with pytest.raises(OutcomeUnknown, match="no valid signature"):
+        with pytest.raises(NotExecuted, match="no valid signature"):
             await client.get("k")
 
 

@@ -16,7 +16,7 @@ from ostraka.checkers.watch import OPEN_END, Event, Pair, Request, Response, Wat
 from ostraka.client import AsyncClient, Bookmark
 from ostraka.client.bft import quorum_watches
 from ostraka.client.bft.quorum_watches import NextEvents, QuorumWatch, next_confirmed
-from ostraka.database.commands import Command, Range, RangeDone, RegisterSession, SessionBegun
+from ostraka.database.commands import Command, Range, RangeDone
 from ostraka.errors import EventsLost, NotExecuted
 from ostraka.model.signing import Transcript, domain
 from ostraka.transport.http2.client import Outcome
@@ -24,7 +24,7 @@ from ostraka.transport.http2.server import ServerCall
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, NodeKey, make_keys, read_node_key
 
 from .scripted import header
-from .test_quorum_calls import CLUSTER, NAMES, SESSION, SigningMember
+from .test_quorum_calls import CLUSTER, NAMES, SigningMember, correct
 
 Fault = Callable[[Any], Iterator[Any]]
 """The messages that a faulty member sends in the place of a correct one."""
@@ -67,9 +67,8 @@ class WatchedMember(SigningMember):
         self.router.stream(SIGNED_WATCH, self.open)
 
     def answer(self, command: Command, request: Any) -> Any:
-        if isinstance(command, RegisterSession):
-            return SessionBegun(SESSION)
-        assert isinstance(command, Range)
+        if not isinstance(command, Range):
+            return correct(command, request)
         return RangeDone(self.store.revision, (), False, 0)
 
     def open(self, call: ServerCall) -> MemberWatch:

@@ -324,13 +324,6 @@ def test_older_members_would_not_know_the_commands() -> None:
     assert auth.unavailable is None and store.do(c.UserAdd("root")) == c.AuthDone(1)
 
 
-def test_pbft_clusters_have_no_users() -> None:
-    table = DictTable()
-    database = Database(table, byzantine=True)
-    auth: AuthState = database.read(ReadAuth(), table)
-    assert auth.unavailable == errors.NO_USERS_WITH_PBFT
-
-
 def test_users_of_a_backup_are_restored() -> None:
     store, table = Store(), DictTable()
     source = store.auth

@@ -32,6 +32,8 @@ def any_value(kind: inspect.Type, dice: Random, depth: int = 0) -> Any:
             return tuple(any_value(kind.item_type, dice, depth) for _ in range(dice.randrange(3) if depth < 4 else 0))
         case inspect.TupleType():
             return tuple(any_value(each, dice, depth) for each in kind.item_types)
+        case inspect.DictType():
+            return {any_value(kind.key_type, dice): any_value(kind.value_type, dice, depth)}
         case inspect.IntType() | inspect.EnumType():
             return dice.choice(NUMBERS) if dice.random() < 0.6 else 0
         case inspect.BoolType():

@@ -27,7 +27,7 @@ from tests.conftest import CONSENSUS
 from .test_against_etcd import ETCD, FLAGS
 from .test_sharded_against_etcd import SHARDED
 
-pytestmark = pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no users")
+pytestmark = pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no passwords")
 
 BINARY = os.environ.get("OSTRAKA_ETCD", str(ETCD))
 TIMEOUT_SECONDS = 30.0

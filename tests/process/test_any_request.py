@@ -12,7 +12,7 @@ from tests.soak.requests import run
 ROUNDS = 4
 
 
-@pytest.mark.skipif(ENGINES[CONSENSUS].signs, reason="PBFT clusters have no users, keyspaces or buckets")
+@pytest.mark.skipif(ENGINES[CONSENSUS].signs, reason="PBFT clusters have no passwords, keyspaces or buckets")
 def test_random_requests_for_every_method_leave_a_healthy_cluster(tmp_path):
     trial = run(tmp_path, 1, lambda number: number < ROUNDS)
     assert trial.sent.keys() == METHODS.keys()

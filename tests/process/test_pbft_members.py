@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from ostraka.client import Client
 from ostraka.harness.cluster import Cluster, MemberProcess, choose_addresses
 from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, NO_KEY, TOO_FEW_VOTERS
 from ostraka.transport.keys import add_key
@@ -63,7 +64,8 @@ def remove(cluster: Cluster, node: MemberProcess) -> None:
 def test_members_join_and_leave_a_pbft_cluster_under_load(start: Start) -> None:
     cluster = start(4, "pbft")
     first, second, *_ = cluster.nodes
-    with Recorder(cluster) as load:
+    verifying = Client(cluster.endpoints[:3], cluster_keys=cluster.keys / "cluster.pub", timeout=DURING_FAULTS)
+    with Recorder(cluster) as load, verifying, verifying.watch("followed") as events:
         load.wait_for_more()
         fifth = add(cluster, "n5")
         load.wait_for_more()
@@ -79,6 +81,7 @@ def test_members_join_and_leave_a_pbft_cluster_under_load(start: Start) -> None:
         change(cluster, "promote", "n6")
         remove(cluster, second)  # The removed member still runs, and stops by itself.
         load.wait_for_more()
+        assert verifying.put("followed", "").revision == next(events).revision, "one given endpoint is left"
     cluster.await_ready()
     assert voters(cluster) == {"n3": True, "n4": True, "n5": True, "n6": True}
     verify(load)

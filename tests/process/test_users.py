@@ -55,7 +55,7 @@ def encoded(text: str) -> str:
     return b64encode(text.encode()).decode()
 
 
-@pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no users")
+@pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no passwords")
 def test_tokens_work_at_all_members_and_after_crashes(cluster):
     etcdctl(cluster, "user", "add", "root:secret")
     etcdctl(cluster, "auth", "enable")
@@ -86,9 +86,9 @@ def test_tokens_work_at_all_members_and_after_crashes(cluster):
         assert call(node, "kv/range", {"key": encoded("a")}, "wrong.1")[0] == 401
 
 
-@pytest.mark.skipif(CONSENSUS != "pbft", reason="Raft and Multi-Paxos have users")
-def test_pbft_clusters_refuse_users_with_the_reason(cluster):
-    for command in ("user add root:p", "auth enable", "user list", "role add r"):
-        etcdctl(cluster, *command.split(), fails="PBFT clusters have no users and roles")
+@pytest.mark.skipif(CONSENSUS != "pbft", reason="Raft and Multi-Paxos need no signatures")
+def test_pbft_clusters_refuse_unsigned_changes_of_users_with_the_reason(cluster):
+    for command in ("user add root:p", "auth enable", "role add r"):
+        etcdctl(cluster, *command.split(), fails="organisations change users and roles together")
     assert "Authentication Status: false" in etcdctl(cluster, "auth", "status")
     etcdctl(cluster, "put", "a", "1", user="ann:p")

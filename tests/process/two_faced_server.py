@@ -15,7 +15,7 @@ from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.consensus.pbft.certificates import Kind, statement
 from ostraka.consensus.pbft.messages import Commit, Prepare
-from ostraka.database.commands import RangeDone, encode
+from ostraka.database.commands import BatchDone, RangeDone, encode
 from ostraka.model.effects import Send
 from ostraka.node.group import Group
 from ostraka.server.services import signed
@@ -43,12 +43,11 @@ def lie_to_members() -> None:
 
 
 def lie_to_clients() -> None:
-    propose, nothing = signed.propose_signed, encode(RangeDone(1, (), False, 0))
+    def finds_nothing(*arguments):
+        yield from true_reply(*arguments)
+        return encode(BatchDone((encode(RangeDone(1, (), False, 0)),)))
 
-    def finds_nothing(group, request, answer):
-        propose(group, request, lambda reply, error: answer(nothing if reply else reply, error))
-
-    signed.propose_signed = finds_nothing
+    true_reply, signed.Signed._reply = signed.Signed._reply, finds_nothing
 
 
 def lie_to_watches() -> None:

@@ -15,8 +15,8 @@ from ostraka.server.auth.jwt_tokens import JwtTokens
 from ostraka.server.auth.simple_tokens import RENEWALS_PER_TTL
 from ostraka.server.process.config import JwtSettings
 from ostraka.server.rpc.commands import MAX_VERSION_CHECKS
-from ostraka.server.services.auth import PASSWORD_MISSING
 from ostraka.server.tasks.lease_expiry import LeaseExpiry
+from ostraka.translation.users import PASSWORD_MISSING
 from ostraka.transport.http2.errors import Status
 
 from .scripted import World

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from ostraka.api import etcd
-from ostraka.api.services import SIGNED_WATCH
+from ostraka.api.services import SIGNED_EXECUTE, SIGNED_WATCH
 from ostraka.database.commands import Put, encode
-from ostraka.model.ids import DEFAULT_GROUP
+from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Request
-from ostraka.model.signing import Transcript, domain
+from ostraka.model.signing import AUDIENCE_BYTES, CallToken, Transcript, domain
+from ostraka.server.auth.signed_calls import EXPIRED, INVALID
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.keys import is_valid_signature
 
@@ -63,3 +65,24 @@ def test_members_without_keys_sign_nothing() -> None:
     stream = World().stream(SIGNED_WATCH, etcd.WatchRequest(create_request={"key": b"k"}))
     assert not stream.heard and stream.outcome is not None
     assert stream.outcome.status == Status.UNIMPLEMENTED and "--consensus pbft" in stream.outcome.message
+
+
+def test_a_request_with_an_invalid_signature_is_not_proposed(world: World) -> None:
+    """No member would accept its batch, so the batch's other requests would never be executed."""
+    forged = Request(b"x", 5, 1, signature=world.platform.signer.public + bytes(64))
+    (outcome,) = world.call(SIGNED_EXECUTE, etcd.SignedRequest(request=encode(forged)))
+    assert outcome.status == Status.PERMISSION_DENIED and not world.engine.proposed
+
+
+def test_a_token_is_valid_only_for_its_call_its_cluster_and_its_time(world: World) -> None:
+    key, path = world.platform.signer, "/etcdserverpb.Cluster/MemberList"
+
+    def error(signed_path=path, options=(), message=b"", member=key.public, age=0):
+        token = CallToken(key.public, (member[:AUDIENCE_BYTES],), world.platform.wall_clock() // SECOND - age)
+        signature = key.sign(token.to_sign(signed_path, dict(options), message))
+        outcomes = world.call(path, b"", token=str(replace(token, signature=signature)))
+        world.settle()
+        return outcomes[0].message
+
+    others = error("/other"), error(options={"ostraka-key": "00"}), error(message=b"x"), error(member=bytes(32))
+    assert (error(), set(others), error(age=400)) == ("", {INVALID[1]}, EXPIRED[1])

@@ -80,4 +80,5 @@ COPIER: Final = "ostraka-copier"
 """The metadata with which a copier reads a mirror that still loads."""
 
 SIGNED_EXECUTE: Final = "/ostraka.v1.Signed/Execute"
+SIGNED_MEMBERS: Final = "/ostraka.v1.Signed/Members"
 SIGNED_WATCH: Final = "/ostraka.v1.Signed/Watch"

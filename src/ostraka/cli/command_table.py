@@ -249,6 +249,7 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
                 "commands.admin.keys.init", "create a private key for each member, and cluster.pub with all public keys"
             ),
             "add": Command("commands.admin.keys.add", "create the keys of a new member"),
+            "new": Command("commands.admin.keys.new", "create one key, for your own member or for a user"),
         },
         arguments="",
         runner="commands.admin.keys.run",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import getpass
+import re
 import ssl
 from collections.abc import Coroutine, Sequence
 from typing import Any, Final
@@ -52,6 +53,28 @@ def add_login_options(parser: argparse.ArgumentParser) -> None:
     group.add_argument("--password", help="password of the user; safer: $OSTRAKA_PASSWORD")
     group.add_argument("--auth-jwt-token", metavar="TOKEN", help="a token, instead of a user and a password")
     _set_defaults(parser, "user", "password")
+    add_key_options(parser)
+
+
+def add_key_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options for the keys of a PBFT cluster."""
+    group = parser.add_argument_group("signatures, with PBFT")
+    group.add_argument(
+        "--cluster-keys", type=path_text, metavar="FILE", help="cluster.pub: accept only replies of f + 1 members"
+    )
+    group.add_argument(
+        "--user-key", type=path_text, metavar="FILE", help="private key of a user, or of your organisation's member"
+    )
+    _set_defaults(parser, "cluster_keys", "user_key")
+
+
+def public_key(text: str) -> str:
+    """Parse a public key on the command line."""
+    if re.fullmatch("[0-9a-fA-F]{64}", text) is None:
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not 64 hexadecimal digits: give the key after the name in cluster.pub, or from `ostraka keys`"
+        )
+    return text
 
 
 def _set_defaults(parser: argparse.ArgumentParser, *names: str) -> None:
@@ -71,6 +94,10 @@ def complete_login(parser: argparse.ArgumentParser, options: argparse.Namespace)
     """Check the options for the login, and ask for a missing password on the terminal."""
     if options.auth_jwt_token and options.user:
         parser.error("give either --auth-jwt-token or --user")
+    if options.user_key and not options.cluster_keys:
+        parser.error("--user-key needs --cluster-keys, the public keys of the members")
+    if options.cluster_keys and (options.user or options.auth_jwt_token or getattr(options, "keyspace", "")):
+        parser.error("--cluster-keys is for PBFT, which has no passwords, tokens or keyspaces: log in with --user-key")
     if options.user is None:
         options.password = None
     elif options.password is None:
@@ -89,6 +116,8 @@ def open_client(options: argparse.Namespace, endpoints: Sequence[str] = (), keys
     Raises ConfigurationError.
     """
     arguments: dict[str, Any] = client_arguments(options) | ({"keyspace": keyspace} if keyspace else {})
+    if len(endpoints) == 1 and not options.user_key:  # The command asks one member about itself.
+        del arguments["cluster_keys"]
     return Client(endpoints or options.endpoints, **arguments)
 
 
@@ -113,6 +142,8 @@ def client_arguments(options: argparse.Namespace) -> dict[str, Any]:
         "verify": not options.insecure_skip_tls_verify,
         "user": options.user or "",
         "password": options.password or "",
+        "cluster_keys": options.cluster_keys,
+        "user_key": options.user_key,
         "token": options.auth_jwt_token or "",
     }
 

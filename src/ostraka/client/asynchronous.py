@@ -67,6 +67,7 @@ class AsyncClient(AsyncKV):
         sync_every: float = 0.0,
         keyspace: str = "",
         cluster_keys: str | os.PathLike[str] | None = None,
+        user_key: str | os.PathLike[str] | None = None,
         ca_cert: str | os.PathLike[str] | None = None,
         cert: str | os.PathLike[str] | None = None,
         cert_key: str | os.PathLike[str] | None = None,
@@ -86,6 +87,7 @@ class AsyncClient(AsyncKV):
         `keyspace`: the name of a sharded keyspace; "": the default one.
         `cluster_keys`: only for PBFT clusters: the file with the public keys of all members. The client then accepts a
         reply only if f + 1 members have signed it. Give the endpoints of all members.
+        `user_key`: with `cluster_keys`: the file with the private key of the user, which signs each call.
 
         `https://` uses TLS. An endpoint without a scheme also does if one of the next five arguments is given.
         `ca_cert`: the file with the CA's certificate; None: the CAs of the system.
@@ -102,20 +104,17 @@ class AsyncClient(AsyncKV):
             given = environment.defaults(config)
             endpoints = str(given["endpoints"]) if endpoints is None else endpoints
             ca_cert, cert, cert_key = environment.complete_tls(given, ca_cert, cert, cert_key, verify)
+            cluster_keys, user_key = cluster_keys or given["cluster_keys"], user_key or given["user_key"]
             if not token and cluster_keys is None:
                 user, password = environment.complete_login(given, user, password)
         login = Login(user, password, token) if user or password or token else None
-        if login is not None and cluster_keys is not None:
-            raise ValueError("PBFT clusters have no users: omit user, password and token")
-        _check_keyspace_name(keyspace)
-        if keyspace and cluster_keys is not None:
-            raise ValueError("PBFT clusters have only the default keyspace: omit keyspace")
+        _check_options(login, keyspace, cluster_keys, user_key)
         uses_tls = ca_cert or cert or cert_key or server_name or verify is not True
         tls = Tls(ca_cert, cert, cert_key, server_name, verify) if uses_tls else None
         self._calls = (
             Calls(Endpoints(endpoints, tls), timeout, self._begin, login, keyspace)
             if cluster_keys is None
-            else create_quorum_calls(Endpoints(endpoints, tls), timeout, cluster_keys)
+            else create_quorum_calls(Endpoints(endpoints, tls), timeout, cluster_keys, user_key)
         )
         self._commit_sessions: Final = CommitSessions(self._calls)
         self._sync_every: Final = sync_every
@@ -367,6 +366,16 @@ class AsyncClient(AsyncKV):
                 await self.sync()
 
 
+def _check_options(login: Login | None, keyspace: str, cluster_keys: object, user_key: object) -> None:
+    if login is not None and cluster_keys is not None:
+        raise ValueError("with PBFT, a user is a key: give user_key, and omit user, password and token")
+    if user_key is not None and cluster_keys is None:
+        raise ValueError("user_key is for PBFT clusters, and needs cluster_keys")
+    _check_keyspace_name(keyspace)
+    if keyspace and cluster_keys is not None:
+        raise ValueError("PBFT clusters have only the default keyspace: omit keyspace")
+
+
 def _check_keyspace_name(keyspace: object) -> None:
     if not isinstance(keyspace, str):  # None may come from a missing setting, and must not choose other keys.
         raise TypeError(f"keyspace takes a name as str, not {keyspace!r}: omit it for the default keyspace")
@@ -374,11 +383,14 @@ def _check_keyspace_name(keyspace: object) -> None:
         raise ValueError(f"{keyspace!r} is not the name of a keyspace: it contains invalid characters")
 
 
-def create_quorum_calls(endpoints: Endpoints, timeout: float, cluster_keys: str | os.PathLike[str]) -> Calls:
+def create_quorum_calls(
+    endpoints: Endpoints, timeout: float, cluster_keys: str | os.PathLike[str], user_key: environment.File = None
+) -> Calls:
     """Create the calls of a client for PBFT clusters. Only these clients import the library for signatures."""
     from pathlib import Path
 
     from ostraka.client.bft.quorum_calls import QuorumCalls
-    from ostraka.transport.keys import read_cluster_keys
+    from ostraka.transport.keys import read_cluster_keys, read_node_key
 
-    return QuorumCalls(endpoints, timeout, read_cluster_keys(Path(cluster_keys)))
+    key = None if user_key is None else read_node_key(Path(user_key), "--user-key")
+    return QuorumCalls(endpoints, timeout, read_cluster_keys(Path(cluster_keys)), key)

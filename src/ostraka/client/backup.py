@@ -56,7 +56,7 @@ async def download_backup(
     tokens = Tokens(calls, SNAPSHOT)
     while True:
         deadline = calls.loop.time() + calls.timeout
-        sent = (*await tokens.next(deadline), *metadata)
+        sent = calls.sign_call(SNAPSHOT, b"", (*await tokens.next(deadline), *metadata))
         try:
             return await _download(calls, file, await calls.endpoints.next(calls.loop, deadline), sent, on_data)
         except Refused as error:

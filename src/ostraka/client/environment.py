@@ -21,6 +21,8 @@ VARIABLES: Final = {
     "cert_key": "OSTRAKA_KEY",
     "user": "OSTRAKA_USER",
     "password": "OSTRAKA_PASSWORD",
+    "cluster_keys": "OSTRAKA_MEMBER_KEYS",  # `OSTRAKA_CLUSTER_KEYS` is set beside servers, for their flag.
+    "user_key": "OSTRAKA_USER_KEY",
 }
 """The environment variable of each option. A password in a variable is not visible in the list of processes."""
 

@@ -912,6 +912,18 @@ class SessionBegun(Reply, frozen=True, tag=4):
     client: int
 
 
+class SessionOutdated(Reply, frozen=True, tag=140):
+    """The refusal of an `OpenSession` that may be a replay. The client repeats it with this index."""
+
+    index: int
+
+
+class BatchDone(Reply, frozen=True, tag=142):
+    """The result of a `CommandBatch`: the encoded reply to each command."""
+
+    replies: tuple[bytes, ...]
+
+
 class DeleteDone(Reply, frozen=True, tag=5):
     """The result of a `DeleteRange`. `previous`: the deleted keys in their order, if `prev_kv` was set."""
 
@@ -1159,6 +1171,8 @@ decode_reply: Final[Callable[[bytes], Reply]] = msgspec.msgpack.Decoder(
     | Failure
     | Done
     | SessionBegun
+    | SessionOutdated
+    | BatchDone
     | CommitDone
     | Deleting
     | CompactDone

@@ -120,10 +120,31 @@ REPLY_OF_ANOTHER_USER = Failure(
 TOO_MANY_ALARMS = Failure(
     Code.RESOURCE_EXHAUSTED, "ostraka: there are too many alarms: clear some with `etcdctl alarm disarm`"
 )
-NO_USERS_WITH_PBFT = Failure(
+NO_PASSWORDS_WITH_PBFT = Failure(
     Code.UNIMPLEMENTED,
-    "ostraka: PBFT clusters have no users and roles, since their members can't agree on a newer command version yet; "
-    "use Raft or Multi-Paxos; nothing was done",
+    "ostraka: with PBFT, a user is a public key, since a faulty member could misuse a password: see `ostraka user add "
+    "--public-key`, and sign calls with --user-key or through `ostraka gateway`; nothing was done",
+)
+NEEDS_MEMBER_KEY = Failure(
+    Code.FAILED_PRECONDITION,
+    "ostraka: with PBFT, f + 1 organisations change users and roles together: run the `ostraka` command with "
+    "--cluster-keys, and with the key of your voting member as --user-key; nothing was done",
+)
+CONSENT_RECORDED = Failure(
+    Code.FAILED_PRECONDITION,
+    "ostraka: your consent is recorded; the change is made once f + 1 organisations have run the same command within "
+    "an hour",
+)
+CONSENT_NOT_NEEDED = Failure(
+    Code.FAILED_PRECONDITION,
+    "ostraka: other organisations have made this change within the last hour: repeat the command only to make it "
+    "again; nothing was done",
+)
+KEY_OF_ANOTHER_USER = Failure(
+    Code.FAILED_PRECONDITION, "ostraka: another user has this key: make one with `ostraka keys new`; nothing was done"
+)
+USER_CHANGE_TOO_LARGE = Failure(
+    Code.INVALID_ARGUMENT, "ostraka: with PBFT, a change of users or roles may have at most 8 KiB; nothing was done"
 )
 NO_KEYSPACE_CHANGES_YET = Failure(
     Code.UNAVAILABLE,

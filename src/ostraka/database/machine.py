@@ -28,7 +28,7 @@ from ostraka.database.commands import (
     decode_command,
     encode,
 )
-from ostraka.database.execution import cluster, handlers, queries, revisions
+from ostraka.database.execution import cluster, handlers, queries, revisions, signed
 from ostraka.database.execution.context import Context
 from ostraka.database.execution.context import MakeApplication as MakeApplication
 from ostraka.database.results import ResultBudget
@@ -96,9 +96,10 @@ class Database:
                 requests = ()
             context.origin, budget.awaited = batch.origin, awaited is None or len(replies) in awaited
             replies.append([self._execute_once(request) for request in requests])
-        context.sessions.save()
         if context.needs_consent():
             context.consent.save_members()
+            context.sessions.sweep(entry.index)
+        context.sessions.save()
         if context.notices or context.members_changed:
             lineage.extend(context.tracked, entry, context.notices)
         if context.application is not None:
@@ -157,6 +158,8 @@ class Database:
         """Execute a request, or return the stored reply if its session has executed it before."""
         context = self._context
         context.position += 1
+        if request.signature and context.needs_consent():
+            return signed.execute_once(context, request)
         if request.client == 0:
             context.submitter = context.origin
             return self._begin_signed_session(request) if request.signature else self._execute(request.payload)
@@ -194,7 +197,7 @@ class Database:
         return _encode(context.handlers[type(command)](context, command))
 
     def _begin_signed_session(self, request: Request) -> bytes:
-        """Begin a session for the key that signed this request. No other signed request is valid outside a session."""
+        """Begin a session for the key that signed this request, as members do before command version 13."""
         try:
             command = decode_command(request.payload)
         except (*UNDECODABLE, RecursionError):

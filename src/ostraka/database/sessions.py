@@ -10,7 +10,7 @@ A session's requests are numbered from 1. `acked` is the number up to which the 
 
 Rows: `s` and the session's id hold a `Session`; `r`, the id and a number hold a reply, or a `ReplyToUser`. If there are
 too many sessions, the least recently used one is evicted. Only the log decides which one that is, so it is the same on
-all replicas.
+all replicas. With PBFT, the row `r` with the id 0 holds `Sessions.forgotten_upto`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,11 @@ from ostraka.model.requests import KEY_BYTES, Request
 MAX_SESSIONS: Final = 10_000
 MAX_REPLIES: Final = 256  # Maximum number of stored replies of one session.
 MAX_REPLY_BYTES: Final = 1 << 20  # Maximum size of one session's stored replies. A single reply may be larger.
+SMALL_REPLY_BYTES: Final = MAX_REPLY_BYTES // MAX_REPLIES
+SWEEP_INTERVAL: Final = 1024  # Log entries between two searches for closed and idle sessions, with PBFT.
+IDLE_ENTRIES: Final = 64 * SWEEP_INTERVAL  # A signed session loses its replies if it is unused for so many entries.
 
+_CLOSED: Final = (1 << 64) - 1  # The floor of a closed session.
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -85,6 +89,8 @@ class Sessions:
         rows = [(int.from_bytes(key[1:], "big"), _decode(row)) for key, row in table.scan(b"s", b"t")]
         self._by_client = dict(sorted(rows, key=lambda row: row[1].last_used))
         self._changed: dict[int, None] = {}
+        row = table.get(reply_key(0, 0))
+        self.forgotten_upto = -1 if row is None else int(row)  # The last index at which a removed session was used.
 
     def begin(self, nonce: int, index: Index, position: int, key: bytes = b"") -> int | Failure:
         """Begin a session and return its id. If there are too many, the least recently used one is evicted.
@@ -92,15 +98,38 @@ class Sessions:
         `index` and `position` identify the request that begins it. They are part of the hashed id, so that a repeated
         request gets another id: otherwise old signed requests could be replayed in the new session.
         """
-        origin = _encode((nonce, index, position))
-        client = int.from_bytes(blake2b(origin, digest_size=8).digest(), "big") >> 1
+        client = _id_of(_encode((nonce, index, position)))
         if client == 0 or client in self._by_client:
             return error_messages.SESSION_ID_TAKEN
+        self._add(client, Session((index, position), key=key))
+        return client
+
+    def open(self, key: bytes, request: bytes, index: Index, position: int) -> int:
+        """Begin a signed session, unless the same request has begun it before. Returns its id."""
+        client = _id_of(key + request) or 1
+        if client not in self._by_client:
+            self._table.put(reply_key(0, 0), b"%d" % self.forgotten_upto)
+            self._add(client, Session((index, position), key=key))
+        return client
+
+    def _add(self, client: int, session: Session) -> None:
         while len(self._by_client) >= self._max_sessions:
             self._end(next(iter(self._by_client)))
-        self._by_client[client] = Session((index, position), key=key)
+        self._by_client[client] = session
         self._changed[client] = None
-        return client
+
+    def close(self, client: int) -> None:
+        """End a session. `sweep` removes it later: doing that now would outdate the requests to open other ones."""
+        self._discard_replies(client, self._by_client[client], _CLOSED)
+
+    def sweep(self, index: Index) -> None:
+        """From time to time, remove closed sessions, and the replies of signed sessions whose clients are gone."""
+        for client, session in [] if index % SWEEP_INTERVAL else list(self._by_client.items()):
+            idle = index - session.last_used[0]
+            if session.floor == _CLOSED and idle >= SWEEP_INTERVAL:
+                self._end(client)
+            elif session.key and session.replies and idle >= IDLE_ENTRIES:
+                self._discard_replies(client, session, max(session.floor, *session.replies))
 
     def earlier_reply(self, request: Request, index: Index, position: int) -> bytes | Failure | None:
         """The stored reply if the request was executed before; a `Failure` if it must not be executed; else None.
@@ -109,7 +138,7 @@ class Sessions:
         """
         client, number = request.client, request.number
         session = self._by_client.get(client)
-        if session is None:
+        if session is None or session.floor == _CLOSED:
             return error_messages.SESSION_UNKNOWN
         if request.signature[:KEY_BYTES] != session.key:
             return error_messages.SESSION_KEY_MISMATCH
@@ -117,9 +146,7 @@ class Sessions:
         self._by_client[client] = self._by_client.pop(client)
         self._changed[client] = None
         if session.floor < request.acked < number:
-            for seen in [n for n in session.replies if n <= request.acked]:
-                self._discard_reply(client, session, seen)
-            session.floor = request.acked
+            self._discard_replies(client, session, request.acked)
         if number in session.replies:
             return self._table.get(reply_key(client, number))
         if number < 1:
@@ -152,6 +179,16 @@ class Sessions:
         session.size += size
         self._table.put(reply_key(client, number), reply)
 
+    def keep_signed_reply(self, request: Request, reply: bytes | None) -> None:
+        """Record a signed request as executed, and store its reply if there is room. None: the request has only read.
+
+        Making room would raise the floor above other requests of the client that are still on their way.
+        """
+        room = MAX_REPLY_BYTES - MAX_REPLIES - self._by_client[request.client].size
+        if reply is None or len(reply) > max(room, SMALL_REPLY_BYTES):
+            reply = _encode(error_messages.REPLY_DISCARDED)
+        self.keep_reply(request, reply, size=1 if len(reply) <= SMALL_REPLY_BYTES else len(reply))
+
     def save(self) -> None:
         """Write the changed sessions to the table: once for each entry, not for each request."""
         for client in self._changed:
@@ -163,8 +200,21 @@ class Sessions:
         session.size -= session.replies.pop(number)
         self._table.delete(reply_key(client, number))
 
+    def _discard_replies(self, client: int, session: Session, floor: int) -> None:
+        for number in [each for each in session.replies if each <= floor]:
+            self._discard_reply(client, session, number)
+        session.floor = floor
+        self._changed[client] = None
+
     def _end(self, client: int) -> None:
         session = self._by_client.pop(client)
         for number in list(session.replies):
             self._discard_reply(client, session, number)
         self._table.delete(row_key(client))
+        if self._table.get(reply_key(0, 0)) is not None:  # Only clusters that use `open` have this row.
+            self.forgotten_upto = max(self.forgotten_upto, session.last_used[0])
+            self._table.put(reply_key(0, 0), b"%d" % self.forgotten_upto)
+
+
+def _id_of(origin: bytes) -> int:
+    return int.from_bytes(blake2b(origin, digest_size=8).digest(), "big") >> 1

@@ -353,7 +353,7 @@ def _only_commands(entry: Entry) -> Entry:
     for batch in entry.batches:
         payloads = []
         for request in unpack(batch.requests):
-            command = commands.decode_command(request.payload)
+            command = None if request.signature else commands.decode_command(request.payload)
             payloads.append(
                 commands.encode(command.command) if isinstance(command, commands.ForUser) else request.payload
             )

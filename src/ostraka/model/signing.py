@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Final
+
+import msgspec
 
 from ostraka.model.ids import GroupId
 from ostraka.model.requests import Request, to_sign
 
 ATTESTED_BY: Final = b"ostraka-attested-by"
 """The response header with the id of the member that signed a reply, in a PBFT cluster."""
+AUDIENCE_BYTES: Final = 8  # The beginning of a member's key that names it in a `CallToken`.
 
 
 def domain(cluster: int, group: GroupId) -> bytes:
@@ -21,6 +25,35 @@ def reply_to_sign(request: Request, reply: bytes) -> bytes:
     """The bytes that a member signs when it replies to a client's signed request."""
     request_digest, reply_digest = (blake2b(each, digest_size=32).digest() for each in (to_sign(request), reply))
     return b"reply" + request_digest + reply_digest
+
+
+def members_to_sign(nonce: bytes, description: bytes) -> bytes:
+    """The bytes that a member signs when it describes the members to a client."""
+    return b"members" + blake2b(msgspec.msgpack.encode((nonce, description)), digest_size=32).digest()
+
+
+class CallToken(msgspec.Struct, frozen=True, array_like=True):
+    """A client's signature of one call to a single member. It is sent as the metadata `token`."""
+
+    key: bytes
+    audience: tuple[bytes, ...]  # The members that the client knows. Other clusters refuse the token.
+    time: int  # Seconds since 1970.
+    signature: bytes = b""
+
+    def to_sign(self, path: str, metadata: Mapping[str, str], message: bytes) -> bytes:
+        """The signed bytes. `message`: the request; empty for a stream of requests."""
+        options = sorted([each for each in metadata.items() if each[0].startswith("ostraka-")])
+        return b"call to ostraka" + msgspec.msgpack.encode((self.audience, self.time, path, options, message))
+
+    def __str__(self) -> str:
+        return msgspec.msgpack.encode(self).hex()
+
+    @staticmethod
+    def parse(text: str) -> CallToken | None:
+        try:
+            return msgspec.msgpack.decode(bytes.fromhex(text), type=CallToken)
+        except (ValueError, msgspec.DecodeError, RecursionError):
+            return None
 
 
 class Transcript:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from ostraka.database.rows.table import MvccTable
-from ostraka.errors import MembersChanged, OstrakaError, OutcomeUnknown, PermissionDenied, StorageError
+from ostraka.errors import MembersChanged, OstrakaError, OutcomeUnknown, StorageError
 from ostraka.model import effects, events
 from ostraka.model.effects import Effect, Record
 from ostraka.model.engine import Consensus, Engine, Status
@@ -22,7 +22,7 @@ from ostraka.model.events import Event
 from ostraka.model.ids import DEFAULT_GROUP, ClusterTime, Epoch, GroupId, Index, Instant, NodeId, Token
 from ostraka.model.machine import Machine, Outcome
 from ostraka.model.pieces import digest_of_pieces
-from ostraka.model.requests import Entry, Kind, Members, Request, SnapshotMeta, claim_of, genesis
+from ostraka.model.requests import Entry, Kind, Members, Request, SnapshotMeta, genesis
 from ostraka.node.driver import Driver
 from ostraka.node.durable_log import DurableLog
 from ostraka.node.flushing import Flusher
@@ -279,6 +279,10 @@ class Group(Driver):
     def live_size(self) -> int:
         """Approximate size in bytes of the files with the applied state, without a state that a snapshot replaced."""
         return self._host.store.live_size(self.snapshots.prefix)
+
+    def certified_states(self) -> tuple[Any, ...]:
+        """With PBFT, the first state of each configuration: see `pbft.messages.Certified`."""
+        return getattr(self.engine, "history", ())
 
     def status(self) -> Status:
         """The engine's status, with the ids of nodes."""
@@ -591,15 +595,3 @@ class Group(Driver):
 
     def _discarded(self, effect: effects.Discarded) -> None:
         self._host.metrics.messages_discarded += 1
-
-
-def propose_signed(group: Group, request: Request, answer: Answer) -> None:
-    """Propose a client's request if its signature is valid. An invalid one would spoil its whole batch."""
-
-    def verified(ok: bool) -> None:
-        if ok:
-            group.propose(request, answer)
-        else:
-            answer(None, PermissionDenied("the request's signature does not hold"))
-
-    group.signer.verify((claim_of(request),), verified)

@@ -1,7 +1,6 @@
 """Ed25519 keys of the members of a PBFT cluster (RFC 8032).
 
-The operator makes all keys at once: a private key in PEM for each member, and `cluster.pub` for all members, with a
-line `name key` for each of them.
+Each member and each user has a private key in PEM. `cluster.pub` has a line `name key` for each member.
 """
 
 from __future__ import annotations
@@ -107,11 +106,19 @@ def make_keys(directory: Path, names: Sequence[str]) -> None:
         raise ConfigurationError(f"{there[0]} exists already, and is not overwritten: choose another directory")
     directory.mkdir(parents=True, exist_ok=True)
     lines = ["# The public keys of all members. Each member needs a copy of this file, as --cluster-keys."]
-    for name, path in zip(names, paths, strict=True):
-        private = Ed25519PrivateKey.generate()
-        _write(path, private.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), 0o600)
-        lines.append(f"{name} {private.public_key().public_bytes_raw().hex()}")
+    lines += [f"{name} {new_key(directory, name).hex()}" for name in names]
     _write(directory / CLUSTER_KEYS_FILE, ("\n".join(lines) + "\n").encode(), 0o644)
+
+
+def new_key(directory: Path, name: str) -> bytes:
+    """Write a new private key to `NAME.key`, and return its public key. Raises ConfigurationError, OSError."""
+    if not _NAME.fullmatch(name):
+        raise ConfigurationError(
+            f"{name!r} can't be a member's name, nor a user's: leave out spaces and any of / # = ,"
+        )
+    private = Ed25519PrivateKey.generate()
+    _write(directory / f"{name}.key", private.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), 0o600)
+    return private.public_key().public_bytes_raw()
 
 
 def add_key(directory: Path, name: str) -> bytes:
@@ -136,11 +143,7 @@ def _add_key(directory: Path, name: str) -> bytes:
     text, known = decode_text(public.read_bytes()), read_cluster_keys(public)
     if name in known:
         raise ConfigurationError(f"{public} has a key for {name} already: a new member needs another name")
-    if not _NAME.fullmatch(name):
-        raise ConfigurationError(f"{name!r} can't be a member's name: leave out spaces and any of / # = ,")
-    private = Ed25519PrivateKey.generate()
-    _write(directory / f"{name}.key", private.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), 0o600)
-    key = private.public_key().public_bytes_raw()
+    key = new_key(directory, name)
     new = public.with_suffix(".new")
     new.unlink(missing_ok=True)
     _write(new, f"{text.rstrip()}\n{name} {key.hex()}\n".encode(), 0o644)
@@ -158,24 +161,24 @@ def _write(path: Path, data: bytes, mode: int) -> None:
         os.close(file)
 
 
-def read_node_key(path: Path) -> NodeKey:
-    """Read a member's private key from this file. Raises ConfigurationError."""
+def read_node_key(path: Path, option: str = "--node-key") -> NodeKey:
+    """Read the private key of a member or a user. Raises ConfigurationError."""
     try:
         mode = path.stat().st_mode
         data = decode_text(path.read_bytes()).encode()
     except OSError as error:
-        raise ConfigurationError(f"--node-key: {path} can't be read: {error.strerror}; {_MADE_BY}") from error
+        raise ConfigurationError(f"{option}: {path} can't be read: {error.strerror}; {_MADE_BY}") from error
     try:
         private = load_pem_private_key(data, password=None)
     except (ValueError, TypeError) as error:  # TypeError: the key is protected by a password.
         raise ConfigurationError(
-            f"--node-key: {path} must be a private key in PEM format, without a password; {_MADE_BY}"
+            f"{option}: {path} must be a private key in PEM format, without a password; {_MADE_BY}"
         ) from error
     if not isinstance(private, Ed25519PrivateKey):
-        raise ConfigurationError(f"--node-key: {path} must contain an Ed25519 key; {_MADE_BY}")
-    if mode & 0o077:
+        raise ConfigurationError(f"{option}: {path} must contain an Ed25519 key; {_MADE_BY}")
+    if mode & 0o077 and os.name == "posix":
         raise ConfigurationError(
-            f"--node-key: other users of this machine can read {path}, and could send messages in this member's name: "
+            f"{option}: other users of this machine can read {path}, and could send messages in its owner's name: "
             f"run chmod 600 {path}, or make new keys if someone may have read it"
         )
     return NodeKey(private)
@@ -203,4 +206,4 @@ def read_cluster_keys(path: Path) -> Mapping[str, bytes]:
     return keys
 
 
-_MADE_BY: Final = "`ostraka keys init DIR NAME…` makes the keys of a cluster"
+_MADE_BY: Final = "`ostraka keys init DIR NAME…` makes the keys of a cluster, and `ostraka keys new` a single one"

@@ -9,20 +9,25 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Mapping
 from typing import Any, Final, cast
 
 from ostraka.api import etcd
 from ostraka.api.packing import CANCELED, pack_watch_id
 from ostraka.api.services import METHODS
-from ostraka.client.bft.quorum_calls import TRANSLATIONS, QuorumCalls
+from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.client.bft.quorum_watches import QuorumWatch
 from ostraka.client.bft.recipes import Recipes, parsed
+from ostraka.client.bft.translations import TRANSLATIONS
 from ostraka.client.connections.calls import KEEP_ALIVE
 from ostraka.client.connections.channel import now
-from ostraka.client.transactions import COMMIT, RESERVE
+from ostraka.client.kv import RANGE
+from ostraka.client.session import REGISTER
+from ostraka.client.transactions import COMMIT
 from ostraka.client.watch import WATCH
-from ostraka.errors import NotExecuted, OstrakaError
+from ostraka.database.error_messages import SESSION_KEY_MISMATCH, SESSION_UNKNOWN, USER_EMPTY
+from ostraka.errors import NotExecuted, OstrakaError, Unauthenticated
 from ostraka.model.ids import SECOND
 from ostraka.model.signing import ATTESTED_BY
 from ostraka.translation.watches import refused_watch, watch_error
@@ -34,6 +39,8 @@ from ostraka.transport.tls_acceptor import TlsAcceptor
 
 log = logging.getLogger("ostraka.gateway")
 
+RUN: Final = "/ostraka.v1.Transactions/Run"
+MAX_FOREIGN_REQUESTS: Final = 1000  # Remembered requests in sessions of other gateways.
 DEADLINE_CHECK_INTERVAL: Final = 0.1  # Seconds between checks for expired calls.
 MAX_UNSENT_BYTES: Final = 1 << 20
 """Maximum size of the unsent data of a stream, in bytes. Above it, the watches of the stream are paused."""
@@ -49,6 +56,7 @@ class Gateway:
         self.router: Final = Router()
         self.router.fields.append((ATTESTED_BY, b"%d members" % (calls.faulty + 1)))
         self.connections: Final[set[ServerConnection]] = set()
+        self._foreign: Final[deque[tuple[str, str]]] = deque(maxlen=MAX_FOREIGN_REQUESTS)
         Recipes(calls).register(self.router)
         for path, method in METHODS.items():
             if path in self.router.routes:
@@ -57,7 +65,9 @@ class Gateway:
                 self.router.stream(path, lambda call: _KeepAlives(self, call))
             elif path == WATCH:
                 self.router.stream(path, lambda call: _Watches(calls, call))
-            elif path in TRANSLATIONS and path not in (COMMIT, RESERVE):  # Both need the caller's own session.
+            elif path == RUN:
+                self.router.stream(path, lambda call: _Run(self, calls, call))
+            elif path == REGISTER or (path in TRANSLATIONS and "Auth/" not in path):
                 self.router.unary(path, self._reply)
             elif method.client_streaming or method.server_streaming:
                 self.router.stream(path, self._refuse_stream)
@@ -107,22 +117,78 @@ class Gateway:
             self._calls.in_background(self._ask(call, ask, answer))
 
     async def _ask(self, call: ServerCall, ask: Any, answer: Callable[[bytes], None]) -> None:
-        # The timeout ends before the caller's deadline, so that the caller receives the reason for a failure.
-        left = None if call.deadline is None else max(0.9 * (call.deadline - now()) / SECOND, 0.001)
-        try:
-            outcome = await self._calls.outcome(call.path, ask, left)
-        except OstrakaError as error:
-            certain = isinstance(error, NotExecuted)
-            call.fail(Status.UNAVAILABLE if certain else Status.DEADLINE_EXCEEDED, f"ostraka: {error}")
-            return
+        outcome = await self.outcome(call, call.path, ask, call.metadata)
         if outcome.status:
             call.fail(outcome.status, outcome.message)
         else:
             answer(outcome.body)
 
+    async def outcome(self, call: ServerCall, path: str, ask: Any, metadata: Mapping[str, str]) -> Outcome:
+        """The confirmed reply to a request, or an error that tells if it was executed."""
+        # The timeout ends before the caller's deadline, so that the caller receives the reason for a failure.
+        left = None if call.deadline is None else max(0.9 * (call.deadline - now()) / SECOND, 0.001)
+        try:
+            outcome = await self._calls.outcome(path, ask, left, metadata)
+        except Unauthenticated:
+            return Outcome(USER_EMPTY.code, USER_EMPTY.message)
+        except NotExecuted as error:
+            return Outcome(Status.UNAVAILABLE, f"ostraka: not executed: {error}")
+        except OstrakaError as error:
+            return Outcome(Status.DEADLINE_EXCEEDED, f"ostraka: {error}")
+        if outcome.message != SESSION_KEY_MISMATCH.message:
+            return outcome
+        # The session is from a gateway with another key. If the caller comes back, it can't reach that one.
+        request = metadata["ostraka-client"], metadata["ostraka-request"]
+        if request in self._foreign:
+            return Outcome(SESSION_UNKNOWN.code, SESSION_UNKNOWN.message)
+        self._foreign.append(request)
+        return Outcome(Status.UNAVAILABLE, "ostraka: not executed: another gateway has begun this session")
+
 
 def _refuse(call: ServerCall, message: bytes) -> None:
     call.fail(Status.UNIMPLEMENTED, f"ostraka: {call.path} is about a single member: call that member directly")
+
+
+class _Run:
+    """The handler of a stream of reads and commits, which it serves one after the other: a `Receiver`."""
+
+    def __init__(self, gateway: Gateway, calls: QuorumCalls, call: ServerCall) -> None:
+        self._gateway: Final = gateway
+        self._calls: Final = calls
+        self._call: Final = call
+        self._is_busy = False
+
+    def on_message(self, message: bytes) -> None:
+        """Serve a request."""
+        if (ask := parsed(self._call, message)) is not None:
+            self._is_busy = True
+            self._call.pause()
+            self._calls.in_background(self._serve(ask))
+
+    async def _serve(self, ask: Any) -> None:
+        call, number = self._call, ask.commit.number
+        field, path = ("commit", COMMIT) if ask.HasField("commit") else ("range", RANGE)
+        metadata = {**call.metadata, "ostraka-request": str(number), "ostraka-acked": str(number - 1)}
+        outcome = await self._gateway.outcome(call, path, getattr(ask, field), metadata)
+        if outcome.status:
+            response = etcd.RunResponse(error={"code": outcome.status, "message": outcome.message})
+        else:
+            response = etcd.RunResponse(**{field: METHODS[path].response.FromString(outcome.body)})
+        call.send(response.SerializeToString())
+        self._is_busy = False
+        self.on_drained()
+
+    def on_half_close(self) -> None:
+        """End the call. A paused call reports this only after its last request."""
+        self._call.finish()
+
+    def on_cancel(self) -> None:
+        """Implement `Receiver.on_cancel`."""
+
+    def on_drained(self) -> None:
+        """Receive the next request, if the earlier responses are sent."""
+        if not self._is_busy and not self._call.unsent:
+            self._call.resume()
 
 
 class _KeepAlives:

@@ -29,10 +29,11 @@ from ostraka.api.services import SIGNED_WATCH
 from ostraka.client.connections.endpoints import Endpoint
 from ostraka.client.kv import RANGE
 from ostraka.client.operations import Get
-from ostraka.errors import OstrakaError
+from ostraka.database.error_messages import PERMISSION_DENIED, USER_EMPTY
+from ostraka.errors import OstrakaError, PermissionDenied, Unauthenticated
 from ostraka.model.signing import Transcript
 from ostraka.translation.refusals import NO_LEADER
-from ostraka.translation.watches import ALL_WATCHES
+from ostraka.translation.watches import ALL_WATCHES, cancel_reason, canceled_watch, refused_watch
 from ostraka.transport.http2.client import Caller, ClientCall, Outcome
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import MAX_REQUEST_BYTES
@@ -115,7 +116,7 @@ class QuorumWatch:
         self.progress_answers: set[bytes] | None = None
         """The keys of the members that have answered the progress request; None: no request is pending."""
         self._caller: Final = caller
-        self._members: Final = [MemberWatch(self, endpoint) for endpoint in calls.endpoints.each]
+        self._members: list[MemberWatch] = []
         self._request: Any = None  # `etcd.WatchCreateRequest`.
         self._beginning: asyncio.Task[None] | None = None
         self._begun: Final = asyncio.Event()  # Set when f + 1 members have created the watch.
@@ -158,6 +159,7 @@ class QuorumWatch:
     def _close(self) -> None:
         self.ended = True
         self.calls.open_watches -= 1
+        self.calls.trusted.on_change.pop(self._follow_members, None)
         if self._beginning is not None:
             self._beginning.cancel()
         for member in self._members:
@@ -175,12 +177,16 @@ class QuorumWatch:
         try:
             self.confirmed_to = ask.start_revision - 1
             if not ask.start_revision or not calls.packer.cluster_id:
-                now = await calls.agreed(RANGE, Get(b"\0", count_only=True).message(), timeout, writes=False)
+                query = Get(ask.key or b"\0", count_only=True).message()
+                now = etcd.RangeResponse.FromString((await calls.agreed(RANGE, query, timeout, writes=False)).body)
                 self.confirmed_to = self.confirmed_to if ask.start_revision else now.header.revision
-            for member in self._members:
-                member.open()
+            calls.trusted.on_change[self._follow_members] = None
+            self._follow_members()
             async with asyncio.timeout(timeout):
                 await self._begun.wait()
+        except (PermissionDenied, Unauthenticated) as error:
+            refusal = PERMISSION_DENIED if isinstance(error, PermissionDenied) else USER_EMPTY
+            self._refuse(cancel_reason((refusal.code, refusal.message)))
         except OstrakaError as error:
             self.end(Outcome(Status.UNAVAILABLE, str(error)))
         except TimeoutError:
@@ -195,6 +201,25 @@ class QuorumWatch:
             self._deliver(present if ask.start_revision else self.confirmed_to, CREATED)
             self._created = True
             self.deliver_confirmed()
+
+    def _follow_members(self) -> None:
+        """Watch at the present endpoints, and forget the reports of former members."""
+        keys = {b"", *self.calls.trusted.voters.keys}
+        kept = {each.endpoint: each for each in self._members if each.unconfirmed.key in keys}
+        before = self._members
+        self._members = [kept.get(each) or MemberWatch(self, each) for each in self.calls.endpoints.each]
+        for member in (*before, *self._members):
+            if member not in self._members:
+                member.close()
+            elif member not in before:
+                member.open()
+
+    def _refuse(self, reason: str) -> None:
+        self._close()
+        header, number = self.calls.packer.header(max(self.confirmed_to, 0)), self._request.watch_id
+        self._caller.on_message(
+            canceled_watch(header, number, reason) if self._created else refused_watch(header, reason)
+        )
 
     def request(self) -> bytes:
         """The request to a member, for all events that are not confirmed yet."""
@@ -218,6 +243,10 @@ class QuorumWatch:
     def deliver_confirmed(self) -> None:
         """Deliver the confirmed events. Then read the next message of members without unconfirmed events."""
         unconfirmed, faulty = [member.unconfirmed for member in self._members], self.calls.faulty
+        most = min(len(unconfirmed), self.calls.members - faulty)  # Lagging members may lack a new permission.
+        for reason in sorted({each.refusal[1] for each in self._members} - {""}):
+            if len({each.refusal for each in self._members if each.refusal[1] == reason}) >= most and not self.ended:
+                self._refuse(reason)
         if len({each.key for each in unconfirmed if each.begun_at}) > faulty:
             self._begun.set()
         while self._delivering and (found := next_confirmed(unconfirmed, self.confirmed_to, faulty)) is not None:
@@ -234,9 +263,7 @@ class QuorumWatch:
             self._deliver(0, CANCELED + b"(" + varint(compacted))
             return
         # Even if f members do not answer, the others are enough: at least f + 1 of them are correct.
-        if self.progress_answers is not None and len(self.progress_answers) >= min(
-            len(unconfirmed), self.calls.members - faulty
-        ):
+        if self.progress_answers is not None and len(self.progress_answers) >= most:
             self.progress_answers = None
             self._deliver(self.confirmed_to)
         for member in self._members:
@@ -267,11 +294,13 @@ class MemberWatch:
         self.name: Final = endpoint.name
         self.unconfirmed = Unconfirmed(0)
         self.failure = "no answer yet"  # The reason why the stream does not work; "" if it does.
+        self.refusal = b"", ""  # The member's key, and its reason to refuse the last attempt.
+        self._is_closed = False
         self.unsupported = False  # True if the member's version has no signed watches.
         self._watch: Final = watch
         self._calls: Final = watch.calls
         self._unconfirmed_bytes: Final = watch.calls.unconfirmed_bytes.setdefault(endpoint, {})
-        self._endpoint: Final = endpoint
+        self.endpoint: Final = endpoint
         self._call: ClientCall | None = None
         self._transcript = Transcript()
         self._timer: asyncio.TimerHandle | None = None
@@ -279,7 +308,7 @@ class MemberWatch:
 
     def open(self) -> None:
         """Open the stream. If there is no connection, connect first, and try again later."""
-        endpoint, loop = self._endpoint, self._watch.loop
+        endpoint, loop = self.endpoint, self._watch.loop
         self._timer = None
         if not endpoint.connected:
             self.failure = endpoint.failure or "no connection yet"
@@ -291,7 +320,7 @@ class MemberWatch:
         self.unconfirmed = Unconfirmed(self._watch.confirmed_to)
         self._transcript = Transcript()
         metadata = [("hasleader", "true")] if self._watch.needs_leader else []
-        self._call = endpoint.channel.stream(SIGNED_WATCH, self, metadata)
+        self._call = endpoint.channel.stream(SIGNED_WATCH, self, self._calls.sign_call(SIGNED_WATCH, b"", metadata))
         request = self._watch.request()
         self._transcript.add(request)
         self._call.send(request)
@@ -302,11 +331,14 @@ class MemberWatch:
         if self._calls.endpoints.closed:
             self._watch.end(Outcome(Status.UNAVAILABLE, "this client is closed"))
         elif self._timer is None:
+            if self._pause > FIRST_RETRY_PAUSE:
+                self._calls.trusted.refresh()  # The member may have been replaced.
             self._timer = self._watch.loop.call_later(self._pause * random.uniform(0.5, 1.0), self.open)
             self._pause = min(2 * self._pause, MAX_RETRY_PAUSE)
 
     def close(self) -> None:
         """Close the stream, and don't open it again."""
+        self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()
         if self._call is not None:
@@ -347,7 +379,7 @@ class MemberWatch:
         if response.events and response.events[-1].kv.mod_revision <= self._watch.confirmed_to:
             self.read_next()  # The events are already confirmed. The next signature also covers this message.
             return
-        key = self._calls.signer_of(self._endpoint, statement, signed.signature)
+        key = self._calls.trusted.signer_of(self.endpoint, statement, signed.signature)
         if key is None:
             self.fail("its message has no valid signature by a key in cluster.pub")
         else:
@@ -357,6 +389,7 @@ class MemberWatch:
     def _record(self, key: bytes, response: Any) -> None:
         unconfirmed = self.unconfirmed
         unconfirmed.key = key
+        self.refusal = key, response.cancel_reason if response.created else ""
         if response.canceled:
             unconfirmed.compacted = response.compact_revision
             self.fail(response.cancel_reason or f"revisions before {response.compact_revision} are compacted there")
@@ -384,7 +417,7 @@ class MemberWatch:
         self.unconfirmed.begun_at = 0
         if outcome.status != Status.CANCELLED:  # The stream was not cancelled by this client.
             self._watch.member_lost()
-        if not self._watch.ended:
+        if not self._is_closed:
             self._open_later()
 
     def on_drained(self) -> None:

@@ -33,7 +33,7 @@ MAX_UNSENT_BYTES: Final = 1 << 20
 
 
 class Recipes:
-    """The handlers of the methods Lock, Campaign and Observe. `quorum_calls.TRANSLATIONS` has the other methods."""
+    """The handlers of the methods Lock, Campaign and Observe. `translations` has the other methods."""
 
     def __init__(self, calls: QuorumCalls) -> None:
         self._calls: Final = calls

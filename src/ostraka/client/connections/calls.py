@@ -261,6 +261,10 @@ class Calls:
         level.read_trailers(outcome.trailers)
         return METHODS[path].response.FromString(outcome.body)
 
+    def sign_call(self, path: str, message: bytes, metadata: Metadata) -> Metadata:
+        """The metadata of a call to a single member, with the signature of the client's `user_key` if it has one."""
+        return metadata
+
     def wait_for_watch(self, watch: asyncio.Task[None]) -> None:
         """Delay later calls until this watch is created, so that it sees their changes."""
         self._starting_watches.add(watch)

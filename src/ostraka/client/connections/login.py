@@ -163,7 +163,8 @@ def explain(error: OstrakaError, login: Login | None, path: str, request: Any) -
     if isinstance(error, Unauthenticated) and path != AUTHENTICATE:
         if login is None:
             return Unauthenticated(
-                f"{error}: nothing was done; the cluster requires a login: give a user (--user) and a password"
+                f"{error}: nothing was done; the cluster requires a login: give a user (--user) and a password; "
+                "with PBFT, the key of a user (--user-key)"
             )
         if not login.user:
             return Unauthenticated(f"{error}: nothing was done; the token is no longer valid: give a new one")

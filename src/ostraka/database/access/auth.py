@@ -25,7 +25,7 @@ import msgspec
 from ostraka.database import error_messages, txn
 from ostraka.database.access.permissions import KeyRanges
 from ostraka.database.access.tokens import Tokens
-from ostraka.database.access.users import Caller, Role, Token, User
+from ostraka.database.access.users import NOBODY, Caller, Role, Token, User, stored_key
 from ostraka.database.commands import (
     Add,
     AuthCommand,
@@ -95,6 +95,7 @@ class AuthState:
         self._users = {user.name: user for user in (_decode_user(row) for _, row in table.scan(b"uu", b"uv"))}
         self._roles = {role.name: role for role in (_decode_role(row) for _, row in table.scan(b"ur", b"us"))}
         self._granted: dict[tuple[str, PermissionKind, str], KeyRanges] = {}  # The cache of `_keys_of`.
+        self._names: dict[bytes, str] = {}  # The cache of `caller_with`.
         self.tokens = Tokens(table)
 
     @property
@@ -120,6 +121,14 @@ class AuthState:
     def roles(self) -> list[Role]:
         """All roles, in the order of their names."""
         return [self._roles[name] for name in sorted(self._roles)]
+
+    def caller_with(self, key: bytes) -> Caller:
+        """The user with this public key; `NOBODY` if there is none, or while auth is disabled."""
+        if not self.enabled:
+            return NOBODY
+        self._names = self._names or {user.password: user.name for user in self.users()}
+        name = self._names.get(stored_key(key))
+        return NOBODY if name is None else Caller(name, self.revision)
 
     def token(self, text: str) -> Token | None:
         """The token with this text, if it is valid."""
@@ -451,6 +460,7 @@ class AuthState:
         self._save_state()
 
     def _save_state(self) -> None:
+        self._names = {}
         self._table.put(_STATE_KEY, _encode((self.enabled, self.revision)))
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Final
 
@@ -23,12 +24,21 @@ NOBODY: Final = Caller()
 
 
 class User(msgspec.Struct, frozen=True, array_like=True):
-    """A user, as it is stored in the row `uu`. `password`: its bcrypt hash."""
+    """A user, as it is stored in the row `uu`. `password`: its bcrypt hash; with PBFT, its `stored_key`."""
 
     name: str
     password: bytes = b""
     roles: tuple[str, ...] = ()  # In ascending order.
     no_password: bool = False
+
+
+def stored_key(key: bytes) -> bytes:
+    """A public key in the form of a password's hash. In this form, etcd's messages and backups can carry it."""
+    return b"ed25519:" + key.hex().encode()
+
+
+def is_stored_key(password: bytes) -> bool:
+    return re.fullmatch(rb"ed25519:[0-9a-f]{64}", password) is not None
 
 
 class Role(msgspec.Struct, frozen=True, array_like=True):

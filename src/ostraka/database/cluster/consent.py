@@ -51,13 +51,26 @@ class Consent:
         """True if f + 1 of these members are voters."""
         return len(set(members).intersection(self.members.voters)) > self.max_faulty()
 
-    def give(self, voter: NodeId, subject: bytes, now: ClusterTime) -> bool:
+    def give(self, voter: NodeId, subject: bytes, now: ClusterTime, lifetime: Duration = CONSENT_LIFETIME) -> bool:
         """Record a voter's consent. Returns True if it completes that of f + 1 voters, which is then used up."""
         times = self.state(voter, subject, now)
-        if sum([now - each <= CONSENT_LIFETIME for each in times]) <= self.max_faulty():
+        if sum([now - each <= lifetime for each in times]) <= self.max_faulty():
             return False
         self.forget(subject)
         return True
+
+    def without_statement(self, subject: bytes) -> list[NodeId]:
+        return [each for each in self.members.voters if _digest(subject) not in self._statements(each)]
+
+    def expect_late(self, voters: Iterable[NodeId], subject: bytes, now: ClusterTime) -> None:
+        """Note that these voters may still consent to a change that is done. A faulty one could repeat it with them."""
+        for voter in voters:
+            self.state(voter, b"late" + subject, now)
+
+    def is_late(self, voter: NodeId, subject: bytes, now: ClusterTime, lifetime: Duration) -> bool:
+        """True for a voter's first consent after `expect_late`."""
+        done_at = self._take(voter, b"late" + subject)
+        return done_at is not None and now - done_at <= lifetime
 
     def state(self, voter: NodeId, subject: bytes, number: int) -> list[int]:
         """Record a voter's number. Returns the numbers of all voters for this subject, the highest first."""
@@ -71,9 +84,14 @@ class Consent:
 
     def forget(self, subject: bytes) -> None:
         for voter in self.members.voters:
-            statements = self._statements(voter)
-            if statements.pop(_digest(subject), None) is not None:
-                self._table.put(_row_key(voter), _encode(statements))
+            self._take(voter, subject)
+
+    def _take(self, voter: NodeId, subject: bytes) -> int | None:
+        statements = self._statements(voter)
+        number = statements.pop(_digest(subject), None)
+        if number is not None:
+            self._table.put(_row_key(voter), _encode(statements))
+        return number
 
     def _statements(self, voter: NodeId) -> dict[bytes, int]:
         row = self._table.get(_row_key(voter))

@@ -2,7 +2,9 @@
 
 | a command about | needs |
 |---|---|
-| keys, leases, sessions, replicated objects | the permissions of a client |
+| keys, leases, sessions | a user's signature, once users are enabled: see `signed` |
+| users and roles | the signatures of f + 1 voters: see `signed` |
+| replicated objects | nothing: the program of each member calls them |
 | one member | to come from that member |
 | the command version | the announcements of all voters |
 | alarms, the end of leases, automatic compactions, the revision after a restore | f + 1 voters |
@@ -29,11 +31,12 @@ from ostraka.model.ids import NodeId
 MAX_RECORD_BYTES: Final = 8 << 10
 """Maximum size of a command about a member. With a huge name, the list of members would reach no new member."""
 
-_OF_CLIENTS: Final[tuple[type[Command], ...]] = (
+WITH_PERMISSIONS: Final[tuple[type[Command], ...]] = (
     *(commands.Put, commands.DeleteRange, commands.Range, commands.Txn, commands.Compact),
-    *(commands.CommitTransaction, commands.ReserveKeys, commands.RegisterSession, commands.Calls),
-    *(commands.LeaseGrant, commands.LeaseRevoke, commands.LeaseRenew, commands.LeaseTimeToLive),
+    *(commands.CommitTransaction, commands.ReserveKeys),
+    *(commands.LeaseGrant, commands.LeaseRevoke, commands.LeaseTimeToLive),
 )
+_OF_CLIENTS: Final[tuple[type[Command], ...]] = (*WITH_PERMISSIONS, commands.LeaseRenew, commands.RegisterSession)
 _HARMLESS: Final[tuple[type[Command], ...]] = (commands.MarkTime, commands.Sweep, commands.LeaseExpire)
 """Commands that only continue work that was decided before, or whose rows only their submitter reads."""
 
@@ -42,10 +45,12 @@ def restrict(context: Context) -> None:
     """Replace the handlers that trust their submitter. Before version 13, all replies are those of older members."""
     trusting = dict(context.handlers)
     if context.needs_consent():
-        context.auth.unavailable = error_messages.NO_USERS_WITH_PBFT
         trusting[commands.AddMember] = partial(cluster.change_members, partial(members.add, may_share_urls=True))
         context.handlers = dict.fromkeys(trusting, _refuse)
         context.handlers |= {kind: trusting[kind] for kind in (*_OF_CLIENTS, *_HARMLESS)}
+        context.handlers[commands.Calls] = trusting[commands.Calls]
+        if context.auth.enabled:
+            context.handlers |= dict.fromkeys(_OF_CLIENTS, _refuse_unsigned)
         context.handlers |= {
             commands.LeasesOver: leases.testify,
             commands.SetAlarm: partial(_set_alarm, trusting[commands.SetAlarm]),
@@ -59,6 +64,10 @@ def restrict(context: Context) -> None:
 
 def _refuse(context: Context, command: Command) -> Reply:
     return error_messages.NOT_WITH_PBFT
+
+
+def _refuse_unsigned(context: Context, command: Command) -> Reply:
+    return error_messages.USER_EMPTY
 
 
 def _execute_if_permitted(

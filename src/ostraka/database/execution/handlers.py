@@ -68,9 +68,7 @@ def choose(context: Context) -> None:
     context.auth.unavailable = None
     if is_first_version:  # Older members may not know the newer commands.
         context.handlers |= dict.fromkeys(_SINCE_VERSION_11, _refuse_unknown)
-        context.auth.unavailable = (
-            error_messages.NO_USERS_WITH_PBFT if context.byzantine else error_messages.NO_USERS_YET
-        )
+        context.auth.unavailable = error_messages.NO_USERS_YET
         if not context.byzantine:  # Earlier releases have replicated objects with PBFT at version 1.
             context.handlers[commands.Calls] = _refuse_unknown
     if context.state.cluster_version < VERSION_12:

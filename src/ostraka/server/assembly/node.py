@@ -255,7 +255,11 @@ class ServerNode:
         config, access = self.config, self.member.access
         access.passwords.run, access.passwords.cost = self._platform.run_in_thread, config.bcrypt_cost
         access.is_required = config.requires_users
-        if config.jwt is None:
+        if self.group.byzantine:
+            from ostraka.server.auth.signed_calls import SignedCalls  # It loads the library for signatures.
+
+            access.signed = SignedCalls(self.group, self._platform.wall_clock)
+        elif config.jwt is None:
             access.tokens = SimpleTokens(self.host, self.group, config.token_ttl, self._platform.secrets)
         else:
             from ostraka.server.auth.jwt_tokens import JwtTokens  # Its libraries are loaded only if they are needed.

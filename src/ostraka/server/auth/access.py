@@ -47,6 +47,7 @@ from ostraka.transport.http2.server import ServerCall
 
 if TYPE_CHECKING:
     from ostraka.server.auth.jwt_tokens import JwtTokens
+    from ostraka.server.auth.signed_calls import SignedCalls
 
 INVALID_TOKEN: Final[Refusal] = (Status.UNAUTHENTICATED, "etcdserver: invalid auth token")
 _OLD_TOKEN: Final[Refusal] = (error_messages.AUTH_OLD_REVISION.code, error_messages.AUTH_OLD_REVISION.message)
@@ -61,6 +62,7 @@ class AccessControl:
         self.tokens: SimpleTokens | JwtTokens = SimpleTokens(host, group)  # The kind that `--auth-token` selects.
         self.is_required = False  # True with `--require-users`.
         self.backup_token = ""  # The secret of this member's own process, while that saves a regular backup.
+        self.signed: SignedCalls | None = None  # With PBFT, it replaces passwords, tokens and certificates.
         self.passwords: Final = Passwords(host.clock)
         self.on_change: Final[list[Callable[[], None]]] = []  # Called after users, roles or permissions have changed.
         self._host: Final = host
@@ -83,6 +85,8 @@ class AccessControl:
     def _identify(self, head: RequestHead, name: str) -> Caller | Refusal:
         if self.is_own_backup(head):
             return Caller(ROOT, self.state.revision)
+        if self.signed is not None:
+            return self.signed.caller(head, self.state)
         text = _token_of(head)
         if text is not None:
             return self.identify_token(text)
@@ -170,7 +174,8 @@ class AccessControl:
     def root_refusal(self, call: ServerCall) -> Refusal | None:
         """Require a user with the role `root`."""
         caller = self.identify(call)
-        return _refusal(self.state.root_error(caller)) if isinstance(caller, Caller) else caller
+        refusal = _refusal(self.state.root_error(caller)) if isinstance(caller, Caller) else caller
+        return refusal or (self.signed.root_refusal(call.head) if self.signed and self.enabled else None)
 
     # Commands for the log.
 

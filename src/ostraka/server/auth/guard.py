@@ -31,6 +31,7 @@ class Need(Enum):
     CALLER = auto()  # Any user.
     ROOT = auto()  # A user with the role `root`.
     SERVICE = auto()  # The service checks the call.
+    SIGNATURE = auto()  # With PBFT, the service or each replica checks the key. Otherwise like `CALLER`.
 
 
 NEEDS: Final[dict[str, Need]] = {
@@ -57,6 +58,7 @@ NEEDS: Final[dict[str, Need]] = {
         ),
         Need.CALLER,
     ),
+    **dict.fromkeys([f"/ostraka.v1.Signed/{name}" for name in ("Execute", "Members", "Watch")], Need.SIGNATURE),
     _ALARM: Need.ROOT,  # Any user may list the alarms: see `Guard.refusal`.
     "/etcdserverpb.Auth/AuthStatus": Need.VALID_TOKEN,
     **dict.fromkeys(
@@ -105,6 +107,8 @@ class Guard:
             # This member may lag behind, and not know that authentication is enabled. No other member checks an alarm.
             return refusal_of(USER_EMPTY) if self._is_alarm and not (is_current or _lists_alarms(message)) else None
         if need is Need.NOTHING or (is_current and need is Need.SERVICE):
+            return None
+        if need is Need.SIGNATURE and access.signed is not None:
             return None
         if need is Need.VALID_TOKEN:
             caller = access.identify(call)

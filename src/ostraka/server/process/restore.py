@@ -15,7 +15,10 @@ from ostraka.backup.etcd_directory import RestoredMember
 from ostraka.backup.new_directory import FIRST_INDEX, write_directory
 from ostraka.backup.recovery.survivors import Recovered
 from ostraka.backup.restore import Restored, fill
+from ostraka.database.access.auth import AuthState
+from ostraka.database.access.users import is_stored_key
 from ostraka.database.call_journal import EXACT, JOURNAL, OBJECT_ROWS
+from ostraka.database.digest import TrackedTable
 from ostraka.errors import ConfigurationError
 from ostraka.model.machine import Table
 from ostraka.server.process.bootstrap import read_keys
@@ -42,9 +45,21 @@ def restore_backup(config: ServerConfig, file: BboltFile, bump: int | None, mark
         restored = fill(table, commit, file, bump, mark_compacted)
         if config.engine.signs:
             _adapt_to_pbft(table)
+        else:
+            _refuse_users_with_keys(table)
 
     write_directory(config.data_dir, *_new_member(config, origin.digest()), write, wal_dir=config.wal_dir)
     return restored
+
+
+def _refuse_users_with_keys(table: Table) -> None:
+    """Only PBFT knows keys. It can restore users with passwords, since the members' keys can then change them."""
+    auth = AuthState(TrackedTable(table))
+    if auth.enabled and any(is_stored_key(user.password) for user in auth.users()):
+        raise ConfigurationError(
+            "the users in this backup are keys, so nobody could log in: give --consensus pbft, or save the backup "
+            "after `ostraka auth disable`; nothing was written"
+        )
 
 
 def _adapt_to_pbft(table: Table) -> None:

@@ -131,7 +131,9 @@ class Pipeline:
 
     def _refusal(self, rpc: Rpc, message: bytes, is_current: bool) -> Refusal | None:
         """Authorize the call, and set its keyspace. `is_current`: it has waited for a read index."""
-        call = rpc.call
+        call, signed = rpc.call, self._member.access.signed
+        if signed is not None and (invalid := signed.token_refusal(call.head, message)) is not None:
+            return invalid
         name = keyspace_named_by(call) if call.head.has_options else None
         if name is None or not (self._is_sharded or self._not_sharded is not None or describes_keyspace(call.head)):
             refusal = self._guard.refusal(call, message, is_current)

@@ -8,7 +8,7 @@ Evidence: tests/server/test_auth.py; tests/differential/test_auth_against_etcd.p
 from __future__ import annotations
 
 import logging
-from base64 import b64decode, b64encode
+from base64 import b64encode
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -18,7 +18,7 @@ from ostraka.database import commands, error_messages
 from ostraka.database.access.auth import ROOT, ROOT_PERMISSION, AuthState
 from ostraka.database.access.tokens import token_digest
 from ostraka.database.access.users import Caller
-from ostraka.database.commands import Command, Failure, Permission, ReadStatus
+from ostraka.database.commands import Command, Failure, ReadStatus
 from ostraka.model.ids import SECOND
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.auth.passwords import MAX_PASSWORD_BYTES, MAX_SUPPLIED_COST
@@ -30,6 +30,7 @@ from ostraka.server.rpc.options import keyspace_named_by
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, Propose, ReadIndex, Result, Steps, Wait
 from ostraka.translation.refusals import TOO_MANY_REQUESTS, Refusal
+from ostraka.translation.users import COMMANDS
 from ostraka.transport.http2.errors import Status
 
 log = logging.getLogger("ostraka.auth")
@@ -49,14 +50,6 @@ NO_SIGNING_KEY: Final[Refusal] = (Status.UNKNOWN, "auth: token signing attempted
 PASSWORD_TOO_LONG: Final[Refusal] = (
     Status.UNKNOWN,
     f"bcrypt: password length exceeds {MAX_PASSWORD_BYTES} bytes",
-)
-PASSWORD_MISSING: Final[Refusal] = (
-    Status.INVALID_ARGUMENT,
-    "ostraka: the password is empty; nothing was done; give a password",
-)
-INVALID_HASH: Final[Refusal] = (
-    Status.INVALID_ARGUMENT,
-    "ostraka: hashedPassword is not base64; nothing was done",
 )
 COST_TOO_HIGH: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
@@ -87,7 +80,7 @@ class Auth:
     def register(self, methods: Methods) -> None:
         methods.unary(f"{PATH}AuthStatus", self.status)
         methods.unary(f"{PATH}Authenticate", self.authenticate)
-        for name, command_of in _COMMANDS.items():
+        for name, command_of in COMMANDS.items():
             methods.unary(PATH + name, partial(self._change, command_of))
         reads = {"UserGet": _get_user, "UserList": _list_users, "RoleGet": _get_role, "RoleList": _list_roles}
         for name, respond in reads.items():
@@ -108,6 +101,8 @@ class Auth:
 
     def _change(self, command_of: Callable[[Any], Command | Refusal], rpc: Rpc, ask: Any) -> Steps[Result]:
         """Change users or roles. The client gets the answer when no sharded keyspace accepts older permissions."""
+        if self.member.group.byzantine:
+            return error_messages.NEEDS_MEMBER_KEY
         yield from wait_for_version(rpc, self._is_too_early)
         if self.member.access.is_required and isinstance(ask, etcd.AuthDisableRequest):
             return USERS_REQUIRED
@@ -156,6 +151,8 @@ class Auth:
 
     def authenticate(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Check a user's password, and answer with a new token."""
+        if self.member.group.byzantine and self.member.access.enabled:
+            return error_messages.NO_PASSWORDS_WITH_PBFT
         yield ReadIndex()
         token = ""
         while not token:  # After each change of users or roles, the user may have another password.
@@ -198,33 +195,6 @@ class Auth:
         return token
 
 
-def _add_user(ask: Any) -> Command | Refusal:
-    if ask.options.no_password or not ask.hashedPassword:  # Without the option, the user can get a password later.
-        return commands.UserAdd(ask.name, b"", ask.options.no_password)
-    stored = _stored_hash(ask)
-    return commands.UserAdd(ask.name, stored) if isinstance(stored, bytes) else stored
-
-
-def _change_password(ask: Any) -> Command | Refusal:
-    stored = _stored_hash(ask)
-    return commands.UserChangePassword(ask.name, stored) if isinstance(stored, bytes) else stored
-
-
-def _stored_hash(ask: Any) -> bytes | Refusal:
-    """The hash of the password in a request. As in etcd, a client may send the hash itself."""
-    if not ask.hashedPassword:
-        return PASSWORD_MISSING
-    try:
-        return b64decode(ask.hashedPassword, validate=True)
-    except ValueError:
-        return INVALID_HASH
-
-
-def _grant_permission(ask: Any) -> Command:
-    given = Permission(ask.perm.key, ask.perm.range_end, ask.perm.permType) if ask.HasField("perm") else None
-    return commands.RoleGrantPermission(ask.name, given)
-
-
 def _role_size_after(state: AuthState, grant: commands.RoleGrantPermission) -> int:
     """The bytes of the keys in a role's permissions for all keyspaces, with this new one; 0 if the grant is invalid."""
     role = state.role(grant.role)
@@ -232,22 +202,6 @@ def _role_size_after(state: AuthState, grant: commands.RoleGrantPermission) -> i
         return 0
     others = [each for _, permissions in role.in_keyspaces for each in permissions]
     return sum([len(each.key) + len(each.range_end) for each in (grant.permission, *role.permissions, *others)])
-
-
-_COMMANDS: Final[dict[str, Callable[[Any], Command | Refusal]]] = {
-    "AuthEnable": lambda ask: commands.AuthEnable(),
-    "AuthDisable": lambda ask: commands.AuthDisable(),
-    "UserAdd": _add_user,
-    "UserDelete": lambda ask: commands.UserDelete(ask.name),
-    "UserChangePassword": _change_password,
-    "UserGrantRole": lambda ask: commands.UserGrantRole(ask.user, ask.role),
-    "UserRevokeRole": lambda ask: commands.UserRevokeRole(ask.name, ask.role),
-    "RoleAdd": lambda ask: commands.RoleAdd(ask.name),
-    "RoleDelete": lambda ask: commands.RoleDelete(ask.role),
-    "RoleGrantPermission": _grant_permission,
-    "RoleRevokePermission": lambda ask: commands.RoleRevokePermission(ask.role, ask.key, ask.range_end),
-}
-"""The methods that change users and roles, with the command for each request."""
 
 
 def _get_user(state: AuthState, caller: Caller, ask: Any, _keyspace: str) -> Any:

@@ -1,8 +1,8 @@
 """Ostraka's Signed service, for clients that trust no single member.
 
-Such a client sends the same request to several members, and accepts a reply that f + 1 of them give (OSDI '99 §4.1). A
-member proposes the request unchanged, with the client's signature, and signs the reply. The session makes sure that the
-request is executed once, although several members propose it.
+Such a client sends the same request to several members, and accepts a reply that f + 1 of them give (OSDI '99 §4.1).
+One member proposes the request unchanged, with the client's signature, and each one signs the reply. If several members
+propose it, the session makes sure that it is executed once.
 
 The events of a watch are final, so they are not ordered again. Each member signs the events that it sends.
 """
@@ -10,25 +10,44 @@ The events of a watch are final, so they are not ordered again. Each member sign
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 
 from ostraka.api import etcd
-from ostraka.api.services import SIGNED_EXECUTE, SIGNED_WATCH
-from ostraka.database.commands import Command, ReserveKeys, decode_command
+from ostraka.api.services import SIGNED_EXECUTE, SIGNED_MEMBERS, SIGNED_WATCH
+from ostraka.database.access.signed_commands import CommandBatch
+from ostraka.database.commands import (
+    BatchDone,
+    Command,
+    CommitTransaction,
+    Deleting,
+    Put,
+    PutDone,
+    RegisterSession,
+    ReserveKeys,
+    Txn,
+    decode_reply,
+    encode,
+)
+from ostraka.database.commits import needs_space
+from ostraka.database.error_messages import USER_EMPTY
+from ostraka.database.execution.signed import commands_in, decode_signed
+from ostraka.database.txn import has_puts, txn_error
 from ostraka.database.watches.watch import ChangeBatch, Watcher
-from ostraka.errors import PermissionDenied
-from ostraka.model.requests import Request
-from ostraka.model.signing import Transcript, reply_to_sign
-from ostraka.node.group import propose_signed
+from ostraka.model.requests import Request, claim_of
+from ostraka.model.signing import Transcript, members_to_sign, reply_to_sign
+from ostraka.node.group import Answer
 from ostraka.node.keyspaces.reservations import Reservations
+from ostraka.server.kv.deletions import when_counted
 from ostraka.server.rpc.calls import Rpc, malformed
-from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
-from ostraka.server.rpc.steps import CallRefused, Result, Steps, Wait
+from ostraka.server.rpc.steps import CallRefused, Result, Steps, StopTimeout, Wait
+from ostraka.server.services.cluster.service import known_members
+from ostraka.server.services.signed_replies import RecentReplies
 from ostraka.server.services.watch.service import Watch, WatchStream
-from ostraka.translation.refusals import TOO_LARGE, Refusal
+from ostraka.translation.refusals import NO_SPACE, TOO_LARGE, Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import ServerCall
 
@@ -43,6 +62,8 @@ _NOTHING_SIGNED: Final[Refusal] = (
 )
 _ONE_WATCH: Final[Refusal] = (Status.INVALID_ARGUMENT, "ostraka: a signed stream has one watch")
 _UNSIGNED: Final[Refusal] = (Status.INVALID_ARGUMENT, "ostraka: the request is not signed; nothing was done")
+_FORGED: Final[Refusal] = (Status.PERMISSION_DENIED, "ostraka: the request's signature does not hold; nothing was done")
+_DELETING: Final = encode(Deleting(0, PutDone(0), ()))[:2]  # Replies without these bytes need not be decoded.
 _decode = msgspec.msgpack.Decoder(Request).decode
 
 
@@ -53,9 +74,13 @@ class Signed:
         self._reservations: Final = reservations
         self.member: Final = member
         self._watches: Final = watches
+        self._recent: Final = RecentReplies(member.host.clock)
+        if member.group.byzantine:
+            member.group.observers.append(self._recent.applied)
 
     def register(self, methods: Methods) -> None:
         methods.unary(SIGNED_EXECUTE, self.execute, parse=_parse_request)
+        methods.unary(SIGNED_MEMBERS, self.members, ServedBy.ALL)
         methods.stream(SIGNED_WATCH, self.watch)
 
     def watch(self, rpc: Rpc) -> WatchStream:
@@ -64,39 +89,100 @@ class Signed:
             raise CallRefused(_NOTHING_SIGNED)
         return self._watches.begin(SignedStream(self._watches, rpc.call))
 
-    def execute(self, rpc: Rpc, request: Request) -> Steps[Result]:
-        """Propose a signed request, and sign the encoded reply, which the client decodes itself."""
-        group = self.member.group
+    def members(self, rpc: Rpc, ask: Any) -> Result:
+        """Describe the members, with the certificates of all changes: see `client.bft.trusted_members`."""
+        member, group = self.member, self.member.group
+        if not group.meta.members.keys:
+            return _NOTHING_SIGNED
+        voters = [each for each in known_members(member) or [] if not each.learner]
+        urls = [next((url for url in each.client_urls if url.startswith("http")), "") for each in voters]
+        changes = encode(group.certified_states()[1:])
+        body = etcd.MemberHistory(cluster_id=member.cluster_id, changes=changes, client_urls=urls).SerializeToString()
+        return self._signed(body, members_to_sign(ask.request, body))
+
+    def execute(self, rpc: Rpc, ask: tuple[Request, bool]) -> Steps[Result]:
+        """Sign the encoded reply to a signed request. The client decodes it."""
+        group, (request, only_waits) = self.member.group, ask
         if not group.meta.members.keys:
             return _NOTHING_SIGNED
         if not request.signature:
             return _UNSIGNED
-        if len(request.payload) > self.member.max_request_bytes:
-            return TOO_LARGE
-        reservations = self._reservations
-        if reservations.by_id:
-            yield Wait(partial(reservations.when_free, _command_in(request)))
+        if not (yield Wait(partial(group.signer.verify, (claim_of(request),)))):  # It would spoil its whole batch.
+            return _FORGED
         rpc.writes = True
+        command = decode_signed(request.payload)
+        reply = yield from self._reply(rpc, request, command, only_waits)
+        if isinstance(command, ReserveKeys):
+            yield Wait(partial(self._reservations.when_granted, command.id), has_timeout=False)
+        if _DELETING in reply:
+            yield StopTimeout()
+            reply = yield from _with_counts(rpc, reply)
+        return self._signed(reply, reply_to_sign(request, reply))
+
+    def _reply(self, rpc: Rpc, request: Request, command: Command | None, only_waits: bool) -> Steps[bytes]:
+        if self._recent.get(request) is None:
+            batch = commands_in(command)
+            self._check(rpc, command.payloads if isinstance(command, CommandBatch) else (request.payload,), batch)
+            if self._reservations.by_id and not only_waits:
+                together = Txn((), cast(Any, tuple(batch))) if isinstance(command, CommandBatch) else command
+                yield Wait(partial(self._reservations.when_free, together))
+        waiting: list[Answer] = []
+
+        def begin(answer: Answer) -> None:
+            waiting.append(answer)
+            self._recent.wait(request, answer)
+            if not only_waits:
+                self.member.group.propose(request, answer)
+
         try:
-            reply = yield Wait(partial(propose_signed, group, request))
-        except PermissionDenied as error:
-            return Status.PERMISSION_DENIED, f"ostraka: {error}; nothing was done"
-        if reservations.by_id and isinstance(command := _command_in(request), ReserveKeys):
-            yield Wait(partial(reservations.when_granted, command.id), has_timeout=False)
-        signature = group.signer.sign(reply_to_sign(request, reply))
-        return bytes(etcd.SignedReply(reply=reply, signature=signature).SerializeToString())
+            return self._recent.get(request) or (yield Wait(begin))
+        finally:
+            for answer in waiting:
+                self._recent.stop_waiting(request, answer)
+
+    def _check(self, rpc: Rpc, payloads: tuple[bytes, ...], batch: list[Command | None]) -> None:
+        """Apply the limits that depend on this member's flags, as for other clients. Raises CallRefused."""
+        member = self.member
+        if any(len(each) > member.max_request_bytes for each in payloads):
+            raise CallRefused(TOO_LARGE, f"at most {member.max_request_bytes} bytes are allowed")
+        for command in batch:
+            if type(command) is Txn and (refused := txn_error(command, member.max_txn_ops)) is not None:
+                raise CallRefused(refused.failure, refused.detail)
+            if type(command) is RegisterSession and member.access.enabled:  # Earlier clients show only such errors.
+                raise CallRefused(USER_EMPTY)
+        if member.may_lack_space() and any(map(_adds_data, batch)) and member.lacks_space(rpc.call, rpc.size):
+            raise CallRefused(NO_SPACE)
+
+    def _signed(self, reply: bytes, statement: bytes) -> bytes:
+        group = self.member.group
+        states = group.certified_states()
+        configured = states[-1].meta.index if len(states) > 1 else 0
+        signed = etcd.SignedReply(reply=reply, signature=group.signer.sign(statement), configured=configured)
+        return bytes(signed.SerializeToString())
 
 
-def _command_in(request: Request) -> Command | None:
+def _adds_data(command: Command | None) -> bool:
+    if isinstance(command, CommitTransaction):
+        return needs_space(command)
+    return has_puts(command) if isinstance(command, Txn) else isinstance(command, Put)
+
+
+def _with_counts(rpc: Rpc, reply: bytes) -> Steps[bytes]:
+    """The reply once the keys of its large deletions are counted."""
+    done = decode_reply(reply)
+    if isinstance(done, BatchDone):
+        replies: list[bytes] = []
+        for each in done.replies:
+            counted = yield from _with_counts(rpc, each)
+            replies.append(counted)
+        return encode(BatchDone(tuple(replies)))
+    return encode((yield from when_counted(rpc, done))) if isinstance(done, Deleting) else reply
+
+
+def _parse_request(message: bytes) -> tuple[Request, bool]:
+    ask = etcd.SignedRequest.FromString(message)
     try:
-        return decode_command(request.payload)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return None
-
-
-def _parse_request(message: bytes) -> Request:
-    try:
-        return _decode(etcd.SignedRequest.FromString(message).request)
+        return _decode(ask.request), ask.only_waits
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise CallRefused(malformed(error)) from None
 

@@ -16,6 +16,7 @@ from typing import Any, Final, Protocol
 
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
 from ostraka.simulation.cluster.computer import MICROSECOND, MILLION, EventQueue
+from ostraka.simulation.cluster.keys import is_valid
 
 DELAY: Final[Duration] = MILLISECOND // 10  # The time for which data are on their way, in either direction.
 TURN_TIME: Final[Duration] = 20 * MICROSECOND  # The duration of each turn of a client's loop.
@@ -60,6 +61,7 @@ class ClientProcess:
             "connect_tcp": lambda *args, **tls: self.loop.create_connection(*args),
             "gethostname": lambda: "simulated",
             "getpid": lambda: 1,
+            "is_valid_signature": lambda *claim: is_valid(claim),
             "random": dice,
             "secrets": _Secrets(dice),
             "time": _Time(queue),

@@ -11,6 +11,7 @@ from hashlib import blake2b
 from ostraka.model.effects import Claim
 from ostraka.model.ids import NodeId
 from ostraka.model.requests import KEY_BYTES, Members
+from ostraka.transport.keys import SIGNATURE_BYTES, is_valid_signature
 
 
 def key_of(node: NodeId) -> bytes:
@@ -26,6 +27,8 @@ def sign_as(node: NodeId, data: bytes) -> bytes:
 def is_valid(claim: Claim) -> bool:
     """True if the signature is valid."""
     key, data, signature = claim
+    if len(signature) == SIGNATURE_BYTES:  # Users have real keys.
+        return is_valid_signature(key, data, signature)
     return blake2b(data, key=key, digest_size=16).digest() == signature
 
 
@@ -40,6 +43,7 @@ class FakeSigner:
 
     def __init__(self, node: NodeId) -> None:
         self._node = node
+        self.public = key_of(node)
 
     def sign(self, data: bytes) -> bytes:
         return sign_as(self._node, data)

@@ -50,6 +50,7 @@ from ostraka.simulation.workloads.registers import Registers, StagedWorkload, Un
 from ostraka.simulation.workloads.sharded_histories import any_sharded
 from ostraka.simulation.workloads.sharded_leases import ShardedLeases
 from ostraka.simulation.workloads.transactions import Transactions
+from ostraka.simulation.workloads.verifying import Verifying
 from ostraka.simulation.workloads.watches import Watches
 
 CLUSTER_SIZES: Final = (3, 3, 3, 3, 3, 5, 5, 1)
@@ -331,6 +332,7 @@ WORKLOADS: Final[dict[str, Callable[[World, Dice], Workload]]] = {
     "watches": _watches,
     "transactions": _transactions,
     "permissions": _permissions,
+    "verifying": Verifying,
     "levels": Levels,
     **HISTORIES,
     "sharded": any_sharded,

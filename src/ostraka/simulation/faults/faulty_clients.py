@@ -14,9 +14,8 @@ import msgspec
 from ostraka.database import commands
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, Dice, NodeId, roll
-from ostraka.model.requests import Request, to_sign
+from ostraka.model.requests import Request, claim_of, to_sign
 from ostraka.model.signing import domain
-from ostraka.node.group import propose_signed
 from ostraka.simulation.cluster.keys import key_of, sign_as
 from ostraka.simulation.cluster.member import CLUSTER
 from ostraka.simulation.cluster.simulation import Simulation
@@ -60,7 +59,7 @@ class FaultyClients(RecurringFault):
     def _send(self, world: Simulation, node: NodeId, request: Request) -> None:
         group = world.members[node].group
         assert group is not None, "called in a turn of its process"
-        propose_signed(group, request, self._answered)
+        group.signer.verify((claim_of(request),), lambda ok: group.propose(request, self._answered) if ok else None)
 
     def _answered(self, reply: bytes | None, error: OstrakaError | None) -> None:
         done = None if reply is None else commands.decode_reply(reply)

@@ -16,6 +16,7 @@ from msgspec.structs import astuple, replace
 
 from ostraka.database import commands, error_messages, txn
 from ostraka.database.access.users import NOBODY, Caller
+from ostraka.database.execution.signed import commands_in, decode_signed
 from ostraka.database.mvcc import UNREAD
 from ostraka.database.results import PAIR_BYTES, SMALL_RESULT_BYTES
 from ostraka.model.ids import Index
@@ -49,6 +50,13 @@ _REPEATED_AFTER_LOGIN: Final = (
     commands.encode(error_messages.AUTH_OLD_REVISION),
 )
 """Refusals after which the client logs in, and repeats the request under its old number."""
+
+_REFUSED_WITH_PBFT: Final = (
+    error_messages.USER_EMPTY,
+    error_messages.PERMISSION_DENIED,
+    error_messages.UNKNOWN_COMMAND,
+    error_messages.TOO_MANY_REQUESTS,
+)
 
 _OMITTED: Final = commands.encode(error_messages.RESULTS_OMITTED)
 
@@ -128,6 +136,9 @@ class Replay:
     def _request(self, request: Request, reply: bytes) -> None:
         """Check that a repeated request is executed once in a session, and that no other request is decided twice."""
         client, number = request.client, request.number
+        if request.signature:
+            self._signed_request(request, reply)
+            return
         if client == 0:
             assert not number or (0, number) not in self.executed, (
                 f"request {number} without a session was executed twice"
@@ -159,6 +170,21 @@ class Replay:
                 session.replies[number], session.users[number] = reply, self._user_of(request)
             self._execute(request, reply)
 
+    def _signed_request(self, request: Request, reply: bytes) -> None:
+        """Check a signed request, which is executed at most once. `signed_users` judges its permissions."""
+        name, done = (request.client, request.number), commands.decode_reply(reply)
+        if not request.client or done in (error_messages.SESSION_UNKNOWN, error_messages.REPLY_DISCARDED):
+            return
+        if name in self.executed:
+            assert reply == self.executed[name], f"request {name} was answered differently the second time: {done}"
+            return
+        self.executed[name] = reply
+        replies = map(commands.decode_reply, done.replies) if isinstance(done, commands.BatchDone) else [done]
+        for command, each in zip(commands_in(decode_signed(request.payload)), replies, strict=False):
+            if isinstance(command, _MODELLED) and each not in _REFUSED_WITH_PBFT:
+                expected = self._reference.execute(command)
+                assert plain(each) == expected, f"{command} returned {each}, but the reference model {expected}"
+
     @property
     def _has_witnesses(self) -> bool:
         return self._byzantine and self._auth.version >= commands.VERSION_13
@@ -184,6 +210,8 @@ class Replay:
         if request.payload == NEXT_VERSION_COMMAND:
             return  # The model does not have this command. The judge compares the states of the nodes instead.
         command, done = commands.decode_command(request.payload), commands.decode_reply(reply)
+        if self._has_witnesses and done in (error_messages.USER_EMPTY, error_messages.NOT_WITH_PBFT):
+            return
         caller = NOBODY
         if isinstance(command, commands.Calls) and isinstance(done, commands.CallsDone):
             self.on_calls(request, command, done.payload)

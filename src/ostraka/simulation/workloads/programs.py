@@ -157,6 +157,10 @@ class Programs:
         """The program of one process. If it returns, it begins again. `number`: from 1."""
         raise NotImplementedError
 
+    async def probe(self, client: AsyncClient) -> None:
+        """Make a call that shows if the client's only member serves."""
+        await client.get("probe", consistency="bounded", max_staleness=0.5)  # Learners serve this level.
+
     def check(self) -> None:
         """Check the result of the whole run. Raises AssertionError."""
 
@@ -230,9 +234,7 @@ class Programs:
             for node in self.world.serving_nodes if self.world.faults_ended else ():
                 async with AsyncClient([f"n{node}:2379"], timeout=0.5) as client:
                     try:
-                        await client.get(
-                            "probe", consistency="bounded", max_staleness=0.5
-                        )  # Learners serve this level.
+                        await self.probe(client)
                         self.served[node] = self.served.get(node, 0) + 1
                     except OstrakaError:
                         continue

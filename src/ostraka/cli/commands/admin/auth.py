@@ -8,12 +8,13 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
+from base64 import b64encode
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE
-from ostraka.cli.connection import ask_password, open_client
+from ostraka.cli.connection import ask_password, open_client, public_key
 from ostraka.cli.printing import INDENT, Cell, as_dict, print_as
 from ostraka.cli.request import (
     DONE,
@@ -28,6 +29,7 @@ from ostraka.cli.request import (
 )
 from ostraka.client import Client
 from ostraka.client.operations import prefix_end
+from ostraka.database.access.users import stored_key
 from ostraka.errors import NotSupported, OstrakaError, PermissionDenied, Refused, Unauthenticated
 
 NO_ROOT_ROLE: Final = "root user does not have root role"
@@ -85,16 +87,19 @@ def add_user(arguments: Sequence[str]) -> int:
     parser.add_argument("name", metavar="NAME[:PASSWORD]")
     parser.add_argument("--new-user-password", metavar="PASSWORD", help="password of the new user")
     parser.add_argument("--no-password", action="store_true", help="the user can log in only with a client certificate")
-    _add_interactive(parser)
+    _add_credential_options(parser)
     options = parser.parse_args(arguments)
     name, password = options.name, options.new_user_password
-    if password is None and not options.no_password:
+    if options.public_key and (password is not None or options.no_password):
+        parser.error("--public-key replaces the password: omit the other options for it")
+    if password is None and not options.no_password and not options.public_key:
         name, colon, password = name.partition(":")
         if name and not colon:
             password = _new_password(parser, options, name)
     if not name or not name.isprintable():
         parser.error("the name of the user must have one or more printable characters")
     request = etcd.AuthUserAddRequest(name=name, password=password or "", options={"no_password": options.no_password})
+    request.hashedPassword = _as_hash(options.public_key)
     return _send(options, "UserAdd", request, f"User {name} created")
 
 
@@ -102,15 +107,22 @@ def change_password(arguments: Sequence[str]) -> int:
     """Run `ostraka user passwd NAME`. Returns the exit code."""
     parser = command_parser("user passwd", "Change the password of a user. Asks for the new password.")
     parser.add_argument("name", type=_name)
-    _add_interactive(parser)
+    _add_credential_options(parser)
     options = parser.parse_args(arguments)
-    request = etcd.AuthUserChangePasswordRequest(
-        name=options.name, password=_new_password(parser, options, options.name)
+    request = etcd.AuthUserChangePasswordRequest(name=options.name, hashedPassword=_as_hash(options.public_key))
+    if not options.public_key:
+        request.password = _new_password(parser, options, options.name)
+    return _send(options, "UserChangePassword", request, "Key updated" if options.public_key else "Password updated")
+
+
+def _as_hash(key: str | None) -> str:
+    return b64encode(stored_key(bytes.fromhex(key))).decode() if key else ""
+
+
+def _add_credential_options(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--public-key", type=public_key, metavar="KEY", help="with PBFT: the user's key, from `ostraka keys new`"
     )
-    return _send(options, "UserChangePassword", request, "Password updated")
-
-
-def _add_interactive(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--interactive",
         choices=("true", "false"),

@@ -14,18 +14,18 @@ import sys
 from collections.abc import Sequence
 from typing import Final
 
-from ostraka.cli.connection import add_tls_options, complete_tls, tls_of
+from ostraka.api import etcd
+from ostraka.cli.connection import add_key_options, add_tls_options, complete_tls, tls_of
 from ostraka.cli.paths import path_argument
 from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE
+from ostraka.client.asynchronous import create_quorum_calls
 from ostraka.client.bft.gateway import Gateway
 from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.client.connections.endpoints import Address, Endpoints, parse_endpoint
 from ostraka.client.environment import DEFAULT_ENDPOINTS
-from ostraka.client.kv import RANGE
-from ostraka.client.operations import Get
+from ostraka.client.kv import TXN
 from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.server.connections.wrong_scheme import TLS_REQUIRED, RefusingRouter
-from ostraka.transport.keys import read_cluster_keys
 from ostraka.transport.tls import Credentials, TlsConfig, check
 
 RETRY_PAUSE: Final = 1.0  # Seconds between attempts to reach f + 1 members.
@@ -41,13 +41,7 @@ def gateway(arguments: Sequence[str]) -> int:
     parser.add_argument(
         "--bft", action="store_true", required=True, help="required: at present, this is the only kind of gateway"
     )
-    parser.add_argument(
-        "--cluster-keys",
-        type=path_argument,
-        required=True,
-        metavar="FILE",
-        help="public keys of all members: cluster.pub, from `ostraka keys init`",
-    )
+    add_key_options(parser)
     parser.add_argument(
         "--endpoints",
         default=os.environ.get("OSTRAKA_ENDPOINTS", DEFAULT_ENDPOINTS),
@@ -68,6 +62,8 @@ def gateway(arguments: Sequence[str]) -> int:
     )
     add_tls_options(parser)
     options = parser.parse_args(arguments)
+    if not options.cluster_keys:
+        parser.error("the following arguments are required: --cluster-keys")
     options.endpoints = options.endpoints.split(",")
     complete_tls(parser, options)
     try:
@@ -80,7 +76,9 @@ def gateway(arguments: Sequence[str]) -> int:
             )
         uses_tls = any(each.startswith("https://") for each in options.endpoints)
         endpoints = Endpoints(options.endpoints, tls_of(options) if uses_tls else None)
-        calls = QuorumCalls(endpoints, options.timeout, read_cluster_keys(options.cluster_keys))
+        calls = create_quorum_calls(endpoints, options.timeout, options.cluster_keys, options.user_key)
+        assert isinstance(calls, QuorumCalls)
+        calls.require_endpoints(ValueError)
     except (ValueError, ConfigurationError) as error:
         print(f"ostraka gateway: {error}", file=sys.stderr)
         return WRONG_USAGE
@@ -126,7 +124,7 @@ async def _report_readiness(calls: QuorumCalls, address: str) -> None:
     """
     while True:
         try:
-            await calls.unary(RANGE, Get(b"\0", count_only=True).message(), writes=False)
+            await calls.unary(TXN, etcd.TxnRequest(), writes=False)  # Each user may do this.
         except OstrakaError as error:
             print(f"ostraka gateway: not ready: {error}", file=sys.stderr, flush=True)
             await asyncio.sleep(RETRY_PAUSE)

@@ -10,7 +10,7 @@ from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE, Subcommand
 from ostraka.errors import ConfigurationError
-from ostraka.transport.keys import CLUSTER_KEYS_FILE, add_key, make_keys
+from ostraka.transport.keys import CLUSTER_KEYS_FILE, add_key, make_keys, new_key
 
 
 def run(path: str, command: Subcommand, arguments: Sequence[str]) -> int:
@@ -63,4 +63,19 @@ def add(arguments: Sequence[str]) -> int:
         f"Copy {options.directory / options.name}.key to it, and {options.directory / CLUSTER_KEYS_FILE} to it "
         "and to all clients."
     )
+    return DONE
+
+
+def new(arguments: Sequence[str]) -> int:
+    """Run `ostraka keys new DIR NAME`. Raises ConfigurationError, OSError."""
+    parser = argparse.ArgumentParser(
+        prog="ostraka keys new",
+        description="Create the private key NAME.key for your own member, or for a user. Prints the name and the "
+        f"public key. The lines of all members together are the file {CLUSTER_KEYS_FILE}.",
+    )
+    parser.add_argument("directory", type=path_argument, metavar="DIR", help="directory for the new file")
+    parser.add_argument("name", metavar="NAME", help="name of the member or the user")
+    options = parser.parse_args(arguments)
+    options.directory.mkdir(parents=True, exist_ok=True)
+    print(options.name, new_key(options.directory, options.name).hex())
     return DONE

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import argparse
-import re
 import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 from urllib.parse import quote
 
 from ostraka.api import etcd
-from ostraka.cli.connection import open_client
+from ostraka.cli.connection import open_client, public_key
 from ostraka.cli.printing import shell_word
 from ostraka.cli.request import (
     DONE,
@@ -22,8 +21,7 @@ from ostraka.cli.request import (
     send_request,
 )
 from ostraka.database import error_messages
-from ostraka.errors import OstrakaError
-from ostraka.model.requests import KEY_BYTES
+from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER
 from ostraka.server.services.cluster.service import KEY, REPLACES
 from ostraka.text import printable
@@ -77,7 +75,7 @@ def replace(arguments: Sequence[str]) -> int:
 def _add_key(parser: argparse.ArgumentParser, text: str, required: bool) -> None:
     parser.conflict_handler = "resolve"  # Here, the key of a client certificate is only `--cert-key`.
     # Only groups that are made now get the handler.
-    parser.add_argument_group("PBFT").add_argument("--key", type=_public_key, required=required, help=text)
+    parser.add_argument_group("PBFT").add_argument("--key", type=public_key, required=required, help=text)
 
 
 def _add(options: argparse.Namespace, is_learner: bool, metadata: Sequence[tuple[str, str]]) -> int:
@@ -235,6 +233,8 @@ def _change(
     `request_to` makes the request to an endpoint only from what that endpoint has reported. So a faulty member can't
     influence the requests to others.
     """
+    if options.user_key and len(options.endpoints) > 1:  # Another member could have a false request signed.
+        return print_error(ConfigurationError("with --user-key, give only your own member as --endpoints"))
     failure: OstrakaError | None = None
     for endpoints in (options.endpoints, *([each] for each in options.endpoints)):
         try:
@@ -250,14 +250,6 @@ def _change(
             return DONE
     assert failure is not None, "there is an endpoint"
     return print_error(failure)
-
-
-def _public_key(text: str) -> str:
-    if re.fullmatch(f"[0-9a-fA-F]{{{2 * KEY_BYTES}}}", text) is None:
-        raise argparse.ArgumentTypeError(
-            f"{text!r} is not {2 * KEY_BYTES} hexadecimal digits: give the key after the name in cluster.pub"
-        )
-    return text
 
 
 def _add_urls(parser: argparse.ArgumentParser) -> None:

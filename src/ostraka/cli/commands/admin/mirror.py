@@ -117,6 +117,8 @@ def _copier_parser(name: str, description: str) -> argparse.ArgumentParser:
 
 def _source_options(parser: argparse.ArgumentParser, options: argparse.Namespace) -> argparse.Namespace:
     """The options for the source, under the names of those for the mirror."""
+    if options.cluster_keys:
+        parser.error("a mirror trusts one member of its source: omit --cluster-keys, or use `ostraka export`")
     if options.from_key and not options.from_cert:
         parser.error("--from-key needs --from-cert, the certificate that belongs to the key")
     source = argparse.Namespace(**vars(options))

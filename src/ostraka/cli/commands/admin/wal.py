@@ -17,6 +17,7 @@ from ostraka.cli.printing import readable
 from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE
 from ostraka.consensus.engines import ENGINES
 from ostraka.database.commands import decode_command
+from ostraka.database.execution.signed import commands_in, decode_signed
 from ostraka.errors import Corruption, StorageError
 from ostraka.model.ids import BUCKETS, DEFAULT_GROUP
 from ostraka.model.requests import Batch, Request, unpack
@@ -139,6 +140,8 @@ def text_of_record(value: Any, decode: Callable[[bytes], Any] = decode_command) 
             return f"from {value.origin:x}: {text_of_record(unpack(value.requests), decode)}"
         case Request():
             session = f"{value.client:x}/{value.number} " if value.client else ""
+            if value.signature:
+                return session + ", ".join(map(text_of_record, commands_in(decode_signed(value.payload))))
             return session + text_of_record(decode(value.payload))
         case msgspec.Struct():
             defaults = {field.name: field.default for field in msgspec.structs.fields(value)}

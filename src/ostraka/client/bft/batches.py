@@ -1,0 +1,108 @@
+"""Concurrent commands of a client share one signed request, and so one signature of each member.
+
+Evidence: tests/simulation/test_verifying.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final, NamedTuple
+
+from ostraka.client.connections.calls import Calls
+from ostraka.database import error_messages
+from ostraka.database.access.signed_commands import MAX_BATCH_COMMANDS, CommandBatch
+from ostraka.database.commands import (
+    BatchDone,
+    Failure,
+    Reply,
+    decode_reply,
+    encode,
+)
+from ostraka.errors import OstrakaError, OutcomeUnknown
+from ostraka.transport.http2.client import Outcome
+
+MAX_COMMAND_BYTES: Final = 16 << 10  # A larger command is sent alone.
+MAX_BATCH_BYTES: Final = 256 << 10
+LINGER: Final = 0.02  # Maximum seconds for which commands wait for the previous batch.
+
+Execute = Callable[[bytes, float], Awaitable[Reply | Outcome]]
+"""Executes an encoded command until a deadline."""
+
+
+class _Waiting(NamedTuple):
+    payload: bytes
+    deadline: float
+    reply: asyncio.Future[Reply | None]
+
+
+class Batches:
+    """Collects commands of one kind while the previous batch is under way."""
+
+    def __init__(self, calls: Calls, execute: Execute) -> None:
+        self._calls: Final = calls
+        self._execute: Final = execute
+        self._waiting: list[_Waiting] = []
+        self._size = 0
+        self._under_way = 0
+        self._timer: asyncio.Handle | None = None
+
+    async def execute(self, payload: bytes, deadline: float) -> Reply | None:
+        """The reply to a command. None: it was not executed, and must be sent alone. Raises OstrakaError."""
+        if len(payload) > MAX_COMMAND_BYTES:
+            return None
+        loop = self._calls.loop
+        waiting = _Waiting(payload, deadline, loop.create_future())
+        self._waiting.append(waiting)
+        self._size += len(payload)
+        if self._size >= MAX_BATCH_BYTES or len(self._waiting) == MAX_BATCH_COMMANDS:
+            self._send()
+        elif self._timer is None:
+            self._timer = loop.call_later(LINGER, self._send) if self._under_way else loop.call_soon(self._send)
+        try:
+            async with asyncio.timeout_at(deadline + LINGER):  # The batch's own error has the reasons.
+                return await waiting.reply
+        except TimeoutError:
+            raise OutcomeUnknown("too few members have answered in time") from None
+
+    def _send(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        batch = [each for each in self._waiting if not each.reply.done()]
+        self._waiting, self._size, self._timer = [], 0, None
+        if self._calls.endpoints.closed:
+            _answer(batch, [None] * len(batch))
+        elif batch:
+            self._under_way += 1
+            self._calls.in_background(self._run(batch)).add_done_callback(lambda _: self._ended(batch))
+
+    async def _run(self, batch: list[_Waiting]) -> None:
+        command = CommandBatch(tuple([each.payload for each in batch]))
+        try:
+            done = await self._execute(encode(command), max([each.deadline for each in batch]))
+        except OstrakaError as error:
+            _fail(batch, error)
+            return
+        if isinstance(done, BatchDone):
+            replies = map(decode_reply, done.replies)
+            _answer(batch, [None if each == error_messages.TOO_MANY_REQUESTS else each for each in replies])
+        else:  # A refusal may concern only one of the commands.
+            _answer(batch, [done if isinstance(done, Failure) and done.outcome_unknown else None] * len(batch))
+
+    def _ended(self, batch: list[_Waiting]) -> None:
+        """Send the next batch. The callers of this one have run before, so it has their next commands, too."""
+        _fail(batch, OutcomeUnknown("this client was closed"))
+        self._under_way -= 1
+        self._send()
+
+
+def _answer(batch: list[_Waiting], replies: Iterable[Reply | None]) -> None:
+    for each, reply in zip(batch, replies, strict=True):
+        if not each.reply.done():
+            each.reply.set_result(reply)
+
+
+def _fail(batch: list[_Waiting], error: OstrakaError) -> None:
+    for each in batch:
+        if not each.reply.done():
+            each.reply.set_exception(type(error)(str(error)))

@@ -1,0 +1,194 @@
+"""The session of a client that signs its requests: the cluster executes each command once.
+
+Evidence: tests/client/test_quorum_calls.py, tests/simulation/test_verifying.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+from collections.abc import AsyncIterator
+from typing import Final
+
+import msgspec
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from ostraka.client.bft.batches import Batches
+from ostraka.client.bft.replies import RETRY_PAUSE, Answers, Replies
+from ostraka.client.bft.trusted_members import TrustedMembers
+from ostraka.client.connections.calls import Calls
+from ostraka.client.connections.login import NO_USER
+from ostraka.client.connections.outcomes import error_of
+from ostraka.client.session import ClusterSession
+from ostraka.database import error_messages
+from ostraka.database.access.signed_commands import CloseSession, OpenSession, is_read
+from ostraka.database.commands import (
+    Command,
+    DeleteRange,
+    LeaseGrant,
+    LeaseRenew,
+    Put,
+    RegisterSession,
+    Reply,
+    SessionBegun,
+    SessionOutdated,
+    Txn,
+    decode_reply,
+    encode,
+)
+from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Unauthenticated
+from ostraka.model.ids import DEFAULT_GROUP
+from ostraka.model.requests import Request, to_sign
+from ostraka.model.signing import domain
+from ostraka.transport.http2.client import Outcome
+from ostraka.transport.keys import NodeKey
+
+CLOSE_TIMEOUT: Final = 0.5  # Seconds.
+REGISTER_TIMEOUT: Final = 1.0  # Seconds for one member to register a session, before command version 13.
+UPGRADE_CHECK_INTERVAL: Final = 5.0  # Seconds between checks if the cluster has reached command version 13.
+
+NO_SUCH_USER: Final = (
+    f"{NO_USER}: nothing was done; this cluster has users, and none has the key of this client: give a user's key as "
+    "user_key, or as --user-key"
+)
+_NO_SESSION: Final = (error_messages.SESSION_UNKNOWN, error_messages.SESSION_KEY_MISMATCH)
+
+Numbers = tuple[int, int, int]
+"""A request's session, its number there, and the last acknowledged number."""
+
+
+class _Session(ClusterSession):
+    def __init__(self, client: int, key: NodeKey, is_current: bool) -> None:
+        super().__init__(client)
+        self.key: Final = key
+        self.is_current: Final = is_current  # False: it is from before command version 13.
+        self.is_confirmed = is_current  # False: only one member has named its id.
+
+
+class SignedSession:
+    """Opens a session when it is needed, and executes commands in it."""
+
+    def __init__(self, calls: Calls, members: TrustedMembers, key: NodeKey | None) -> None:
+        """`key`: that of the user; None: a random one."""
+        self._calls: Final = calls
+        self._members: Final = members
+        self._key: Final = key or _random_key()
+        self._replies: Final = Replies(calls, members)
+        self._session: _Session | None = None
+        self._opening: Final = asyncio.Lock()
+        self._next_check = 0.0
+        # Writes may wait for a reservation, whose holder must be able to read, and to keep its leases.
+        self._reads, self._writes, self._renewals = (Batches(calls, self._execute_alone) for _ in range(3))
+
+    async def execute(self, command: Command, deadline: float) -> Reply | Outcome:
+        """The agreed reply to a command, or a refusal after which it is never executed. Raises OstrakaError."""
+        payload, only_reads = encode(command), is_read(command)
+        batches = self._reads if only_reads else self._batches_for(command)
+        reply: Reply | Outcome | None = None
+        if batches is not None and (await self._present(deadline)).is_current:
+            reply = await batches.execute(payload, deadline)
+        while reply is None or (only_reads and reply in (*_NO_SESSION, error_messages.REPLY_DISCARDED)):
+            reply = await self._execute_alone(payload, deadline)
+        return reply
+
+    def _batches_for(self, command: Command) -> Batches | None:
+        if isinstance(command, Put | Txn | LeaseGrant) or (isinstance(command, DeleteRange) and not command.range_end):
+            return self._writes
+        return self._renewals if isinstance(command, LeaseRenew) else None
+
+    async def _execute_alone(self, payload: bytes, deadline: float) -> Reply | Outcome:
+        while True:
+            session = await self._present(deadline)
+            async with _before_sending(deadline):
+                await session.wait_for_room()
+            with session.request() as (number, acked):
+                reply = await self.execute_as(payload, (session.client, number, acked), deadline, session.key)
+            is_outdated = not session.is_current and reply == error_messages.USER_EMPTY
+            if reply not in _NO_SESSION and not is_outdated:
+                session.is_confirmed = True
+                return reply
+            if self._session is session:
+                self._session = None
+            if session.is_confirmed and not is_outdated:  # Otherwise a faulty member has invented the session.
+                return reply
+
+    async def execute_as(
+        self, payload: bytes, numbers: Numbers, deadline: float, key: NodeKey | None = None
+    ) -> Reply | Outcome:
+        """Execute a command under this number of a session."""
+        await self._members.find_cluster(deadline)
+        await self._calls.endpoints.next(self._calls.loop, deadline)  # Without a connection, the outcome is certain.
+        refusal = await self._replies.agreed(self._signed(Request(payload, *numbers), key), deadline)
+        if not isinstance(refusal, Outcome):
+            return refusal
+        # A faulty member could still propose the request. So its number is used up with one that does nothing.
+        reply = await self._replies.agreed(self._signed(Request(b"", *numbers), key), deadline)
+        if isinstance(reply, Outcome):
+            raise OutcomeUnknown(f"the members refuse all requests ({reply.message})")
+        return refusal if reply == error_messages.UNKNOWN_COMMAND else reply
+
+    def _signed(self, request: Request, key: NodeKey | None = None) -> Request:
+        key = key or self._key
+        signature = key.sign(domain(self._members.voters.cluster, DEFAULT_GROUP) + to_sign(request))
+        return msgspec.structs.replace(request, signature=key.public + signature)
+
+    async def _present(self, deadline: float) -> _Session:
+        """The open session. Raises NotExecuted."""
+        if self._session is not None and (self._session.is_current or self._opening.locked()):
+            return self._session
+        async with _before_sending(deadline), self._opening:
+            moment = self._calls.loop.time()
+            if self._session is None or (not self._session.is_current and moment >= self._next_check):
+                self._next_check = moment + UPGRADE_CHECK_INTERVAL
+                if client := await self.open(deadline):
+                    self._session = _Session(client, self._key, True)
+            self._session = self._session or await self._register(deadline)
+            return self._session
+
+    async def open(self, deadline: float) -> int:
+        """Open a new session, and return its id; 0 before command version 13. Raises NotExecuted."""
+        await self._members.find_cluster(deadline)
+        reply: Reply | Outcome = SessionOutdated(0)
+        while isinstance(reply, SessionOutdated):
+            command = OpenSession(secrets.randbits(63), reply.index)
+            try:
+                reply = await self._replies.agreed(self._signed(Request(encode(command))), deadline)
+            except OutcomeUnknown as error:
+                raise NotExecuted(f"no session was begun, so the request was not sent: {error}") from None
+        if isinstance(reply, Outcome):
+            raise error_of("the members", reply, writes=False)
+        if reply == error_messages.USER_EMPTY:
+            raise Unauthenticated(NO_SUCH_USER)
+        return reply.client if isinstance(reply, SessionBegun) else 0
+
+    async def _register(self, deadline: float) -> _Session:
+        """Register a session at one member. With a new key, that member can't name an older session of this client."""
+        loop, key = self._calls.loop, _random_key()
+        while True:
+            request = self._signed(Request(encode(RegisterSession(secrets.randbits(63)))), key)
+            answers = Answers(self._calls, self._members, request, loop.time() + REGISTER_TIMEOUT)
+            await answers.ask(await self._calls.endpoints.next(loop, deadline))
+            for reply in answers.replies:
+                with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+                    if isinstance(begun := decode_reply(reply), SessionBegun) and 0 < begun.client < 1 << 63:
+                        return _Session(begun.client, key, False)
+
+    async def close(self) -> None:
+        """End the session, if the cluster answers soon."""
+        if self._session is not None and self._session.is_current:
+            with contextlib.suppress(OstrakaError):
+                await self._execute_alone(encode(CloseSession()), self._calls.loop.time() + CLOSE_TIMEOUT)
+
+
+@contextlib.asynccontextmanager
+async def _before_sending(deadline: float) -> AsyncIterator[None]:
+    try:
+        async with asyncio.timeout_at(deadline + RETRY_PAUSE):  # An error of the step itself has the reasons.
+            yield
+    except TimeoutError:
+        raise NotExecuted("too few members have answered in time; the request was not sent") from None
+
+
+def _random_key() -> NodeKey:
+    return NodeKey(Ed25519PrivateKey.from_private_bytes(secrets.token_bytes(32)))

@@ -1,0 +1,207 @@
+"""The members whose signatures a client accepts: at first those in `cluster.pub`, then their certified successors.
+
+Each configuration certifies the next one, so any member can prove all changes. But it could leave out the latest ones,
+and so lead a client back to removed keys. A client therefore adopts members only when 2f + 1 of them have confirmed,
+with its random number, that they are the present ones.
+
+Evidence: tests/client/test_trusted_members.py, tests/process/test_pbft_members.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from google.protobuf.message import DecodeError
+
+from ostraka.api import etcd
+from ostraka.api.services import SIGNED_MEMBERS
+from ostraka.client.connections.calls import Calls
+from ostraka.client.connections.channel import now
+from ostraka.client.connections.endpoints import Address, Endpoint, parse_endpoint
+from ostraka.consensus.pbft.certificates import Kind, digest_of, statement
+from ostraka.consensus.pbft.membership import VIEWS_PER_CONFIGURATION
+from ostraka.consensus.pbft.messages import Certified
+from ostraka.errors import NotExecuted
+from ostraka.model.ids import DEFAULT_GROUP, SECOND
+from ostraka.model.signing import domain, members_to_sign
+from ostraka.transport.http2.client import Outcome
+from ostraka.transport.http2.errors import Status
+from ostraka.transport.keys import is_valid_signature
+
+SURVEY_TIMEOUT: Final = 2.0  # Seconds to wait for the members' descriptions.
+SURVEY_INTERVAL: Final = 0.5  # Minimum seconds between two surveys, since a faulty member can cause them.
+MAX_CHANGES: Final = 1000  # Later changes of members need a new `cluster.pub`.
+
+_STATUS: Final = "/etcdserverpb.Maintenance/Status"
+_decode_changes: Final = msgspec.msgpack.Decoder(tuple[Certified, ...]).decode
+
+
+class Voters(NamedTuple):
+    """The keys of a cluster's voters, from a log index on. `cluster` 0: its id is not known yet."""
+
+    cluster: int
+    since: int
+    keys: frozenset[bytes]
+
+    @property
+    def faulty(self) -> int:
+        return (len(self.keys) - 1) // 3
+
+    def signer_of(self, data: bytes, signature: bytes, likely: bytes | None = None) -> bytes | None:
+        """The key that has signed these bytes, if any."""
+        signed = domain(self.cluster, DEFAULT_GROUP) + data
+        keys = sorted(self.keys, key=lambda each: each != likely)
+        return next((key for key in keys if is_valid_signature(key, signed, signature)), None)
+
+    def after(self, changes: Sequence[Certified]) -> Voters:
+        """The last voters to which these changes lead. Changes from before the time of `cluster.pub` are skipped."""
+        voters = self
+        for number, change in enumerate(changes[:MAX_CHANGES]):
+            meta, votes = change.meta, change.proof.checkpoints[: 2 * len(voters.keys)]
+            if meta.index > voters.since:
+                signed = statement(Kind.CHECKPOINT, number * VIEWS_PER_CONFIGURATION, meta.index, digest_of(meta))
+                signers = {voters.signer_of(signed, vote, dict(meta.members.keys).get(node)) for node, vote in votes}
+                # The file may lack a key, or have further ones. Later steps may pass through retired keys.
+                if len(signers - {None}) > (voters.faulty if voters is self else 2 * voters.faulty):
+                    keys = frozenset([key for node, key in meta.members.keys if node in meta.members.voters])
+                    voters = Voters(self.cluster, meta.index, keys)
+        return voters
+
+
+class TrustedMembers:
+    """Finds the cluster's id, and follows its members."""
+
+    def __init__(self, calls: Calls, keys: Iterable[bytes]) -> None:
+        self.voters = Voters(0, 0, frozenset(keys))
+        self.on_change: Final[dict[Callable[[], None], None]] = {}  # Called after keys or endpoints have changed.
+        self._calls: Final = calls
+        self._last_key: Final[dict[Endpoint, bytes | None]] = {}
+        self._surveying: asyncio.Task[None] | None = None
+        self._next_survey = 0.0
+        self._misled: Final[set[Endpoint]] = set()  # Their history was invalid. Checking it again would take long.
+
+    def signer_of(self, endpoint: Endpoint, data: bytes, signature: bytes) -> bytes | None:
+        """The key of the voter that has signed these bytes; None if the signature is not valid."""
+        key = self._last_key[endpoint] = self.voters.signer_of(data, signature, self._last_key.get(endpoint))
+        return key
+
+    async def find_cluster(self, deadline: float) -> None:
+        """Wait until the cluster's id is known. Raises NotExecuted."""
+        calls = self._calls
+        while not self.voters.cluster:
+            await calls.endpoints.next(calls.loop, deadline)
+            await asyncio.wait([self.refresh()], timeout=deadline - calls.loop.time())
+            if not self.voters.cluster and calls.loop.time() >= deadline:
+                raise NotExecuted(
+                    f"no {self.voters.faulty + 1} members have named the same cluster in time: check the endpoints, "
+                    "and `ostraka status`; the request was not sent"
+                )
+
+    def refresh(self) -> asyncio.Task[None]:
+        """Ask all endpoints for the present members, in the background."""
+        if self._surveying is None or self._surveying.done():
+            self._surveying = self._calls.in_background(self._survey())
+        return self._surveying
+
+    async def _survey(self) -> None:
+        loop, endpoints = self._calls.loop, self._calls.endpoints
+        await asyncio.sleep(self._next_survey - loop.time())
+        self._next_survey, deadline = loop.time() + SURVEY_INTERVAL, loop.time() + SURVEY_TIMEOUT
+        survey = _Survey(self.voters, endpoints.each, self._misled)
+        addresses = [each.address for each in endpoints.each]
+        asked: dict[Endpoint, asyncio.Task[None]] = {}
+        try:
+            while survey.result is None:
+                endpoints.replace([*addresses, *survey.hints])
+                asked |= {each: loop.create_task(survey.ask(each)) for each in endpoints.each if each not in asked}
+                pending = [task for task in asked.values() if not task.done()]
+                if not pending or loop.time() >= deadline:
+                    break
+                await asyncio.wait(pending, timeout=deadline - loop.time(), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in asked.values():
+                task.cancel()
+        self.voters = survey.result or self.voters._replace(cluster=survey.cluster)
+        endpoints.replace(survey.addresses or addresses)
+        for changed in list(self.on_change):
+            changed()
+
+
+class _Survey:
+    """One round of questions to all endpoints."""
+
+    def __init__(self, known: Voters, endpoints: Iterable[Endpoint], misled: set[Endpoint]) -> None:
+        self.cluster = known.cluster
+        self.result: Voters | None = None
+        self.hints: Final[list[Address]] = []  # Addresses of new members, on the word of a single one.
+        self.addresses: list[Address] = []  # The addresses that f + 1 voters of `result` have named.
+        self._known: Final = known
+        self._misled: Final = misled
+        self._nonce: Final = secrets.token_bytes(16)
+        self._clusters: Final = dict.fromkeys(endpoints, 0)  # Hints have no say in the cluster's id.
+        self._confirmed: Final[dict[Voters, dict[bytes, list[Address]]]] = {}
+
+    async def ask(self, endpoint: Endpoint) -> None:
+        question = etcd.SignedRequest(request=self._nonce).SerializeToString()
+        outcome = await call_member(endpoint, SIGNED_MEMBERS, question, SURVEY_TIMEOUT)
+        with contextlib.suppress(DecodeError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            if outcome.status == Status.OK:
+                self._add_history(endpoint, etcd.SignedReply.FromString(outcome.body))
+            elif outcome.status == Status.UNIMPLEMENTED and not self.cluster:  # An earlier release.
+                outcome = await call_member(endpoint, _STATUS, b"", SURVEY_TIMEOUT)
+                self._add_cluster(endpoint, etcd.StatusResponse.FromString(outcome.body).header.cluster_id)
+
+    def _add_cluster(self, endpoint: Endpoint, cluster: int) -> None:
+        if endpoint in self._clusters and cluster and not self.cluster:
+            self._clusters[endpoint] = cluster
+            if list(self._clusters.values()).count(cluster) > self._known.faulty:
+                self.cluster = cluster
+                if not self.hints:
+                    self.result = self.result or self._known._replace(cluster=cluster)
+
+    def _add_history(self, endpoint: Endpoint, signed: Any) -> None:
+        history = etcd.MemberHistory.FromString(signed.reply)
+        changes = () if endpoint in self._misled else _decode_changes(history.changes)
+        voters = self._known._replace(cluster=self._known.cluster or history.cluster_id).after(changes)
+        addresses = _addresses_of(history.client_urls[: len(voters.keys)])
+        if voters.since > self._known.since and endpoint in self._clusters:
+            self.hints.extend(addresses)
+        key = voters.signer_of(members_to_sign(self._nonce, signed.reply), signed.signature)
+        since = max([each.meta.index for each in changes], default=0)
+        if since > voters.since:
+            self._misled.add(endpoint)
+        elif key is not None and since == voters.since:
+            confirmed = self._confirmed.setdefault(voters, {})
+            confirmed[key] = addresses if since else []
+            if len(confirmed) > 2 * voters.faulty:
+                named = Counter([address for each in confirmed.values() for address in each])
+                self.result, self.addresses = voters, [each for each in named if named[each] > voters.faulty]
+        self._add_cluster(endpoint, history.cluster_id)
+
+
+def _addresses_of(urls: Iterable[str]) -> list[Address]:
+    found = {}
+    for url in urls:
+        with contextlib.suppress(ValueError):  # A member may advertise any text.
+            if url.startswith("http"):
+                found[parse_endpoint(url)] = True
+    return list(found)
+
+
+async def call_member(endpoint: Endpoint, path: str, message: bytes, timeout: float) -> Outcome:
+    """Make one attempt of a call, after connecting if necessary."""
+    loop, deadline = asyncio.get_running_loop(), now() + int(timeout * SECOND)
+    if not endpoint.connected:
+        if endpoint.retry_at <= loop.time():
+            endpoint.connect(loop)
+        if endpoint.connecting is not None:
+            await asyncio.wait([endpoint.connecting], timeout=timeout)
+    if endpoint.channel is None or not endpoint.connected:
+        return Outcome(Status.UNAVAILABLE, endpoint.failure or "no connection yet", refused=True)
+    return await endpoint.channel.unary(path, message, deadline)

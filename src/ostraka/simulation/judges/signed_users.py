@@ -1,0 +1,56 @@
+"""The judge of the workload `verifying`: permissions hold, and clients get the answers of the log.
+
+It has its own model. The user `a` may read and write the key `a`, and so on. The role `guest` adds the key `shared`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ostraka.database.commands import AuthCommand, AuthEnable, Command, UserGrantRole, UserRevokeRole
+from ostraka.model.machine import Outcome
+
+SHARED: Final = "shared"
+GUEST: Final = "guest"
+
+
+class SignedUsersJudge:
+    """Compares the decided entries with the calls of users and organisations."""
+
+    def __init__(self) -> None:
+        self.is_enabled = False
+        self.revision = 0  # The newest revision that a client has seen.
+        self.agreed: Final[set[Command]] = set()  # The changes of users that correct organisations have signed.
+        self.sent: Final[dict[bytes, tuple[str, str]]] = {}  # The user and the key of each value that may be written.
+        self._guests: Final[set[str]] = set()
+        self._versions: Final[dict[str, list[tuple[int, bytes]]]] = {}  # Revisions and values of each key.
+
+    def applied(self, outcome: Outcome) -> None:
+        """Check an entry. Its writes may come before or after its changes of users."""
+        was_enabled, guests = self.is_enabled, set(self._guests)
+        for notice in outcome.notices:
+            if isinstance(notice, AuthCommand):
+                assert notice in self.agreed, f"{notice} was executed without the consent of a correct organisation"
+                self.is_enabled |= isinstance(notice, AuthEnable)
+            if isinstance(notice, UserGrantRole) and notice.role == GUEST:
+                self._guests.add(notice.user)
+                guests.add(notice.user)
+            elif isinstance(notice, UserRevokeRole):
+                self._guests.discard(notice.user)
+        for change in outcome.changes if was_enabled else ():
+            key, value = change.key.decode(errors="replace"), b"" if change.new is None else change.new.value
+            user, wanted = self.sent.pop(value, ("", ""))
+            assert wanted == key, f"no user has signed {value!r} for {key}, or it was refused, or executed before"
+            assert key == user or (key == SHARED and user in guests), f"{user} has written {key} without a permission"
+            self._versions.setdefault(key, []).append((change.revision, value))
+
+    def refused(self, value: bytes) -> None:
+        assert self.sent.pop(value, None), f"{value!r} was written, but its client was told that it was not"
+
+    def answered(self, user: str, key: str, value: bytes | None, revision: int, known: int) -> None:
+        """Check that a key had this value at this revision. `known`: `self.revision` when the call began."""
+        assert key in (user, SHARED), f"{user} has seen {key} without a permission"
+        assert revision >= known, f"{user} got an answer of revision {revision}, after another one of {known}"
+        true = next((found for at, found in reversed(self._versions.get(key, [])) if at <= revision), None)
+        assert value == true, f"{user} was told that {key} has {value!r} at revision {revision}, but it has {true!r}"
+        self.revision = max(self.revision, revision)

@@ -79,7 +79,7 @@ def trial(mutant: Mutant, simulator: bool = True) -> Verdict:
             "tests": mutant.tests,
             "seeds": seeds,
             "misfortunes": mutant.misfortunes,
-            "nodes": mutant.nodes,
+            "size": {"nodes": mutant.nodes, "data_nodes": mutant.data_nodes},
         }
     )
     with tempfile.TemporaryDirectory(prefix="mutant-") as place:

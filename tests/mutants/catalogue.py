@@ -14,6 +14,7 @@ results; those of other catalogues are shown with Raft's.
     misfortunes  under which, as `ostraka simulate` names them, if not those that each seed draws
     workload     the simulator's workload, if not the usual one of the catalogue
     nodes        the size of the simulated clusters, if not the one that each seed draws
+    data_nodes   the number of their data nodes
 """
 
 from __future__ import annotations
@@ -52,6 +53,7 @@ class Mutant:
     seeds: int = 0
     misfortunes: tuple[str, ...] = ()
     nodes: int = 0
+    data_nodes: int = 0
     workload: str = "registers"
     protocol: str = ""  # The name of its catalogue.
 

@@ -52,12 +52,12 @@ def failing(tests: list[str]) -> list[str]:
     return [test for test in tests if test in watch.failed]
 
 
-def first_failing_seed(engine: str, workload: str, seeds: int, kinds: list[str], nodes: int) -> int | None:
+def first_failing_seed(engine: str, workload: str, seeds: int, kinds: list[str], size: dict[str, Any]) -> int | None:
     """The first failing seed; None if all succeed."""
     wanted = [FAULTS_BY_NAME[kind] for kind in kinds] or None
     for seed in range(seeds):
         try:
-            World(seed, consensus=ENGINES[engine], nodes=nodes, workload=workload, faults=wanted).run()
+            World(seed, consensus=ENGINES[engine], workload=workload, faults=wanted, **size).run()
         except SeedFailed:
             return seed
     return None
@@ -68,7 +68,7 @@ def main() -> None:
     failed = failing(asked["tests"])
     sys.stdout.write(json.dumps({"failed": failed}) + "\n")  # Written now, because the simulator may never end.
     sys.stdout.flush()
-    seed = first_failing_seed(asked["engine"], asked["workload"], asked["seeds"], asked["misfortunes"], asked["nodes"])
+    seed = first_failing_seed(asked["engine"], asked["workload"], asked["seeds"], asked["misfortunes"], asked["size"])
     sys.stdout.write(json.dumps({"failed": failed, "seed": seed, "code": ostraka.__file__}) + "\n")
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
-from typing import Final, Protocol
+from typing import Final, NoReturn, Protocol
 
 import msgspec
 
@@ -23,6 +23,8 @@ from ostraka.server.assembly.node import ServerNode
 from ostraka.server.assembly.platform import Platform
 from ostraka.server.data_nodes.joining import describe
 from ostraka.server.process.config import ServerConfig
+from ostraka.server.rpc.member import Member
+from ostraka.server.tasks.backup_schedule import BackupEnded
 from ostraka.simulation.cluster.computer import Computer, Crashed, EventQueue
 from ostraka.simulation.cluster.database import NEXT_VERSION
 from ostraka.simulation.cluster.disk import SimulatedDisk
@@ -79,7 +81,7 @@ class SimulatedMember:
         self.disk = SimulatedDisk(self.computer, world.dice(f"disk of n{node}"))
         self.store = self._new_store()
         self.table_is_damaged = False  # True: the next process detects the damage, and starts with an empty table.
-        self.is_low_on_space = False  # True: the disk has less free space than the node wants to keep.
+        self.low_space_until = 0  # Until then, the disk has less free space than the node wants to keep.
         self.skew = _draw_skew(world.dice(f"time of day of n{node}"))
         self.endpoint: Endpoint  # The network of the last process.
         self.server: ServerNode | None = None  # The node of the running process. The next attributes are its parts.
@@ -259,6 +261,7 @@ class SimulatedPlatform(Platform):
         self.wall_clock = lambda: START_TIME_OF_DAY + world.now + member.skew
         self.version, self.make_application = member.version, world.make_application
         self.flush_policy, self.watch_limits = config.flush_policy, config.watch_limits
+        self.start_backup = self._start_backup
         if config.consensus.signs:
             self.signer = FakeSigner(config.keys_of.get(member.id, member.id))
 
@@ -269,7 +272,7 @@ class SimulatedPlatform(Platform):
         self._world.note(f"n{self._member.node}: {line}")
 
     def free_bytes(self) -> int:
-        return 0 if self._member.is_low_on_space else super().free_bytes()
+        return 0 if self._world.now < self._member.low_space_until else super().free_bytes()
 
     def mark_damaged(self, reason: str) -> StorageError:
         self._member.table_is_damaged = True
@@ -278,12 +281,23 @@ class SimulatedPlatform(Platform):
     def record_removal(self, reason: str) -> None:
         self._member.removed = True
 
+    def save_backups(self, member: Member, done: BackupEnded) -> None:
+        """Only the schedule is simulated: a backup takes some time, and may fail."""
+        has_failed, pause = roll(self.secrets, 4) == 0, self._world.config.flags.backups.interval
+        self._world.counts["a regular backup"] += 1
+        self._member.computer.after(roll(self.secrets, pause), partial(done, pause, has_failed))
+
+    def _start_backup(
+        self, on_data: Callable[[bytes], None], on_end: Callable[[str], None], keyspace: Sequence[int] = ()
+    ) -> NoReturn:
+        raise AssertionError(f"n{self._member.node} sends a backup, but only deleted users ask for one in a simulation")
+
 
 def birth_of(node: NodeId, members: Sequence[NodeId], config: ClusterConfig) -> Birth:
     """The birth record of a node that knows these members. With PBFT, later members know the first ones, too."""
-    first, urls = config.members, {each: (peer_url(each),) for each in members}
+    first = config.members
     voters = first.voters if node in first.voters or config.consensus.signs else ()
-    return Birth("", voters, {**urls}, f"n{node}", keys=dict(first.keys))
+    return Birth("", voters, {each: (peer_url(each),) for each in members}, f"n{node}", keys=dict(first.keys))
 
 
 def _draw_skew(dice: Random) -> Duration:

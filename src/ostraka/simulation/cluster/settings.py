@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final
+
+from msgspec.structs import replace
 
 from ostraka.database.watches.watch import WatchLimits
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
 from ostraka.model.requests import Members
 from ostraka.node.flush_policy import FlushPolicy
-from ostraka.server.process.config import ServerConfig
+from ostraka.server.process.config import BackupSettings, CorruptionChecks, Retention, ServerConfig
 from ostraka.simulation.cluster.keys import with_keys
 
 MAX_DRIFT: Final = 100_000  # Maximum drift of a clock, in parts per million.
@@ -78,6 +81,19 @@ def draw_settings(dice: Dice, dice_for: Callable[[str], Dice], acceptors: int) -
         checkpoint_every=(2, 8, 30)[roll(dice_for("checkpoints"), 3)],
         follower_delay=(0, 4, 4, 20)[roll(dice_for("delayed followers"), 4)] * MILLISECOND,
     )
+
+
+def draw_tasks(dice: Dice, flags: SimulatedFlags) -> SimulatedFlags:
+    """Draw flags with which the nodes' rare tasks run about once a second."""
+    if roll(dice, 3) == 0:
+        flags = replace(flags, backups=BackupSettings(Path("backups"), SECOND))
+    if flags.engine.signs:  # Its checkpoints compare the states, and `Replay` lacks its votes on compactions.
+        return replace(flags, retention=Retention())
+    if roll(dice, 3) == 0:
+        flags = replace(flags, retention=Retention(age=SECOND))
+    if roll(dice, 3) == 0:
+        flags = replace(flags, corruption_checks=CorruptionChecks(roll(dice, 3) == 0, SECOND, SECOND * roll(dice, 2)))
+    return flags
 
 
 def draw_lease(dice: Dice) -> Duration:

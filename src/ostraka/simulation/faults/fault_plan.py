@@ -88,6 +88,8 @@ MIX_FAULTS: Final[tuple[type[Fault], ...]] = (
     link_faults.DelayedRequests,
     link_faults.Lags,
     faults.Outages,
+    faults.Restarts,
+    faults.LowSpace,
     data_loss.OlderDisks,
 )
 """Faults that only the workload `mix` draws, and those with keyspaces or buckets on data nodes."""

@@ -240,6 +240,15 @@ class PowerCuts(RecurringFault):
             world.crash(node)
 
 
+class Restarts(RecurringFault):
+    name = "a process is asked to stop, and hands its groups over"
+    mean_interval = 4 * SECOND
+
+    def inject(self, world: Simulation) -> None:
+        member = world.members[self._pick(world.all_nodes)]
+        member.post(member.stop_in_order)
+
+
 class LongAbsences(Fault):
     name = "dead processes may stay down for long"
 
@@ -337,6 +346,16 @@ class FullDisks(RecurringFault):
         super().end(world)
         for node in world.all_nodes:
             world.members[node].disk.faults.full = False
+
+
+class LowSpace(RecurringFault):
+    name = "a disk has too little free space for puts"
+    mean_interval = 10 * SECOND
+
+    def inject(self, world: Simulation) -> None:
+        member = world.members[self._pick(world.all_nodes)]
+        world.counts["a disk with little space"] += 1
+        member.low_space_until = world.now + self._between(SECOND // 2, 3 * SECOND // 2)
 
 
 class StalledDisks(RecurringFault):

@@ -20,6 +20,7 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.model.ids import MILLISECOND, Dice, Duration, Instant, NodeId, roll
+from ostraka.model.placement import DEFAULT_REPLICAS
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.simulation.cluster.settings import REPAIR_AFTER
@@ -184,6 +185,12 @@ def _members_survive(world: Simulation, catalog: Group, left: set[NodeId]) -> bo
 def _data_survives(world: Simulation, catalog: Group, left: set[NodeId]) -> bool:
     """True if these nodes have a quorum of each placed group, and a copy of each write to a bucket."""
     lost = world.destroyed | set(world.all_nodes) - left
+    if (
+        world.judge.placement.newest.groups
+        and world.scenario.zones < DEFAULT_REPLICAS
+        and len(lost & _present_nodes(catalog)) > 1
+    ):
+        return False  # With so few zones, two nodes whose deaths are not known yet could found a group.
     if any(each.sloppy and len(lost) >= each.durable_write for each in catalog.query(ListBuckets()).buckets):
         return False  # Any nodes may have taken the place of the owners.
     return all(len(set(holders) - left) <= spare for holders, spare in _replica_sets(world, catalog))

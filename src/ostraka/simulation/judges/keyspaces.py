@@ -28,7 +28,7 @@ from ostraka.model.ids import GroupId, Instant, NodeId
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.group import Group
-from ostraka.sharding.commands import CLOSED, ListPrepared, ReadClock
+from ostraka.sharding.commands import CLOSED, ListHeldRanges, ListPrepared, ReadClock
 from ostraka.simulation.cluster.base import BaseCluster
 from ostraka.simulation.judges.judge import Judge
 
@@ -185,6 +185,7 @@ class KeyspaceJudge:
     def applied(self, outcome: Outcome) -> None:
         """Record a newly decided entry of the default group."""
         self._histories[0].add(outcome.changes)
+        self._note_compaction(DEFAULT, self._judge.replay.compacted)
         for notice in outcome.notices:
             if isinstance(notice, CreateKeyspace | CreatePlacedKeyspace | DeleteKeyspace | DeleteClosedKeyspace):
                 name = creation_name(notice.name, isinstance(notice, DeleteKeyspace | DeleteClosedKeyspace))
@@ -217,10 +218,20 @@ class KeyspaceJudge:
             executed.append(changes)
             history.add(changes)
             history.locked_since[group.id] = min([each.start for each in group.query(ListPrepared())], default=NEVER)
+            if is_ledger:
+                self._note_compaction(history.name, group.query(ListHeldRanges()).compacted)
             if is_ledger and group.query(ReadClock()).permissions == CLOSED:
                 self._closed.add(history.number)
         first = executed[entry.index - 1]
         assert changes == first, f"entry {entry.index} of group {group.id} changes {changes}, but elsewhere {first}"
+
+    def _note_compaction(self, keyspace: str, revision: int) -> None:
+        """Accept a compaction that no client has asked for, if the flags or a full disk allow it."""
+        known = self.compactions.setdefault(keyspace, [])
+        was_full = any(each.low_space_until for each in self._world.members.values())
+        if (was_full or not self._world.config.flags.retention.only_when_full) and revision > max(known, default=0):
+            self._world.counts["an automatic compaction"] += 1
+            known.append(revision)
 
     def replaced(self, keyspace: str, called: Instant) -> None:
         """Record the success of a call that has deleted or created a keyspace. All older ones of this name are gone."""

@@ -95,6 +95,7 @@ class Replay:
         self._reference: Final = Reference()
         self._sessions: Final[dict[int, Session]] = {}
         self._auth = AuthModel()
+        self._lacks_space: Final[dict[int, bool]] = {}  # The last alarm of each member.
         self._after: Final = [_Revisions(1, -1, self._auth)]  # The store's revisions after each entry, by index.
 
     def entry(self, entry: Entry, outcome: Outcome) -> Outcome:
@@ -114,6 +115,11 @@ class Replay:
         )
         self._after.append(_Revisions(reference.revision, reference.compacted, self._auth))
         return replace(outcome, changes=expected) if expected else outcome
+
+    @property
+    def compacted(self) -> int:
+        """The revision of the last compaction."""
+        return self._reference.compacted
 
     def revision_at(self, index: Index) -> int:
         """The store's revision after this entry."""
@@ -228,8 +234,17 @@ class Replay:
             for each in done.expired:
                 self._reference.end(each)
             return
+        if isinstance(command, commands.Alarm):
+            self._lacks_space[command.member] = command.raised
+        if done == error_messages.NO_SPACE and any(self._lacks_space.values()):
+            return
+        if isinstance(command, commands.ForServer) and self._auth.enabled:
+            caller, command = Caller("root", self._auth.revision), command.command
         if isinstance(command, commands.ForUser):
             caller, command = Caller(command.user, command.auth_revision), command.command
+        self._compare(caller, command, done)
+
+    def _compare(self, caller: Caller, command: commands.Command, done: commands.Reply) -> None:
         if isinstance(command, _AUTH + _MODELLED) and not isinstance(command, _UNCHECKED):
             refusal = self._auth.refusal(
                 caller.user, caller.revision, command, self._reference.states[self._reference.revision]

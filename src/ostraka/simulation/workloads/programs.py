@@ -44,6 +44,7 @@ class ClientPort:
         self._node: Final = node
         self._host: Final = host
         self._connections: Final[dict[ClientEnd, ServerConnection]] = {}
+        self._accepted: Final[dict[ClientEnd, None]] = {}  # Also those that the process has not seen yet.
         self._flushing: Final[set[ClientEnd]] = set()
         server = world.members[node].server
         assert server is not None, "its process runs"
@@ -58,16 +59,18 @@ class ClientPort:
     def end(self) -> None:
         """Break all connections: the process has died."""
         self._tunnels.end()
-        for connection in list(self._connections):
+        for connection in list(self._accepted):
             connection.closed_by_member("the member has died")
 
     def opened(self, connection: ClientEnd) -> None:
+        self._accepted[connection] = None
         self._post(partial(self._open, connection))
 
     def received(self, connection: ClientEnd, data: bytes) -> None:
         self._post(partial(self._feed, connection, data))
 
     def lost(self, connection: ClientEnd) -> None:
+        self._accepted.pop(connection, None)
         self._post(partial(self._lose, connection))
 
     def _post(self, callback: Callable[[], None]) -> None:
@@ -152,6 +155,7 @@ class Programs:
         self._disturbances = 0  # The number of faults of all programs.
         self._failure: BaseException | None = None
         self._over = False
+        self._token = ""  # For process 0, if the programs have enabled users.
 
     async def program(self, client: AsyncClient, number: int) -> None:
         """The program of one process. If it returns, it begins again. `number`: from 1."""
@@ -232,7 +236,7 @@ class Programs:
     async def _probe(self) -> None:
         while True:
             for node in self.world.serving_nodes if self.world.faults_ended else ():
-                async with AsyncClient([f"n{node}:2379"], timeout=0.5) as client:
+                async with AsyncClient([f"n{node}:2379"], timeout=0.5, token=self._token) as client:
                     try:
                         await self.probe(client)
                         self.served[node] = self.served.get(node, 0) + 1

@@ -15,6 +15,8 @@ from ostraka.simulation.cluster.simulation import Simulation
 
 T = TypeVar("T")
 
+PASSWORD: Final = "simulated"  # Of all users.
+
 Action = Callable[["Caller"], Awaitable[None]]
 """Makes a call, and records its answer. Raises the client's errors."""
 
@@ -34,16 +36,20 @@ def draw_weights(dice: Dice, actions: Sequence[T]) -> list[T]:
 class Clients(AsyncExitStack):
     """The clients of one process, which its callers share. They are created when needed, and closed at the end."""
 
-    def __init__(self, timeout: float) -> None:
-        """`timeout`: seconds for each call."""
+    def __init__(self, timeout: float, user: str) -> None:
+        """`timeout`: seconds for each call. `user`: "" in a run without users."""
         super().__init__()
+        self._user: Final = user
         self._timeout: Final = timeout
         self._clients: Final[dict[tuple[str, tuple[NodeId, ...]], AsyncClient]] = {}
 
     def get(self, keyspace: str, nodes: tuple[NodeId, ...]) -> AsyncClient:
         """The client of a keyspace, with these members as its endpoints."""
         if (keyspace, nodes) not in self._clients:
-            client = AsyncClient([f"n{each}:2379" for each in nodes], timeout=self._timeout, keyspace=keyspace)
+            endpoints, password = [f"n{each}:2379" for each in nodes], self._user and PASSWORD
+            client = AsyncClient(
+                endpoints, timeout=self._timeout, keyspace=keyspace, user=self._user, password=password
+            )
             self._clients[keyspace, nodes] = client
             self.push_async_callback(client.close)
         return self._clients[keyspace, nodes]

@@ -17,7 +17,10 @@ from ostraka.errors import OstrakaError
 from ostraka.model.ids import Dice, Instant, NodeId, roll
 from ostraka.model.machine import Outcome
 from ostraka.model.placement import DEFAULT_REPLICAS
+from ostraka.node.group import Group
+from ostraka.node.host import Host
 from ostraka.simulation.cluster.client_process import ClientProcess
+from ostraka.simulation.cluster.settings import draw_tasks
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import MIX_FAULTS, PlannedFault, draw_faults
 from ostraka.simulation.faults.faults import Fault
@@ -27,6 +30,10 @@ from ostraka.simulation.judges.keyspaces import DEFAULT, NEVER, KeyspaceJudge
 from ostraka.simulation.workloads.mix.buckets import BucketCalls
 from ostraka.simulation.workloads.mix.caller import Action, Caller, Clients, pick
 from ostraka.simulation.workloads.mix.keyspaces import DefaultCalls, KeyspaceCalls, ShardedCalls
+from ostraka.simulation.workloads.mix.lasting_faults import LastingPartition, alter_values
+from ostraka.simulation.workloads.mix.liveness import Liveness
+from ostraka.simulation.workloads.mix.plain_calls import PlainCalls
+from ostraka.simulation.workloads.mix.users import enable_users
 from ostraka.simulation.workloads.programs import CLIENT_FAULTS, Programs
 
 RETRY_PAUSE: Final = 0.05  # Seconds between two attempts of a call that must succeed.
@@ -64,6 +71,11 @@ class Mix(Programs):
         processes = 2 + roll(dice, 3)
         self.processes = min(processes, world.scenario.clients or processes)
         self._pause: Final = processes * pick(dice, (25, 50, 80))  # Maximum milliseconds between a program's calls.
+        self._root: Final = "root" if not world.consensus.signs and roll(dice, 2) else ""  # "": the run has no users.
+        self._plain: Final = PlainCalls(world, self._ports.get)
+        self._liveness: Final = Liveness(world, self._plain, (DEFAULT, *names))
+        self._watches_nodes = False  # True while new processes may get watches.
+        world.config.flags = draw_tasks(world.dice("tasks"), world.config.flags)
 
     # Before the faults.
 
@@ -89,15 +101,29 @@ class Mix(Programs):
             self._insist(keyspace.create, "keyspaces were created")
         if self._buckets is not None:
             self._buckets.set_up()
-        self._set_up_at = self.world.now
+        if self._root:
+            enable_users(self._plain, self._liveness.keyspaces)
+            self._token = self._plain.tokens[self._root]
+        self._set_up_at, self._watches_nodes = self.world.now, True
+        for node in self.world.all_nodes:
+            self._watch_sometimes(node)
 
     # During the faults.
+
+    def serve(self, node: NodeId, host: Host, group: Group) -> None:
+        super().serve(node, host, group)
+        self._watch_sometimes(node)
+
+    def _watch_sometimes(self, node: NodeId) -> None:
+        """Most nodes get no lasting watch, since the first watch of a keyspace takes a path of its own."""
+        if self._watches_nodes and roll(self.dice, 3) == 0:
+            self._liveness.watch(node, needs_leader=bool(roll(self.dice, 2)))
 
     async def program(self, client: AsyncClient, number: int) -> None:
         """Begin calls at random times, whether or not earlier ones have ended. So faults don't slow the load down."""
         idle: list[Caller] = []
         tasks: list[asyncio.Task[Caller]] = []
-        async with Clients(self._timeouts[number % 2]) as clients:
+        async with Clients(self._timeouts[number % 2], "app" if self._root and number == 3 else self._root) as clients:
             try:
                 while not self.world.faults_ended or tasks:
                     await asyncio.sleep(roll(self.dice, self._pause) / 1000)
@@ -137,12 +163,17 @@ class Mix(Programs):
 
     # After the faults.
 
+    def end(self) -> None:
+        super().end()
+        self._watches_nodes = False
+        self._liveness.check_after_faults()
+
     def check(self) -> None:
         """Check that all features serve their clients again, and that all answers were right."""
         world = self.world
         for keyspace in self._keyspaces:
             self._insist(keyspace.watch_all, "watches have all events")
-            for node in sorted({*world.member_churn.members.voters, *world.data_nodes.ids} - world.traitors):
+            for node in self._plain.nodes:
                 self._insist(keyspace.read_all, "nodes have answered a read", node)
         world.wait_until(self._judge.is_complete, "transactions have ended")
         self._judge.verdict()
@@ -151,6 +182,14 @@ class Mix(Programs):
             self._insist(self._buckets.read_all, "values were read")
             self._buckets.judge(operations(self._buckets.history))
             self._insist(self._buckets.take_all, "bounded counters could be emptied")
+        self._check_lasting_fault()
+
+    def _check_lasting_fault(self) -> None:
+        world = self.world
+        if world.config.flags.corruption_checks.interval:
+            alter_values(world, world.dice("altered values"))
+        elif len(world.all_nodes) > 1 and self._keyspaces and not world.consensus.signs:
+            LastingPartition(world, self._plain, self._liveness).run()
 
     def _insist(self, action: Action, what: str, node: NodeId = 0) -> None:
         """Repeat a call in a process without faults, until it succeeds. `what`: for `World.wait_until`."""
@@ -158,7 +197,7 @@ class Mix(Programs):
         ended: list[BaseException | None] = []
 
         async def repeat() -> None:
-            async with Clients(2.0) as clients:
+            async with Clients(2.0, self._root) as clients:
                 caller = Caller(world, "operator", clients, node)
                 while True:
                     self._next_call(caller)

@@ -84,6 +84,11 @@ class CatalogFollower:
         self._meta, self._epoch, self._is_recovering = applied, applied.epoch, recovering_log
         return self
 
+    @property
+    def current_to(self) -> Index:
+        """The last entry of the members' log that the copy is known to reflect."""
+        return self._meta.index
+
     def status(self) -> Status:
         own, index, members = self._host.identity.member, self._meta.index, self._meta.members
         if (group := self._host.groups.get(DEFAULT_GROUP)) is not None:

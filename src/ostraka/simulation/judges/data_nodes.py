@@ -19,6 +19,7 @@ from ostraka.database.commands import (
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, Duration, Index, NodeId, roll
 from ostraka.model.requests import Request
+from ostraka.node.catalog.follower import CatalogFollower
 from ostraka.node.group import Group
 from ostraka.simulation.cluster.base import BaseCluster
 from ostraka.simulation.judges.judge import Judge
@@ -82,7 +83,7 @@ class DataNodes:
 
     def check_copy(self, node: NodeId, group: Group) -> None:
         """Check the catalog of a data node."""
-        version = group.status().applied
+        version = _version(group)
         expected = self._catalogs.get(version)
         assert expected in (None, catalog.rows(group.table)), f"n{node} has a wrong catalog of version {version}"
 
@@ -104,10 +105,15 @@ class DataNodes:
     def _request(self, node: NodeId, group: Group, decided: Index) -> None:
         def answered(reply: bytes | None, error: OstrakaError | None) -> None:
             if error is None:
-                assert group.status().applied >= decided, f"n{node} reads a catalog without entry {decided}"
+                assert _version(group) >= decided, f"n{node} reads a catalog without entry {decided}"
                 self.check_copy(node, group)
                 self._world.counts["a request of a data node"] += 1
 
         group.read_index(partial(answered, None))
         unique = Request(encode(TokenRenew((b"%d" % self._dice.getrandbits(64),))))
         self._judge.effects.propose(group, unique, answered)
+
+
+def _version(group: Group) -> Index:
+    assert isinstance(group.engine, CatalogFollower), "it is the group of a data node"
+    return group.engine.current_to

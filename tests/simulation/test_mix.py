@@ -12,8 +12,10 @@ import pytest
 
 from ostraka.consensus.engines import ENGINES
 from ostraka.model.ids import SECOND
-from ostraka.simulation.cluster.world import World
+from ostraka.simulation.cluster.world import SeedFailed, World
+from ostraka.simulation.faults.faults import LowSpace, Restarts
 from ostraka.simulation.tools.trace import Digest
+from ostraka.simulation.workloads.mix import liveness
 from ostraka.simulation.workloads.programs import Programs
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 20
@@ -33,9 +35,27 @@ def test_all_features_keep_their_promises_together(engine, seeds):
     assert not [what for what in wanted if not counts[what]], counts
 
 
+def test_the_nodes_run_all_their_tasks():
+    unseen = {"an automatic compaction", "a regular backup", "a handover", "put: NoSpace", "a deleted user"}
+    unseen |= {"a replica with altered values", "a judged watch that has ended", "a lease in a lasting partition"}
+    for seed in range(200):
+        world = World(seed, workload="mix", nodes=3, clients=1, faults=[Restarts, LowSpace])
+        if unseen and world.workload._buckets is None:  # Buckets take most of the time.
+            world.run()
+            unseen -= set(+world.counts)
+    assert not unseen
+
+
+def test_a_node_that_always_claims_to_be_ready_is_found(monkeypatch):
+    monkeypatch.setattr(liveness, "confirm_node", lambda member, done: done(""))
+    with pytest.raises(SeedFailed, match="are ready, but answer no read"):
+        for seed in range(5, 40):
+            World(seed, workload="mix", nodes=3, calls=1, faults=[]).run()
+
+
 def test_a_seed_repeats_its_run_with_and_without_a_trace():
     digests = Digest(), Digest()
-    worlds = [World(4, workload="mix", calls=100, faults=[], sink=sink) for sink in (*digests, None)]
+    worlds = [World(3, workload="mix", calls=100, faults=[], sink=sink) for sink in (*digests, None)]
     for world in worlds:
         world.run()
     assert str(digests[0]) == str(digests[1])

@@ -218,8 +218,7 @@ class KeyspaceJudge:
             executed.append(changes)
             history.add(changes)
             history.locked_since[group.id] = min([each.start for each in group.query(ListPrepared())], default=NEVER)
-            if is_ledger:
-                self._note_compaction(history.name, group.query(ListHeldRanges()).compacted)
+            self._note_compaction(history.name, group.query(ListHeldRanges()).compacted)
             if is_ledger and group.query(ReadClock()).permissions == CLOSED:
                 self._closed.add(history.number)
         first = executed[entry.index - 1]

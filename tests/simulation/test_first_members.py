@@ -31,6 +31,8 @@ class LateInitialMember(Fault):
     def _replace(self, world: World) -> None:
         """Replace the members in `REPLACED` one after the other."""
         now = world.member_churn.members
+        for node in world.nodes:  # The simulator leaves some added members down, and then none could be promoted.
+            world.boot(node)
         if remaining := sorted(REPLACED.intersection(now.everyone())):
             if world.consensus.signs:
                 self._request_from_all(world, remaining[0])

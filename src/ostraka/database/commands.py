@@ -1136,11 +1136,7 @@ _NodeCommand = AddNode | UpdateNode | SetNodeState | SetForked | SetKeyspaceUrls
 _BucketCommand = CreateBucket | DeleteBucket | ChangeRing | SetSessionKey
 _TokenCommand = TokenCreate | TokenRenew | TokenExpire
 _LeaseReply = LeaseGranted | LeaseRevoked | LeaseRenewed | LeaseExpired | LeaseTimeLeft
-
-encode: Final = msgspec.msgpack.Encoder().encode
-"""Encodes a command or reply."""
-
-decode_command: Final[Callable[[bytes], Command]] = msgspec.msgpack.Decoder(
+AnyCommand = (
     _KeyCommand
     | _LeaseCommand
     | _MemberCommand
@@ -1160,7 +1156,12 @@ decode_command: Final[Callable[[bytes], Command]] = msgspec.msgpack.Decoder(
     | PlacementCommand
     | _BucketCommand
     | Calls
-).decode
+)
+
+encode: Final = msgspec.msgpack.Encoder().encode
+"""Encodes a command or reply."""
+
+decode_command: Final[Callable[[bytes], Command]] = msgspec.msgpack.Decoder(AnyCommand).decode
 """Decodes a command. Raises `msgspec.DecodeError` or `UnicodeDecodeError` for invalid bytes, and `RecursionError` for
 transactions that are nested far deeper than `txn` allows. The exact depth depends on the caller's own stack.
 """

@@ -128,10 +128,14 @@ def is_overdue(replica: Replica) -> bool:
 
 
 def has_caught_up(replica: Replica, nodes: Iterable[NodeId]) -> bool:
-    """True if these members have executed everything up to the last stable checkpoint, by their own reports."""
+    """True if these members have executed everything up to the last stable checkpoint, by their own reports.
+
+    Learners get their entries with the heartbeats. Under load, the state of two heartbeats ago must therefore do.
+    """
+    needed = min(replica.low, replica.reports.before) if replica.reports.before >= 0 else replica.low
+    needed = max(needed, replica.configuration.since)
     return all(
-        node in replica.reports.latest and replica.reports.latest[node].executed >= replica.low
-        for node in sorted(nodes)
+        node in replica.reports.latest and replica.reports.latest[node].executed >= needed for node in sorted(nodes)
     )
 
 

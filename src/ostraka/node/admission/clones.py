@@ -66,7 +66,7 @@ class Clones:
         if linked.rival == greeting.life and None not in (linked.is_at_url, greeting.is_at_url):
             if (not greeting.is_at_url, now - greeting.age) < (not linked.is_at_url, linked.started_at):
                 return Objection.NONE  # The clone was here first. It loses its link, and is told when it calls again.
-            self._report(peer, greeting.name)
+            self._report(peer, f"{peer:x}" if self._byzantine else greeting.name)
             return Objection.CLONE
         if now >= linked.probed_at.setdefault(greeting.life, now) + PROBE_TIMEOUT:
             return Objection.NONE

@@ -16,6 +16,8 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from ostraka.database.cluster import lineage, nodes
 from ostraka.database.commands import SetForked, encode
 from ostraka.errors import OstrakaError
@@ -63,7 +65,7 @@ class Strangers:
 
     def add(self, peer: NodeId, greeting: Greeting, objection: Objection) -> None:
         if self._catalog.byzantine:  # The peer may lie. So it must count for no more than a member that is down.
-            objection = Objection.OTHER_CLUSTER
+            objection, greeting = Objection.OTHER_CLUSTER, replace(greeting, name=f"a caller with the id {peer:x}")
         known = self._met.get(peer)
         is_rival = objection is Objection.FOREIGN and greeting.leads and not self._host.links.directory.address_of(peer)
         is_rival = (is_rival and peer not in self._host.links.directory.removed) or bool(known and known.is_rival)

@@ -262,9 +262,13 @@ class MemberLifecycle:
         """Check the members now, and then in each interval."""
         if self.host.stopped:
             return
-        self.host.clock.call_at(self.host.clock.now() + self._interval, self.start)
+        # PBFT's first primary needs no election. With a blank disk, it might propose its first entry a second time.
+        waits = self.group.byzantine and self.directory.probation is not None and self.group.status().role == "leader"
+        interval = self.group.engine.settings.heartbeat if waits else self._interval
+        self.host.clock.call_at(self.host.clock.now() + interval, self.start)
         self.host.links.ask_to_check_disk()
-        self._look()
+        if not waits:
+            self._look()
 
     def announce_version(self) -> None:
         """Announce this member's version at once, instead of at the next regular look."""

@@ -26,6 +26,7 @@ from ostraka.server.services.cluster.member_changes import (
     MemberChange,
     MemberPromote,
     MemberRemove,
+    MemberReplace,
     MemberUpdate,
 )
 from ostraka.simulation.cluster.base import BaseCluster
@@ -141,7 +142,7 @@ class MemberChurn:
         node = members.everyone()[roll(dice, len(members.everyone()))]
         min_voters = max(MIN_MEMBERS, 3 * len({abs(traitor) for traitor in world.traitors}) + 1)
         create: Callable[..., MemberChange]
-        match roll(dice, 4):
+        match choice := roll(dice, 5):
             case 0 if members.learners:
                 create = partial(_promote, members.learners[0])
             case 1 if len(members.voters) > min_voters:
@@ -152,7 +153,7 @@ class MemberChurn:
                 new = self._new_id()
                 urls = (peer_url(new),)
                 world.config.keys_of[signer_id(urls, key_of(new))] = new
-                create = partial(_add, urls, key_of(new))
+                create = partial(_swap, node, urls, key_of(new)) if choice == 4 else partial(_add, urls, key_of(new))
             case _:
                 return
         for asked in world.nodes:
@@ -234,6 +235,10 @@ class MemberChurn:
 
 def _add(urls: tuple[str, ...], key: bytes, host: Host, group: Group, answer: Answer) -> MemberChange:
     return MemberAddWithKey(host, group, urls, key, answer)
+
+
+def _swap(old: NodeId, urls: tuple[str, ...], key: bytes, host: Host, group: Group, answer: Answer) -> MemberChange:
+    return MemberReplace(host, group, f"{old:x}", urls, key, answer)
 
 
 def _remove(node: NodeId, host: Host, group: Group, answer: Answer) -> MemberChange:

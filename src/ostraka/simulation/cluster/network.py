@@ -217,6 +217,10 @@ class SimulatedNetwork:
             if -to in self._endpoints:
                 self._transmit((sender, -to), each, channel)
 
+    def transmit_unaltered(self, link: Link, frame: bytes) -> None:
+        """Send a traitor's own invention, which other faults might not be able to decode."""
+        self._transmit(link, frame, Channel.CONSENSUS)
+
     def _transmit(self, link: Link, frame: bytes, channel: Channel) -> None:
         self._frames += 1
         chosen = self._frames in self.chosen_losses

@@ -92,8 +92,9 @@ class Simulation(BaseCluster):
     def turned(self, member: SimulatedMember) -> None:
         """Check that a member with an empty disk takes no part in the consensus, and that no alarm is false."""
         if member.host is not None and self.judge.has_one_history:
+            alarms = ALARMS[1:] if self.traitors else ALARMS  # A traitor can call itself a stranger.
             alarm = member.host.suspension or [
-                each for key, each in member.host.problems.items() if key.startswith(ALARMS)
+                each for key, each in member.host.problems.items() if key.startswith(alarms)
             ]
             assert not alarm, f"n{member.node} raises a false alarm: {alarm}"
         if member.group is not None:

@@ -125,7 +125,10 @@ class World(Simulation):
         changes = any(isinstance(fault, MemberChanges) for fault in self.faults)
         copies = 2 * settings.phase2_quorum - 1 if settings.phase2_quorum else nodes
         is_placed = self.scenario.data_nodes or getattr(self.workload, "places_replicas", False)
-        copies = copies if self.consensus.can_recover_log and not self.consensus.signs and not changes else 0
+        if self.consensus.signs:  # A damaged member counts among the f faulty ones.
+            has_traitors = min_nodes([type(each) for each in self.faults], self.consensus) > 1
+            copies = 0 if has_traitors or nodes < 4 else 2 * ((nodes - 1) // 3) + 1
+        copies = copies if self.consensus.can_recover_log and not changes else 0
         return DamageLimits(min(copies, 3) if is_placed else copies, copies)  # A placed group has three replicas.
 
     def _draw_faults(self, nodes: int) -> list[PlannedFault]:

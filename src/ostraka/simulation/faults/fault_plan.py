@@ -15,6 +15,7 @@ from ostraka.model.ids import Dice, roll
 from ostraka.simulation.faults import data_loss, faults, link_faults
 from ostraka.simulation.faults.faults import FORMER_NAMES, Fault, dice_name
 from ostraka.simulation.faults.faulty_clients import FaultyClients
+from ostraka.simulation.faults.faulty_nodes import NODE_ATTACKS
 from ostraka.simulation.faults.mishaps import MISHAPS
 from ostraka.simulation.faults.node_changes import NodeChanges
 from ostraka.simulation.faults.replica_moves import ReplicaMoves
@@ -81,7 +82,7 @@ def _hyphenated(name: str) -> str:
 STANDARD_FAULTS: Final = {name_of(kind): kind for kind in (*COMMON_FAULTS, *STORAGE_FAULTS)}
 """Faults that all built-in engines tolerate, by command-line name."""
 
-BYZANTINE_FAULTS: Final[tuple[type[Fault], ...]] = (*TRAITOR_FAULTS, SignedLies, FaultyClients)
+BYZANTINE_FAULTS: Final[tuple[type[Fault], ...]] = (*TRAITOR_FAULTS, SignedLies, *NODE_ATTACKS, FaultyClients)
 """Byzantine faults. They require an engine like PBFT, and a cluster of four members or more."""
 
 MIX_FAULTS: Final[tuple[type[Fault], ...]] = (
@@ -128,6 +129,7 @@ def parse_fault(text: str) -> PlannedFault:
 
 def drawable_faults(consensus: Consensus, nodes: int, seed: int) -> tuple[type[Fault], ...]:
     """The kinds of faults that a run may draw."""
+    # Nearly all runs of PBFT have f traitors, which leaves no room for a damaged member.
     kinds = (*COMMON_FAULTS, *STORAGE_FAULTS) if consensus.can_recover_log and not consensus.signs else COMMON_FAULTS
     if consensus.signs and nodes > 3:
         kinds = (*kinds, *BYZANTINE_FAULTS)
@@ -156,7 +158,7 @@ def as_planned(wanted: type[Fault] | PlannedFault) -> PlannedFault:
 
 def min_nodes(plans: Sequence[type[Fault] | PlannedFault], consensus: Consensus) -> int:
     """The minimum cluster size for these faults. Traitors must be a minority, and with PBFT less than a third."""
-    if not any(issubclass(as_planned(each).kind, (*TRAITOR_FAULTS, SignedLies)) for each in plans):
+    if not any(issubclass(as_planned(each).kind, (*TRAITOR_FAULTS, SignedLies, *NODE_ATTACKS)) for each in plans):
         return 1
     return 4 if consensus.signs else 3
 

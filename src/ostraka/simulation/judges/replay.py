@@ -229,6 +229,8 @@ class Replay:
         is_early = isinstance(command, commands.CommitTransaction) and self._auth.version < commands.VERSION_12
         if is_early and done == error_messages.UNKNOWN_COMMAND:
             return  # A member of a PBFT cluster is too old.
+        if self._byzantine and done == error_messages.NOT_WITH_PBFT and not isinstance(command, _MODELLED):
+            return
         if self._has_witnesses and isinstance(done, commands.LeaseExpired):
             # Cluster time says nothing here. The workloads check by real time that no lease ends early.
             for each in done.expired:

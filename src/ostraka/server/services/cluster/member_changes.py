@@ -87,8 +87,8 @@ URL_OF_ANOTHER_NODE: Final[Refusal] = (
 UNHEALTHY: Final[Refusal] = (Status.UNAVAILABLE, "etcdserver: unhealthy cluster")
 NO_REPLACEMENT: Final[Refusal] = (
     Status.FAILED_PRECONDITION,
-    "ostraka: one change replaces a member only with PBFT, after all voters have run this version: use `ostraka member "
-    "add` and `ostraka member remove`, with PBFT under another peer URL; nothing was done",
+    "ostraka: one change replaces a member only with PBFT and four voters or more that have all run this version: use "
+    "`ostraka member add` and `ostraka member remove`, with PBFT under another peer URL; nothing was done",
 )
 UNCLEAR_MEMBER: Final[Refusal] = (
     Status.NOT_FOUND,
@@ -337,6 +337,8 @@ class MemberReplace(MemberAddWithKey):
         if _is_taken(self.host, replace(view, addresses=others), self.peer_urls):
             return PEER_URLS_EXIST
         has_quorum = view.quorum(self.target(view).voters)(self.host.connected | {self.host.identity.member})
+        if len(view.configuration.voters) < MIN_BYZANTINE_VOTERS:
+            return NO_REPLACEMENT
         return None if has_quorum else UNHEALTHY
 
     def is_done(self, view: MembershipView) -> bool:

@@ -1,0 +1,138 @@
+"""Traitors that attack the whole node, and not only its engine: by frames, handshakes, commands and their clocks.
+
+The judges check that correct members keep running with equal states. The workloads check leases, permissions and
+answers.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Final, get_args
+
+import msgspec
+
+from ostraka.database import commands
+from ostraka.database.commands import VERSION_13, ListLeases, ReadStatus, encode
+from ostraka.errors import Corruption, WrongIdentity
+from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND, NodeId, roll
+from ostraka.model.requests import Request
+from ostraka.node.group import Group
+from ostraka.server.monitoring.records import Report
+from ostraka.simulation.cluster.member import SimulatedMember
+from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.faults.arbitrary import arbitrary
+from ostraka.simulation.faults.faults import Fault, RecurringFault
+from ostraka.simulation.faults.traitors import traitors_of
+from ostraka.transport import wire
+
+_OF_CLIENTS: Final = (*get_args(commands.ClientCommand), commands.LeaseRenew, commands.Calls)
+"""Without users, every client may send these commands."""
+
+
+class NodeAttack(RecurringFault):
+    """The base of these faults: each running traitor acts in a turn of its own process."""
+
+    mean_interval = 100 * MILLISECOND
+
+    def begin(self, world: Simulation) -> None:
+        if not self.occurrences:
+            traitors_of(world)
+            world.judge.on_turn.append(partial(_check_running, world))
+        super().begin(world)
+
+    def inject(self, world: Simulation) -> None:
+        for member in [world.members[node] for node in sorted(world.traitors)]:
+            if member.group is not None:
+                world.counts[self.name] += 1
+                member.post(partial(self.attack, world, member, member.group))
+
+    def attack(self, world: Simulation, traitor: SimulatedMember, group: Group) -> None:
+        raise NotImplementedError
+
+
+def _check_running(world: Simulation, node: NodeId) -> None:
+    """Check that no traitor stops a correct member. `MemberChurn` checks the removals."""
+    host = world.members[node].host
+    failure = None if host is None else host.failed
+    assert not isinstance(failure, WrongIdentity | Corruption), f"n{node} was stopped: {failure}"
+
+
+class FalseFrames(NodeAttack):
+    """Traitors send frames of every kind, with arbitrary content: also reports, and the engine's messages."""
+
+    name = "a member sends arbitrary frames"
+
+    def attack(self, world: Simulation, traitor: SimulatedMember, group: Group) -> None:
+        kinds: tuple[Any, ...] = wire.AnyFrame, wire.AnyFrame, wire.ConsensusMessage, wire.Report
+        for kind in kinds:
+            frame = arbitrary(kind, self._dice)
+            fields: dict[str, Any] = {"group": DEFAULT_GROUP} if hasattr(frame, "group") else {}
+            if isinstance(frame, wire.ConsensusMessage):
+                fields["message"] = arbitrary(world.consensus.message, self._dice)
+            elif isinstance(frame, wire.Report):
+                fields["content"] = encode(arbitrary(Report, self._dice))
+            data = wire.encode(msgspec.structs.replace(frame, **fields))
+            for node in world.nodes:
+                world.network.transmit_unaltered((traitor.node, node), data)
+
+
+class FalseHandshakes(NodeAttack):
+    """Traitors tell the others that they were removed, have a wrong disk, are clones, or have another history."""
+
+    name = "a member lies in its handshakes"
+
+    def attack(self, world: Simulation, traitor: SimulatedMember, group: Group) -> None:
+        victim = world.members[self._pick(world.nodes)]
+        if victim.group is None or (gate := victim.endpoint.gate) is None:
+            return
+        victim.endpoint.refused_by(traitor.endpoint, ("", "another disk is registered")[roll(self._dice, 2)])
+        greeting = arbitrary(wire.Greeting, self._dice)
+
+        def greet(objection: wire.Objection) -> None:
+            gate.objection(traitor.id, traitor.disk_id, greeting)
+            gate.refused(traitor.id, greeting, objection)
+
+        victim.post(partial(greet, arbitrary(wire.Objection, self._dice)))
+
+
+class FalseCommands(NodeAttack):
+    """Traitors submit the commands of members, with arbitrary content."""
+
+    name = "a member submits arbitrary commands"
+
+    def attack(self, world: Simulation, traitor: SimulatedMember, group: Group) -> None:
+        for _ in range(8 * _is_upgraded(group)):
+            command = arbitrary(commands.AnyCommand, self._dice)
+            if not isinstance(command, _OF_CLIENTS):
+                submit(group, command)
+
+
+class FalseClocks(NodeAttack):
+    """The clocks of traitors jump ahead, mostly by less than backups notice. They claim that all leases are over."""
+
+    name = "a member's clock runs away"
+
+    def attack(self, world: Simulation, traitor: SimulatedMember, group: Group) -> None:
+        if _is_upgraded(group):
+            step = world.config.settings.election_timeout
+            traitor.computer.jump(roll(self._dice, step) if roll(self._dice, 50) else 11 * SECOND)
+            leases = group.query(ListLeases()).ids
+            submit(group, commands.LeaseExpire(leases))
+            submit(group, commands.LeasesOver(leases, 1 << 62))
+
+
+def _is_upgraded(group: Group) -> bool:
+    """Before this version, leases and alarms trust single members."""
+    return bool(group.query(ReadStatus()).cluster_version >= VERSION_13)
+
+
+def submit(group: Group, command: commands.Command) -> None:
+    """Propose a command in the name of the group's member, unless no member could decode it."""
+    try:
+        commands.decode_command(payload := encode(command))
+    except msgspec.DecodeError:
+        return
+    group.propose(Request(payload), lambda reply, error: None)
+
+
+NODE_ATTACKS: Final[tuple[type[Fault], ...]] = (FalseFrames, FalseHandshakes, FalseCommands, FalseClocks)

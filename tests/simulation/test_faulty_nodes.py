@@ -1,0 +1,21 @@
+"""PBFT with a traitor that attacks the whole node, and with damaged disks."""
+
+from __future__ import annotations
+
+from ostraka.consensus.pbft import PBFT
+from ostraka.model.ids import SECOND
+from ostraka.simulation.cluster.world import World
+from ostraka.simulation.faults.data_loss import BitRot, LostDisks, RottenTables
+from ostraka.simulation.faults.faulty_nodes import NODE_ATTACKS
+
+
+def test_a_faulty_node_stops_no_member_and_ends_no_lease():
+    world = World(1, consensus=PBFT, nodes=4, workload="locks", faults=NODE_ATTACKS)
+    world.run(SECOND)
+    assert all(world.counts[each.name] for each in NODE_ATTACKS) and world.counts["a lease expired"]
+
+
+def test_a_damaged_member_heals_without_contradicting_itself():
+    world = World(0, consensus=PBFT, nodes=4, workload="locks", faults=[BitRot, RottenTables, LostDisks])
+    world.run()
+    assert world.counts["damage repaired"]

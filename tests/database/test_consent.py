@@ -5,7 +5,6 @@ from __future__ import annotations
 from random import Random
 
 import pytest
-from msgspec import inspect
 
 from ostraka.database import commands as c
 from ostraka.database import digest, error_messages, results
@@ -18,9 +17,9 @@ from ostraka.database.state import RESTORED_KEY
 from ostraka.errors import NewerFormat
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Batch, Entry, Kind, Members, Request, pack
+from ostraka.simulation.faults.arbitrary import arbitrary
 
 from .dict_table import DictTable
-from .test_signed_commands import any_value
 
 LEARNER = 5
 RISE = c.ClusterVersion(c.COMMAND_VERSION)
@@ -138,7 +137,7 @@ def test_an_automatic_compaction_keeps_what_all_correct_members_keep():
 
 
 def test_no_command_of_one_member_changes_the_cluster_or_another_member():
-    four, dice, commands = Four(), Random(1), inspect.type_info(c.decode_command.__self__.type)
+    four, dice = Four(), Random(1)
 
     def catalog():
         queries = c.ListKeyspaces(), c.ListBuckets(), c.ListPlacements(), *map(c.FindNode, (2, 3, 4))
@@ -147,7 +146,7 @@ def test_no_command_of_one_member_changes_the_cluster_or_another_member():
 
     before = catalog()
     for _ in range(3000):
-        four.do(1, any_value(commands, dice))
+        four.do(1, arbitrary(c.AnyCommand, dice))
     assert catalog() == before
     assert four.do(1, c.UpdateMember(1, ("x" * 10_000,))) == error_messages.RECORD_TOO_LARGE
 

@@ -6,13 +6,10 @@ import re
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from ostraka.api import etcd
 from ostraka.client import Client
 from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import SERVE, Cluster
-from tests.conftest import CONSENSUS
 from tests.process.recorder import until
 
 from .test_against_etcd import ETCD
@@ -66,7 +63,6 @@ def results(client: Client) -> list[str]:
     return found
 
 
-@pytest.mark.skipif(CONSENSUS == "pbft", reason="clients of PBFT clusters can't raise alarms")
 def test_alarms_have_the_same_effects(tmp_path: Path) -> None:
     with (
         Cluster(tmp_path / "ours", 1, command=SERVE) as ours,

@@ -172,9 +172,8 @@ def wait_until(condition: Callable[[], bool], what: str) -> None:
 
 
 def await_newest_version(cluster: Cluster) -> None:
-    if cluster.consensus != "pbft":  # Its clusters stay at version 1.
-        event = f"the cluster uses version {COMMAND_VERSION} of the commands"
-        wait_until(lambda: any(event in node.output() for node in cluster.nodes), event)
+    event = f"the cluster uses version {COMMAND_VERSION} of the commands"
+    wait_until(lambda: any(event in node.output() for node in cluster.nodes), event)
 
 
 def move_to_data_nodes(cluster: Cluster) -> None:

@@ -53,7 +53,7 @@ from ostraka.server.tasks.corruption_check import CorruptionCheck
 from ostraka.server.tasks.deletion_sweeper import DeletionSweeper
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor
 from ostraka.server.tasks.early_compaction import EarlyCompaction
-from ostraka.server.tasks.faulty_members import FaultyMembers
+from ostraka.server.tasks.faulty_members import FaultyMembers, stored_culprits
 from ostraka.server.tasks.lease_expiry import LeaseExpiry
 from ostraka.server.tasks.member_lifecycle import (
     MemberLifecycle,
@@ -101,6 +101,7 @@ class ServerNode:
         self._platform: Final = platform
         self._description: Final = describe(config, identity.member, identity.disk, birth.machine, platform.version)
         self._directory: Directory
+        self._culprits: Final = stored_culprits(disk, platform.say) if config.engine.signs else []
         self.host: Final = Host(
             identity=identity,
             clock=clock,
@@ -288,7 +289,7 @@ class ServerNode:
         compaction = AutoCompaction(member, config.retention, config.inherits_retention)
         compaction.start()
         if self.group.byzantine:
-            FaultyMembers(self.host, self.group).start()
+            FaultyMembers(self.host, self.group, self._culprits).start()
         self.corruption_check.start()
         disk = DiskSpaceMonitor(member, platform.free_bytes, platform.reserves, platform.scale)
         disk.on_checked.append(EarlyCompaction(member, disk, compaction.is_default).check)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -12,24 +13,31 @@ from ostraka.model.ids import SECOND, Duration, NodeId
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
+from ostraka.storage.disk import Files
 from ostraka.storage.evidence import read_proofs
 
 UPGRADE_TIME: Final[Duration] = 600 * SECOND
 """The time after its start for which a member takes an older command version for an upgrade in progress."""
 
 
+def stored_culprits(disk: Files, say: Callable[[str], None]) -> list[NodeId]:
+    """The members that earlier processes have convicted. Call this before the log changes the directory."""
+    try:
+        return [each.culprit for each in read_proofs(disk)]
+    except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
+        say(f"the stored proofs against other members can't be read, and are ignored: {error}")
+        return []
+
+
 class FaultyMembers:
     """Reports each such member, also after a restart, until it has left the cluster."""
 
-    def __init__(self, host: Host, group: Group) -> None:
+    def __init__(self, host: Host, group: Group, stored: list[NodeId]) -> None:
         self._host: Final = host
         self._group: Final = group
         self._started_at: Final = host.clock.now()
-        try:
-            group.signer.convicted.update([each.culprit for each in read_proofs(host.disk)])
-        except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
-            host.say(f"the stored proofs against other members can't be read, and are ignored: {error}")
-        self._announced: Final = set(group.signer.convicted)
+        self._announced: Final = set(stored)
+        group.signer.convicted.update(stored)
 
     def start(self) -> None:
         """Check now, and then each second."""

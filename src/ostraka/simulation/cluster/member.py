@@ -9,6 +9,7 @@ from typing import Final, NoReturn, Protocol
 
 import msgspec
 
+from ostraka.backup.whole.schedule import BackupRecord
 from ostraka.database.commands import COMMAND_VERSION, Node
 from ostraka.database.machine import MakeApplication
 from ostraka.errors import Corruption, NewerFormat, Removed, StorageError, WrongIdentity
@@ -23,8 +24,6 @@ from ostraka.server.assembly.node import ServerNode
 from ostraka.server.assembly.platform import Platform
 from ostraka.server.data_nodes.joining import describe
 from ostraka.server.process.config import ServerConfig
-from ostraka.server.rpc.member import Member
-from ostraka.server.tasks.backup_schedule import BackupEnded
 from ostraka.simulation.cluster.computer import Computer, Crashed, EventQueue
 from ostraka.simulation.cluster.database import NEXT_VERSION
 from ostraka.simulation.cluster.disk import SimulatedDisk
@@ -83,6 +82,7 @@ class SimulatedMember:
         self.table_is_damaged = False  # True: the next process detects the damage, and starts with an empty table.
         self.low_space_until = 0  # Until then, the disk has less free space than the node wants to keep.
         self.skew = _draw_skew(world.dice(f"time of day of n{node}"))
+        self.backups: Final = SimulatedBackups(self.computer, world.dice(f"backups of n{node}"))
         self.endpoint: Endpoint  # The network of the last process.
         self.server: ServerNode | None = None  # The node of the running process. The next attributes are its parts.
         self.group: Group | None = None
@@ -262,6 +262,8 @@ class SimulatedPlatform(Platform):
         self.version, self.make_application = member.version, world.make_application
         self.flush_policy, self.watch_limits = config.flush_policy, config.watch_limits
         self.start_backup = self._start_backup
+        if config.flags.backups.directory and member.is_member:
+            self.backup_saver = member.backups
         if config.consensus.signs:
             self.signer = FakeSigner(config.keys_of.get(member.id, member.id))
 
@@ -281,16 +283,30 @@ class SimulatedPlatform(Platform):
     def record_removal(self, reason: str) -> None:
         self._member.removed = True
 
-    def save_backups(self, member: Member, done: BackupEnded) -> None:
-        """Only the schedule is simulated: a backup takes some time, and may fail."""
-        has_failed, pause = roll(self.secrets, 4) == 0, self._world.config.flags.backups.interval
-        self._world.counts["a regular backup"] += 1
-        self._member.computer.after(roll(self.secrets, pause), partial(done, pause, has_failed))
-
     def _start_backup(
         self, on_data: Callable[[bytes], None], on_end: Callable[[str], None], keyspace: Sequence[int] = ()
     ) -> NoReturn:
         raise AssertionError(f"n{self._member.node} sends a backup, but only deleted users ask for one in a simulation")
+
+
+class SimulatedBackups:
+    """Regular backups without contents: each takes some time, and may fail. Implements `BackupSaver`."""
+
+    def __init__(self, computer: Computer, dice: Random) -> None:
+        self._computer: Final = computer
+        self._dice: Final = dice
+        self._record = BackupRecord("")
+
+    def record(self) -> BackupRecord:
+        return self._record
+
+    def save(self, time: float, heard: list[str], done: Callable[[str, str], None]) -> None:
+        def saved() -> None:
+            self._record = BackupRecord("", saved_at=time)
+            done("", "without contents")
+
+        self._computer.count("a regular backup")
+        self._computer.after(roll(self._dice, SECOND), saved if roll(self._dice, 4) else partial(done, "by chance", ""))
 
 
 def birth_of(node: NodeId, members: Sequence[NodeId], config: ClusterConfig) -> Birth:

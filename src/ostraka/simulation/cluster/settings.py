@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
@@ -86,7 +85,7 @@ def draw_settings(dice: Dice, dice_for: Callable[[str], Dice], acceptors: int) -
 def draw_tasks(dice: Dice, flags: SimulatedFlags) -> SimulatedFlags:
     """Draw flags with which the nodes' rare tasks run about once a second."""
     if roll(dice, 3) == 0:
-        flags = replace(flags, backups=BackupSettings(Path("backups"), SECOND))
+        flags = replace(flags, backups=BackupSettings("backups", SECOND))
     if flags.engine.signs:  # Its checkpoints compare the states, and `Replay` lacks its votes on compactions.
         return replace(flags, retention=Retention())
     if roll(dice, 3) == 0:

@@ -55,13 +55,16 @@ class Liveness:
         self._watches.clear()
 
     def check_after_faults(self) -> None:
-        """Check the watches that have lived through the faults, and that all nodes become ready and serve."""
+        """Check the watches that have lived through the faults, that all nodes serve, and that backups go on."""
         self.wait_for_watches()
         put = etcd.PutRequest(key=MARKER)
         puts = {name: self._calls.insist("KV/Put", put, name, done=[Status.NOT_FOUND]) for name in self.keyspaces}
         self.check_watches({name: done.header.revision for name, done in puts.items() if done is not None})
         self._world.wait_until(lambda: self._ready(self._calls.nodes) == self._calls.nodes, "nodes are ready")
         self.check_ready_nodes()
+        if self._world.config.flags.backups.directory:
+            counts, before = self._world.counts, self._world.counts["a regular backup"]
+            self._world.wait_until(lambda: counts["a regular backup"] > before, "regular backups have begun")
 
     def check_ready_nodes(self) -> None:
         """Check that no node stays ready while all its linearizable reads fail."""

@@ -14,6 +14,7 @@ def test_all_of_etcds_paths_exist():
         "/ostraka.v1.Keyspaces/",
         "/ostraka.v1.Transactions/",
         "/ostraka.v1.Buckets/",
+        "/ostraka.v1.History/",
         "/ostraka.v1.Nodes/",
         "/ostraka.v1.Monitoring/",
     )

@@ -166,6 +166,7 @@ REQUESTS = {
     "Election/Leader": lambda data: data.call("Election/Leader", name=b"election"),
     "Election/Observe": lambda data: wait_in_vain(data.call("Election/Observe", name=b"election")),
     "History/Find": lambda data: data.call("History/Find"),
+    "History/Hold": lambda data: data.call("History/Hold", ends=True),
     "Maintenance/Status": lambda data: data.client.status(),
     "Maintenance/Alarm": lambda data: data.call("Maintenance/Alarm"),
     "Sessions/Register": lambda data: data.call("Sessions/Register"),

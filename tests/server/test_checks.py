@@ -18,7 +18,6 @@ from ostraka.model.ids import SECOND
 from ostraka.node.host_core import Problem
 from ostraka.node.metrics import NodeMetrics
 from ostraka.server.monitoring.checks import Checks
-from ostraka.server.monitoring.records import Records
 from ostraka.server.monitoring.status import node_statuses
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process.config import BackupSettings
@@ -39,7 +38,7 @@ class Checked:
 
     def __init__(self, backups=None, **vitals):
         self.time, self.size, self.quota, self.disk_headroom = time.time(), GIB, 0, 9 * GIB
-        self.mirror, self.records, self.problems, self.buckets = MirrorState(), Records(str), {}, None
+        self.mirror, self.problems, self.buckets = MirrorState(), {}, SimpleNamespace(status=lambda: None)
         clock = SimpleNamespace(now=lambda: int(self.time * SECOND))
         self.host = SimpleNamespace(clock=clock, metrics=NodeMetrics(), report=self.problems.__setitem__)
         self.group, self.query = SimpleNamespace(leader=1), lambda query: self.mirror

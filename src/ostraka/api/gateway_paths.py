@@ -43,6 +43,7 @@ OTHER_PATHS: Final = {
         for name in ("Nodes", "Events", "Samples", "Loads")
     },
     "/v3/history/find": "/ostraka.v1.History/Find",
+    "/v3/history/hold": "/ostraka.v1.History/Hold",
     "/v3/transactions/commit": "/ostraka.v1.Transactions/Commit",
     "/v3/transactions/reserve": "/ostraka.v1.Transactions/Reserve",
     "/v3/transactions/run": "/ostraka.v1.Transactions/Run",

@@ -64,6 +64,12 @@ LEFT_OUT: Final = "ostraka-left-out"
 """The metadata at the end of a backup that names the sharded keyspaces, which it does not contain."""
 LEFT_OUT_BUCKETS: Final = "ostraka-left-out-buckets"
 """The metadata with the names of the buckets, which it does not contain either."""
+WITH_MOMENT: Final = "ostraka-with-moment"
+"""The metadata that adds a `backup.whole.moment` to a snapshot of the default keyspace, if there are other ones."""
+AT_REVISION: Final = "ostraka-at-revision"
+"""The metadata with the revision for a snapshot of a sharded keyspace."""
+HOLD_HISTORY: Final = "/ostraka.v1.History/Hold"
+HOLD_INTERVAL: Final = 2  # Seconds between two renewals. A new leader must get one before its clean-up removes history.
 
 DATA_NODE: Final = "ostraka-data-node"
 """The metadata with which a data node gives its own status, and not a member's. The reply ends with its quoted name."""

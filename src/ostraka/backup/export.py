@@ -19,13 +19,17 @@ from heapq import merge
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
+
 from ostraka.api.packing import varint
 from ostraka.backup import bbolt
 from ostraka.backup.bbolt import Buckets, Row
 from ostraka.backup.history import change_rows, up_to
 from ostraka.backup.low_priority import lower_priority, paced
 from ostraka.backup.own_buckets import own_buckets
+from ostraka.backup.pages import received_pages
 from ostraka.backup.users import auth_rows, role_rows, user_rows
+from ostraka.backup.whole.moment import MOMENT_BUCKET, Moment
 from ostraka.database import lease
 from ostraka.database.access.auth import AuthState
 from ostraka.database.deletions.steps import Deletions
@@ -68,11 +72,22 @@ def state_at(applied: SnapshotMeta, table: Table) -> MemberState:
     return MemberState(applied, DatabaseState() if row is None else decode_state(row), table)
 
 
-def backup(state: MemberState) -> Iterator[bytes]:
+def backup(state: MemberState, moment: bytes = b"") -> Iterator[bytes]:
     """The content of the backup, in pieces. Raises StorageError."""
     if stored_state(state.table).phase is Phase.LOADING:  # The file would look complete, and might replace a good one.
         raise StorageError(STILL_LOADING.message.removeprefix("ostraka: "))
-    return with_digest(lambda: buckets_of(state))
+    more = [(MOMENT_BUCKET, [(b"moment", moment)])] if moment else []
+    return with_digest(lambda: sorted([*buckets_of(state), *more], key=lambda bucket: bucket[0]))
+
+
+def backup_with_moment(directory: Path) -> Iterator[bytes]:
+    """Ask the server for moments until it has not flushed again before the table is open. Raises StorageError."""
+    pages = received_pages(sys.stdin.buffer, sys.stdout.buffer, "moment")
+    while True:
+        page = next(pages)
+        state, limit = read_state(directory), msgspec.msgpack.decode(page, type=Moment).applied
+        if limit is None or state.applied.index <= limit:
+            return backup(state, page)
 
 
 def with_digest(buckets: Callable[[], Buckets]) -> Iterator[bytes]:
@@ -130,7 +145,8 @@ def _meta(applied: SnapshotMeta, database: DatabaseState) -> Iterator[Row]:
 
 def main() -> int:
     """Write the backup of the table in the given directory to the standard output."""
-    return write_out(lambda: backup(read_state(Path(sys.argv[1]))))
+    directory = Path(sys.argv[1])
+    return write_out(lambda: backup_with_moment(directory) if sys.argv[2:] else backup(read_state(directory)))
 
 
 def write_out(content: Callable[[], Iterator[bytes]]) -> int:

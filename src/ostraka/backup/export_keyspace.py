@@ -30,6 +30,7 @@ from ostraka.errors import StorageError
 from ostraka.model.ids import GroupId
 from ostraka.model.machine import TableView
 from ostraka.node.snapshots.state_location import DESCRIPTORS, stored_descriptor
+from ostraka.sharding.cleanup import saved_compaction
 from ostraka.sharding.commands import LeaseState, OwnedRange, Timestamp
 from ostraka.sharding.groups.rows import ShardState
 from ostraka.sharding.routing import owner_at
@@ -49,8 +50,12 @@ class KeyspaceState:
         ledger: GroupId,
         timestamp: Timestamp,
         ranges: Sequence[OwnedRange] = (),
+        complete: Timestamp = 0,
     ) -> None:
-        """`table_of` returns the table of a group. `ranges` replace the ledger's range map. Raises StorageError."""
+        """`table_of` returns the table of a group. `ranges` replace the ledger's range map. Raises StorageError.
+
+        `complete`: a later timestamp of which the tables have all versions. Earlier owners may have dropped theirs.
+        """
         self._table: Final = table_of
         self._timestamp: Final = timestamp
         rows = self._table(ledger).scan
@@ -61,7 +66,7 @@ class KeyspaceState:
             int.from_bytes(name[2:], "big", signed=True): lease.decode(row).ttl for name, row in rows(b"ll", b"lm")
         }
         self._starts: Final = [owned.start for owned in ranges]
-        self._owners: Final = [owner_at(owned, timestamp) for owned in ranges]
+        self._owners: Final = [owner_at(owned, complete or timestamp) for owned in ranges]
         self._compacted: Final = max([self._compacted_in(group) for group in set(self._owners)], default=0)
         if self._compacted > timestamp:
             raise StorageError("the keyspace was compacted while the backup began: try again")
@@ -74,7 +79,8 @@ class KeyspaceState:
         row = self._table(group).get(b"z")
         if row is None:
             raise StorageError(f"this node has no state of the group {group} at the moment: try again")
-        return msgspec.msgpack.decode(row, type=ShardState).compacted
+        state = msgspec.msgpack.decode(row, type=ShardState)
+        return saved_compaction(state.compacted, state.retained, self._timestamp)
 
     def _changes(self, group: GroupId) -> Iterator[Row]:
         """The history of the ranges that this group owned."""
@@ -128,10 +134,10 @@ def _buckets(timestamp: Timestamp, compacted: Timestamp, changes: Iterator[Row],
     )
 
 
-def keyspace_backup(directory: Path, ledger: GroupId, timestamp: Timestamp) -> Iterator[bytes]:
+def keyspace_backup(directory: Path, ledger: GroupId, timestamp: Timestamp, complete: Timestamp = 0) -> Iterator[bytes]:
     """A backup from the table in this directory. `ledger` 0: from the standard input. Raises StorageError."""
     if ledger:
-        return with_digest(KeyspaceState(tables_in(directory), ledger, timestamp).buckets)
+        return with_digest(KeyspaceState(tables_in(directory), ledger, timestamp, (), complete).buckets)
     return with_digest(
         ReceivedHistory(received_pages(sys.stdin.buffer, sys.stdout.buffer, "keyspace"), timestamp).buckets
     )
@@ -144,9 +150,8 @@ def tables_in(directory: Path) -> Callable[[GroupId], TableView]:
 
 
 def main() -> int:
-    """Write the backup of a keyspace to the standard output. Arguments: the table's directory, ledger, timestamp."""
-    directory, ledger, timestamp = Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
-    return write_out(lambda: keyspace_backup(directory, ledger, timestamp))
+    """Write the backup of a keyspace to the standard output. Arguments: those of `keyspace_backup`."""
+    return write_out(lambda: keyspace_backup(Path(sys.argv[1]), *map(int, sys.argv[2:])))
 
 
 if __name__ == "__main__":

@@ -36,7 +36,7 @@ from ostraka.sharding.steps import Ask, Together, Work, all_of, ask
 SWEEPS_PER_ROUND: Final = 20
 """Maximum number of entries in one round that remove compacted versions of a group. Each write removes some, too."""
 
-RETAINING_ROUNDS: Final = 5
+RETAINING_ROUNDS = 5
 """Number of rounds for which compacted changes stay, since nodes without replicas may not have read them yet."""
 
 
@@ -49,11 +49,14 @@ class Cleanup:
         self._newest: Timestamp = 0  # No transaction has committed after this timestamp.
         self._compacted: Final[dict[GroupId, deque[Timestamp]]] = {}  # The limit of each group in the last rounds.
 
-    def run(self) -> Work[None]:
-        """Run one round. An idle keyspace writes nothing, once all of its transactions are forgotten."""
+    def run(self, kept: Timestamp = 0) -> Work[None]:
+        """Run one round. An idle keyspace writes nothing, once all of its transactions are forgotten.
+
+        `kept`: a timestamp whose versions stay for a backup.
+        """
         snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
         yield Together(tuple([self._release_old_locks(group) for group in snapshot.needed]))
-        yield Together(tuple([self._remove_compacted(group) for group in snapshot.needed]))
+        yield Together(tuple([self._remove_compacted(group, kept) for group in snapshot.needed]))
         snapshot = yield Ask(self._ledger, READ_CLOCK)
         if snapshot.timestamp != self._swept:
             self._newest = snapshot.timestamp
@@ -76,12 +79,12 @@ class Cleanup:
             return
         yield from propose(self._ledger, Floored(group, floor))
 
-    def _remove_compacted(self, group: GroupId) -> Work[None]:
+    def _remove_compacted(self, group: GroupId, kept: Timestamp) -> Work[None]:
         """Remove compacted versions, also without writes: on a full disk, this must make room for writes."""
         held: HeldRanges = yield Ask(group, ListHeldRanges())
         recent = self._compacted.setdefault(group, deque([0] * RETAINING_ROUNDS))
         recent.append(held.compacted)
-        due = recent.popleft()
+        due = min(recent.popleft(), kept or held.compacted)
         if due > held.compacted - held.retained:
             yield from propose(group, CompactHistory(due))
             held = yield Ask(group, ListHeldRanges())
@@ -93,6 +96,11 @@ class Cleanup:
             yield from all_of([propose(group, sweep) for _ in range(together)])
             held = yield Ask(group, ListHeldRanges())
             together = IDLE_SWEEPS if held.newest == newest else 1
+
+
+def saved_compaction(compacted: Timestamp, retained: int, timestamp: Timestamp) -> Timestamp:
+    """The compacted revision of a group in a backup. It exceeds the backup's timestamp if versions are missing."""
+    return max(min(compacted, timestamp), compacted - retained)
 
 
 def compact(ledger: GroupId, revision: int, is_upgraded: bool) -> Work[CompactDone | Failure]:

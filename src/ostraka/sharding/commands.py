@@ -937,6 +937,20 @@ class FindTime(Command, frozen=True, tag=161):
     time: int
 
 
+class PauseCommits(Command, frozen=True, tag=170):
+    """Ask the ledger's replicas to delay their proposals: see `backup_holds`. Since command version 13."""
+
+    id: int
+    duration: int  # Nanoseconds; 0: the pause ends.
+
+
+class HoldHistory(Command, frozen=True, tag=171):
+    """Ask them to keep the versions of a timestamp for a while, even if it is compacted. Since command version 13."""
+
+    id: int
+    timestamp: Timestamp  # 0: the hold ends.
+
+
 class ListHeldRanges(msgspec.Struct, frozen=True, gc=False):
     """Read the states of all key ranges in a data group. Answer: `HeldRanges`."""
 
@@ -996,7 +1010,7 @@ _PermissionCommand = RequirePermissions | DecideIfPermitted
 _RangeCommand = AddGroup | RetireGroup | Split | Merge | BeginMove | EndMove
 _RegistryCommand = DecideOnTerms | RenewLeases | ExpireLeases | CorrectLeaseSize | DecideBatchWithSpans | BeginSession
 _DecisionCommand = _RegistryCommand | Decide | DecideBatch | PrepareAndDecide | Abort | AbortRequest
-_ClockCommand = RaiseClock | MarkTime | FindTime
+_ClockCommand = RaiseClock | MarkTime | FindTime | PauseCommits | HoldHistory
 _LedgerCommand = _DecisionCommand | Sweep | Floored | _ClockCommand | _RangeCommand | _PermissionCommand
 _LockCommand = (
     Prepare | LockFirst | PrepareBatch | Execute | ExecuteIfSmall | ExecuteWithinLimits | Reserve | ReserveKeys

@@ -161,13 +161,13 @@ class Coordinator:
         """
         return compact(self.ledger, revision, self.is_upgraded())
 
-    def tidy(self, has_room: bool = True, surplus: Sequence[GroupId] = ()) -> Work[None]:
+    def tidy(self, has_room: bool = True, surplus: Sequence[GroupId] = (), kept: Timestamp = 0) -> Work[None]:
         """Release old locks, forget old transactions, balance the groups, and move ranges between them.
 
         The node that leads the ledger calls this every second. Without `has_room` on all nodes, no move begins.
-        `surplus`: the groups to retire. Balancing waits until they are gone.
+        `surplus`: the groups to retire. Balancing waits until they are gone. `kept`: see `Cleanup.run`.
         """
-        yield from self._cleanup.run()
+        yield from self._cleanup.run(kept if has_room else 0)  # On a full disk, writes matter more than a backup.
         if has_room:
             yield from retire(self.ledger, surplus) if surplus else self._balancer.run()
         yield from self._moves.run()

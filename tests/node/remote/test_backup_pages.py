@@ -43,8 +43,10 @@ def test_the_history_is_saved_while_a_range_moves_and_is_compacted(cluster, monk
     later = cluster.put(1, b"x", b"later").revision
     assert saved() == local() and len(local()[b"key"]) == 8
     assert saved(compact_and_move) == local() and len(local()[b"key"]) == 4
+    before = local()
+    assert saved(lambda: cluster.run(1, coordinator.compact(later))) == local() == before, "nothing is removed yet"
     with pytest.raises(StorageError, match="compacted"):
-        saved(lambda: cluster.run(1, coordinator.compact(later)))
+        saved(lambda: cluster.wait(7))
 
 
 def test_without_the_ledger_a_moved_range_is_recovered_from_its_target(cluster):

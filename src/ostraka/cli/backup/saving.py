@@ -1,4 +1,4 @@
-"""Saves a whole cluster: one part after the other, and then the manifest.
+"""Saves a whole cluster: the default keyspace, the others as they were at its moment, the buckets, and the manifest.
 
 Each save has its own file names, and only one can create the manifest. So saves to one location never mix.
 """
@@ -15,15 +15,18 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
 from msgspec import UNSET
 
 from ostraka.api import etcd
-from ostraka.api.services import KEYSPACE, VERSION
+from ostraka.api.services import AT_REVISION, KEYSPACE, VERSION, WITH_MOMENT
 from ostraka.backup.bbolt import BboltFile
 from ostraka.backup.contents import lease_ttls, revision_of
 from ostraka.backup.own_buckets import OBJECTS
 from ostraka.backup.whole.locations import Location
 from ostraka.backup.whole.manifest import FORMAT, MANIFEST, NEWEST_FORMAT, PART_FILE, Manifest, Part, size_and_digest
+from ostraka.backup.whole.moment import MOMENT_BUCKET, KeyspaceMoment, Moment
+from ostraka.cli.backup.holds import HistoryHolds
 from ostraka.cli.backup.progress import Progress, in_keys, report
 from ostraka.cli.commands.admin.bucket_backup import LIST, save_bucket
 from ostraka.cli.connection import calls_of, open_client, wait_for
@@ -38,6 +41,7 @@ MAX_SPLIT_KEY_BYTES: Final = 512  # The saved beginning of a split key. All of t
 
 _LINEARIZABLE: Final = ((CONSISTENCY, Consistency.LINEARIZABLE.value),)  # Otherwise a snapshot may lag behind.
 _LIST_KEYSPACES: Final = "/ostraka.v1.Keyspaces/List"
+_NO_MOMENT: Final = "its keyspaces are from different moments, since not all nodes are upgraded"
 _TAKEN: Final = f"this location has a backup already, with its {MANIFEST}: give a new one"
 
 
@@ -112,6 +116,8 @@ class ClusterSave:
         self._location: Final = location
         self._name: Final = name
         self._spare: Final = spare
+        self._listed: dict[str, int] = {}  # The id of each sharded keyspace.
+        self._states: dict[str, KeyspaceMoment | str] = {}  # As in a `Moment`. The revision 0 means the newest one.
         self._parts: Final[list[Part]] = []
         self._missing: Final[dict[str, str]] = {}
 
@@ -119,12 +125,16 @@ class ClusterSave:
         """Raises OstrakaError or OSError if the default keyspace can't be saved: it has the users of all parts."""
         began = datetime.now(UTC)
         with self._connect() as client:
-            keyspaces = client.call(_LIST_KEYSPACES, etcd.KeyspaceListRequest()).keyspaces
-            buckets = client.call(LIST, etcd.BucketListRequest()).buckets
-            self._save(Part("default", "default", ""), partial(self._write_default, client))
-            for each in keyspaces:
-                self._try(Part("keyspace", each.name, "", id=each.id), partial(self._write_keyspace, client))
-            for each in buckets:
+            self._listed, holds = _keyspace_ids(client), HistoryHolds(client._wrapped)
+            try:
+                wait_for(client, holds.begin(*self._listed))
+                self._save(Part("default", "default", ""), partial(self._write_default, client))
+                for name in sorted(self._states):
+                    self._try(Part("keyspace", name, ""), partial(self._write_keyspace, client))
+                    wait_for(client, holds.end(name))
+            finally:
+                wait_for(client, holds.end())
+            for each in client.call(LIST, etcd.BucketListRequest()).buckets:
                 self._try(Part("bucket", each.name, "", id=each.id), partial(self._write_bucket, client, each))
         version = NEWEST_FORMAT if self._missing else FORMAT
         return Manifest(version, began, datetime.now(UTC), self._parts, missing=self._missing or UNSET)
@@ -150,19 +160,32 @@ class ClusterSave:
         self._parts.append(part)
 
     def _write_default(self, client: Client, part: Part, path: Path) -> int:
-        file = self._download(client, path)
+        file = self._download(client, path, (WITH_MOMENT, "1"))
+        if rows := list(file.rows(MOMENT_BUCKET)):
+            self._states = msgspec.msgpack.decode(rows[0][1], type=Moment).keyspaces
+        elif (listed := _keyspace_ids(client)) != self._listed:  # The first one may be older than the snapshot.
+            self._listed = listed
+            return self._write_default(client, part, path)
+        elif listed:
+            self._states = {name: KeyspaceMoment(number, 0, {}) for name, number in listed.items()}
+            self.warnings.append(_NO_MOMENT)
+            report(f"warning: {_NO_MOMENT}")
         revision = revision_of(file)
         self.is_empty = revision == 1 and not any(file.rows(OBJECTS))
         return revision
 
     def _write_keyspace(self, client: Client, part: Part, path: Path) -> int:
+        state = self._states[part.name]
+        if isinstance(state, str):
+            raise NotExecuted(state)
+        part.id, metadata = state.id, [(AT_REVISION, str(state.revision))] if state.revision else []
         with self._connect(keyspace=part.name) as inner:
-            file = self._download(inner, path)
+            file = self._download(inner, path, *metadata)
         described = client.call("/ostraka.v1.Keyspaces/Describe", etcd.KeyspaceDescribeRequest(name=part.name))
         if described.keyspace.id != part.id:
             raise Refused("it was deleted and created again meanwhile")
         part.groups, part.replicas = described.keyspace.data_groups, described.keyspace.replicas
-        part.splits, part.leases = _splits(described.ranges), dict(lease_ttls(file))
+        part.splits, part.leases = _splits(described.ranges), state.leases if state.revision else dict(lease_ttls(file))
         return revision_of(file)
 
     def _write_bucket(self, client: Client, bucket: Any, part: Part, path: Path) -> int:
@@ -174,7 +197,7 @@ class ClusterSave:
         save_bucket(client, bucket, path, on_keys=on_keys)
         return 0
 
-    def _download(self, client: Client, path: Path) -> BboltFile:
+    def _download(self, client: Client, path: Path, *metadata: tuple[str, str]) -> BboltFile:
         def on_data(size: int, remaining: int) -> None:
             self._require_space(path.parent, remaining)
             new.sync_evenly()
@@ -182,7 +205,7 @@ class ClusterSave:
 
         progress = Progress("received")
         with WholeFile(path) as new:
-            wait_for(client, download_backup(calls_of(client), new.file, on_data, _LINEARIZABLE))
+            wait_for(client, download_backup(calls_of(client), new.file, on_data, _LINEARIZABLE + metadata))
             new.finish()
         return BboltFile(path)
 
@@ -192,6 +215,10 @@ class ClusterSave:
                 f"the backup must leave {self._spare:.0%} of the disk free: this needs {int(needed) >> 20} MiB, and "
                 f"{directory} has {disk.free >> 20} MiB; make room, or lower --backup-keep"
             )
+
+
+def _keyspace_ids(client: Client) -> dict[str, int]:
+    return {each.name: each.id for each in client.call(_LIST_KEYSPACES, etcd.KeyspaceListRequest()).keyspaces}
 
 
 def _splits(ranges: Any) -> list[bytes]:

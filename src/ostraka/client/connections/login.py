@@ -23,6 +23,7 @@ AUTHENTICATE: Final = "/etcdserverpb.Auth/Authenticate"
 NOT_ENABLED: Final = "etcdserver: authentication is not enabled"
 
 NEED_ROOT: Final = (
+    "/ostraka.v1.History/Hold",
     "/etcdserverpb.Auth/",
     "/etcdserverpb.Cluster/",
     "/etcdserverpb.Maintenance/",

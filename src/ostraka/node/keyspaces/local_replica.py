@@ -12,9 +12,10 @@ from msgspec.structs import replace
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Overloaded, StorageError
 from ostraka.model.ids import Duration, Index
 from ostraka.model.machine import Outcome, TableView
-from ostraka.model.requests import Entry, Members, Request
+from ostraka.model.requests import Entry, Members
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.keyspaces.backup_holds import BackupHolds
 from ostraka.node.keyspaces.calls import NO_REPLICA, Respond
 from ostraka.node.keyspaces.checks import GroupChecks
 from ostraka.node.keyspaces.reservations import Reservations
@@ -47,6 +48,7 @@ class LocalReplica:
     def __init__(self, host: Host, group: Group, is_ledger: bool, checks: GroupChecks) -> None:
         self.group: Final = group
         self.has_ended = False
+        self.holds: Final = BackupHolds(host, group)
         self._host: Final = host
         self._is_ledger: Final = is_ledger
         self._checks: Final = checks
@@ -67,6 +69,7 @@ class LocalReplica:
     def end(self) -> None:
         """Read the replica no more."""
         self.has_ended = True
+        self.holds.end()
         self._host.links.calls.servers.pop(self.group.id, None)
         self._end_waits()
 
@@ -165,8 +168,8 @@ class LocalReplica:
         elif self.group.id not in self._checks.passed and type(query) is not ReadProgress:
             self._checks.wait(self.group.id, partial(self._carry_out, step, query, respond))
         elif step.action is Action.PROPOSE:
-            self.group.propose(
-                Request(step.body), lambda reply, error: respond(partial(self._result, step, reply or b"", error))
+            self.holds.propose(
+                step.body, lambda reply, error: respond(partial(self._result, step, reply or b"", error))
             )
         else:
 

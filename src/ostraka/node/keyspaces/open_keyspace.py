@@ -206,7 +206,8 @@ class OpenKeyspace:
         unknown = [each for each in self.keyspace.data if each not in needed]
         added = yield Together(tuple([self.coordinator.add_group(each) for each in unknown]))
         self.retired = [group for group, result in zip(unknown, added, strict=True) if result is False]
-        yield from self.coordinator.tidy(has_room, surplus)
+        replica = self.ledger.local()
+        yield from self.coordinator.tidy(has_room, surplus, 0 if replica is None else replica.holds.held())
 
     def _tidied(self, result: None, error: OstrakaError | None) -> None:
         self._is_tidying = False  # After an error, the next round tries again.

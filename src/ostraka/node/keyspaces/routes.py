@@ -20,7 +20,6 @@ from msgspec.structs import replace
 from ostraka.database.commands import VERSION_12
 from ostraka.errors import NotExecuted, NotLeader, OstrakaError, OutcomeUnknown, Overloaded, Refused
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Epoch, GroupId, Index, Instant, NodeId
-from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.keyspaces.calls import PeerCall
@@ -261,7 +260,7 @@ class GroupRoute:
             self._leader = replica.group.leader  # Clients that call the owner read only there.
             self._call(step)
         elif step.action is Action.PROPOSE:
-            replica.group.propose(Request(step.subject), partial(self._on_local_result, step, replica))
+            replica.holds.propose(step.subject, partial(self._on_local_result, step, replica))
         elif step.action is Action.READ_INDEX:
             replica.group.read_index(partial(self._on_local_result, step, replica, None))
         else:

@@ -195,6 +195,10 @@ class DefaultKeyspace(ServedKeyspace):
         yield from catch_up_briefly(rpc)
         return (yield from hash_state(rpc) if revision is None else hash_history(rpc, revision))
 
+    def hold_history(self, rpc: Rpc, hold: int, revision: int | None) -> Steps[int]:
+        yield from ()  # A snapshot of this keyspace keeps its files open instead.
+        return 0
+
     def backup(self, rpc: Rpc, start: StartBackup) -> Steps[Callable[..., Source]]:
         if rpc.call.head.metadata.get(CONSISTENCY) == Consistency.LINEARIZABLE:
             yield from read_index_for_root(rpc)

@@ -153,6 +153,10 @@ class ServedKeyspace(ABC):
     # Hashes and backups.
 
     @abstractmethod
+    def hold_history(self, rpc: Rpc, hold: int, revision: int | None) -> Steps[int]:
+        """Keep a revision for a backup, and return it. 0: the present one. None: end the hold."""
+
+    @abstractmethod
     def replicas(self) -> list[Group]:
         """This node's replicas of the keyspace's groups."""
 

@@ -7,6 +7,7 @@ from functools import lru_cache, partial
 from typing import Any, Final
 
 from ostraka.api.packing import Packer
+from ostraka.api.services import AT_REVISION
 from ostraka.database.commands import (
     VERSION_13,
     Command,
@@ -58,7 +59,7 @@ from ostraka.server.services.locks.sharded_waiter import ShardedWaiter
 from ostraka.server.services.watch.sharded import ShardedWatch
 from ostraka.server.tasks.keyspace_backup import KeyspaceBackup
 from ostraka.sharding import steps
-from ostraka.sharding.commands import FindTime, HeldRanges, ListHeldRanges, RequestComparison, Snapshot
+from ostraka.sharding.commands import FindTime, HeldRanges, HoldHistory, ListHeldRanges, RequestComparison, Snapshot
 from ostraka.sharding.permissions import permitted
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.routing import owner_of
@@ -201,11 +202,21 @@ class ShardedKeyspace(ServedKeyspace):
         crc = yield from hash_keys(rpc, at)
         return KeyspaceHash(crc, snapshot.timestamp, held.compacted or -1)
 
+    def hold_history(self, rpc: Rpc, hold: int, revision: int | None) -> Steps[int]:
+        snapshot: Snapshot = yield from self._permitted(rpc, _AS_ROOT, self._opened.coordinator.snapshot)
+        held = 0 if revision is None else revision or snapshot.timestamp
+        if self._opened.version() >= VERSION_13:
+            yield Coordinate(propose(self._ledger, HoldHistory(hold, held)))
+        return held
+
     def backup(self, rpc: Rpc, start: StartBackup) -> Steps[Callable[..., Source]]:
         snapshot: Snapshot = yield from self._permitted(rpc, _AS_ROOT, self._opened.coordinator.complete_snapshot)
-        at = snapshot.timestamp
+        text = rpc.call.head.metadata.get(AT_REVISION, str(snapshot.timestamp))
+        at = int(text[:20]) if text.isdecimal() else 0
+        if not 0 < at <= snapshot.timestamp:
+            raise CallRefused(FUTURE_REVISION)
         if self._opened.holds(snapshot):
-            return partial(start, keyspace=(self._ledger, at))
+            return partial(start, keyspace=(self._ledger, at, snapshot.timestamp))
         return partial(KeyspaceBackup, self._opened, at)
 
     def refusal(self) -> Refusal | None:

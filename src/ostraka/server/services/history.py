@@ -1,10 +1,11 @@
-"""Ostraka's History service: the revision that a keyspace had at a time."""
+"""Ostraka's History service: the revision that a keyspace had at a time, and holds for backups."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from ostraka.api import etcd
+from ostraka.api.services import HOLD_HISTORY
 from ostraka.database.commands import VERSION_13, ReadStatus, TimeFound
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.router import Methods
@@ -16,9 +17,14 @@ class History:
 
     def register(self, methods: Methods) -> None:
         methods.unary("/ostraka.v1.History/Find", self.find)
+        methods.unary(HOLD_HISTORY, self.hold)
 
     def find(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         found = TimeFound(0, 0)
         if rpc.member.read(ReadStatus()).cluster_version >= VERSION_13:
             found = yield from rpc.keyspace.find_time(rpc, ask.time)
         return bytes(etcd.HistoryFindResponse(revision=found.revision, time=found.time).SerializeToString())
+
+    def hold(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+        revision = yield from rpc.keyspace.hold_history(rpc, ask.id, None if ask.ends else max(ask.revision, 0))
+        return bytes(etcd.HistoryHoldResponse(revision=revision).SerializeToString())

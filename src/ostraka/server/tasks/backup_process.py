@@ -12,11 +12,17 @@ MAX_ERROR_BYTES: Final = 2000  # Maximum size of an error message; only its end 
 
 
 def start_export(
-    directory: Path, on_data: Callable[[bytes], None], on_end: Callable[[str], None], keyspace: Sequence[int] = ()
+    directory: Path,
+    on_data: Callable[[bytes], None],
+    on_end: Callable[[str], None],
+    keyspace: Sequence[int] = (),
+    with_moment: bool = False,
 ) -> BackupProcess:
     """Start a backup of the table in this directory: see `services.snapshot.StartBackup`."""
     module = "backup.export_keyspace" if keyspace else "backup.export"
-    return BackupProcess(module, [str(directory), *map(str, keyspace)], on_data, on_end)
+    return BackupProcess(
+        module, [str(directory), *map(str, keyspace), *["--with-moment"] * with_moment], on_data, on_end
+    )
 
 
 class BackupProcess(asyncio.SubprocessProtocol):
@@ -47,6 +53,7 @@ class BackupProcess(asyncio.SubprocessProtocol):
         try:
             await asyncio.get_running_loop().subprocess_exec(lambda: self, *command, env=variables)
         except OSError as error:
+            self._stopped = True
             self._on_end(f"its process can't be started: {error}")
 
     def pause(self) -> None:
@@ -60,7 +67,8 @@ class BackupProcess(asyncio.SubprocessProtocol):
     def write(self, data: bytes) -> None:
         """Pass data to the process."""
         assert self._process is not None, "the process asks for data after its start"
-        cast(asyncio.WriteTransport, self._process.get_pipe_transport(0)).write(data)
+        if not self._stopped:
+            cast(asyncio.WriteTransport, self._process.get_pipe_transport(0)).write(data)
 
     def stop(self) -> None:
         """Kill the process. `on_end` is not called afterwards."""

@@ -6,13 +6,17 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from ostraka.api.services import HOLD_INTERVAL
 from ostraka.backup.pages import REQUEST, framed
+from ostraka.database.commands import VERSION_13
 from ostraka.database.mvcc import encode_change_id
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import GroupId
+from ostraka.model.ids import SECOND, GroupId
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.server.tasks.backup_process import BackupProcess
+from ostraka.sharding.cleanup import saved_compaction
 from ostraka.sharding.commands import (
+    HoldHistory,
     KeyRange,
     ListHeldRanges,
     ReadLeases,
@@ -22,6 +26,7 @@ from ostraka.sharding.commands import (
     encode,
 )
 from ostraka.sharding.reads import MAX_MOVE_PAUSE, fresh_snapshot
+from ostraka.sharding.recovery import propose
 from ostraka.sharding.routing import parts_by_owner
 from ostraka.sharding.steps import Applied, Ask, Pause, ReadIndex, Work, all_of, ask
 
@@ -41,6 +46,7 @@ class BackupPages:
 
     def __init__(self, ledger: GroupId, timestamp: Timestamp) -> None:
         self._ledger: Final = ledger
+        self._timestamp: Final = timestamp
         # Key ranges, and the change id before which their versions are unread.
         self._unread: list[tuple[tuple[KeyRange, ...], bytes]] = [
             ((KeyRange(b"", b""),), encode_change_id(timestamp + 1, 0))
@@ -62,7 +68,7 @@ class BackupPages:
         snapshot = yield from fresh_snapshot(self._ledger)
         held = yield from all_of([ask(group, ListHeldRanges()) for group in snapshot.needed])
         self._has_all = True
-        return encode(max([each.compacted for each in held]))
+        return encode(max([saved_compaction(each.compacted, each.retained, self._timestamp) for each in held]))
 
     def _versions(self) -> Work[VersionPage | None]:
         """Read from the present owner, since a range moves with its history. None: it has not adopted the range yet."""
@@ -82,7 +88,7 @@ class BackupPages:
 
 
 class KeyspaceBackup(BackupProcess):
-    """A backup whose process gets `BackupPages`. Its timestamp is that of a `Coordinator.complete_snapshot`."""
+    """A backup whose process gets `BackupPages`. Its timestamp is not after a `Coordinator.complete_snapshot`."""
 
     def __init__(
         self,
@@ -95,6 +101,18 @@ class KeyspaceBackup(BackupProcess):
         self._keyspace: Final = keyspace
         self._pages: Final = BackupPages(keyspace.keyspace.ledger, timestamp)
         self._has_sent_all = False
+        self._hold(HoldHistory(keyspace.routes.host.dice.getrandbits(62), timestamp))
+
+    def _hold(self, command: HoldHistory) -> None:
+        """Keep the history until all pages are read."""
+        keyspace, host = self._keyspace, self._keyspace.routes.host
+        if host.stopped or keyspace.version() < VERSION_13:
+            return
+        if self._stopped or self._has_sent_all:
+            command = HoldHistory(command.id, 0)
+        else:
+            host.clock.call_at(host.clock.now() + HOLD_INTERVAL * SECOND, partial(self._hold, command))
+        keyspace.run(propose(keyspace.keyspace.ledger, command), lambda _reply, _error: None)
 
     def _received(self, on_data: Callable[[bytes], None], output: bytes) -> None:
         if self._has_sent_all or output != REQUEST:

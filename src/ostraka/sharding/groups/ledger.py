@@ -54,11 +54,13 @@ from ostraka.sharding.commands import (
     FindTime,
     Floored,
     Forgotten,
+    HoldHistory,
     IsNewest,
     KeyRange,
     Merge,
     Outcome,
     OwnedRange,
+    PauseCommits,
     PrepareAndDecide,
     RaiseClock,
     RangeChanged,
@@ -519,6 +521,8 @@ class LedgerShard(GroupMachine):
             DecideBatch: self._decide_batch,
             DecideBatchWithSpans: self._decide_batch,
             ReserveKeys: self._notify,
+            PauseCommits: self._notify,
+            HoldHistory: self._notify,
         }
 
     def begin(self, entry: Entry) -> None:

@@ -284,7 +284,11 @@ class SimulatedPlatform(Platform):
         self._member.removed = True
 
     def _start_backup(
-        self, on_data: Callable[[bytes], None], on_end: Callable[[str], None], keyspace: Sequence[int] = ()
+        self,
+        on_data: Callable[[bytes], None],
+        on_end: Callable[[str], None],
+        keyspace: Sequence[int] = (),
+        with_moment: bool = False,
     ) -> NoReturn:
         raise AssertionError(f"n{self._member.node} sends a backup, but only deleted users ask for one in a simulation")
 

@@ -7,17 +7,21 @@ member forwards the data. With a slow client, the member also reads from that pr
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final, Protocol
 
 from ostraka.api.packing import pack_snapshot_part
-from ostraka.api.services import LEFT_OUT, LEFT_OUT_BUCKETS
+from ostraka.api.services import LEFT_OUT, LEFT_OUT_BUCKETS, WITH_MOMENT
 from ostraka.backup.bbolt import size_of
+from ostraka.backup.pages import REQUEST
+from ostraka.database.commands import VERSION_13, ReadStatus
 from ostraka.errors import StorageError
 from ostraka.model.ids import SECOND, Duration
 from ostraka.server.rpc.calls import CANCELLED, Rpc, Tally, refuse
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import Result, Steps
+from ostraka.server.services.cluster.moment import MomentFinder
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import ServerCall
@@ -44,17 +48,22 @@ class Source(Protocol):
     def pause(self) -> None: ...
     def resume(self) -> None: ...
     def stop(self) -> None: ...
+    def write(self, data: bytes) -> None: ...
 
 
 class StartBackup(Protocol):
     """Starts a backup of the flushed state."""
 
     def __call__(
-        self, on_data: Callable[[bytes], None], on_end: Callable[[str], None], keyspace: Sequence[int] = ()
+        self,
+        on_data: Callable[[bytes], None],
+        on_end: Callable[[str], None],
+        keyspace: Sequence[int] = (),
+        with_moment: bool = False,
     ) -> Source:
         """`on_end` gets the reason if the backup has failed, else "".
 
-        `keyspace`: the ledger and the revision of a sharded keyspace; empty: the default one.
+        `keyspace`: the numbers for `export_keyspace.keyspace_backup`; empty: the default keyspace.
         """
 
 
@@ -79,12 +88,37 @@ class Snapshots:
             return CANCELLED
         if len(self.running) >= MAX_CONCURRENT_SNAPSHOTS:
             return TOO_MANY_REQUESTS
+        has_others = not rpc.keyspace.name and self.member.keyspaces.known()
+        if (
+            WITH_MOMENT in rpc.call.metadata
+            and has_others
+            and self.member.read(ReadStatus()).cluster_version >= VERSION_13
+        ):
+            begin = partial(_start_with_moment, rpc, self.member.start_backup)
         _Stream(self, rpc.call, begin, () if rpc.keyspace.name else left_out(self.member)).begin()
         return None
 
     def _stop(self) -> None:
         for stream in list(self.running):
             stream.end(SERVER_STOPPED)
+
+
+def _start_with_moment(
+    rpc: Rpc, start: StartBackup, on_data: Callable[[bytes], None], on_end: Callable[[str], None]
+) -> Source:
+    has_data = False
+
+    def received(output: bytes) -> None:
+        nonlocal has_data
+        has_data = has_data or output != REQUEST
+        if has_data:
+            on_data(output)
+        else:
+            finder.find()
+
+    source = start(received, on_end, with_moment=True)
+    finder = MomentFinder(rpc, source.write)
+    return source
 
 
 def left_out(member: Member) -> tuple[tuple[str, str], ...]:

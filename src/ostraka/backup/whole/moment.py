@@ -1,0 +1,20 @@
+"""The moment of a backup: the state of each sharded keyspace at the time of the default keyspace's snapshot."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+MOMENT_BUCKET: Final = b"ostrakaTime"  # A bucket in that snapshot, whose only row has the `Moment` in msgpack.
+
+
+class KeyspaceMoment(msgspec.Struct, frozen=True):
+    id: int
+    revision: int
+    leases: dict[int, int]  # The TTL of each. Leases have no history, and may end before the keyspace is saved.
+
+
+class Moment(msgspec.Struct, frozen=True):
+    keyspaces: dict[str, KeyspaceMoment | str]  # By name. A text is the reason why the state is not known.
+    applied: int | None  # The snapshot must have no later entry of the default group. None: it may.

@@ -1,0 +1,123 @@
+"""Finds one moment of all keyspaces, although they have no common clock.
+
+The member reads the revision of each sharded keyspace, flushes a current state of the default one, and reads the
+revisions again. If they are unchanged, all these states have existed together. Under load that would never happen, so
+the ledgers pause their commits meanwhile. The result does not depend on the pause, nor on any clock.
+
+Evidence: tests/backup/test_moment.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+
+from ostraka.backup.pages import framed
+from ostraka.backup.whole.moment import KeyspaceMoment, Moment
+from ostraka.errors import OstrakaError
+from ostraka.model.ids import SECOND, Duration
+from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.runner import answer
+from ostraka.server.rpc.steps import CallRefused, Pause, ReadIndex, Result, Steps, Wait
+from ostraka.sharding.commands import PauseCommits, ReadLeases
+from ostraka.sharding.reads import fresh_snapshot
+from ostraka.sharding.recovery import propose
+from ostraka.sharding.steps import Ask, Work
+
+PAUSE_LIMITS: Final = (SECOND,) * 5 + (2 * SECOND,) * 2 + (4 * SECOND,)
+"""The maximum pause of each attempt. A pause ends as soon as the table is flushed."""
+RETRY_PAUSE: Final[Duration] = SECOND // 5  # Clients write between two attempts.
+_CHANGING: Final = "its commits could not be paused until this member had flushed its table: try another member"
+
+
+class MomentFinder:
+    """Answers each request of a process of `backup.export` with a new `Moment`."""
+
+    def __init__(self, rpc: Rpc, send: Callable[[bytes], None]) -> None:
+        self._rpc: Final = rpc
+        self._member: Final = rpc.member
+        self._send: Final = send
+        self._limits: Final = iter(PAUSE_LIMITS)
+        self._failures: dict[str, str] = {}  # The keyspaces that this attempt leaves out, with the reasons.
+
+    def find(self) -> None:
+        answer(self._rpc, self._find())
+
+    def _find(self) -> Steps[Result]:
+        for limit in self._limits:
+            if self._rpc.call.over:
+                return None
+            try:
+                moment = yield from self._attempt(limit)
+            except (OstrakaError, CallRefused):  # An election may be under way.
+                moment = None
+            if moment is not None:
+                break
+            yield Pause(RETRY_PAUSE)
+        else:
+            moment = Moment({each.name: _CHANGING for each in self._member.keyspaces.known()}, None)
+        self._send(framed(msgspec.msgpack.encode(moment)))
+        return None
+
+    def _attempt(self, limit: Duration) -> Steps[Moment | None]:
+        member, pause, self._failures = self._member, self._member.host.dice.getrandbits(62), {}
+        # The slow steps come before the pause: the wait for keyspaces that are down, and the flush of much data.
+        opened = list((yield from self._in_each(member.keyspaces.open(), _revision)))
+        yield from self._flush()
+        try:
+            before = yield from self._in_each(opened, partial(_pause, PauseCommits(pause, limit)))
+            yield ReadIndex()
+            yield from self._flush()
+            applied, known = member.group.applied, member.keyspaces.known()
+            after = yield from self._in_each(list(before), _revision)
+        finally:
+            for each in opened:
+                each.run(propose(each.keyspace.ledger, PauseCommits(pause, 0)), lambda _reply, _error: None)
+        if any(each not in after or after[each] != before[each].revision for each in opened):
+            return None
+        states = {state.id: state for state in before.values()}
+        found = {each.name: states.get(each.number) or self._failures.get(each.name, "") for each in known}
+        return Moment(found, applied) if all(found.values()) else None  # A keyspace may be new.
+
+    def _flush(self) -> Steps[None]:
+        host = self._member.host
+        yield Pause(0)  # No replica may be in the middle of a change.
+        yield Wait(lambda done: host.attempt(partial(host.flusher.flush, done)), has_timeout=False)
+
+    def _in_each(
+        self, keyspaces: list[OpenKeyspace], work: Callable[[OpenKeyspace], Work[Any]]
+    ) -> Steps[dict[OpenKeyspace, Any]]:
+        """Run a work in these keyspaces at once. Returns the results of those that have succeeded."""
+        results: dict[OpenKeyspace, Any] = {}
+
+        def ended(done: Callable[[], None], keyspace: OpenKeyspace, result: Any, error: OstrakaError | None) -> None:
+            results[keyspace] = result
+            if error is not None:
+                self._failures[keyspace.keyspace.name] = str(error)
+            if len(results) == len(keyspaces):
+                done()
+
+        def begin(done: Callable[[], None]) -> None:
+            for each in keyspaces:
+                each.run(work(each), partial(ended, done, each))
+
+        if keyspaces:
+            yield Wait(begin, has_timeout=False)
+        return {each: result for each, result in results.items() if result is not None}
+
+
+def _revision(opened: OpenKeyspace) -> Work[int]:
+    return (yield from fresh_snapshot(opened.keyspace.ledger)).timestamp
+
+
+def _pause(command: PauseCommits, opened: OpenKeyspace) -> Work[KeyspaceMoment]:
+    ledger = opened.keyspace.ledger
+    for _ in range(3):  # With the second entry, followers learn of the first. The third follows their last commands.
+        yield from propose(ledger, command)
+    revision = yield from _revision(opened)
+    leases = yield Ask(ledger, ReadLeases(None))
+    return KeyspaceMoment(opened.keyspace.number, revision, {number: each.ttl for number, each in leases.items()})

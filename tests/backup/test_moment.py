@@ -1,0 +1,132 @@
+"""A backup has one moment of all keyspaces, whatever happens to them during its save."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import count
+
+import pytest
+
+from ostraka.api import etcd
+from ostraka.backup.contents import newest_pairs, open_backup
+from ostraka.cli.__main__ import main
+from ostraka.cli.backup.saving import ClusterSave
+from ostraka.cli.backup.verifying import VerifiedBackup
+from ostraka.database.commands import Put
+from ostraka.server.services.cluster import moment
+from ostraka.sharding import cleanup
+from ostraka.sharding.commands import ListHeldRanges
+from tests.server.machines import Machines, keyspace_on, until
+from tests.server.test_listener import in_loop
+from tests.timeouts import WHILE_STARTING
+
+
+async def run(machine, *words):
+    return await asyncio.to_thread(
+        main, [*map(str, words), f"--endpoints={machine.url}", f"--timeout={WHILE_STARTING}"]
+    )
+
+
+def content(place):
+    parts = VerifiedBackup(str(place)).manifest.parts
+    return {
+        part.name: {each.key: each.value for each in newest_pairs(open_backup(place / part.file))} for part in parts
+    }
+
+
+def before_keyspaces(monkeypatch, act):
+    """Await `act` when the default keyspace is saved."""
+    loop, write = asyncio.get_running_loop(), ClusterSave._write_default
+
+    def write_and_act(*arguments):
+        revision = write(*arguments)
+        asyncio.run_coroutine_threadsafe(act(), loop).result()
+        return revision
+
+    monkeypatch.setattr(ClusterSave, "_write_default", write_and_act)
+
+
+@in_loop
+async def test_no_write_is_saved_without_an_earlier_one_in_another_keyspace(tmp_path):
+    async def write_in_turn(rounds):
+        async with (
+            members[0].client(keyspace="a") as a,
+            members[1].client() as default,
+            members[2].client(keyspace="b") as b,
+        ):
+            for number in rounds:
+                for client in (a, default, b):
+                    await client.put("round", str(number))
+
+    async with Machines(tmp_path) as machines:
+        members = await machines.found(3)
+        for name in "ab":
+            assert await run(members[0], "keyspace", "create", name, "--sharded", "--groups=1") == 0
+        await write_in_turn([0])
+        writer = asyncio.create_task(write_in_turn(count(1)))
+        assert await run(members[0], "backup", "save", tmp_path / "saved") == 0
+        writer.cancel()
+        await asyncio.wait([writer])
+    saved = {name: int(keys[b"round"]) for name, keys in content(tmp_path / "saved").items()}
+    assert saved["a"] >= saved["default"] >= saved["b"] >= saved["a"] - 1
+
+
+@pytest.mark.parametrize("has_replicas", [True, False])
+@in_loop
+async def test_neither_a_compaction_nor_the_end_of_a_lease_changes_a_backup(tmp_path, monkeypatch, has_replicas):
+    async def revoke_and_compact():
+        await orders.call("/etcdserverpb.Lease/LeaseRevoke", etcd.LeaseRevokeRequest(ID=7))
+        await orders.compact((await orders.put("key", "later")).revision)
+        await until(lambda: (held := replica.query(ListHeldRanges())).retained < held.compacted)
+
+    monkeypatch.setattr(cleanup, "RETAINING_ROUNDS", 0)
+    before_keyspaces(monkeypatch, revoke_and_compact)
+    async with Machines(tmp_path) as machines:
+        [member] = await machines.found(1)
+        node = await machines.join("d", member)
+        await keyspace_on(node.id, member)
+        [replica] = node.server.member.keyspaces.get("orders").groups.values()
+        async with member.client(keyspace="orders") as orders:
+            await orders.call("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=7, TTL=999))
+            await orders.put("owner", "me", lease=7)
+            assert await run(node if has_replicas else member, "backup", "save", tmp_path / "saved") == 0
+        if has_replicas:
+            await until(lambda: not replica.query(ListHeldRanges()).retained)
+    assert content(tmp_path / "saved")["orders"] == {b"key": b"value", b"owner": b"me"}
+    assert VerifiedBackup(str(tmp_path / "saved")).manifest.parts[1].leases == {7: 999}
+
+
+@in_loop
+async def test_a_part_that_fails_is_named_and_the_others_are_restored(tmp_path, monkeypatch, capsys):
+    saved = tmp_path / "saved"
+    before_keyspaces(monkeypatch, lambda: run(old, "keyspace", "delete", "a", "--yes"))
+    async with Machines(tmp_path) as machines:
+        [old], new = await machines.found(1), machines.new("new")
+        assert await run(old, "role", "add", "reader") == 0
+        for name in "ab":
+            assert await run(old, "keyspace", "create", name, "--sharded", "--groups=1") == 0
+            assert await run(old, "role", "grant-permission", "reader", "read", "key", "--keyspace", name) == 0
+        await old.put(keyspace="b")
+        await new.start()
+        assert await run(old, "backup", "save", saved) == await run(new, "backup", "restore", saved) == 1
+        assert main(["backup", "verify", str(saved)]) == 1
+        assert capsys.readouterr().err.count("the keyspace a failed") == 3
+        assert await run(new, "backup", "restore", saved, "--incomplete") == 0
+        assert await new.has() and await new.has(keyspace="b")
+
+
+@in_loop
+async def test_a_keyspace_that_ignores_the_pause_is_not_saved_at_another_moment(tmp_path, monkeypatch, capsys):
+    def pause_and_commit(command, opened):
+        state = yield from pause(command, opened)
+        yield from opened.coordinator.execute(Put(b"key"))
+        return state
+
+    pause = moment._pause
+    monkeypatch.setattr(moment, "_pause", pause_and_commit)
+    monkeypatch.setattr(moment, "PAUSE_LIMITS", (0,))
+    async with Machines(tmp_path) as machines:
+        [member] = await machines.found(1)
+        assert await run(member, "keyspace", "create", "a", "--sharded", "--groups=1") == 0
+        assert await run(member, "backup", "save", tmp_path / "saved") == 1
+    assert "could not be paused" in capsys.readouterr().err and list(content(tmp_path / "saved")) == ["default"]

@@ -4,8 +4,7 @@
 
 Three clusters of three members take turns. etcd's Go client does a fixed amount of each operation: see
 load/operations.go. A row has the CPU time of the members and their child processes until they are idle again, so it
-includes postponed work. The time that an idle cluster would have used meanwhile is subtracted. The first three rows
-write the data for the others, and always run.
+includes postponed work. The first three rows write the data for the others, and always run.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from contextlib import ExitStack
 from versus.cluster import Cluster
 from versus.driver import POSTPONED_WITHIN, Driver, build
 from versus.main import REPOSITORY, find_etcd, find_ostraka, refuse_memory
-from versus.usage import await_idle, describe_machine, idle_cpu_us_per_second, node_cpu_us
+from versus.usage import await_idle, describe_machine, node_cpu_us
 
 WRITING_ROWS = {
     "objects": "20,000 new objects of 3 kB, as Kubernetes writes them",
@@ -60,16 +59,15 @@ class Measured:
             subprocess.run(create, check=True, capture_output=True)
             self.options.append("-keyspace=k")
         await_idle(self.nodes, POSTPONED_WITHIN)
-        self.idle_us = sum(idle_cpu_us_per_second(self.nodes))
 
     def cpu_seconds(self, row: str) -> float:
-        before, began = sum(map(node_cpu_us, self.nodes)), time.monotonic()
+        before = sum(map(node_cpu_us, self.nodes))
         revision = int(self.driver.ask(self.nodes, "operation", f"-operation={row}", *self.options))
         if row == "txn-puts":
             self.options.append(f"-older={revision}")
         time.sleep(COMPACTS_WITHIN if row == "compaction" else 0)
         await_idle(self.nodes, POSTPONED_WITHIN)
-        return (sum(map(node_cpu_us, self.nodes)) - before - self.idle_us * (time.monotonic() - began)) / 1e6
+        return (sum(map(node_cpu_us, self.nodes)) - before) / 1e6
 
 
 def main() -> None:
@@ -87,7 +85,7 @@ def main() -> None:
         for name in options.systems:
             system = find_etcd() if name == "etcd" else find_ostraka()
             clusters.append(Measured(stack.enter_context(Cluster(system, directory)), driver, name == "sharded"))
-            print(f"{name}: {system.version}, {clusters[-1].idle_us / 1e6:.3f} cores while idle")
+            print(f"{name}: {system.version}")
         first, *others = options.systems
         print("", f"| work | {' | '.join([f'{first}, CPU seconds', *others])} |", sep="\n")
         print("|---|" + "---:|" * len(clusters))

@@ -3,8 +3,9 @@
 With OSTRAKA_TEST_CONSENSUS=multipaxos or pbft, all clusters that tests start run that engine, unless the test names
 another.
 
-The compiled build (docs/decisions/0013) skips only tests that replace parts of compiled code. Compiled functions call
-each other directly, and accept only objects of their declared classes.
+The compiled build (docs/decisions/0013) skips only tests that replace parts of compiled code, with `monkeypatch` or
+under the mark `replaces_compiled_code`. Compiled functions call each other directly, and accept only objects of their
+declared classes.
 """
 
 from __future__ import annotations
@@ -59,15 +60,7 @@ def size(nodes: int, consensus: str = CONSENSUS) -> int:
 
 
 copies_replicas = pytest.mark.skipif(ostraka.is_compiled(), reason="compiled replicas can't be copied")
-
-
-REPLACES = re.compile(
-    r"is not writable$|is read-only$|expected; got (tests|types)\.|code object was expected, got (builtin|method)"
-)
-
-
-class Compiled(AttributeError):
-    """The attribute can't be replaced in the compiled build."""
+replaces_compiled_code = pytest.mark.skipif(ostraka.is_compiled(), reason="replaces a part of what is compiled")
 
 
 def is_built_in(target: Any, name: str) -> bool:
@@ -84,7 +77,7 @@ if ostraka.is_compiled():
 
     def replace_if_it_helps(patch: pytest.MonkeyPatch, target: Any, name: Any, *rest: Any, **options: Any) -> None:
         if not isinstance(target, str) and is_built_in(target, name):
-            raise Compiled(f"{name} of {target} is not writable")
+            pytest.skip(f"replaces {name} of {target}, which is compiled")
         replace(patch, target, name, *rest, **options)
 
     pytest.MonkeyPatch.setattr = replace_if_it_helps  # type: ignore[method-assign, assignment]
@@ -97,27 +90,6 @@ def closed_endpoints() -> Iterator[list[str]]:
         for each in (one, other):
             each.bind(("127.0.0.1", 0))
         yield [f"127.0.0.1:{each.getsockname()[1]}" for each in (one, other)]
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_setup() -> Iterator[None]:
-    """Skip the test if it replaces compiled code."""
-    return (yield from skip_replacements())
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_call() -> Iterator[None]:
-    """Skip the test if it replaces compiled code."""
-    return (yield from skip_replacements())
-
-
-def skip_replacements() -> Iterator[None]:
-    try:
-        return (yield)
-    except (AttributeError, TypeError) as error:
-        if ostraka.is_compiled() and REPLACES.search(str(error)):
-            pytest.skip(f"replaces a part of what is compiled: {error}")
-        raise
 
 
 @pytest.hookimpl(wrapper=True)

@@ -22,8 +22,10 @@ from .test_range_stream import ended, merged, turn
 
 @pytest.fixture
 def usage(monkeypatch):
-    found = SimpleNamespace(ru_inblock=0)
-    monkeypatch.setattr(prefetch.resource, "getrusage", lambda who: found)
+    found, real = SimpleNamespace(ru_inblock=0), prefetch.resource.getrusage(0)
+    monkeypatch.setattr(
+        prefetch.resource, "getrusage", lambda who: type(real)((*real[:9], found.ru_inblock, *real[10:]))
+    )
     return found
 
 
@@ -36,7 +38,8 @@ def world(tmp_path, monkeypatch, usage):
     made = scripted.World()
     made.posted = posted
     do(made, Put(b"cold", b"old" * 2000), Put(b"cold", b"new" * 2000))
-    made.group.table.commit()
+    made.group.commit_all()
+    made.group.table = made.group._open_table(made.group.snapshots.prefix)  # Its cache is empty.
     store.flush(lambda error: None)
     posted.get(timeout=60)
     do(made, Put(b"hot", b"hot"))
@@ -92,7 +95,7 @@ def test_a_range_from_a_slow_disk_takes_many_turns(world, usage, method, is_cold
     keys = [b"k%03d" % number for number in range(200)]
     do(world, *[Put(key, b"") for key in keys])
     usage.ru_inblock += is_cold
-    world.host.now = partial(next, count(step=MAX_TURN_TIME))
+    world.clock.now = partial(next, count(step=MAX_TURN_TIME))
     stream = world.stream(KV + method, get(b"k", range_end=b"l", serializable=True))
     stream.call.half_close()
     turn(world, 20)

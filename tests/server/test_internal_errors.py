@@ -7,7 +7,6 @@ from unittest.mock import Mock
 
 import pytest
 
-import ostraka
 from ostraka.api import etcd, json_mapping
 from ostraka.api.services import METHODS
 from ostraka.database.watches.watch import Watchers
@@ -17,6 +16,7 @@ from ostraka.server.services.locks.queue_index import ByQueue
 from ostraka.server.services.watch import service as watch
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Route
+from tests.conftest import replaces_compiled_code
 
 from .scripted import World
 from .test_gateway import http
@@ -57,10 +57,9 @@ def guarded_world() -> World:
     return world
 
 
-UNCOMPILED = pytest.mark.skipif(ostraka.is_compiled(), reason="replaces a part of what is compiled")
-
-
-@pytest.mark.parametrize("calls", [UNARY_CALLS, pytest.param(LONG_CALLS, marks=UNCOMPILED)], ids=["unary", "long"])
+@pytest.mark.parametrize(
+    "calls", [UNARY_CALLS, pytest.param(LONG_CALLS, marks=replaces_compiled_code)], ids=["unary", "long"]
+)
 @in_loop
 async def test_an_error_in_any_continuation_fails_only_its_call(calls, tmp_path, caplog, monkeypatch):
     """Each call fails where it sends its reply: in its handler, or in one of the callbacks that continue it."""

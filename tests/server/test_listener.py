@@ -389,7 +389,7 @@ async def test_small_requests_never_wait_for_large_ones(monkeypatch):
     async with a_port() as port:
         for client in (await one_large_value_waits(port), await port.grpc()):
             outcomes: list[Outcome] = []
-            call = client.http2.stream(STATUS, SimpleNamespace(on_message=len, on_end=outcomes.append), 0)
+            call = client.http2.stream(STATUS, SimpleNamespace(on_message=[].append, on_end=outcomes.append), 0)
             call.send(b"")
             call.half_close()
             for _ in range(90):

@@ -179,18 +179,17 @@ def test_the_quota_includes_the_data_of_keyspaces(world):
         (StorageError("odd"), Status.UNAVAILABLE, "ostraka: the request may have been executed: odd"),
     ],
 )
-def test_an_error_says_whether_the_request_may_have_been_executed(world, error, status, text):
+def test_an_error_says_whether_the_request_may_have_been_executed(world, error, status, text, monkeypatch):
     def run(work, done, abort):
         work.close()
         done(None, error)
 
-    world.open["orders"].run = run
+    monkeypatch.setattr(world.open["orders"], "run", run)
     found = world.sharded(PUT, SET)
     assert found[0] == status and found[1].startswith(text)
 
 
 def test_a_call_ends_after_the_servers_timeout(world):
-    world.open["orders"].run = lambda work, done, abort: work.close()
     outcomes = world.call(PUT, SET, **ORDERS)
     assert not outcomes
     world.member.expire_calls(REQUEST_TIMEOUT * 2)

@@ -42,6 +42,7 @@ from ostraka.simulation.faults.faults import (
 from ostraka.storage.log import hard_state
 from ostraka.storage.log.wal import SYNC_POINTS
 from ostraka.transport import wire
+from tests.conftest import is_built_in
 
 from .lying_disk import skip_sync
 
@@ -245,6 +246,8 @@ def rewrite(patch: Patch, module: ModuleType, name: str, old: str, new: str) -> 
     *path, last = name.split(".")
     for part in path:
         owner = getattr(owner, part)
+    if is_built_in(owner, last):
+        pytest.skip(f"{name} is compiled")
     text = textwrap.dedent(inspect.getsource(getattr(owner, last)))
     assert text.count(old) == 1, f"{module.__name__}.{name} has changed: it contains {old!r} {text.count(old)} times"
     found: dict[str, Any] = {}

@@ -32,10 +32,10 @@ from ostraka.storage.table.backing import Pair, Pinned
 from ostraka.storage.table.table import Table
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS
 
-ROWS_PER_TURN: Final = 500
+ROWS_PER_TURN = 500
 """Maximum number of rows that one hash reads in a turn of the loop. This takes a few milliseconds."""
 
-BYTES_PER_TURN: Final = 1 << 20
+BYTES_PER_TURN = 1 << 20
 """Size of the rows in bytes after which a hash ends its turn earlier."""
 
 MAX_CONCURRENT_HASHES: Final = 4

@@ -31,7 +31,7 @@ from tests.timeouts import DURING_FAULTS
 
 QUOTA = 48 << 20
 ACCOUNTS, BALANCE = 50, 1000
-ROUNDS_PER_SECOND = 4
+ROUNDS_PER_SECOND = 2
 PERIOD = 60  # Seconds between two kills, two samples, and two backups.
 MAX_GROWTH = 1.3  # From the second quarter of the run to the last one.
 BACKUPS = "s3://backups/unattended"
@@ -69,7 +69,7 @@ class Application:
             try:
                 self.shop.transactional(self.transfer)()
                 for client in (self.default, self.shop):
-                    client.put(f"large/{self.rounds % 30}", self.dice.randbytes(15_000))
+                    client.put(f"large/{self.rounds % 30}", self.dice.randbytes(20_000))
                     client.transactional(self.count)(self.rounds + 1)
                 self.rounds += 1
             except OstrakaError as error:

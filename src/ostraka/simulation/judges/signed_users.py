@@ -23,7 +23,8 @@ class SignedUsersJudge:
         self.agreed: Final[set[Command]] = set()  # The changes of users that correct organisations have signed.
         self.sent: Final[dict[bytes, tuple[str, str]]] = {}  # The user and the key of each value that may be written.
         self._guests: Final[set[str]] = set()
-        self._versions: Final[dict[str, list[tuple[int, bytes]]]] = {}  # Revisions and values of each key.
+        self._versions: Final[dict[str, list[tuple[int, bytes | None]]]] = {}  # Revisions and values of each key.
+        self._open_until = 1  # The last revision before users were enabled.
 
     def applied(self, outcome: Outcome) -> None:
         """Check an entry. Its writes may come before or after its changes of users."""
@@ -37,19 +38,22 @@ class SignedUsersJudge:
                 guests.add(notice.user)
             elif isinstance(notice, UserRevokeRole):
                 self._guests.discard(notice.user)
-        for change in outcome.changes if was_enabled else ():
-            key, value = change.key.decode(errors="replace"), b"" if change.new is None else change.new.value
-            user, wanted = self.sent.pop(value, ("", ""))
+        for change in outcome.changes:
+            key, value = change.key.decode(errors="replace"), None if change.new is None else change.new.value
+            user, wanted = self.sent.pop(value or b"", ("", ""))
+            self._versions.setdefault(key, []).append((change.revision, value))
+            if not was_enabled:
+                self._open_until = change.revision
+                continue
             assert wanted == key, f"no user has signed {value!r} for {key}, or it was refused, or executed before"
             assert key == user or (key == SHARED and user in guests), f"{user} has written {key} without a permission"
-            self._versions.setdefault(key, []).append((change.revision, value))
 
     def refused(self, value: bytes) -> None:
         assert self.sent.pop(value, None), f"{value!r} was written, but its client was told that it was not"
 
     def answered(self, user: str, key: str, value: bytes | None, revision: int, known: int) -> None:
         """Check that a key had this value at this revision. `known`: `self.revision` when the call began."""
-        assert key in (user, SHARED), f"{user} has seen {key} without a permission"
+        assert key in (user, SHARED) or revision <= self._open_until, f"{user} has seen {key} without a permission"
         assert revision >= known, f"{user} got an answer of revision {revision}, after another one of {known}"
         true = next((found for at, found in reversed(self._versions.get(key, [])) if at <= revision), None)
         assert value == true, f"{user} was told that {key} has {value!r} at revision {revision}, but it has {true!r}"

@@ -16,6 +16,7 @@ from typing import Any, Final, cast
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from ostraka.api import etcd
+from ostraka.api.services import SIGNED_MEMBERS
 from ostraka.client import AsyncClient
 from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.client.connections.endpoints import Endpoints
@@ -81,18 +82,26 @@ class Verifying(Programs):
         self.judge.applied(outcome)
         self._plan[:] = [each for each in self._plan if each not in outcome.notices]
 
+    def check(self) -> None:
+        assert self.served, "no user was served after the faults"
+
+    def _can_have_users(self) -> bool:
+        """False during an upgrade. A faulty voter can make that last for ever."""
+        groups = filter(None, [self.world.members[node].group for node in self.world.nodes])
+        return any(each.query(commands.ReadStatus()).cluster_version >= commands.VERSION_13 for each in groups)
+
     async def probe(self, client: AsyncClient) -> None:
         """A member must answer, and f + 1 of them must execute a user's put."""
-        if not self.judge.is_enabled:
+        if self._can_have_users() and not self.judge.is_enabled:
             raise NotExecuted("users are not enabled yet")
-        await client.call("/etcdserverpb.Auth/AuthStatus", etcd.AuthStatusRequest())
+        await client.call(SIGNED_MEMBERS, etcd.SignedRequest())
         async with verifying_client(self.world, user_key(USERS[0])) as user:
             await self._put(user, USERS[0], USERS[0])
 
     async def program(self, client: AsyncClient, number: int) -> None:
-        if number == 1:
+        if number == 1 and self._can_have_users():
             await self._administer()
-        elif self.judge.is_enabled:
+        elif number > 1:
             user = USERS[number % len(USERS)]
             async with verifying_client(self.world, user_key(user)) as own, asyncio.TaskGroup() as tasks:
                 watching = tasks.create_task(self._watch(own, user))
@@ -167,7 +176,7 @@ class Verifying(Programs):
         with suppress(OstrakaError):
             async with client.watch(key) as events:
                 async for event in events:
-                    self.judge.answered(user, key, event.kv.value, event.revision, 0)
+                    self.judge.answered(user, key, event.kv.value if event.is_put else None, event.revision, 0)
                     self.world.counts["a verified event"] += 1
 
 

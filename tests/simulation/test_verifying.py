@@ -8,7 +8,10 @@ from random import Random
 import pytest
 
 from ostraka import errors
+from ostraka.api import etcd
 from ostraka.client import Get, Put
+from ostraka.client.kv import DELETE, PUT
+from ostraka.client.session import REGISTER
 from ostraka.consensus.pbft import PBFT
 from ostraka.database import sessions
 from ostraka.database.access.auth import AuthState
@@ -149,3 +152,16 @@ def test_the_judge_finds_a_missing_check(monkeypatch, owner, name, result, verdi
     monkeypatch.setattr(owner, name, lambda *arguments: result)
     with pytest.raises(SeedFailed, match=verdict):
         World(1, consensus=PBFT, nodes=4, workload="verifying", faults=[]).run()
+
+
+def test_a_caller_with_its_own_session_numbers_gets_each_write_executed_once(cluster):
+    """The gateway passes these numbers on."""
+
+    @cluster.run
+    async def program(client):
+        session = (await client.call(REGISTER, etcd.RegisterRequest())).client
+        numbers = ("ostraka-client", str(session)), ("ostraka-request", "1"), ("ostraka-acked", "0")
+        for _ in range(2):
+            assert (await client.call(PUT, etcd.PutRequest(key=b"k"), metadata=numbers)).header.revision == 2
+        with pytest.raises(errors.Refused, match="its own number"):
+            await client.call(DELETE, etcd.DeleteRangeRequest(key=b"k"), metadata=numbers)

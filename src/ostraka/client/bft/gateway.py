@@ -138,7 +138,7 @@ class Gateway:
         if outcome.message != SESSION_KEY_MISMATCH.message:
             return outcome
         # The session is from a gateway with another key. If the caller comes back, it can't reach that one.
-        request = metadata["ostraka-client"], metadata["ostraka-request"]
+        request = metadata.get("ostraka-client", ""), metadata.get("ostraka-request", "")
         if request in self._foreign:
             return Outcome(SESSION_UNKNOWN.code, SESSION_UNKNOWN.message)
         self._foreign.append(request)

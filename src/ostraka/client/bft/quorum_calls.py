@@ -194,7 +194,7 @@ class QuorumCalls(Calls):
             return Outcome(translation.refused_as or reply.code, reply.message, answered=True)
         try:
             answer = translation.response(self.packer, reply, command)
-        except AttributeError:  # The caller's session has stored the reply to another method under this number.
+        except (AttributeError, TypeError):  # The caller has used this number for another method.
             return _INVALID_NUMBERS
         return Outcome(0, body=answer, answered=True) if isinstance(answer, bytes) else Outcome(*answer, answered=True)
 

@@ -26,6 +26,7 @@ from ostraka.database.access.signed_commands import CloseSession, OpenSession, i
 from ostraka.database.commands import (
     Command,
     DeleteRange,
+    Failure,
     LeaseGrant,
     LeaseRenew,
     Put,
@@ -104,7 +105,7 @@ class SignedSession:
                 await session.wait_for_room()
             with session.request() as (number, acked):
                 reply = await self.execute_as(payload, (session.client, number, acked), deadline, session.key)
-            is_outdated = not session.is_current and reply == error_messages.USER_EMPTY
+            is_outdated = not session.is_current and _lacks_user(reply)
             if reply not in _NO_SESSION and not is_outdated:
                 session.is_confirmed = True
                 return reply
@@ -156,10 +157,10 @@ class SignedSession:
                 reply = await self._replies.agreed(self._signed(Request(encode(command))), deadline)
             except OutcomeUnknown as error:
                 raise NotExecuted(f"no session was begun, so the request was not sent: {error}") from None
+        if _lacks_user(reply):
+            raise Unauthenticated(NO_SUCH_USER)
         if isinstance(reply, Outcome):
             raise error_of("the members", reply, writes=False)
-        if reply == error_messages.USER_EMPTY:
-            raise Unauthenticated(NO_SUCH_USER)
         return reply.client if isinstance(reply, SessionBegun) else 0
 
     async def _register(self, deadline: float) -> _Session:
@@ -188,6 +189,10 @@ async def _before_sending(deadline: float) -> AsyncIterator[None]:
             yield
     except TimeoutError:
         raise NotExecuted("too few members have answered in time; the request was not sent") from None
+
+
+def _lacks_user(reply: Reply | Outcome) -> bool:
+    return isinstance(reply, Failure | Outcome) and reply.message == NO_USER
 
 
 def _random_key() -> NodeKey:

@@ -61,16 +61,23 @@ class Voters(NamedTuple):
 
     def after(self, changes: Sequence[Certified]) -> Voters:
         """The last voters to which these changes lead. Changes from before the time of `cluster.pub` are skipped."""
-        voters = self
+        voters, keys = self, {}
         for number, change in enumerate(changes[:MAX_CHANGES]):
-            meta, votes = change.meta, change.proof.checkpoints[: 2 * len(voters.keys)]
-            if meta.index > voters.since:
-                signed = statement(Kind.CHECKPOINT, number * VIEWS_PER_CONFIGURATION, meta.index, digest_of(meta))
-                signers = {voters.signer_of(signed, vote, dict(meta.members.keys).get(node)) for node, vote in votes}
-                # The file may lack a key, or have further ones. Later steps may pass through retired keys.
-                if len(signers - {None}) > (voters.faulty if voters is self else 2 * voters.faulty):
-                    keys = frozenset([key for node, key in meta.members.keys if node in meta.members.voters])
-                    voters = Voters(self.cluster, meta.index, keys)
+            meta = change.meta
+            keys.update(dict(meta.members.keys))
+            if meta.index <= voters.since:
+                continue
+            signed = statement(Kind.CHECKPOINT, number * VIEWS_PER_CONFIGURATION, meta.index, digest_of(meta))
+            votes = {keys.get(node): vote for node, vote in change.proof.checkpoints}
+            signers = {voters.signer_of(signed, vote, key) for key, vote in votes.items() if key in voters.keys}
+            if None in signers:
+                break  # The history is forged. Checking all of it could take seconds.
+            if number == 0 and None in votes:  # No change has the key of a member that the first one removes.
+                signers.add(voters.signer_of(signed, votes[None]))
+            # The file may lack a key, or have further ones. Later steps may pass through retired keys.
+            if len(signers - {None}) > (voters.faulty if voters is self else 2 * voters.faulty):
+                present = [key for node, key in meta.members.keys if node in meta.members.voters]
+                voters = Voters(self.cluster, meta.index, frozenset(present))
         return voters
 
 
@@ -84,7 +91,6 @@ class TrustedMembers:
         self._last_key: Final[dict[Endpoint, bytes | None]] = {}
         self._surveying: asyncio.Task[None] | None = None
         self._next_survey = 0.0
-        self._misled: Final[set[Endpoint]] = set()  # Their history was invalid. Checking it again would take long.
 
     def signer_of(self, endpoint: Endpoint, data: bytes, signature: bytes) -> bytes | None:
         """The key of the voter that has signed these bytes; None if the signature is not valid."""
@@ -113,7 +119,7 @@ class TrustedMembers:
         loop, endpoints = self._calls.loop, self._calls.endpoints
         await asyncio.sleep(self._next_survey - loop.time())
         self._next_survey, deadline = loop.time() + SURVEY_INTERVAL, loop.time() + SURVEY_TIMEOUT
-        survey = _Survey(self.voters, endpoints.each, self._misled)
+        survey = _Survey(self.voters, endpoints.each)
         addresses = [each.address for each in endpoints.each]
         asked: dict[Endpoint, asyncio.Task[None]] = {}
         try:
@@ -136,13 +142,12 @@ class TrustedMembers:
 class _Survey:
     """One round of questions to all endpoints."""
 
-    def __init__(self, known: Voters, endpoints: Iterable[Endpoint], misled: set[Endpoint]) -> None:
+    def __init__(self, known: Voters, endpoints: Iterable[Endpoint]) -> None:
         self.cluster = known.cluster
         self.result: Voters | None = None
         self.hints: Final[list[Address]] = []  # Addresses of new members, on the word of a single one.
         self.addresses: list[Address] = []  # The addresses that f + 1 voters of `result` have named.
         self._known: Final = known
-        self._misled: Final = misled
         self._nonce: Final = secrets.token_bytes(16)
         self._clusters: Final = dict.fromkeys(endpoints, 0)  # Hints have no say in the cluster's id.
         self._confirmed: Final[dict[Voters, dict[bytes, list[Address]]]] = {}
@@ -167,16 +172,14 @@ class _Survey:
 
     def _add_history(self, endpoint: Endpoint, signed: Any) -> None:
         history = etcd.MemberHistory.FromString(signed.reply)
-        changes = () if endpoint in self._misled else _decode_changes(history.changes)
+        changes = _decode_changes(history.changes)
         voters = self._known._replace(cluster=self._known.cluster or history.cluster_id).after(changes)
         addresses = _addresses_of(history.client_urls[: len(voters.keys)])
         if voters.since > self._known.since and endpoint in self._clusters:
             self.hints.extend(addresses)
         key = voters.signer_of(members_to_sign(self._nonce, signed.reply), signed.signature)
         since = max([each.meta.index for each in changes], default=0)
-        if since > voters.since:
-            self._misled.add(endpoint)
-        elif key is not None and since == voters.since:
+        if key is not None and since == voters.since:
             confirmed = self._confirmed.setdefault(voters, {})
             confirmed[key] = addresses if since else []
             if len(confirmed) > 2 * voters.faulty:

@@ -24,7 +24,6 @@ from ostraka.database.commands import (
     Deleting,
     Put,
     PutDone,
-    RegisterSession,
     ReserveKeys,
     Txn,
     decode_reply,
@@ -35,7 +34,7 @@ from ostraka.database.error_messages import USER_EMPTY
 from ostraka.database.execution.signed import commands_in, decode_signed
 from ostraka.database.txn import has_puts, txn_error
 from ostraka.database.watches.watch import ChangeBatch, Watcher
-from ostraka.model.requests import Request, claim_of
+from ostraka.model.requests import KEY_BYTES, Request, claim_of
 from ostraka.model.signing import Transcript, members_to_sign, reply_to_sign
 from ostraka.node.group import Answer
 from ostraka.node.keyspaces.reservations import Reservations
@@ -43,7 +42,7 @@ from ostraka.server.kv.deletions import when_counted
 from ostraka.server.rpc.calls import Rpc, malformed
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
-from ostraka.server.rpc.steps import CallRefused, Result, Steps, StopTimeout, Wait
+from ostraka.server.rpc.steps import CallRefused, ReadIndex, Result, Steps, StopTimeout, Wait
 from ostraka.server.services.cluster.service import known_members
 from ostraka.server.services.signed_replies import RecentReplies
 from ostraka.server.services.watch.service import Watch, WatchStream
@@ -109,6 +108,10 @@ class Signed:
             return _UNSIGNED
         if not (yield Wait(partial(group.signer.verify, (claim_of(request),)))):  # It would spoil its whole batch.
             return _FORGED
+        if self._is_of_stranger(request):
+            yield ReadIndex()  # This member may not know a new user yet.
+            if self._is_of_stranger(request):
+                return USER_EMPTY
         rpc.writes = True
         command = decode_signed(request.payload)
         reply = yield from self._reply(rpc, request, command, only_waits)
@@ -118,6 +121,13 @@ class Signed:
             yield StopTimeout()
             reply = yield from _with_counts(rpc, reply)
         return self._signed(reply, reply_to_sign(request, reply))
+
+    def _is_of_stranger(self, request: Request) -> bool:
+        """True for a request that would only fill the log. With an empty one, a deleted user learns an outcome."""
+        access, key = self.member.access, request.signature[:KEY_BYTES]
+        if not access.enabled or not request.payload or access.state.caller_with(key).user:
+            return False
+        return key not in dict(self.member.group.meta.members.keys).values()
 
     def _reply(self, rpc: Rpc, request: Request, command: Command | None, only_waits: bool) -> Steps[bytes]:
         if self._recent.get(request) is None:
@@ -148,8 +158,6 @@ class Signed:
         for command in batch:
             if type(command) is Txn and (refused := txn_error(command, member.max_txn_ops)) is not None:
                 raise CallRefused(refused.failure, refused.detail)
-            if type(command) is RegisterSession and member.access.enabled:  # Earlier clients show only such errors.
-                raise CallRefused(USER_EMPTY)
         if member.may_lack_space() and any(map(_adds_data, batch)) and member.lacks_space(rpc.call, rpc.size):
             raise CallRefused(NO_SPACE)
 

@@ -10,13 +10,14 @@ includes postponed work. The first three rows write the data for the others, and
 from __future__ import annotations
 
 import argparse
+import signal
 import subprocess
 import time
 from contextlib import ExitStack
 
 from versus.cluster import Cluster
 from versus.driver import POSTPONED_WITHIN, Driver, build
-from versus.main import REPOSITORY, find_etcd, find_ostraka, refuse_memory
+from versus.main import REPOSITORY, find_etcd, find_ostraka, refuse_memory, stop_on_signal
 from versus.usage import await_idle, describe_machine, node_cpu_us
 
 WRITING_ROWS = {
@@ -75,6 +76,7 @@ def main() -> None:
     parser.add_argument("--rows", nargs="+", choices=ROWS, default=ROWS)
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS, help="ratios refer to the first")
     options = parser.parse_args()
+    signal.signal(signal.SIGTERM, stop_on_signal)
     directory = REPOSITORY / "build" / "bench"
     directory.mkdir(parents=True, exist_ok=True)
     refuse_memory(directory)

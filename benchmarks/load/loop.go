@@ -25,7 +25,7 @@ type workload struct {
 	kind                                  kind
 	callers, connections, keys, valueSize int
 	touched, first                        int
-	keyspace, bucket, metadata            string
+	keyspace, bucket, metadata, owners    string
 	warmup, measured, pause               time.Duration
 	untuned                               bool
 	lean                                  bool // For get: see lean.go.
@@ -79,6 +79,7 @@ type loop struct {
 // A caller has one request under way at any time.
 type caller struct {
 	client     *clientv3.Client
+	owners     []*clientv3.Client // If there are any, the client for each equal part of the keys.
 	endpoint   string
 	dice       *rand.Rand
 	value      string
@@ -99,6 +100,10 @@ func closedLoop(endpoints []string, work workload) (report, error) {
 	if work.untuned {
 		endpoints = []string{strings.Join(endpoints, ",")}
 	}
+	if work.owners != "" {
+		endpoints = strings.Split(work.owners, ",")
+		connections = max(1, connections/len(endpoints)) * len(endpoints)
+	}
 	clients, err := connect(endpoints, connections)
 	if err != nil {
 		return report{}, err
@@ -116,6 +121,9 @@ func closedLoop(endpoints []string, work workload) (report, error) {
 			endpoint: endpoints[i%len(endpoints)],
 			dice:     rand.New(rand.NewPCG(rand.Uint64(), 0)), // With a fixed seed, later runs would find their keys in a cache.
 			value:    randomValue(work.valueSize, uint64(i)),
+		}
+		if work.owners != "" {
+			callers[i].owners = clients[i*len(endpoints)%connections:][:len(endpoints)]
 		}
 	}
 	result := report{Connections: connections}
@@ -221,7 +229,11 @@ func (c *caller) request(l *loop) error {
 	if l.work.kind.interactive {
 		return c.transact(l)
 	}
-	key := keyName(c.dice.IntN(l.work.keys))
+	number := c.dice.IntN(l.work.keys)
+	key := keyName(number)
+	if c.owners != nil {
+		c.client = c.owners[number*len(c.owners)/l.work.keys]
+	}
 	if l.work.bucket != "" {
 		if l.work.kind.putsInHundred > c.dice.IntN(100) {
 			return bucketPut(l.ctx, c.client, l.work.bucket, key, c.value)

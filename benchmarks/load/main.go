@@ -67,6 +67,7 @@ func run() error {
 	flag.StringVar(&work.keyspace, "keyspace", "", "the sharded keyspace of Ostraka to use; empty: the default one")
 	flag.StringVar(&work.bucket, "bucket", "", "for fill, put and get: the bucket of Ostraka to use instead of a keyspace")
 	flag.StringVar(&work.metadata, "metadata", "", "metadata of all requests: name=value, with spaces between them")
+	flag.StringVar(&work.owners, "owners", "", "for closed loops: the endpoint for each equal part of the keys, with commas between them")
 	flag.BoolVar(&work.lean, "lean", false, "for get and serializable-get: send the requests without grpc-go, which takes less CPU")
 	flag.DurationVar(&work.warmup, "warmup", time.Second, "how long to run before measuring, in each slice")
 	flag.DurationVar(&work.measured, "measured", 5*time.Second, "how long to measure, in each slice")

@@ -167,6 +167,7 @@ REQUESTS = {
     "Election/Observe": lambda data: wait_in_vain(data.call("Election/Observe", name=b"election")),
     "History/Find": lambda data: data.call("History/Find"),
     "History/Hold": lambda data: data.call("History/Hold", ends=True),
+    "Routing/LocalKeys": lambda data: data.call("Routing/LocalKeys"),
     "Maintenance/Status": lambda data: data.client.status(),
     "Maintenance/Alarm": lambda data: data.call("Maintenance/Alarm"),
     "Sessions/Register": lambda data: data.call("Sessions/Register"),

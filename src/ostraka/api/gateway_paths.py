@@ -44,6 +44,7 @@ OTHER_PATHS: Final = {
     },
     "/v3/history/find": "/ostraka.v1.History/Find",
     "/v3/history/hold": "/ostraka.v1.History/Hold",
+    "/v3/routing/localkeys": "/ostraka.v1.Routing/LocalKeys",
     "/v3/transactions/commit": "/ostraka.v1.Transactions/Commit",
     "/v3/transactions/reserve": "/ostraka.v1.Transactions/Reserve",
     "/v3/transactions/run": "/ostraka.v1.Transactions/Run",

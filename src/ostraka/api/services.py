@@ -57,6 +57,8 @@ METHODS: Final = _Methods()
 KEYSPACE_PORT: Final = "ostraka-keyspace-port"
 """Metadata that the port of a keyspace adds to its calls. Status and member list then describe that keyspace."""
 
+LOCAL_KEYS: Final = "/ostraka.v1.Routing/LocalKeys"
+
 KEYSPACE: Final = "ostraka-keyspace"
 """The metadata with the name of a call's keyspace."""
 

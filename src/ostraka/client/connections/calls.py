@@ -19,6 +19,7 @@ from ostraka.client.connections import forks
 from ostraka.client.connections.endpoints import Endpoint, Endpoints
 from ostraka.client.connections.login import AUTHENTICATE, Login, Tokens, explain
 from ostraka.client.connections.outcomes import error_of, is_about_one_attempt, is_retryable
+from ostraka.client.connections.routing import Routing, routing_key
 from ostraka.client.levels import Level
 from ostraka.errors import (
     NotExecuted,
@@ -150,6 +151,7 @@ class Calls:
         self.is_sharded: Final = keyspace not in ("", "default")
         self._finds_keyspace = not keyspace  # True if the servers would not ignore the keyspace's name.
         self.timeout: Final = _positive(timeout)
+        self._routing = Routing()
         self._on_first: Final = on_first
         self.on_attempt: OnAttempt | None = None  # For recordings.
         self._background: dict[asyncio.Task[None], None] = {}  # In the order of their start.
@@ -158,7 +160,7 @@ class Calls:
         forks.register(self)
 
     def _after_fork(self) -> None:
-        self._background, self._starting_watches, self._loop = {}, set(), None
+        self._background, self._starting_watches, self._loop, self._routing = {}, set(), None, Routing()
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
@@ -208,10 +210,12 @@ class Calls:
         tls_refusals = 0  # As with failed handshakes, the call ends when each endpoint had its turn.
         tokens = Tokens(self, path)
         heard_since = loop.time() - MAX_SILENCE if path == BUCKET_CHANGE else None
+        key = routing_key(path, request) if self.is_sharded and len(self.endpoints.each) > 1 else b""
         while True:
             try:
                 token = await tokens.next(deadline)
-                endpoint = await self.endpoints.next(loop, deadline, failed, heard_since)
+                owners = self._routing.owners(key, writes) if key and failed is None else ()
+                endpoint = await self.endpoints.next(loop, deadline, failed, heard_since, owners)
             except NotExecuted as reason:
                 if unknown is None:
                     raise
@@ -223,6 +227,8 @@ class Calls:
             left = attempt_timeout(deadline - loop.time(), may_repeat and len(self.endpoints.each) > 1)
             began = loop.time()
             attempt = endpoint.channel.unary(path, body, now() + int(left * SECOND), [*metadata, *token])
+            if key:
+                attempt = self._routed(attempt, endpoint, token)
             if self.on_attempt is not None:
                 attempt = observed(attempt, self.on_attempt(endpoint.name, path, request, [*metadata, *token]))
             outcome = await attempt
@@ -251,6 +257,16 @@ class Calls:
             if outcome.answered or len(self.endpoints.each) == 1:
                 await asyncio.sleep(pause * random.uniform(0.5, 1.0))
                 pause = min(2 * pause, MAX_RETRY_PAUSE)
+
+    async def _routed(self, attempt: Coroutine[Any, Any, Outcome], endpoint: Endpoint, token: Metadata) -> Outcome:
+        """Make an attempt of a call with a key, and keep the endpoint's keys up to date."""
+        self._routing.count(endpoint, len(self.endpoints.each))
+        outcome = await attempt
+        if outcome.status == Status.OK:
+            self._routing.refresh(endpoint, now(), token)
+        elif not outcome.answered or outcome.status in (Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED):
+            self._routing.forget(endpoint)
+        return outcome
 
     async def read(self, path: str, request: Any, timeout: float | None, level: Level) -> Any:
         """The reply to a read with a consistency level."""

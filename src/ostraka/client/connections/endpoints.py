@@ -207,10 +207,12 @@ class Endpoints:
         deadline: float,
         avoid: Endpoint | None = None,
         heard_since: float | None = None,
+        preferred: Sequence[Endpoint] = (),
     ) -> Endpoint:
         """The next connected endpoint. `avoid` is returned only if there is no other.
 
         `heard_since`: endpoints that have been silent since this time are probed, and left out until they answer.
+        `preferred`: endpoints that come first, unless they have just failed.
         Waits for a connection until `deadline` (by the loop's clock). Raises Unavailable when none can be made.
         """
         began = loop.time()
@@ -222,7 +224,7 @@ class Endpoints:
                 if not endpoint.connected and endpoint.retry_at <= now:
                     endpoint.connect(loop)
             probes = {} if heard_since is None else self._probe(heard_since)
-            found = self._pick(now, avoid, probes)
+            found = self._pick(now, avoid, probes, preferred)
             if found is not None:
                 return found
             if now >= deadline or all(each.failure and each.failed_at >= began for each in self.each):
@@ -242,13 +244,15 @@ class Endpoints:
             if len(self.each) > 1 and each.channel is not None and each.channel.last_received < since and each.connected
         }
 
-    def _pick(self, now: float, avoid: Endpoint | None, silent: Container[Endpoint]) -> Endpoint | None:
+    def _pick(self, now: float, avoid: Endpoint | None, silent: Container[Endpoint], preferred: Sequence[Endpoint]) -> Endpoint | None:
         connected = [each for each in self.each if each.connected and each not in silent]
         if not connected:
             return None
         if len(connected) > 1:
             connected = [each for each in connected if each is not avoid]
             connected = [each for each in connected if each.retry_at <= now] or connected
+        if preferred and (owners := [each for each in preferred if each in connected]):
+            return random.choice(owners)  # Without using up a turn, so that the other calls reach all endpoints.
         self._next_index += 1
         return connected[self._next_index % len(connected)]
 

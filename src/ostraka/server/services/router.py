@@ -34,6 +34,7 @@ from ostraka.server.services.locks.lock_queue import LockQueue
 from ostraka.server.services.mirror import Mirror
 from ostraka.server.services.monitoring import Monitoring
 from ostraka.server.services.reflection import Reflection
+from ostraka.server.services.routing import Routing
 from ostraka.server.services.sessions import Sessions
 from ostraka.server.services.signed import Signed
 from ostraka.server.services.watch.service import PATH
@@ -54,7 +55,7 @@ def router_of(
     default = DefaultKeyspace(member, reservations, progress_interval, limits)
     member.served = ServedKeyspaces(default, partial(ShardedKeyspace, member))
     methods.stream(PATH, lambda rpc: rpc.keyspace.watch.open(rpc.call))
-    keys = (KV(member), Transactions(member), History())
+    keys = (KV(member), Transactions(member), History(), Routing())
     data = (*keys, Lease(member), Sessions(), Keyspaces(member), Buckets(member), Mirror(member))
     waiting = (Signed(member, default.watch, reservations), Election(member, queue), Lock(queue))
     cluster = (Cluster(member), Joining(member), Maintenance(member), Hashing(), Snapshots(member), Auth(member))

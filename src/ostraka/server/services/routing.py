@@ -1,0 +1,55 @@
+"""Ostraka's Routing service: the keys that this node serves at the lowest cost."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from operator import itemgetter
+from typing import Any
+
+from ostraka.api import etcd
+from ostraka.api.services import LOCAL_KEYS
+from ostraka.database.etcd_enums import PermissionKind
+from ostraka.server.kv.sharded_commands import caller_of
+from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.router import Methods
+from ostraka.server.rpc.steps import Result
+from ostraka.sharding.commands import OwnedRange
+from ostraka.sharding.routing import NOW, owner_at
+
+
+class Routing:
+    """The Routing service of one node. It needs no other node."""
+
+    def register(self, methods: Methods) -> None:
+        methods.unary(LOCAL_KEYS, self.local_keys)
+
+    def local_keys(self, rpc: Rpc, ask: Any) -> Result:
+        # With all replicas, a node saves nothing by being the leader, and few leaders would get all calls.
+        if not rpc.keyspace.name or rpc.sharded.has_all_replicas:
+            return bytes(etcd.LocalKeysResponse(reads=[b""], writes=[b""]).SerializeToString())
+        member, keyspace, caller = rpc.member, rpc.sharded, caller_of(rpc)
+        hidden = member.access.state.forbidden_ranges(caller, PermissionKind.READ, rpc.keyspace.name) if caller else []
+        leaders = {each: route.leader for each in keyspace.groups if (route := keyspace.routes.to(each)).local()}
+        ranges = keyspace.ledger.last_snapshot().ranges if rpc.keyspace.knows_permissions() else ()
+        reads = [each for each in ranges if leaders.get(owner_at(each, NOW))]
+        writes = [each for each in reads if leaders[owner_at(each, NOW)] == member.id]
+        response = etcd.LocalKeysResponse(reads=bounds_of(reads, hidden), writes=bounds_of(writes, hidden))
+        return bytes(response.SerializeToString())
+
+
+def bounds_of(ranges: Sequence[OwnedRange], hidden: Sequence[tuple[bytes, bytes]]) -> list[bytes]:
+    """The keys at which these ranges begin and end. Adjacent ranges are joined.
+
+    Ranges are split at stored keys. A bound among keys that the user may not read is therefore moved to their start.
+    """
+
+    def shown(key: bytes) -> bytes:
+        place = bisect_right(hidden, key, key=itemgetter(0)) - 1
+        return hidden[place][0] if place >= 0 and (not hidden[place][1] or key < hidden[place][1]) else key
+
+    bounds: set[bytes] = set()
+    for each in ranges:
+        for key in (each.start, each.end) if each.end else (each.start,):
+            bounds ^= {shown(key)}
+    return sorted(bounds)

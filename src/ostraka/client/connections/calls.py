@@ -198,8 +198,7 @@ class Calls:
         self, path: str, request: Any, timeout: float | None, writes: bool, repeatable: bool, metadata: Metadata
     ) -> Outcome:
         """Send a request until it succeeds. See `unary`."""
-        loop = self.loop
-        body = request.SerializeToString()
+        loop, body = self.loop, request.SerializeToString()
         deadline = loop.time() + (self.timeout if timeout is None else _positive(timeout))
         await self._wait_until_ready(path, deadline)
         may_repeat = repeatable or not writes
@@ -227,11 +226,9 @@ class Calls:
             left = attempt_timeout(deadline - loop.time(), may_repeat and len(self.endpoints.each) > 1)
             began = loop.time()
             attempt = endpoint.channel.unary(path, body, now() + int(left * SECOND), [*metadata, *token])
-            if key:
-                attempt = self._routed(attempt, endpoint, token)
             if self.on_attempt is not None:
                 attempt = observed(attempt, self.on_attempt(endpoint.name, path, request, [*metadata, *token]))
-            outcome = await attempt
+            outcome = await (self._routed(attempt, endpoint, token) if key else attempt)
             if outcome.status == Status.OK:
                 endpoint.report_success()
                 return outcome
@@ -259,11 +256,11 @@ class Calls:
                 pause = min(2 * pause, MAX_RETRY_PAUSE)
 
     async def _routed(self, attempt: Coroutine[Any, Any, Outcome], endpoint: Endpoint, token: Metadata) -> Outcome:
-        """Make an attempt of a call with a key, and keep the endpoint's keys up to date."""
+        """Make an attempt of a call with a key, and keep the endpoints' keys up to date."""
         self._routing.count(endpoint, len(self.endpoints.each))
         outcome = await attempt
         if outcome.status == Status.OK:
-            self._routing.refresh(endpoint, now(), token)
+            self._routing.refresh(self.endpoints.each, now(), token)
         elif not outcome.answered or outcome.status in (Status.UNAVAILABLE, Status.DEADLINE_EXCEEDED):
             self._routing.forget(endpoint)
         return outcome

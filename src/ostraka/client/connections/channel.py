@@ -75,13 +75,20 @@ class Channel(asyncio.Protocol):
             if not outcome.done():
                 outcome.set_result(ended)
 
-        call = self.http2.unary(path, message, done, now(), deadline, metadata)
-        self._start_timers()
+        call = self.begin_call(path, message, done, deadline, metadata)
         try:
             return await outcome
         except asyncio.CancelledError:
             call.cancel()
             raise
+
+    def begin_call(
+        self, path: str, message: bytes, done: Callable[[Outcome], None], deadline: Instant, metadata: Metadata
+    ) -> ClientCall:
+        """Make a unary call without a task."""
+        call = self.http2.unary(path, message, done, now(), deadline, metadata)
+        self._start_timers()
+        return call
 
     def stream(self, path: str, caller: Caller, metadata: Metadata = ()) -> ClientCall:
         """Open a streaming call, without a deadline."""

@@ -244,7 +244,9 @@ class Endpoints:
             if len(self.each) > 1 and each.channel is not None and each.channel.last_received < since and each.connected
         }
 
-    def _pick(self, now: float, avoid: Endpoint | None, silent: Container[Endpoint], preferred: Sequence[Endpoint]) -> Endpoint | None:
+    def _pick(
+        self, now: float, avoid: Endpoint | None, silent: Container[Endpoint], preferred: Sequence[Endpoint]
+    ) -> Endpoint | None:
         connected = [each for each in self.each if each.connected and each not in silent]
         if not connected:
             return None

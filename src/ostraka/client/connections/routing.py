@@ -56,19 +56,19 @@ class Routing:
         if self._window.total() >= FAIR_SHARE * endpoints:
             self._window.clear()
 
-    def refresh(self, endpoint: Endpoint, now: Instant, metadata: Metadata) -> None:
-        """Ask an endpoint that has just served a call for its keys, if that is due. No call waits for the answer.
-
-        If it has lost keys, their calls go to all endpoints in turn, so the new owner is asked soon.
-        """
-        is_due = self._since_question >= CALLS_PER_QUESTION and now >= self._next_question.get(endpoint, now)
-        if is_due and endpoint.channel is not None and endpoint.connected:
-            self._since_question, self._next_question[endpoint] = 0, now + REFRESH_INTERVAL
-            answered = partial(self._answered, endpoint)
-            endpoint.channel.http2.unary(LOCAL_KEYS, b"", answered, now, now + REFRESH_INTERVAL, metadata)
+    def refresh(self, endpoints: list[Endpoint], now: Instant, metadata: Metadata) -> None:
+        """Ask the next endpoint for its keys, if that is due. No call waits for the answer."""
+        if self._since_question < CALLS_PER_QUESTION:
+            return
+        self._since_question = 0
+        due = {each: self._next_question.get(each, 0) for each in endpoints if each.connected}
+        endpoint = min(due, key=due.__getitem__, default=None)
+        if endpoint is not None and endpoint.channel is not None and due[endpoint] <= now:
+            self._next_question[endpoint] = deadline = now + REFRESH_INTERVAL
+            endpoint.channel.begin_call(LOCAL_KEYS, b"", partial(self._answered, endpoint), deadline, metadata)
 
     def forget(self, endpoint: Endpoint) -> None:
-        """Stop preferring an endpoint that has failed a call."""
+        """Stop preferring an endpoint that has failed a call, until its next answer."""
         self._bounds.pop(endpoint, None)
 
     def _answered(self, endpoint: Endpoint, outcome: Outcome) -> None:

@@ -56,6 +56,7 @@ class ClientProcess:
         self.connections: Final[dict[Connection, None]] = {}  # In the order in which they were opened.
         self._service_of: Final = service_of
         self._surroundings: Final[dict[str, Any]] = {
+            "CALLS_PER_QUESTION": 1,  # Clients route from their first calls on, since a run has few.
             "now": lambda: queue.now,
             "clock": lambda: queue.now * (1 + self.clock_drift / MILLION) / SECOND,
             "connect_tcp": lambda *args, **tls: self.loop.create_connection(*args),

@@ -16,6 +16,7 @@ def test_all_of_etcds_paths_exist():
         "/ostraka.v1.Buckets/",
         "/ostraka.v1.History/",
         "/ostraka.v1.Nodes/",
+        "/ostraka.v1.Routing/",
         "/ostraka.v1.Monitoring/",
     )
     ours = {path for path in METHODS if path.startswith(services)}

@@ -272,9 +272,32 @@ def test_an_interrupted_save_is_no_backup_and_is_repeated(old, new, kind, reques
 
 
 def test_errors_of_s3_name_their_cause(s3, monkeypatch, capsys):
-    assert main(["backup", "verify", "s3://missing"]) == 1 and "NoSuchBucket" in capsys.readouterr().err
-    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
-    assert main(["backup", "verify", s3]) == 1 and "SignatureDoesNotMatch" in capsys.readouterr().err
+    assert main(["backup", "verify", "s3://missing"]) == 1 and "create the bucket" in capsys.readouterr().err
+    monkeypatch.setenv("AWS_MAX_ATTEMPTS", "1")
+    for name, value, advice in (
+        ("AWS_SECRET_ACCESS_KEY", "wrong", "correct $AWS_SECRET_ACCESS_KEY"),
+        ("AWS_ACCESS_KEY_ID", "wrong", "correct $AWS_ACCESS_KEY_ID"),
+        ("AWS_ENDPOINT_URL", os.environ["AWS_ENDPOINT_URL"].replace("http", "https"), "the scheme"),
+        ("AWS_SECRET_ACCESS_KEY", "", "give this machine a role"),
+    ):
+        monkeypatch.setenv(name, value)
+        assert main(["backup", "verify", s3]) == 1 and advice in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("setting", ["", "when_required"])
+def test_uploads_have_the_checksums_that_object_lock_needs_unless_the_user_objects(s3, setting, tmp_path, monkeypatch):
+    if setting:
+        monkeypatch.setenv("AWS_REQUEST_CHECKSUM_CALCULATION", setting)
+    location, headers = location_of("s3://locked/p"), []
+    location._store.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
+    for call in ("PutObject", "UploadPart"):
+        location._store.meta.events.register(
+            f"before-send.s3.{call}", lambda request, **_: headers.append(request.headers)
+        )
+    (tmp_path / "file").write_bytes(bytes(9 << 20))
+    location.store(tmp_path / "file", "large", lambda size: None)
+    location.create("small", b"x")
+    assert ["checksum" in str(list(each)) for each in headers] == [not setting] * 3
 
 
 @pytest.mark.parametrize(("ranges", "expected"), [(0, 0), (1000, 1000), (1001, 501), (5000, 1000)])

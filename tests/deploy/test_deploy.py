@@ -26,7 +26,7 @@ from ostraka import __version__
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from tests.certificates import Authority
-from tests.deploy.shipped import image_command, image_variables
+from tests.deploy.shipped import image_command, image_instructions, image_variables
 from tests.process.recorder import until
 from tests.timeouts import WHILE_STARTING
 
@@ -291,3 +291,25 @@ def test_an_update_restarts_one_ready_pod_at_a_time_and_pods_spread(settings: st
     for pod in [each["template"]["spec"] for each in sets]:
         assert pod["containers"][0]["readinessProbe"]["httpGet"]["path"] == "/readyz"
         assert "topology.kubernetes.io/zone" in [each["topologyKey"] for each in pod["topologySpreadConstraints"]]
+
+
+def test_only_members_get_the_location_and_the_identity_for_backups() -> None:
+    settings = "dataNodes=1,backups.url=s3://b/p,backups.secret=keys,backups.serviceAccountName=saver"
+    members, nodes = [
+        each["spec"]["template"]["spec"] for each in rendered("--set", settings) if each["kind"] == "StatefulSet"
+    ]
+    [container] = members["containers"]
+    assert "--backup-dir=s3://b/p" in container["args"] and container["envFrom"] == [{"secretRef": {"name": "keys"}}]
+    assert members["serviceAccountName"] == "saver" and not re.search("saver|keys|s3:", str(nodes))
+    assert rendered("--set", "backups=null") == rendered()
+
+
+def test_the_directory_of_the_manual_is_writable_for_the_unit_the_image_and_the_chart() -> None:
+    [path] = re.findall(r"serve --backup-dir (\S+)", (ROOT / "docs" / "backup.md").read_text())
+    assert f"\nReadWritePaths=-{path}\n" in (ROOT / "deploy" / "ostraka.service").read_text()
+    assert path in image_instructions("RUN")[0].split()
+    [found] = [each for each in rendered("--set", "backups.claim=shared") if each["kind"] == "StatefulSet"]
+    pod = found["spec"]["template"]["spec"]
+    assert {"name": "backups", "persistentVolumeClaim": {"claimName": "shared"}} in pod["volumes"]
+    assert {"name": "backups", "mountPath": path} in pod["containers"][0]["volumeMounts"]
+    assert f"--backup-dir={path}" in pod["containers"][0]["args"]

@@ -66,7 +66,7 @@ def test_the_image_starts_with_its_documented_command_and_keeps_its_data(tmp_pat
     options = docker.parse_args(run[2:])
     assert build == ["docker", "build", "-f", "deploy/Containerfile", "-t", options.image, "."]
     volume, port = options.v.partition(":")[2], options.p.rpartition(":")[2]
-    assert [volume] == image_instructions("VOLUME")
+    assert [volume, "/tmp"] == image_instructions("VOLUME")
     variables = {name: value.replace(volume, str(tmp_path / "volume")) for name, value in image_variables().items()}
     published = f"127.0.0.2:{port}"  # A published port reaches a container at another address than localhost.
     with isolated(image_command(), variables, tmp_path / "log") as member:

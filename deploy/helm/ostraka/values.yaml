@@ -27,6 +27,13 @@ storage:
   size: 8Gi
   storageClassName: ""  # Default: the cluster's default class.
 
+# Regular backups, to a volume or to S3. backup-interval and backup-keep belong in `settings`.
+backups:
+  claim: ""  # An existing PersistentVolumeClaim that all members can mount: ReadWriteMany.
+  url: ""  # s3://BUCKET/PREFIX
+  secret: ""  # A secret with variables for S3, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL.
+  serviceAccountName: ""  # An existing account for the members, whose identity may use the bucket.
+
 # Secrets of type kubernetes.io/tls with tls.crt, tls.key and ca.crt. Without them, there is no TLS.
 tls:
   clientSecret: ""

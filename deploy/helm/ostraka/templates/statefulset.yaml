@@ -28,6 +28,10 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
+      {{- $backups := empty .data | ternary (.Values.backups | default dict) dict }}
+      {{- with $backups.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 30
       securityContext:
@@ -103,10 +107,18 @@ spec:
             - --peer-trusted-ca-file=/tls/peer/ca.crt
             - --peer-tls-upgrade=true
             {{- end }}
+            {{- if or $backups.url $backups.claim }}
+            - {{ printf "--backup-dir=%s" ($backups.url | default "/mnt/backups") | quote }}
+            {{- end }}
             {{- range $name, $value := .Values.settings }}
             {{- /* Helm reads numbers as floats, and would write large ones as 4e+09. */}}
             - {{ printf "--%s=%s" $name (kindIs "string" $value | ternary $value (toJson $value)) | quote }}
             {{- end }}
+          {{- with $backups.secret }}
+          envFrom:
+            - secretRef:
+                name: {{ quote . }}
+          {{- end }}
           env:
             - name: POD_NAME
               valueFrom:
@@ -174,8 +186,12 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /data
-            - name: tmp  # For backups of sharded keyspaces.
+            - name: tmp  # For backups.
               mountPath: /tmp
+            {{- if $backups.claim }}
+            - name: backups
+              mountPath: /mnt/backups
+            {{- end }}
             {{- if .Values.tls.clientSecret }}
             - name: client-tls
               mountPath: /tls/client
@@ -189,6 +205,11 @@ spec:
       volumes:
         - name: tmp
           emptyDir: {}
+        {{- with $backups.claim }}
+        - name: backups
+          persistentVolumeClaim:
+            claimName: {{ quote . }}
+        {{- end }}
         {{- with .Values.tls.clientSecret }}
         - name: client-tls
           secret:

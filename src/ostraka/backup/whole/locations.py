@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
@@ -14,6 +15,24 @@ from ostraka.model.paths import NEEDS_BOTO3, s3_place
 
 OnBytes = Callable[[int], None]
 """Gets the size of each piece of a transfer. It is called in several threads."""
+
+_ADVICE: Final = {  # By the class or the store's code of an error. For an upload, boto3 has the code only in its text.
+    r"\(NoSuchBucket\)": "create the bucket, or correct its name",
+    r"^(No|Partial)Credentials": "set $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY, or give this machine a role",
+    r"\(InvalidAccessKeyId\)": "correct $AWS_ACCESS_KEY_ID, or set $AWS_ENDPOINT_URL to the store that knows it",
+    r"\(SignatureDoesNotMatch\)": "correct $AWS_SECRET_ACCESS_KEY",
+    r"\((Expired|Invalid)Token": "renew the temporary credentials",
+    r"\((AccessDenied|403)\)": "let the policies of the user and the bucket allow this operation",
+    r"\(RequestTimeTooSkewed\)": "set this machine's clock",
+    r"\((PermanentRedirect|AuthorizationHeaderMalformed)\)": "set $AWS_DEFAULT_REGION to the bucket's region",
+    r"\(InvalidObjectState\)": "retrieve the backup's files from the archive's storage class first",
+    r"Object Lock param": "remove the setting request_checksum_calculation, or its variable",
+    r"\((XAmzContentSHA256Mismatch|MissingContentLength|NotImplemented)\)|x-amz-(sdk-)?checksum": (
+        "if this store lacks Amazon's checksums, set $AWS_REQUEST_CHECKSUM_CALCULATION to when_required"
+    ),
+    r"^SSLError": "check the scheme of $AWS_ENDPOINT_URL, or give the store's CA in $AWS_CA_BUNDLE",
+    r"^(\w*Connect|ReadTimeout)|Invalid endpoint": "check $AWS_ENDPOINT_URL, and that the store can be reached",
+}
 
 
 class Location(Protocol):
@@ -82,28 +101,22 @@ class S3Prefix:
     def __init__(self, bucket: str, prefix: str) -> None:
         try:
             import boto3.exceptions
-            import botocore.config
             import botocore.exceptions as errors
         except ImportError:
             raise ConfigurationError(NEEDS_BOTO3) from None
         self._bucket: Final = bucket
         self._prefix: Final = prefix and f"{prefix}/"
         self._errors: Final = (boto3.exceptions.Boto3Error, errors.BotoCoreError, errors.ClientError, ValueError)
-        # Many stores other than Amazon's refuse its optional checksums. The manifest has its own.
-        config = botocore.config.Config(
-            request_checksum_calculation="when_required", response_checksum_validation="when_required"
-        )
         with self._as_os_errors():
-            self._store: Final = boto3.Session().client("s3", config=config)
+            self._store: Final = boto3.Session().client("s3")
 
     @contextmanager
     def _as_os_errors(self) -> Iterator[None]:
         try:
             yield
         except self._errors as error:
-            raise OSError(
-                f"s3://{self._bucket}/{self._prefix}: {error}: check the bucket, $AWS_ENDPOINT_URL and the credentials"
-            ) from error
+            advice = next((f": {text}" for sign, text in _ADVICE.items() if re.search(sign, repr(error))), "")
+            raise OSError(f"s3://{self._bucket}/{self._prefix}: {str(error).rstrip('.')}{advice}") from error
 
     def names(self) -> list[str]:
         with self._as_os_errors():

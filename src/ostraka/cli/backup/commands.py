@@ -70,7 +70,10 @@ def restore(arguments: Sequence[str]) -> int:
 
 
 def _incomplete(manifest: Manifest) -> str:
-    return f"the backup is incomplete, since {manifest.failures}. Its other parts can be restored with --incomplete"
+    return (
+        f"the backup is incomplete, since {manifest.failures}. Its other parts can be restored with --incomplete, and "
+        "another save needs a new location"
+    )
 
 
 def _print_result(options: argparse.Namespace, manifest: Manifest, result: str) -> int:

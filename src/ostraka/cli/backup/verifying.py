@@ -78,10 +78,12 @@ def _find(text: str) -> tuple[Location, str]:
     if names_manifest(text):
         return location_of(text.removesuffix(Path(text).name) or "."), Path(text).name
     location = location_of(text)
-    if MANIFEST in location.names():
-        return location, MANIFEST
     series = Series(location)
     whole, incomplete = series.newest(WHOLE), series.newest(INCOMPLETE)
+    if MANIFEST in location.names():
+        if whole:
+            report(f"warning: using {MANIFEST}; for the newest regular backup, give the path of {whole}")
+        return location, MANIFEST
     if whole:
         report(f"using {whole}, the newest whole backup in {text}; for another one, give the path of its manifest")
     if incomplete:

@@ -39,6 +39,7 @@ from ostraka.cli.request import (
 from ostraka.client import Client
 from ostraka.client.operations import prefix_end
 from ostraka.errors import ConfigurationError, OstrakaError, Refused
+from ostraka.model.paths import s3_place
 from ostraka.text import decode_text
 from ostraka.transport.urls import ip_address
 
@@ -127,6 +128,7 @@ def _create(options: argparse.Namespace) -> None:
         if port in taken:
             raise ConfigurationError(f"{host}:{port} is too close to another member: each needs PORT and PORT + 1")
         members[f"n{number}"] = Address(host, port)
+    s3_place(options.backup_dir or ".", "--backup-dir")  # No member would start with an invalid URL.
     issuer = Issuer.create(options.backup_dir, options.days)
     peers = [(name, address.peer_url) for name, address in members.items()]
     folders = {name: issuer.member(name, address, peers, "new") for name, address in members.items()}

@@ -50,8 +50,7 @@ async def test_a_large_deletion_is_copied_in_steps(action, revision):
     assert set(mvcc.history(mirror.table, 0)) == set(mvcc.history(expected.table, 0))
 
 
-@pytest.mark.parametrize("keeps_history", [False, True])
-async def test_only_a_restore_omits_the_deletions_of_compacted_keys(keeps_history):
+async def test_a_history_that_is_compacted_at_a_deletion_keeps_its_events():
     mirror = Mirror(a.Claim(99, 1))
-    await deletions.send_changes(mirror, a.Load(gone(KEYS), 3), keeps_history)
-    assert mirror.revision == 3 and len(list(mvcc.history(mirror.table, 3))) == (len(KEYS) if keeps_history else 1)
+    await deletions.send_changes(mirror, a.Load(gone(KEYS), 3))
+    assert list(mvcc.history(mirror.table, 3)) == gone(KEYS)

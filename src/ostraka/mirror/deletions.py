@@ -19,7 +19,7 @@ MAX_LISTED_DELETIONS = 1_000  # A revision with more deleted keys is sent with r
 PAGE_BYTES: Final = 256 << 10  # Approximate size of the keys in one read of the mirror.
 
 
-async def send_changes(target: Target, action: Append | Load, keeps_history: bool = True) -> None:
+async def send_changes(target: Target, action: Append | Load) -> None:
     """Send one of `snapshots.batches`, in which only the last revision can be large."""
     revision = action.pairs[-1].mod_revision
     pairs = [pair for pair in action.pairs if pair.mod_revision == revision]
@@ -32,8 +32,7 @@ async def send_changes(target: Target, action: Append | Load, keeps_history: boo
     if earlier := action.pairs[: -len(pairs)]:
         await target.send(replace(action, pairs=earlier))
     leases = await _leases_of_keys(target, deleted)
-    # A history that is compacted at a deletion has its events, but not its keys.
-    omitted = set() if keeps_history else deleted - leases.keys()
+    omitted: set[bytes] = set()
     ranges = []
     for keys, lease in _runs(deleted & leases.keys(), leases, pairs):
         ranges.append((keys[0], keys[-1] + b"\0", lease))

@@ -44,7 +44,7 @@ from ostraka.translation.refusals import TIMED_OUT
 DELETION_CHECK_INTERVAL: Final = 5 * MILLISECOND
 """Interval at which the call of a large deletion checks if its keys are counted."""
 
-ROWS_PER_TURN = 1_000
+ROWS_PER_TURN = 250
 """Number of previous keys that a call reads in one turn. A deletion with fewer ones keeps its `prev_kv`."""
 
 

@@ -16,7 +16,7 @@ from ostraka.model.machine import TableView
 from ostraka.sharding.commands import DeletedRange
 from ostraka.sharding.groups.locks import contains
 
-ROWS_PER_ENTRY = 1_000
+ROWS_PER_ENTRY = 400
 """Rows that the deletions of ranges read in one log entry. A large row counts as several."""
 MIN_ROWS: Final = 10
 """Rows that a command may delete at once even if earlier ones have used up the entry's limit."""

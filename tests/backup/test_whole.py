@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
 import subprocess
@@ -20,13 +21,17 @@ from ostraka.backup.whole.locations import location_of
 from ostraka.backup.whole.manifest import MANIFEST, Part
 from ostraka.cli.__main__ import main
 from ostraka.cli.backup import progress, restoring, saving
+from ostraka.cli.serve.command import configure
 from ostraka.client import Client
 from ostraka.database.commands import KeyValue
 from ostraka.database.mvcc import encode_change_id
 from ostraka.errors import Compacted, ConfigurationError, PermissionDenied, Refused
 from ostraka.harness.cluster import Cluster, choose_addresses
+from ostraka.server.process.server import Server
 from tests.backup.minio import running_minio
 from tests.backup.test_migration import TOOLS
+from tests.server import machines
+from tests.server.test_listener import in_loop
 from tests.timeouts import WHILE_STARTING
 
 pytestmark = pytest.mark.process
@@ -209,6 +214,25 @@ def test_a_restore_needs_no_room_for_the_history(new, tmp_path):
         assert main(["backup", "restore", f"{tmp_path}/backup", "--endpoints", small.endpoints[0], "--timeout=60"]) == 0
         with Client(small.endpoints, timeout=WHILE_STARTING) as client:
             assert list(client.scan(prefix="")) == wanted
+
+
+@in_loop
+async def test_a_new_cluster_of_init_takes_the_users_of_the_backup(old, tmp_path):
+    [at] = choose_addresses(1)
+    assert main(["init", f"{at.host}:{at.client}", f"--dir={tmp_path}/new"]) == 0
+    config = tmp_path / "new/admin/client.yaml"
+    flags = [f"--config-file={tmp_path}/new/n1/ostraka.yaml", f"--listen-peer-urls=https://{at.host}:{at.peer}"]
+    server = Server(asyncio.get_running_loop(), configure(flags, {})[0])
+    running = asyncio.create_task(server.run())
+    try:
+        await machines.until(lambda: server.member.access.enabled)
+        options = f"--config={config}", f"--timeout={WHILE_STARTING}"
+        await machines.ostraka("backup", "restore", old.backup, *options)
+        assert await machines.ostraka("get", "z", "--keyspace=orders", "--user=ada:secret", *options) == "z\n2\n"
+    finally:
+        server.stop()
+        await running
+        server.close()
 
 
 def test_a_cluster_with_data_is_not_overwritten(old, new, capsys):

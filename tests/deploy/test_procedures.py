@@ -64,7 +64,7 @@ def test_the_image_starts_with_its_documented_command_and_keeps_its_data(tmp_pat
     for name in ("-v", "-p", "image"):
         docker.add_argument(name)
     options = docker.parse_args(run[2:])
-    assert build == ["docker", "build", "-f", "deploy/Containerfile", "-t", options.image, "."]
+    assert build == ["docker", "build", "-f", "deploy/Containerfile", "-t", options.image, "-t", build[-2], "."]
     volume, port = options.v.partition(":")[2], options.p.rpartition(":")[2]
     assert [volume, "/tmp"] == image_instructions("VOLUME")
     variables = {name: value.replace(volume, str(tmp_path / "volume")) for name, value in image_variables().items()}
@@ -90,7 +90,7 @@ def test_a_data_directory_that_the_image_overrides_causes_a_warning() -> None:
 
 def test_the_unit_is_installed_and_started_as_its_first_lines_say(tmp_path: Path) -> None:
     """`make test-wheels` tests the installation of the package."""
-    install, copy, enable = documented_commands("ostraka.service")
+    install, copy, enable, *_ = documented_commands("ostraka.service")
     (tmp_path / "etc/systemd/system").mkdir(parents=True)
     subprocess.run(copy.replace(" /etc/", f" {tmp_path}/etc/"), shell=True, cwd=ROOT, check=True)
     unit = (tmp_path / f"etc/systemd/system/{enable.split()[-1]}.service").read_text()

@@ -69,6 +69,8 @@ class Restore:
                 "this cluster has the whole backup already, and clients may have changed it since: to restore it "
                 "again, start a new cluster; nothing was done"
             )
+        if wait_for(self._client, self._target.auth_version())[1] and not backup.users.enabled:
+            raise Refused("the backup requires no login: start a new cluster without --require-users; nothing was done")
         wait_for(self._client, self._target.begin(actions.Claim(source, status.epoch + 1, restores=True)))
         try:
             if status.phase != Phase.NONE:
@@ -110,7 +112,8 @@ class Restore:
     def _load_parts(self) -> None:
         """Users come first, since they protect the keys. They get access to sharded keyspaces when those are whole."""
         backup = self._backup
-        self._send(backup.users)
+        revision, has_root = wait_for(self._client, self._target.auth_version())
+        self._send(replace(backup.users, revision=max(backup.users.revision, revision + has_root)))
         loaders = {"default": self._load_default, "keyspace": self._load_keyspace, "bucket": self._load_bucket}
         for part in backup.manifest.parts:
             report(f"restoring the {part.title}")

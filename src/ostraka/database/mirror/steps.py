@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from ostraka.database import error_messages, lease, mvcc, txn
-from ostraka.database.access.auth import AuthState
+from ostraka.database.access.auth import ROOT, AuthState
 from ostraka.database.call_journal import OBJECT_ROWS
 from ostraka.database.cluster import buckets, keyspaces
 from ostraka.database.commands import (
@@ -173,7 +173,7 @@ class MirrorSteps:
         if state.phase in OPEN or claim.epoch != state.epoch + 1:
             return SUPERSEDED
         if state.phase is Phase.NONE:
-            if not self._is_new():
+            if not self._is_new(claim.restores):
                 return NOT_NEW
             state.phase, state.source, state.first_copier = Phase.LOADING, claim.source, copier
             state.restores = claim.restores
@@ -182,9 +182,13 @@ class MirrorSteps:
         state.epoch = claim.epoch
         return Executed()
 
-    def _is_new(self) -> bool:
-        table = self._table.table
-        has_others = len(self._leases) or self._auth.version or keyspaces.known(table) or buckets.known(table).buckets
+    def _is_new(self, restores: bool) -> bool:
+        table, auth = self._table.table, self._auth
+        has_users = auth.version != 0
+        if restores and self._database.cluster_version >= VERSION_13:  # `--require-users` creates root at the start.
+            has_users = any(each.name != ROOT or each.password for each in auth.users())
+            has_users = has_users or any(each.name != ROOT for each in auth.roles())
+        has_others = len(self._leases) or has_users or keyspaces.known(table) or buckets.known(table).buckets
         return self._database.revision == 1 and not has_others and not self._has_objects()
 
     def _next_step(self, step: MirrorStep, now: ClusterTime, alarm: Failure | None) -> Executed | Failure:

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-import pytest
+import asyncio
 
+import pytest
+from msgspec import msgpack
+
+from ostraka.cli.backup import certified
+from ostraka.client import AsyncClient
 from ostraka.database import mvcc
-from ostraka.database.commands import Put
-from tests.server.machines import Machines, kill, ostraka, start
+from ostraka.database.commands import VERSION_13, Put, ReadStatus
+from tests.server.machines import Machines, kill, ostraka, start, until
 
 from .test_listener import in_loop
 
@@ -34,3 +39,33 @@ async def test_stopped_directories_confirm_a_backup_and_a_new_cluster_continues_
         assert await members[0].has("later") and not await members[1].has("forged")
         async with members[2].client() as client, client.lock("job") as held:
             assert held.token > 10**15 > seen, "the members' clocks give the revision"
+
+
+@in_loop
+async def test_a_running_cluster_certifies_a_backup_against_false_rows_and_signatures(tmp_path, monkeypatch):
+    backup = tmp_path / "backup.db"
+    async with Machines(tmp_path, "--consensus=pbft") as machines:
+        members = await machines.found(4)
+        await until(lambda: members[0].server.group.query(ReadStatus()).cluster_version >= VERSION_13)
+        await members[0].put("genuine")
+        keys = next(flag for flag in members[0].flags if flag.startswith("--cluster-keys"))
+        ask, sources = certified._Download._ask, {}
+
+        async def forge(download, index, after):
+            reply, number = await ask(download, index, after), sources.setdefault(download, len(sources))
+            if number == 0:
+                reply.rows = reply.rows.replace(b"genuine", b"forgery")
+            elif number == 1 and reply.certified:
+                meta, (*checkpoint, votes) = msgpack.decode(reply.certified)
+                reply.certified = msgpack.encode((meta, (*checkpoint, votes[:1] * 3)))
+            return reply
+
+        monkeypatch.setattr(certified._Download, "_ask", forge)
+        urls = [each.url for each in members]
+        async with AsyncClient(urls, cluster_keys=keys.partition("=")[2]) as client:
+            await asyncio.gather(
+                certified.save_certified(client._calls, backup),
+                ostraka("snapshot", "save", tmp_path / "second.db", keys, "--endpoints", ",".join(urls)),
+            )
+    assert len(sources) == 3 and b"genuine" in backup.read_bytes() and [*tmp_path.glob("backup*")] == [backup]
+    await ostraka("snapshot", "status", tmp_path / "second.db")

@@ -87,6 +87,7 @@ MIRROR_STEP: Final = "/ostraka.v1.Mirror/Step"
 COPIER: Final = "ostraka-copier"
 """The metadata with which a copier reads a mirror that still loads."""
 
+SIGNED_CHECKPOINT: Final = "/ostraka.v1.Signed/Checkpoint"
 SIGNED_EXECUTE: Final = "/ostraka.v1.Signed/Execute"
 SIGNED_MEMBERS: Final = "/ostraka.v1.Signed/Members"
 SIGNED_WATCH: Final = "/ostraka.v1.Signed/Watch"

@@ -284,6 +284,10 @@ class Group(Driver):
         """With PBFT, the first state of each configuration: see `pbft.messages.Certified`."""
         return getattr(self.engine, "history", ())
 
+    def stable_checkpoint(self) -> Any:
+        """With PBFT, the latest `pbft.messages.Stable`; otherwise None."""
+        return getattr(self.engine, "stable", None) if self.certified_states() else None
+
     def status(self) -> Status:
         """The engine's status, with the ids of nodes."""
         return self.ids.for_host(self.engine.status())

@@ -149,19 +149,30 @@ class SignedSession:
 
     async def open(self, deadline: float) -> int:
         """Open a new session, and return its id; 0 before command version 13. Raises NotExecuted."""
-        await self._members.find_cluster(deadline)
-        reply: Reply | Outcome = SessionOutdated(0)
+        reply: Reply = SessionOutdated(0)
         while isinstance(reply, SessionOutdated):
-            command = OpenSession(secrets.randbits(63), reply.index)
-            try:
-                reply = await self._replies.agreed(self._signed(Request(encode(command))), deadline)
-            except OutcomeUnknown as error:
-                raise NotExecuted(f"no session was begun, so the request was not sent: {error}") from None
+            reply = await self._try_to_open(reply.index, deadline)
+        return reply.client if isinstance(reply, SessionBegun) else 0
+
+    async def present_index(self, deadline: float) -> int:
+        """A log index after all completed requests. Raises NotExecuted."""
+        reply = await self._try_to_open(1 << 62, deadline)  # The refusal names the index.
+        if not isinstance(reply, SessionOutdated):
+            raise NotExecuted("this needs a newer command version: upgrade all members, and try again")
+        return reply.index
+
+    async def _try_to_open(self, index: int, deadline: float) -> Reply:
+        await self._members.find_cluster(deadline)
+        command = OpenSession(secrets.randbits(63), index)
+        try:
+            reply = await self._replies.agreed(self._signed(Request(encode(command))), deadline)
+        except OutcomeUnknown as error:
+            raise NotExecuted(f"no session was begun, so the request was not sent: {error}") from None
         if _lacks_user(reply):
             raise Unauthenticated(NO_SUCH_USER)
         if isinstance(reply, Outcome):
             raise error_of("the members", reply, writes=False)
-        return reply.client if isinstance(reply, SessionBegun) else 0
+        return reply
 
     async def _register(self, deadline: float) -> _Session:
         """Register a session at one member. With a new key, that member can't name an older session of this client."""

@@ -22,7 +22,7 @@ from google.protobuf.message import DecodeError
 from ostraka.api import etcd
 from ostraka.api.services import SIGNED_MEMBERS
 from ostraka.client.connections.calls import Calls
-from ostraka.client.connections.channel import now
+from ostraka.client.connections.channel import Metadata, now
 from ostraka.client.connections.endpoints import Address, Endpoint, parse_endpoint
 from ostraka.consensus.pbft.certificates import Kind, digest_of, statement
 from ostraka.consensus.pbft.membership import VIEWS_PER_CONFIGURATION
@@ -58,6 +58,12 @@ class Voters(NamedTuple):
         signed = domain(self.cluster, DEFAULT_GROUP) + data
         keys = sorted(self.keys, key=lambda each: each != likely)
         return next((key for key in keys if is_valid_signature(key, signed, signature)), None)
+
+    def count_signers(self, state: Certified, configuration: int) -> int:
+        """The number of these voters that have signed a checkpoint, in the configuration with this number."""
+        meta, votes = state.meta, state.proof.checkpoints[: 2 * len(self.keys)]
+        signed = statement(Kind.CHECKPOINT, configuration * VIEWS_PER_CONFIGURATION, meta.index, digest_of(meta))
+        return len({self.signer_of(signed, vote, dict(meta.members.keys).get(node)) for node, vote in votes} - {None})
 
     def after(self, changes: Sequence[Certified]) -> Voters:
         """The last voters to which these changes lead. Changes from before the time of `cluster.pub` are skipped."""
@@ -197,7 +203,9 @@ def _addresses_of(urls: Iterable[str]) -> list[Address]:
     return list(found)
 
 
-async def call_member(endpoint: Endpoint, path: str, message: bytes, timeout: float) -> Outcome:
+async def call_member(
+    endpoint: Endpoint, path: str, message: bytes, timeout: float, metadata: Metadata = ()
+) -> Outcome:
     """Make one attempt of a call, after connecting if necessary."""
     loop, deadline = asyncio.get_running_loop(), now() + int(timeout * SECOND)
     if not endpoint.connected:
@@ -207,4 +215,4 @@ async def call_member(endpoint: Endpoint, path: str, message: bytes, timeout: fl
             await asyncio.wait([endpoint.connecting], timeout=timeout)
     if endpoint.channel is None or not endpoint.connected:
         return Outcome(Status.UNAVAILABLE, endpoint.failure or "no connection yet", refused=True)
-    return await endpoint.channel.unary(path, message, deadline)
+    return await endpoint.channel.unary(path, message, deadline, metadata)

@@ -18,7 +18,7 @@ from ostraka.node.driver import Driver
 from ostraka.node.flushing import Flusher
 from ostraka.node.host_core import HostCore
 from ostraka.node.snapshots.state_location import APPLIED, decode_meta, store_descriptor, stored_descriptor
-from ostraka.node.snapshots.transfer import CertifiedPull, HeldSnapshots, SnapshotPull
+from ostraka.node.snapshots.transfer import CertifiedPull, HeldSnapshot, HeldSnapshots, SnapshotPull
 from ostraka.transport import wire
 from ostraka.transport.network import Channel
 
@@ -81,6 +81,9 @@ class GroupSnapshots:
         self.applied_bytes = 0
         self._host.metrics.snapshots_taken += 1
         self._group.add_event(events.SnapshotTaken(meta))
+
+    def held_at(self, index: Index) -> HeldSnapshot | None:
+        return next((each for each in self._held.states if each.meta.index == index), None)
 
     def release(self, unused_since: Instant | None = None) -> None:
         """Release all snapshots held for other members, or only those without a request since this instant."""

@@ -15,7 +15,7 @@ from typing import Any, Final, cast
 import msgspec
 
 from ostraka.api import etcd
-from ostraka.api.services import SIGNED_EXECUTE, SIGNED_MEMBERS, SIGNED_WATCH
+from ostraka.api.services import SIGNED_CHECKPOINT, SIGNED_EXECUTE, SIGNED_MEMBERS, SIGNED_WATCH
 from ostraka.database.access.signed_commands import CommandBatch
 from ostraka.database.commands import (
     BatchDone,
@@ -43,6 +43,7 @@ from ostraka.server.rpc.calls import Rpc, malformed
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, ReadIndex, Result, Steps, StopTimeout, Wait
+from ostraka.server.services.checkpoints import send_checkpoint
 from ostraka.server.services.cluster.service import known_members
 from ostraka.server.services.signed_replies import RecentReplies
 from ostraka.server.services.watch.service import Watch, WatchStream
@@ -80,6 +81,7 @@ class Signed:
     def register(self, methods: Methods) -> None:
         methods.unary(SIGNED_EXECUTE, self.execute, parse=_parse_request)
         methods.unary(SIGNED_MEMBERS, self.members, ServedBy.ALL)
+        methods.unary(SIGNED_CHECKPOINT, send_checkpoint)
         methods.stream(SIGNED_WATCH, self.watch)
 
     def watch(self, rpc: Rpc) -> WatchStream:

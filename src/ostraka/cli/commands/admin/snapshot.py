@@ -12,7 +12,8 @@ import msgspec
 from ostraka.backup.contents import DIGEST_BYTES, open_backup, summary
 from ostraka.backup.etcd_directory import require_whole_database
 from ostraka.backup.revisions import first_bump
-from ostraka.cli.connection import open_client
+from ostraka.cli.backup.certified import save_certified
+from ostraka.cli.connection import calls_of, open_client, wait_for
 from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import FORMATS, print_as
 from ostraka.cli.request import (
@@ -25,6 +26,7 @@ from ostraka.cli.request import (
     print_error,
 )
 from ostraka.cli.serve.command import configure
+from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.server.process.config import ServerConfig
@@ -58,14 +60,18 @@ def save(arguments: Sequence[str]) -> int:
     """Run `ostraka snapshot save FILE`. Returns the exit code."""
     parser = command_parser(
         "snapshot save",
-        "Save a backup of one member to FILE. The file appears when it is complete, and replaces an existing one.",
+        "Save a backup of one member to FILE. The file appears when it is complete, and replaces an existing one. "
+        "With --cluster-keys and without --stale, f + 1 members must have signed its state.",
     )
     parser.add_argument("file", type=path_argument)
     parser.add_argument("--stale", action="store_true", help="also if the member has not caught up since its start")
     add_keyspace_option(parser)
     options = parser.parse_args(arguments)
     with open_client(options) as client:
-        size = client.save_backup(options.file, stale=options.stale)
+        if isinstance(calls := calls_of(client), QuorumCalls) and not options.stale:
+            size = wait_for(client, save_certified(calls, options.file))
+        else:
+            size = client.save_backup(options.file, stale=options.stale)
     print_as(options.output, [f"{options.file}: {size} bytes saved"], ("file", "size"), [(options.file, size)], size)
     return DONE
 

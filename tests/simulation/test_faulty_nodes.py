@@ -19,3 +19,9 @@ def test_a_damaged_member_heals_without_contradicting_itself():
     world = World(0, consensus=PBFT, nodes=4, workload="locks", faults=[BitRot, RottenTables, LostDisks])
     world.run()
     assert world.counts["damage repaired"]
+
+
+def test_verifying_clients_get_true_answers_beside_a_faulty_node():
+    world = World(1, consensus=PBFT, nodes=4, workload="verifying", faults=NODE_ATTACKS)
+    world.run(3 * SECOND)
+    assert world.counts["a verified answer"]

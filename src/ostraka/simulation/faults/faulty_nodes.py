@@ -1,4 +1,4 @@
-"""Traitors that attack the whole node, and not only its engine: by frames, handshakes, commands and their clocks.
+"""Traitors that attack the whole node, and not only its engine: by frames, handshakes, commands, clocks and replies.
 
 The judges check that correct members keep running with equal states. The workloads check leases, permissions and
 answers.
@@ -11,6 +11,7 @@ from typing import Any, Final, get_args
 
 import msgspec
 
+from ostraka.api.services import SIGNED_EXECUTE, SIGNED_WATCH
 from ostraka.database import commands
 from ostraka.database.commands import VERSION_13, ListLeases, ReadStatus, encode
 from ostraka.errors import Corruption, WrongIdentity
@@ -21,6 +22,7 @@ from ostraka.server.monitoring.records import Report
 from ostraka.simulation.cluster.member import SimulatedMember
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.arbitrary import arbitrary
+from ostraka.simulation.faults.false_replies import FalseWatch, answer_falsely
 from ostraka.simulation.faults.faults import Fault, RecurringFault
 from ostraka.simulation.faults.traitors import traitors_of
 from ostraka.transport import wire
@@ -121,6 +123,18 @@ class FalseClocks(NodeAttack):
             submit(group, commands.LeasesOver(leases, 1 << 62))
 
 
+class FalseReplies(NodeAttack):
+    """Traitors lie to verifying clients, until their next restart."""
+
+    name = "a member signs false replies"
+
+    def attack(self, world: Simulation, traitor: SimulatedMember, group: Group) -> None:
+        assert traitor.server is not None, "its process runs"
+        routes = traitor.server.router.routes
+        routes[SIGNED_EXECUTE].unary = partial(answer_falsely, group, self._dice)
+        routes[SIGNED_WATCH].stream = partial(FalseWatch, group)
+
+
 def _is_upgraded(group: Group) -> bool:
     """Before this version, leases and alarms trust single members."""
     return bool(group.query(ReadStatus()).cluster_version >= VERSION_13)
@@ -135,4 +149,4 @@ def submit(group: Group, command: commands.Command) -> None:
     group.propose(Request(payload), lambda reply, error: None)
 
 
-NODE_ATTACKS: Final[tuple[type[Fault], ...]] = (FalseFrames, FalseHandshakes, FalseCommands, FalseClocks)
+NODE_ATTACKS: Final[tuple[type[Fault], ...]] = (FalseFrames, FalseHandshakes, FalseCommands, FalseClocks, FalseReplies)

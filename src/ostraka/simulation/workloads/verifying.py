@@ -75,7 +75,7 @@ class Verifying(Programs):
 
     def serve(self, node: NodeId, host: Host, group: Group) -> None:
         super().serve(node, host, group)
-        if node == self._intruder():
+        if node == self.world.nodes[0]:
             group.observers.append(self._remember)
 
     def applied(self, outcome: Outcome) -> None:
@@ -130,7 +130,7 @@ class Verifying(Programs):
                 await calls.session.execute(batch, calls.loop.time() + TIMEOUT)
 
     def _intruder(self) -> NodeId:
-        return self.world.nodes[0]
+        return min(self.world.traitors, default=self.world.nodes[0])
 
     def _remember(self, entry: Entry, outcome: Outcome) -> None:
         self._seen.extend(each for batch in entry.batches for each in unpack(batch.requests) if each.signature)

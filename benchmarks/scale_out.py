@@ -4,7 +4,8 @@
 
 Each cluster has three members, and the other nodes are data nodes, in three zones. Its keyspace has three replicas, and
 one group for each node. Each group owns 5,000 keys. Each node has the same number of callers, who choose
-keys at random, so most requests need other nodes.
+keys at random, so most requests need other nodes. In the rows "to the owner", they call the leader of each key's group,
+if the nodes advise that to the Python client. Three nodes also get the puts and gets in the default keyspace.
 
 One machine can't show a speed-up. So the figure is the *capacity*: operations per second of CPU time of the busiest
 process. Shared cores distort it in two ways. The load program could get too little CPU time to keep the nodes busy, so
@@ -22,6 +23,7 @@ import signal
 import subprocess
 import sys
 import time
+from bisect import bisect_right
 from dataclasses import replace
 from math import ceil, nan
 from pathlib import Path
@@ -33,11 +35,14 @@ from versus.main import REPOSITORY, find_ostraka, positive, positive_int
 from versus.report import Row
 from versus.usage import describe_machine
 
+from ostraka.api import etcd
+from ostraka.api.services import LOCAL_KEYS
 from ostraka.client import Client, Put, Txn
 from ostraka.storage.table.table import TABLE_DIRECTORY
 
 # The operation of the load program, and its keys. Their number divides the callers, so equally many keys are in use.
-ROWS = {"puts": ("put", 1), "gets": ("get", 1), "transactions of two keys": ("transact", 2)}
+# Gets come first, or they would pay for the flushes of the puts.
+ROWS = {"gets": ("get", 1), "puts": ("put", 1), "transactions of two keys": ("transact", 2)}
 GROUP_KEYS = 5000
 NICENESS = "10"
 ZONES = ("a", "b", "c")
@@ -73,7 +78,6 @@ def measure(system: System, directory: Path, size: int, options: argparse.Namesp
         most_bytes=1 << 40,
         options=("-keyspace=sharded",),
     )
-    figures: dict[str, float] = {}
     slowdown = ceil((size + 1) / len(os.sched_getaffinity(0)))  # The load program needs a core, too.
     patient = ("nice", "-n", NICENESS, "chrt", "--batch", "0")
     command = (*patient, sys.executable, "-P", slow_clock.__file__, str(slowdown), "serve")
@@ -86,13 +90,7 @@ def measure(system: System, directory: Path, size: int, options: argparse.Namesp
         subprocess.run([*create, "--endpoints", cluster.nodes[0].client_url], check=True, stdout=subprocess.DEVNULL)
         time.sleep(SETTLING_SECONDS)
         fill(cluster, GROUP_KEYS * size, driver.value, 100)
-        replace(driver, seconds=0.5).measure("", Row("links and caches", "get", 16 * size), 0, cluster.nodes)
-        for clocks in ("", ", slow clocks"):
-            for name, (do, keys) in ROWS.items():
-                row = Row(name + clocks, do, max(options.callers // keys, 1) * size)
-                figures |= figures_of(driver, row, cluster)
-            for node in cluster.nodes:
-                node.process.send_signal(signal.SIGUSR2)
+        figures = capacities(driver, cluster, options.callers)
         if options.megabytes > 0:
             fill(cluster, options.megabytes * 8, 128 << 10, 4)
             time.sleep(SETTLING_SECONDS)
@@ -102,6 +100,38 @@ def measure(system: System, directory: Path, size: int, options: argparse.Namesp
             tables = [cluster.directory / each.name / TABLE_DIRECTORY for each in cluster.nodes]
             figures["largest table, without log and reserve, MiB"] = max(map(megabytes, tables))
     return figures
+
+
+def capacities(driver: Driver, cluster: Cluster, callers: int) -> dict[str, float]:
+    """The figures of all rows, with both speeds of the clocks."""
+    size, figures = len(cluster.nodes), dict[str, float]()
+    drivers = {"": driver, " to the owner": replace(driver, options=(*driver.options, f"-owners={owners(cluster)}"))}
+    if size == NODES:
+        drivers[" in the default keyspace"] = default = replace(driver, options=())
+        default.fill(cluster.nodes)
+    for each in drivers.values():
+        each.measure("", Row("links and caches", "get", callers * size), 0, cluster.nodes)
+    for name, (do, keys) in ROWS.items():
+        for clocks in ("", ", slow clocks"):
+            for way in drivers if keys == 1 else [""]:
+                row = Row(name + way + clocks, do, max(callers // keys, 1) * size)
+                figures |= figures_of(drivers[way], row, cluster)
+            for node in cluster.nodes:
+                node.process.send_signal(signal.SIGUSR2)
+    return figures
+
+
+def owners(cluster: Cluster) -> str:
+    """The endpoint for the keys of each group. Empty if each node has all replicas, so that clients take turns."""
+    bounds = {}
+    for node in cluster.nodes:
+        with Client([node.client_url], keyspace="sharded", timeout=60) as client:
+            client.get("bench/")  # The node learns the ranges.
+            bounds[node.client_url] = list(client.call(LOCAL_KEYS, etcd.LocalKeysRequest()).writes)
+    if all(each == [b""] for each in bounds.values()):
+        return ""
+    middles = [b"bench/%08d" % (GROUP_KEYS * part + GROUP_KEYS // 2) for part in range(len(bounds))]
+    return ",".join(max(bounds, key=lambda url: bisect_right(bounds[url], key) % 2) for key in middles)
 
 
 def lower_priority_of_sessions(cluster: Cluster) -> None:

@@ -92,7 +92,7 @@ def test_a_replica_that_comes_back_gives_no_vote_to_a_stale_one(cluster, by_hand
     send, asked = Network.send, []
 
     def send_few(network, to, frame, *channel):
-        pair, is_of_group = {network.node, to}, wire.decode_frame(frame).group == GROUP
+        pair, is_of_group = {network.node, to}, getattr(wire.decode_frame(frame), "group", None) == GROUP
         if is_of_group and pair == {1, 2}:
             asked.append(network.node)
         elif 1 in pair or (is_of_group and 2 in pair):
@@ -188,7 +188,7 @@ def test_only_the_catalog_creates_a_replica(by_hand, monkeypatch):
     cluster, send, arrived = Five().place(1, 2, 3), Network.send, []
 
     def send_no_catalog(network, to, frame, *channel):
-        if to != 4 or wire.decode_frame(frame).group == GROUP:
+        if to != 4 or getattr(wire.decode_frame(frame), "group", None) == GROUP:
             arrived.append(to)
             send(network, to, frame, *channel)
 

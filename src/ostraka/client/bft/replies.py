@@ -2,7 +2,7 @@
 
 Follows:  Castro and Liskov, "Practical Byzantine Fault Tolerance" (OSDI '99), §4.1 "The Client".
 Departs:  one member proposes the request, and f others only report its result. If they are slow or disagree, the
-          other members propose it, too. The members whose reply was accepted are asked first the next time.
+          other members propose it, too. The next request then goes to all, to find the fastest ones.
 Evidence: tests/client/test_quorum_calls.py, with faulty members.
 """
 
@@ -34,6 +34,7 @@ from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.errors import Status
 
 FIRST_MEMBERS_TIMEOUT: Final = 0.25  # Seconds after which a request is sent to all members, not only to f + 1.
+MAX_FIRST_MEMBERS_TIMEOUT: Final = 2.0  # The same if the whole cluster is slow: asking all would add to its load.
 RETRY_PAUSE: Final = 0.05  # Seconds before a request to a member is repeated.
 
 
@@ -44,6 +45,8 @@ class Replies:
         self._calls: Final = calls
         self._members: Final = members
         self._first: list[Endpoint] = []
+        self._slow: list[Endpoint] = []  # The last members that were asked first, and were not enough.
+        self._timeout = FIRST_MEMBERS_TIMEOUT
 
     async def agreed(self, request: Request, deadline: float) -> Reply | Outcome:
         """The reply of f + 1 members, or their unsigned refusal to propose the request. Raises OutcomeUnknown."""
@@ -52,7 +55,8 @@ class Replies:
         asks_all = len(first) <= members.voters.faulty
         answers = Answers(self._calls, members, request, deadline)
         asked: dict[Endpoint, asyncio.Task[None]] = {}
-        until = loop.time() + FIRST_MEMBERS_TIMEOUT
+        began, is_race = loop.time(), asks_all
+        until = began + min(self._timeout, max(FIRST_MEMBERS_TIMEOUT, (deadline - began) / 2))
         try:
             while loop.time() < deadline and not endpoints.closed:
                 for each in endpoints.each if asks_all else first:
@@ -64,8 +68,9 @@ class Replies:
                     await asyncio.wait(pending, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
                 if (found := answers.agreed()) is not None:
                     reply, signers = found
-                    if asks_all:  # A member that has failed to propose may still be the fastest to reply.
-                        self._first = sorted(signers, key=lambda each: each in first[:1])
+                    self._learn(signers, loop.time() - began, is_race)
+                    if asks_all and not is_race:
+                        self._first, self._slow = [], first
                     return decode_reply(reply)
                 silent = [each for each, task in asked.items() if each.connected and not task.done()]
                 if asks_all and len(silent) <= members.voters.faulty and (refusal := answers.refusal()) is not None:
@@ -73,13 +78,24 @@ class Replies:
                 if asks_all and not pending:
                     break
                 if loop.time() >= until and not endpoints.closed:
-                    until, asks_all = loop.time() + FIRST_MEMBERS_TIMEOUT, True
+                    until, asks_all = loop.time() + self._timeout, True
                     members.refresh()
                 asks_all = asks_all or not pending or bool(answers.failures)
         finally:
             for task in asked.values():
                 task.cancel()
         raise OutcomeUnknown(f"no {members.voters.faulty + 1} members sent the same reply in time ({answers})")
+
+    def _learn(self, signers: list[Endpoint], took: float, is_race: bool) -> None:
+        """Choose the first members, and their timeout. `is_race`: all were asked at once.
+
+        Only a race can raise the timeout, since f members can't delay it.
+        """
+        self._timeout = min(
+            max(3 * took, FIRST_MEMBERS_TIMEOUT), MAX_FIRST_MEMBERS_TIMEOUT if is_race else self._timeout
+        )
+        if is_race:  # A member that has failed to propose may still be the fastest to reply.
+            self._first = sorted(signers, key=lambda each: each in self._slow[:1])
 
 
 class Answers:

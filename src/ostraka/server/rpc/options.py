@@ -12,6 +12,7 @@ from typing import Final
 
 from ostraka.api.services import COPIER, KEYSPACE, KEYSPACE_PORT, METHODS
 from ostraka.database.commands import ListKeyspaces
+from ostraka.database.error_messages import NO_KEYSPACES_WITH_PBFT
 from ostraka.database.mirror.actions import ReadMirror
 from ostraka.database.mirror.steps import RESTORING
 from ostraka.model.consistency import (
@@ -54,7 +55,7 @@ SHARDED_METHODS: Final = frozenset(path for path in METHODS if path.startswith(_
 _DESCRIPTIONS: Final = "/etcdserverpb.Maintenance/Status", "/etcdserverpb.Cluster/MemberList"
 
 _NOT_SHARDED: Final = {
-    "/ostraka.v1.Signed/": "PBFT clusters have no sharded keyspaces yet",
+    "/ostraka.v1.Signed/": "signed calls need --consensus pbft, and PBFT clusters have no sharded keyspaces",
 }
 """Methods that sharded keyspaces don't have, by the beginning of their paths, with the reason and the next step."""
 
@@ -100,6 +101,8 @@ def find_keyspace(member: Member, name: str) -> ServedKeyspace | Refusal:
     found = member.served.get(name)
     if found is not None:
         return found
+    if member.group.byzantine:
+        return Status.UNIMPLEMENTED, NO_KEYSPACES_WITH_PBFT.message
     known = member.query(ListKeyspaces())
     if known is None:
         return SERVER_STOPPED

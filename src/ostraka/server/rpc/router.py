@@ -159,7 +159,7 @@ class Pipeline:
             elif refusal == OPENING and pauses < MAX_OPENING_CHECKS:
                 pauses += 1
                 yield Pause(OPENING_CHECK_INTERVAL)
-            elif is_current or refusal == self._not_sharded:
+            elif is_current or refusal[0] == Status.UNIMPLEMENTED:
                 is_denied = refusal[0] == Status.PERMISSION_DENIED
                 return ((yield from self._earlier_result(rpc, message)) if is_denied else None) or refusal
             else:

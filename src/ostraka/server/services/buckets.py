@@ -211,6 +211,8 @@ class Buckets:
     def _serve_values(self, method: str, make: MakeRequest, pack: PackReply, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Pass a request about the values of one bucket to the replica."""
         member, most = self.member, self.member.max_request_bytes
+        if member.group.byzantine:
+            return NO_BUCKETS_WITH_PBFT
         if self._announced.is_outdated:
             yield from self._update_permissions()
         if member.access.enabled and _permission_error(member, method, rpc.call, ask) is not None:

@@ -114,6 +114,7 @@ def compaction(arguments: Sequence[str]) -> int:
     parser = command_parser(
         "compaction", "Delete the history of all keys before REVISION. Present values stay. This can't be undone."
     )
+    add_keyspace_option(parser)
     parser.add_argument("revision", type=integer(0))
     parser.add_argument("--physical", action="store_true", help="wait until the history is removed from the disk")
     options = parser.parse_args(arguments)

@@ -154,7 +154,7 @@ def explain(error: OstrakaError, login: Login | None, path: str, request: Any) -
 
     `path`, `request`: the call that was refused.
     """
-    if isinstance(error, PermissionDenied) and "nothing was done" not in str(error):  # Then it has its own cause.
+    if isinstance(error, PermissionDenied) and "ostraka: " not in str(error):  # Only etcd's texts lack the cause.
         user = f"the user {login.user!r}" if login is not None and login.user else "this client's user"
         key = getattr(request, "key", b"")
         call = path.rpartition("/")[2] + (f" {key.decode(errors='backslashreplace')!r}" if key else "")

@@ -17,7 +17,7 @@ from ostraka.api import etcd
 from ostraka.database import commands, error_messages
 from ostraka.database.access.auth import ROOT, ROOT_PERMISSION, AuthState
 from ostraka.database.access.tokens import token_digest
-from ostraka.database.access.users import Caller
+from ostraka.database.access.users import Caller, is_stored_key
 from ostraka.database.commands import Command, Failure, ReadStatus
 from ostraka.model.ids import SECOND
 from ostraka.server.auth.access import refusal_of
@@ -55,6 +55,10 @@ COST_TOO_HIGH: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
     f"ostraka: the cost of hashedPassword is above {MAX_SUPPLIED_COST} and above --bcrypt-cost; nothing was done; give "
     "a hash with a lower cost, or the password",
+)
+KEYS_NEED_PBFT: Final[Refusal] = (
+    Status.UNIMPLEMENTED,
+    "ostraka: users have public keys only with PBFT: give a password, or use a client certificate; nothing was done",
 )
 USERS_REQUIRED: Final[Refusal] = (
     Status.FAILED_PRECONDITION,
@@ -124,9 +128,11 @@ class Auth:
         if state.unavailable is not None:
             return refusal_of(state.unavailable)
         command = command_of(ask)
-        is_too_costly = self.member.access.passwords.is_too_costly
-        if isinstance(command, commands.UserAdd | commands.UserChangePassword) and is_too_costly(command.password):
-            return COST_TOO_HIGH
+        if isinstance(command, commands.UserAdd | commands.UserChangePassword):
+            if is_stored_key(command.password) and not self.member.group.byzantine:
+                return KEYS_NEED_PBFT
+            if self.member.access.passwords.is_too_costly(command.password):
+                return COST_TOO_HIGH
         if isinstance(command, commands.UserAdd | commands.RoleAdd) and len(ask.name.encode()) > MAX_NAME_BYTES:
             return NAME_TOO_LONG
         if isinstance(command, commands.RoleGrantPermission) and _role_size_after(state, command) > MAX_ROLE_BYTES:

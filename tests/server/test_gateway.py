@@ -575,7 +575,7 @@ async def test_the_port_of_a_keyspace_names_it_once_and_refuses_other_names():
     for named in (b"orders", b"other"):
         headers = [(b"ostraka-keyspace", b"orders"), (name[0], named), rest]
         await KeyspacePort(app, "orders")({"headers": headers}, None, send)
-    assert seen == [rest, name]
+    assert seen == [rest, name, (b"grpc-metadata-ostraka-keyspace-port", b"true")]
     assert sent[0]["status"] == 400 and b"serves only the keyspace orders" in sent[1]["body"]
 
 

@@ -66,7 +66,8 @@ class Probes:
             pass
         elif options.get("serializable", [""])[-1] != "true":
             error = await self.linearizable_read(keyspace, whole=True)
-            reason = error and ("RAFT NO LEADER" if error == NO_LEADER[1] else f"RANGE ERROR:{error}")
+            lacks_leader = error == NO_LEADER[1] and (keyspace or not self.member.group.leader)
+            reason = error and ("RAFT NO LEADER" if lacks_leader else f"RANGE ERROR:{error}")
         elif error := await self.serializable_read(keyspace):
             reason = f"RANGE ERROR:{error}"
         self.health_counts[not reason] += 1

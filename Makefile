@@ -91,7 +91,7 @@ fix: install
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-# The tables of docs/performance.md and docs/scaling.md. The scripts' defaults measure longer.
+# The tables of docs/operate/performance.md and docs/operate/scaling.md. The scripts' defaults measure longer.
 bench: install compiled $(if $(wildcard $(ETCD)/etcd),,etcd)
 	$(COMPILED)/bin/python benchmarks/run.py --rounds 3 --seconds 1.5 --slices 3 --uncompiled-rows put-1,put-64,get-64
 	$(COMPILED)/bin/python benchmarks/operations.py
@@ -201,7 +201,7 @@ test-programs: install
 
 # The docs as a site for the browser.
 site: install
-	rm -rf docs/api
+	rm -rf docs/use/api
 	$(BIN)/sphinx-build -q -W --keep-going docs build/site
 	@echo "open build/site/index.html"
 
@@ -210,4 +210,4 @@ pictures: install
 	$(BIN)/python -m tests.pictures labs build/pictures
 
 clean:
-	rm -rf .venv node_modules build dist docs/api .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf .venv node_modules build dist docs/use/api .mypy_cache .ruff_cache .pytest_cache .hypothesis

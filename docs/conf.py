@@ -22,7 +22,7 @@ from ostraka.labs.page.document import html
 ROOT = Path(__file__).parent.parent
 LINK = re.compile(r"\[((?:[^\[\]]|\[[^\]]*\])*)\]\((?!https?://|#)([^)#\s]+)(#[^)\s]*)?\)")
 LAB = re.compile(r"^\[Lab\]\(labs\.md\): `ostraka lab (\w+)(?: --break ([\w-]+))? --view`$", re.MULTILINE)
-LAB_FRAME = r'<iframe class="lab" title="The lab \1" src="lab/\1.html#\2/1" loading="lazy"></iframe>'
+LAB_FRAME = r'<iframe class="lab" title="The lab \1" src="../lab/\1.html#\2/1" loading="lazy"></iframe>'
 README = "../README.md"
 
 project = "Ostraka"

@@ -39,7 +39,7 @@ def test_names_of_tests_are_found() -> None:
 
 
 def test_functions_named_in_the_architecture_exist() -> None:
-    page = ROOT / "docs/architecture.md"
+    page = ROOT / "docs/internals/architecture.md"
     named = NAMED.findall(page.read_text())
     assert len(named) > 10
     missing = []

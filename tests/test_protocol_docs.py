@@ -1,4 +1,4 @@
-"""The pages in docs/protocols are complete: every rule names its code and a test, and all named things exist.
+"""The pages in docs/internals/protocols are complete: every rule names its code and a test, and all named things exist.
 
 A page has tables with the columns *Ours* and *Shown by*, whose cells name things as `[label].name`: a function, a
 class, a method or a constant of a module, a test, or a story (`[x.story]`). The labels are links, defined at the page's
@@ -18,7 +18,7 @@ import pytest
 from tests.mutants.catalogue import CATALOGUES, load, page_of
 
 ROOT = Path(__file__).parent.parent
-PAGES = sorted((ROOT / "docs/protocols").glob("*.md"))
+PAGES = sorted((ROOT / "docs/internals/protocols").glob("*.md"))
 PROTOCOLS = [ROOT / "src/ostraka/consensus" / page.stem for page in PAGES]
 DEFINITION = re.compile(r"^\[([^\]]+)\]: (\S+)$", re.MULTILINE)
 NAMED = re.compile(r"\[([\w.]+)\](?!\()(?:\.(\w+(?:\.\w+)*))?")
@@ -103,12 +103,12 @@ def test_errors_in_a_page_are_found() -> None:
 | §4 | no test either | [quorum].both | [test_quorum].parametrize, n/a |
 | §5 | nor here | n/a | [quorum] |
 
-[quorum]: ../../src/ostraka/consensus/quorum.py
-[test_quorum]: ../../tests/consensus/test_quorum.py
-[gone.story]: ../../tests/stories/raft/gone.story
-[unused]: ../../README.md
+[quorum]: ../../../src/ostraka/consensus/quorum.py
+[test_quorum]: ../../../tests/consensus/test_quorum.py
+[gone.story]: ../../../tests/stories/raft/gone.story
+[unused]: ../../../README.md
 """
-    complaints = wrong(ROOT / "docs/protocols/raft.md", text)
+    complaints = wrong(ROOT / "docs/internals/protocols/raft.md", text)
     assert complaints == [
         "[gone.story] leads nowhere",
         "[unused] is defined and never used",
@@ -123,7 +123,7 @@ def test_errors_in_a_page_are_found() -> None:
 
 @pytest.mark.parametrize("protocol", PROTOCOLS, ids=lambda protocol: protocol.name)
 def test_each_story_belongs_to_a_rule(protocol: Path) -> None:
-    text = (ROOT / f"docs/protocols/{protocol.name}.md").read_text()
+    text = (ROOT / f"docs/internals/protocols/{protocol.name}.md").read_text()
     scenes = {scene.name for scene in (ROOT / "tests/stories" / protocol.name).glob("*.story")}
     unnamed = scenes - {label for row in rows(text) for label, _ in NAMED.findall(row.cells["Shown by"])}
     assert not unnamed, f"no rule names these scenes: {sorted(unnamed)}"
@@ -131,15 +131,15 @@ def test_each_story_belongs_to_a_rule(protocol: Path) -> None:
 
 @pytest.mark.parametrize("protocol", PROTOCOLS, ids=lambda protocol: protocol.name)
 def test_protocol_modules_name_their_paper_and_tests(protocol: Path) -> None:
-    """Each module names its source and its tests, and docs/architecture.md names its file."""
-    architecture = (ROOT / "docs/architecture.md").read_text()
+    """Each module names its source and its tests, and docs/internals/architecture.md names its file."""
+    architecture = (ROOT / "docs/internals/architecture.md").read_text()
     complaints = []
     for module in sorted(protocol.glob("*.py")):
         said = ast.get_docstring(ast.parse(module.read_text())) or ""
         if module.stem == "__init__":
             continue
         if f"consensus/{protocol.name}/{module.name}" not in architecture:
-            complaints.append(f"docs/architecture.md does not name {module.name}")
+            complaints.append(f"docs/internals/architecture.md does not name {module.name}")
         if missing := {"Follows", "Evidence"} - {*re.findall(r"^(\w+): +\S", said, re.MULTILINE)}:
             complaints.append(f"{module.name} does not say {' nor '.join(sorted(missing))}")
         evidence = re.search(r"^Evidence: (.*?)(\n\n|\Z)", said, re.MULTILINE | re.DOTALL)
@@ -161,5 +161,5 @@ def test_a_table_lists_exactly_the_mutants_of_its_catalogues(page: Path) -> None
 
 
 def test_all_of_rafts_traps_are_listed() -> None:
-    text = (ROOT / "docs/protocols/raft.md").read_text()
+    text = (ROOT / "docs/internals/protocols/raft.md").read_text()
     assert [int(row.cells["No."]) for row in rows(text) if "No." in row.cells] == list(range(1, 30))

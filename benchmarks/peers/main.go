@@ -1,4 +1,4 @@
-// Runs Ostraka and its peers on the same work, with the same client. docs/performance.md has the method.
+// Runs Ostraka and its peers on the same work, with the same client. docs/operate/performance.md has the method.
 //
 //	peers [FLAGS] bench    puts, gets and transactions in closed loops; CPU time, memory and failover
 //	peers [FLAGS] tail     puts at a fixed rate, through flushes, a compaction, a backup and a snapshot

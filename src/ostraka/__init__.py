@@ -1,7 +1,7 @@
 """Ostraka: a distributed, transactional key-value database with a choice of consensus protocols.
 
 `Node`, `replicate` and `read` run a member in your own process, and `blocking` has the same for threads. They are
-loaded at their first use (docs/embedding.md).
+loaded at their first use (docs/use/embedding.md).
 """
 
 from importlib import import_module

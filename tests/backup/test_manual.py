@@ -1,4 +1,4 @@
-"""Runs the procedures of docs/backup.md, with the commands of the page. Only addresses and directories are replaced."""
+"""Runs the procedures of docs/operate/backup.md, with its commands. Only addresses and directories are replaced."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.process, pytest.mark.skipif(CONSENSUS != "raft", reaso
 
 def procedures() -> dict[str, list[str]]:
     """The commands in the code blocks of each section. A comment `or:` has another command."""
-    page = (Path(__file__).parents[2] / "docs" / "backup.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/operate/backup.md").read_text()
     found = {}
     for title, text in re.findall(r"^#+ ([^\n]*)\n(.*?)(?=^#|\Z)", page, re.MULTILINE | re.DOTALL):
         blocks = re.findall(r"^```sh\n((?:.*\n)*?)```|^\n((?:    \S.*\n)+)", text, re.MULTILINE)

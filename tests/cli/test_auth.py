@@ -22,7 +22,7 @@ from tests.client.conftest import ETCD
 
 ETCDCTL = Path(ETCD[0]).with_name("etcdctl")
 FAST = ("--heartbeat-interval", "50", "--election-timeout", "300", "--log-level", "error")
-PAGE = Path(__file__).parents[2] / "docs/cli.md"
+PAGE = Path(__file__).parents[2] / "docs/use/cli.md"
 Command = Callable[..., tuple[int, str]]
 
 

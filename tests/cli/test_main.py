@@ -28,7 +28,7 @@ def test_help_names_every_command(capsys, word):
         assert f"\n  {name} " in shown
 
 
-PAGE = (Path(__file__).parents[2] / "docs/cli.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/use/cli.md").read_text()
 
 
 def test_the_documentation_lists_all_commands(capsys):

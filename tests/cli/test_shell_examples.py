@@ -25,25 +25,25 @@ PROGRAMS = ("ostraka", "curl", "etcdctl", "helm", "kubectl", "make", "openssl", 
 
 ELSEWHERE = {
     "README.md": r"make |pip |python counter.py|ostraka (serve|status)",  # tests/embed/test_examples.py, and CI.
-    "docs/backup.md": r"",  # tests/backup/test_manual.py
-    "docs/buckets.md": r"",  # tests/process/test_buckets.py
-    "docs/cli.md": r"",  # tests/cli/test_auth.py
-    "docs/data-nodes.md": r"",  # tests/server/test_data_nodes.py, tests/process/test_data_nodes.py
-    "docs/deploying.md": r"",  # tests/deploy renders the chart: it needs Kubernetes.
-    "docs/gateway.md": r"",  # tests/server/test_gateway.py
-    "docs/keyspaces.md": r"",  # tests/process/test_keyspaces.py
-    "docs/mirror.md": r"",  # tests/mirror/test_copier.py
-    "docs/protocols/pbft.md": r"",  # tests/process/test_pbft.py
-    "docs/scaling.md": r"",  # tests/process/test_scaling.py
-    "docs/simulating.md": r"",  # tests/cli/test_simulate.py
-    "docs/tls.md": r"",  # tests/process/test_tls.py
-    "docs/users.md": r"etcdctl",  # tests/differential/test_auth_against_etcd.py
+    "docs/operate/backup.md": r"",  # tests/backup/test_manual.py
+    "docs/use/buckets.md": r"",  # tests/process/test_buckets.py
+    "docs/use/cli.md": r"",  # tests/cli/test_auth.py
+    "docs/operate/data-nodes.md": r"",  # tests/server/test_data_nodes.py, tests/process/test_data_nodes.py
+    "docs/operate/deploying.md": r"",  # tests/deploy renders the chart: it needs Kubernetes.
+    "docs/use/gateway.md": r"",  # tests/server/test_gateway.py
+    "docs/use/keyspaces.md": r"",  # tests/process/test_keyspaces.py
+    "docs/operate/mirror.md": r"",  # tests/mirror/test_copier.py
+    "docs/internals/protocols/pbft.md": r"",  # tests/process/test_pbft.py
+    "docs/operate/scaling.md": r"",  # tests/process/test_scaling.py
+    "docs/use/simulating.md": r"",  # tests/cli/test_simulate.py
+    "docs/operate/tls.md": r"",  # tests/process/test_tls.py
+    "docs/operate/users.md": r"etcdctl",  # tests/differential/test_auth_against_etcd.py
 }
 HISTORY = (
     '{"type": "invoke", "process": 0, "f": "write", "value": 1}\n{"type": "ok", "process": 0, "f": "write", "value": 1}'
 )
 PREPARED = {
-    "docs/users.md": ["ostraka keyspace create orders --sharded", "ostraka role add app"],
+    "docs/operate/users.md": ["ostraka keyspace create orders --sharded", "ostraka role add app"],
 }
 
 
@@ -91,7 +91,7 @@ def test_the_commands_of_a_page_run(
             done = subprocess.run(words, capture_output=True, text=True, check=True)
             assert '"header"' in done.stdout, done.stdout
             continue
-        violates = words[1] == "check" and page == "docs/checking.md"  # The page shows how that looks.
+        violates = words[1] == "check" and page == "docs/use/checking.md"  # The page shows how that looks.
         assert main(words[1:]) == int(violates), line
     if page in PREPARED:
         main(["keyspace", "delete", "orders", "--yes"])

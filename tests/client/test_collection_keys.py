@@ -1,4 +1,4 @@
-"""Encoded keys have the order of their values, and the form that docs/collections.md specifies."""
+"""Encoded keys have the order of their values, and the form that docs/use/collections.md specifies."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_tuples_keep_their_order(name):
 
 
 def test_the_examples_of_the_specification():
-    page = (Path(__file__).parents[2] / "docs/collections.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/use/collections.md").read_text()
     examples = re.findall(r"^\| `(.+)` \| (json|number|time) \| `(.+)` \|$", page, re.MULTILINE)
     assert len(examples) >= 8
     for value, kind, key in examples:

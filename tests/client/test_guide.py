@@ -13,15 +13,15 @@ import pytest
 
 from ostraka.cli.__main__ import main
 from tests.conftest import CONSENSUS
-from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, read
+from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, read, released_path
 
 PAGES = (
     "README.md",
-    "docs/client.md",
-    "docs/collections.md",
-    "docs/consistency.md",
-    "docs/recipes.md",
-    "docs/sagas.md",
+    "docs/use/client.md",
+    "docs/use/collections.md",
+    "docs/start/consistency.md",
+    "docs/use/recipes.md",
+    "docs/use/sagas.md",
 )
 ADDRESS = re.compile(r"127\.0\.0\.1:\d+")
 
@@ -33,7 +33,7 @@ def examples():
     found = {}
     for version in ("present", *reversed(RELEASES if HAS_HISTORY else ())):
         for path in (*PAGES, "examples/bank.py"):
-            text = (ROOT / path).read_text() if version == "present" else read(version, path)
+            text = (ROOT / path).read_text() if version == "present" else read(version, released_path(path))
             for number, program in enumerate(BLOCK.findall(text) if path in PAGES else [text], 1):
                 if program and "ostraka.Node" not in program:  # tests/embed/example_runs.py runs that one.
                     found.setdefault(program, f"{version}-{path}-{number}")

@@ -146,7 +146,7 @@ def running(containers: Sequence[Container], directory: Path) -> Iterator[list[s
 
 def procedure(title: str) -> list[list[str]]:
     """The commands of the manual's paragraph with this title."""
-    text = (ROOT / "docs" / "deploying.md").read_text().partition(f"**{title}.**")[2].partition("\n**")[0]
+    text = (ROOT / "docs/operate/deploying.md").read_text().partition(f"**{title}.**")[2].partition("\n**")[0]
     return [shlex.split(line) for line in text.splitlines() if line.startswith("    ")]
 
 
@@ -305,7 +305,7 @@ def test_only_members_get_the_location_and_the_identity_for_backups() -> None:
 
 
 def test_the_directory_of_the_manual_is_writable_for_the_unit_the_image_and_the_chart() -> None:
-    [path] = re.findall(r"serve --backup-dir (\S+)", (ROOT / "docs" / "backup.md").read_text())
+    [path] = re.findall(r"serve --backup-dir (\S+)", (ROOT / "docs/operate/backup.md").read_text())
     assert f"\nReadWritePaths=-{path}\n" in (ROOT / "deploy" / "ostraka.service").read_text()
     assert path in image_instructions("RUN")[0].split()
     [found] = [each for each in rendered("--set", "backups.claim=shared") if each["kind"] == "StatefulSet"]

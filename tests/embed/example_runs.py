@@ -105,7 +105,8 @@ def run_guide() -> None:
         counter = counter.replace(f"127.0.0.1:{port}", address)
     Path("counter.py").write_text(counter.replace("print(", "print(flush=True, *(").replace("add(1))", "add(1)))"))
     count_together(Path("counter.py").absolute())
-    for number, block in enumerate(BLOCK.findall((ROOT / "docs/embedding.md").read_text())):
+    [guide] = (ROOT / "docs").rglob("embedding.md")  # Its folder depends on the release.
+    for number, block in enumerate(BLOCK.findall(guide.read_text())):
         for port, address in zip((7101, 7102), free_addresses(2), strict=True):
             block = block.replace(f"127.0.0.1:{port}", address)
         os.mkdir(str(number))

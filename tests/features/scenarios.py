@@ -1,6 +1,6 @@
 """A short scenario for each feature, with valid requests for all its methods and commands.
 
-The docstring of a scenario is the title of its row in docs/features.md. `at` is a `Place`.
+The docstring of a scenario is the title of its row in docs/use/features.md. `at` is a `Place`.
 """
 
 from __future__ import annotations

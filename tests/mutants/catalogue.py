@@ -5,7 +5,7 @@ results; those of other catalogues are shown with Raft's.
 
     rule         what the code does right as it is, in one sentence
     source       where that rule stands
-    traps        which of the known traps of the engine's implementations it is (docs/protocols/raft.md numbers Raft's)
+    traps        its numbers among the engine's known traps (docs/internals/protocols/raft.md numbers Raft's)
     file         the module, below src/ostraka
     old, new     the text to replace, which must be there once, and what takes its place
     also         further replacements, each as [file, old, new], if several safeguards cover for each other

@@ -232,7 +232,7 @@ def test_both_sides_of_a_partition_write_and_converge(tmp_path: Path) -> None:
 
 
 def test_the_examples_of_the_manual_run(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
-    page = (Path(__file__).parents[2] / "docs/buckets.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/use/buckets.md").read_text()
     for name, kind in (("cart", "set"), ("hits2", "counter"), ("titles2", "register"), ("users2", "map")):
         assert run(cluster, f"create {name} --type {kind}") == 0
     [example, session] = re.findall(r"```python\n(.+?)```", page, re.DOTALL)

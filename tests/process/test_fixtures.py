@@ -24,7 +24,7 @@ from tests.process.recorder import until
 from tests.timeouts import DURING_FAULTS
 
 REAL, EMBEDDED, SIMULATED = re.findall(
-    r"```python\n(.*?)```", (Path(__file__).parents[2] / "docs/testing.md").read_text(), re.DOTALL
+    r"```python\n(.*?)```", (Path(__file__).parents[2] / "docs/use/testing.md").read_text(), re.DOTALL
 )
 CALLS = (trace.Called, trace.Answered)
 exec(REAL + EMBEDDED)  # Defines the tests of the guide, so that pytest finds them here.

@@ -119,7 +119,7 @@ def test_a_client_without_a_certificate_is_told_that_it_needs_one(one: MemberPro
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
 def test_the_example_in_the_documentation_works(tmp_path: Path) -> None:
-    page = (Path(__file__).parents[2] / "docs/tls.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/operate/tls.md").read_text()
     example = page.partition("```sh\n")[2].partition("```")[0]
     assert "ostraka serve" in example and "--client-cert-auth" in example
     for port, free in zip(("2379", "2380"), free_ports(2), strict=True):

@@ -44,6 +44,11 @@ HAS_HISTORY = _expects_history()
 needs_history = pytest.mark.skipif(not HAS_HISTORY, reason="an archive or a shallow clone lacks the earlier releases")
 
 
+def released_path(path):
+    """The path of a page in the releases, whose manual has no folders."""
+    return re.sub(r"^docs/\w+/", "docs/", path)
+
+
 def read(release, path):
     """The text of a file in a release; empty if the release does not have it."""
     return git("show", f"{release}:{path}").decode() if git("ls-tree", release, path) else ""

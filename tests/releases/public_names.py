@@ -3,7 +3,7 @@
     PYTHONPATH=CHECKOUT/src python tests/releases/public_names.py > tests/releases/COMMIT.txt
 
 Each line has a module, a name in it, and the parameters if it can be called. `*` comes before those that can only be
-given by keyword. docs/api.md says which modules are public.
+given by keyword. docs/use/api.md says which modules are public.
 """
 
 import ast

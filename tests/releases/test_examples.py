@@ -16,7 +16,7 @@ from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.client.test_guide import PAGES
-from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, check_out, git, needs_history, read, since
+from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, check_out, git, needs_history, read, released_path, since
 
 pytestmark = [pytest.mark.process, needs_history]
 PAGES_HERE = ("docs/buckets.md", "docs/embedding.md", "docs/testing.md")
@@ -39,7 +39,7 @@ def python(directory, *arguments):
 @pytest.mark.parametrize("release", RELEASES)
 def test_no_page_with_a_program_is_forgotten(release):
     pages = git("grep", "-l", "```python", release, "--", "*.md").decode().replace(f"{release}:", "").split()
-    assert pages and set(pages) <= {*PAGES, *PAGES_HERE}
+    assert pages and set(pages) <= {*map(released_path, PAGES), *PAGES_HERE}
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -254,7 +254,7 @@ def test_the_documentation_lists_all_metrics(ours, theirs):
         found = re.findall(r"^([a-z_\d]+)[ {]", server.get("/metrics"), re.MULTILINE)
         return {re.sub("_(bucket|count|sum)$", "", name) for name in found}
 
-    page = (Path(__file__).parents[2] / "docs/metrics.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/operate/metrics.md").read_text()
     given, rest = page.split("Not given, because", 1)
     missing = [name.replace("*", ".*") for name in re.findall(r"`([a-z_*\d]+)`", rest.split("## ")[0])]
     told = {

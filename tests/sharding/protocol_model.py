@@ -1,4 +1,4 @@
-"""A model of transactions over several groups (docs/protocols/transactions.md), which visits every run of small worlds.
+"""A model of docs/internals/protocols/transactions.md, which visits every run of small worlds.
 
     python -m tests.sharding.protocol_model                  # visits all states of each world, and checks each state
     python -m tests.sharding.protocol_model skew moved+      # these worlds only

@@ -1,4 +1,4 @@
-"""Moves a Kubernetes API server under load from etcd to Ostraka, with the procedure of docs/mirror.md.
+"""Moves a Kubernetes API server under load from etcd to Ostraka, with the procedure of docs/operate/mirror.md.
 
 The clients use an address that is redirected after the switch. Before it, the copier, a member of each cluster and a
 first switch are killed. The run fails if a write or an event is lost, if a lock changes its owner, or if a client can't

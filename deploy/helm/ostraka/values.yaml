@@ -4,10 +4,10 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Number of members: 1, 3 or 5. To change it later, see docs/deploying.md.
+# Number of members: 1, 3 or 5. To change it later, see docs/operate/deploying.md.
 replicaCount: 3
 
-# Number of data nodes, for sharded keyspaces and buckets. To lower it, see docs/deploying.md.
+# Number of data nodes, for sharded keyspaces and buckets. To lower it, see docs/operate/deploying.md.
 dataNodes: 0
 # With data nodes: the pods that an upgrade restarts, "members" or "dataNodes". Upgrade once with each value.
 rolling: members

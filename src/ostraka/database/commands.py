@@ -25,9 +25,9 @@ from ostraka.model.machine import Change
 VERSION_11: Final = 11
 """Adds users, corruption checks, sharded keyspaces, buckets, replicated objects, and the newest format of the table."""
 VERSION_12: Final = 12
-"""Adds limits of results, revisions after a restore, and more: see docs/upgrades.md."""
+"""Adds limits of results, revisions after a restore, and more: see docs/operate/upgrades.md."""
 VERSION_13: Final = 13
-"""The version of this release. docs/upgrades.md lists what it adds."""
+"""The version of this release. docs/operate/upgrades.md lists what it adds."""
 COMMAND_VERSION: Final = VERSION_13
 """The version of the replicated formats: commands, replies and rows. Older members can't execute a new kind of these,
 so it is proposed once all members know it. (docs/decisions/0012-versions-side-by-side.md)

@@ -187,7 +187,7 @@ def play(sink: Sink) -> Iterator[Step]:
             "works, so you get both consistency and availability: all answers are correct, and each member answers.",
             look_at="the answers of the members.",
             function=replication.advance_commit_index,
-            paper="docs/cap.md",
+            paper="docs/start/cap.md",
         )
         cluster.cut_off(alone)
         yield from _ask_both_sides(cluster, alone, near)
@@ -239,7 +239,7 @@ def _merge(cluster: RealCluster, alone: NodeId, near: NodeId) -> Iterator[Step]:
         "because it needs a majority.",
         look_at="the carts: both sides have all items.",
         function=repair.compare,
-        paper="docs/buckets.md",
+        paper="docs/use/buckets.md",
     )
 
 
@@ -273,7 +273,7 @@ def _play_last_writer_wins(sink: Sink) -> Iterator[Step]:
             "done.",
             look_at="the answers.",
             function=writing.begin,
-            paper="docs/buckets.md",
+            paper="docs/use/buckets.md",
         )
         cluster.heal()
         title = _await_equal(cluster, (alone, near), "get title", _read_title)
@@ -328,7 +328,7 @@ LAB = Lab(
             _play_last_writer_wins,
             "Only one of the two values. The other write was acknowledged, and is lost without an error. A bucket of "
             "the type `register` would keep both values until a client replaces them.",
-            "docs/buckets.md",
+            "docs/use/buckets.md",
         ),
     ),
     is_simulated=False,

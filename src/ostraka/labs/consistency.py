@@ -43,7 +43,7 @@ def _cut_off(cluster: SimulatedCluster, leader: NodeId, far: NodeId) -> Iterator
         f"following reads go to n{far}, which does not have this write.",
         look_at=f"the value that n{far} has.",
         function=LeveledReads.wait,
-        paper="docs/consistency.md",
+        paper="docs/start/consistency.md",
         node=far,
         messages=["Append"],
     )
@@ -103,7 +103,7 @@ def _read_when_old(cluster: SimulatedCluster, far: NodeId) -> Iterator[Step]:
         "answer in more situations, but it guarantees less.",
         look_at="the answer to Ada.",
         function=LeveledReads.wait,
-        paper="docs/consistency.md",
+        paper="docs/start/consistency.md",
         node=far,
         messages=["Append"],
     )

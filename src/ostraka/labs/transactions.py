@@ -31,7 +31,7 @@ def play(sink: Sink) -> Iterator[Step]:
         "on the same members. A third group, the ledger, decides which transactions are committed.",
         look_at="the balances.",
         function=Ledger,
-        paper="docs/keyspaces.md",
+        paper="docs/use/keyspaces.md",
     )
     yield from _crash(cluster, accounts, coordinator)
 
@@ -100,7 +100,7 @@ def _crash(cluster: SimulatedCluster, accounts: Accounts, coordinator: NodeId) -
         "this id, and returns the first outcome. So the transfer is executed only once.",
         look_at="the answer to Alice, and the balances: they have not changed again.",
         function=Ledger,
-        paper="docs/protocols/transactions.md",
+        paper="docs/internals/protocols/transactions.md",
         node=reader,
     )
 

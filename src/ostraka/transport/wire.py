@@ -71,8 +71,8 @@ class Objection(IntEnum):
 
 
 OBJECTIONS: Final = {
-    Objection.FOREIGN: ("node {member:x} comes with disk {disk:x} of another history: see docs/histories.md"),
-    Objection.FORKED: "the histories of the two nodes have forked: see docs/histories.md",
+    Objection.FOREIGN: ("node {member:x} comes with disk {disk:x} of another history: see docs/operate/histories.md"),
+    Objection.FORKED: "the histories of the two nodes have forked: see docs/operate/histories.md",
     Objection.PROBING: "another process of this node is still connected, and is asked if it runs",
     Objection.CLONE: "another process runs with a copy of the same data directory",
 }

@@ -1,6 +1,6 @@
 """`Codec`: the JSON of rows, and of the data and results of sagas. A value returns as it was, or is refused.
 
-Follows:  docs/collections.md, "Values"; docs/decisions/0044-values-return-as-they-were.md.
+Follows:  docs/use/collections.md, "Values"; docs/decisions/0044-values-return-as-they-were.md.
 Evidence: tests/client/test_codec.py.
 """
 

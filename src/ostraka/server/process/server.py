@@ -231,7 +231,7 @@ class Server:
         """Handle an exception outside of calls: see `internal_errors`. In the node's own turn it ends the process."""
         error = context.get("exception")
         log.error("%s", context.get("message"), exc_info=error)
-        if isinstance(error, ConfigurationError):  # A replicated class breaks the rules of docs/embedding.md.
+        if isinstance(error, ConfigurationError):  # A replicated class breaks the rules of docs/use/embedding.md.
             self.stop(str(error))
         elif error is not None and not context.keys() & _CONNECTION_KEYS:
             self.stop(f"a fault of this program: {type(error).__name__}: {error}; please report it with the log")

@@ -31,7 +31,7 @@ from ostraka.server.tasks.replica_comparison import ReplicaComparison, Verdict, 
 INITIAL_CHECK_TIMEOUT: Final[Duration] = 60 * SECOND
 """The time after which a node serves clients although its replicas could not be compared."""
 
-_ADVICE: Final = "writes are refused until `etcdctl alarm disarm`: see docs/disks.md"
+_ADVICE: Final = "writes are refused until `etcdctl alarm disarm`: see docs/operate/disks.md"
 
 log = logging.getLogger("ostraka.server")
 

@@ -66,4 +66,4 @@ class FaultyMembers:
             [self._name(each) for each in group.meta.members.voters if versions.get(each, 1) < VERSION_13]
         )
         what = f"leases and handshakes trust single members until command version {VERSION_13} is announced by {older}"
-        return Problem(what, "finish the upgrade (docs/upgrades.md)") if older else None
+        return Problem(what, "finish the upgrade (docs/operate/upgrades.md)") if older else None

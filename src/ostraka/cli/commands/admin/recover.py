@@ -131,7 +131,9 @@ def _save_confirmed(survivors: Sequence[Survivor], options: argparse.Namespace) 
         print("Nothing was written. To save this state as a backup, add --save FILE.")
     else:
         _write(options.save, backup(alike[0].state), "another file for --save")
-        print(f"{options.save}: saved. Next: run `ostraka snapshot restore` for each new member (docs/backup.md).")
+        print(
+            f"{options.save}: saved. Next: run `ostraka snapshot restore` for each new member (docs/operate/backup.md)."
+        )
     return DONE
 
 

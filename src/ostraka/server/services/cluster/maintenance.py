@@ -189,7 +189,7 @@ class Maintenance:
         """Check if the members can be downgraded to the previous version. ENABLE has no further effect.
 
         A downgrade is possible until all members have the new version, and needs no preparation: see
-        docs/upgrades.md.
+        docs/operate/upgrades.md.
         """
         overview: DatabaseStatus = self.member.read(ReadStatus())
         if ask.action == etcd.DowngradeRequest.CANCEL:

@@ -91,30 +91,15 @@ fix: install
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-# The tables of docs/operate/performance.md and docs/operate/scaling.md. The scripts' defaults measure longer.
-bench: install compiled $(if $(wildcard $(ETCD)/etcd),,etcd)
-	$(COMPILED)/bin/python benchmarks/run.py --rounds 3 --seconds 1.5 --slices 3 --uncompiled-rows put-1,put-64,get-64
-	$(COMPILED)/bin/python benchmarks/operations.py
-	$(COMPILED)/bin/python benchmarks/transactions.py --rounds 3 --seconds 1.5 --touched 2 --contention low
-	$(COMPILED)/bin/python benchmarks/sharded_writes.py
-	$(COMPILED)/bin/python benchmarks/ledger.py
-	$(COMPILED)/bin/python benchmarks/raft_figures.py --only elections --kills 4
-	$(COMPILED)/bin/python benchmarks/engines.py --only load,signed --nodes 3 --callers 64 --rounds 2 --seconds 2
-	$(COMPILED)/bin/python benchmarks/consistency.py --rounds 3 --seconds 1
-	$(COMPILED)/bin/python benchmarks/buckets.py --rounds 2 --seconds 1
-	$(COMPILED)/bin/python benchmarks/clients.py --server ostraka --rounds 3 --seconds 0.5
-	$(COMPILED)/bin/python benchmarks/scale_out.py
-	$(BIN)/python benchmarks/many_nodes.py
-	benchmarks/peers/build.sh $(PEERS)
-	$(RUN_PEERS) -rows '^put (1|256)$$|hot' -secs 0.4 -rounds 9 bench
-	$(RUN_PEERS) -systems ostraka,etcd,floor tail
-	$(COMPILED)/bin/python benchmarks/pauses.py
+# `.venv/bin/python -m benchmarks` lists all rows. For example: make bench ROWS=etcd OPTIONS="--members 5"
+ROWS := etcd operations transactions sharded-writes peers failover engines consistency buckets clients scale-out tail pauses
 
-RUN_PEERS := $(PEERS)/bin/peers -dir $(PEERS) -ostraka $(COMPILED)/bin/ostraka -etcd $(ETCD)/etcd
+bench: install compiled $(if $(BENCH_ETCD)$(wildcard $(ETCD)/etcd),,etcd)
+	for row in $(ROWS); do $(COMPILED)/bin/python -m benchmarks $$row $(OPTIONS) || exit; done
 
 # Installs ZooKeeper, NATS and dragonboat for `make bench`. It needs Go, Java and Maven.
 peers:
-	benchmarks/peers/build.sh $(PEERS) --install
+	benchmarks/load/peers/install.sh $(PEERS)
 
 # Long tests. It runs all parts, or some: PARTS="upgrade mirror"
 soak: install

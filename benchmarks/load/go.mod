@@ -1,6 +1,6 @@
 module ostraka/benchmarks/load
 
-go 1.24
+go 1.25
 
 require (
 	go.etcd.io/etcd/api/v3 v3.6.4

@@ -24,9 +24,9 @@ const drainLimit = 10 * time.Second
 type workload struct {
 	kind                                  kind
 	callers, connections, keys, valueSize int
-	touched, first                        int
+	touched                               int
 	keyspace, bucket, metadata, owners    string
-	warmup, measured, pause               time.Duration
+	warmup, measured                      time.Duration
 	untuned                               bool
 	lean                                  bool // For get: see lean.go.
 }

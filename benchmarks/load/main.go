@@ -9,7 +9,6 @@
 //	        a closed loop: each caller sends its next request when the last one was answered;
 //	transact
 //	        the same with interactive transactions: see transactions.go;
-//	watch   puts in a closed loop, while watchers of those keys receive each event;
 //	operation
 //	        a fixed amount of lists, locks or other work: see operations.go.
 //
@@ -19,7 +18,7 @@
 // and waits for a line on stdin. Each line starts one slice: the loop warms up, measures, and pauses again. When stdin
 // is closed, it prints one report for all slices.
 //
-// A watch prints "measuring" and "measured" when its measured time begins and ends.
+// `load peers` has a lean client instead, which also speaks the protocols of other systems: see peers/run.go.
 package main
 
 import (
@@ -36,6 +35,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
+
+	"ostraka/benchmarks/load/peers"
 )
 
 const (
@@ -44,7 +45,9 @@ const (
 )
 
 func main() {
-	if err := run(); err != nil {
+	if len(os.Args) > 1 && os.Args[1] == "peers" {
+		peers.Run(os.Args[2:])
+	} else if err := run(); err != nil {
 		fmt.Fprintln(os.Stderr, "load:", err)
 		os.Exit(1)
 	}
@@ -52,15 +55,13 @@ func main() {
 
 func run() error {
 	var work workload
-	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, transact, watch or operation")
+	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, transact or operation")
 	name := flag.String("operation", "", "for operation: its name")
 	older := flag.Int64("older", 0, "for operation: the revision of older lists")
-	watchers := flag.Int("watchers", 1, "how many watches there are, evenly spread over the keys")
 	endpoints := flag.String("endpoints", "", "the nodes' client URLs, with commas between them; the first is used first")
 	flag.IntVar(&work.callers, "callers", 1, "how many requests are under way at once")
 	flag.IntVar(&work.connections, "connections", 0, "over how many connections; 0: one for 16 callers")
 	flag.IntVar(&work.keys, "keys", 10_000, "how many keys there are")
-	flag.IntVar(&work.first, "first", 0, "for fill: the number of the first key")
 	flag.IntVar(&work.valueSize, "value", 256, "bytes in a value")
 	flag.IntVar(&work.touched, "touched", 2, "for transact: how many keys a transaction reads and writes")
 	flag.StringVar(&login, "login", "", "the user to log in as: name:password")
@@ -71,7 +72,6 @@ func run() error {
 	flag.BoolVar(&work.lean, "lean", false, "for get and serializable-get: send the requests without grpc-go, which takes less CPU")
 	flag.DurationVar(&work.warmup, "warmup", time.Second, "how long to run before measuring, in each slice")
 	flag.DurationVar(&work.measured, "measured", 5*time.Second, "how long to measure, in each slice")
-	flag.DurationVar(&work.pause, "pause", 0, "for watch: how long a caller waits between its puts")
 	flag.BoolVar(&work.untuned, "untuned", false, "for closed loops: each client uses all endpoints in turn, and Go keeps its defaults")
 	flag.Parse()
 	if !work.untuned {
@@ -88,8 +88,6 @@ func run() error {
 		result, err = enableUsers(nodes)
 	case "fill":
 		result, err = fill(nodes, work)
-	case "watch":
-		result, err = watch(nodes, work, *watchers)
 	case "operation":
 		result, err = operate(nodes, *name, work.keyspace, *older)
 	default:
@@ -184,7 +182,7 @@ func fill(endpoints []string, work workload) (filled, error) {
 			for n := first; n < work.keys; n += callers {
 				// Half of the callers begin in the middle of the keys. If all callers began at the start, a slow fill of a
 				// sharded keyspace would write to one data group at a time, so the balancer would move ranges.
-				key := work.first + n/2 + n%2*((work.keys+1)/2)
+				key := n/2 + n%2*((work.keys+1)/2)
 				if err := put(ctx, clients[first%len(clients)], work.bucket, keyName(key), value); err != nil {
 					errs <- err
 					return

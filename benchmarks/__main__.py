@@ -1,0 +1,66 @@
+"""Runs one benchmark: `python -m benchmarks ROW [OPTIONS]`, from the root of the repository.
+
+`ROW --help` shows its method and options. It measures the Ostraka of this Python, and the etcd in BENCH_ETCD or that of
+`make etcd`. `make bench ROWS="etcd operations"` runs several rows with the compiled build.
+"""
+
+from __future__ import annotations
+
+import importlib
+import os
+import pkgutil
+import signal
+import sys
+from types import ModuleType
+
+from benchmarks import rows
+from benchmarks.harness.cluster import DATA
+from benchmarks.harness.driver import LoadFailed, Missing
+from benchmarks.harness.options import progress
+from benchmarks.harness.systems import find_ostraka
+from benchmarks.harness.usage import IN_MEMORY, describe_machine
+from ostraka.cli.serve.settings import TEST_VARIABLES
+from ostraka.harness.cluster import ClusterFailed
+
+ROWS = [module.name.replace("_", "-") for module in pkgutil.iter_modules(rows.__path__)]
+
+
+def module_of(row: str) -> ModuleType:
+    return importlib.import_module(f"{rows.__name__}.{row.replace('-', '_')}")
+
+
+def check_conditions() -> None:
+    """Print the machine and the build. Raises Missing if the members' syncs might not reach a disk."""
+    DATA.mkdir(parents=True, exist_ok=True)
+    machine = describe_machine(DATA)
+    if machine.file_system in IN_MEMORY:
+        raise Missing(f"{DATA} is in memory, where syncs cost nothing: move it to a real disk")
+    if variables := [name for name in os.environ if name.startswith(TEST_VARIABLES)]:
+        raise Missing(f"{variables[0]} changes how members work: unset it")
+    print(f"Machine: {machine}.\nOstraka {find_ostraka().version}.\n", flush=True)
+    if machine.load > 0.5 * machine.cores:
+        progress("Other programs are using this machine, so the figures will be noisy.")
+
+
+def main() -> int | str | None:
+    """Returns the argument for `sys.exit`."""
+    row, *options = sys.argv[1:] or ["--list"]
+    if row in ("--list", "--help", "-h"):
+        print(__doc__, *(f"{each:15} {module_of(each).__doc__.splitlines()[0]}" for each in ROWS), sep="\n")
+        return 0
+    if row not in ROWS:
+        return f"There is no row {row}. The rows are: {', '.join(ROWS)}"
+    sys.argv = [f"python -m benchmarks {row}", *options]
+    try:
+        if not {"--help", "-h"} & set(options):
+            check_conditions()
+        return module_of(row).main()
+    except (Missing, ClusterFailed, LoadFailed) as error:
+        return f"{row}: {error}"
+    except KeyboardInterrupt:
+        return f"{row}: interrupted"
+
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # Like Ctrl-C, it stops the nodes and removes their data.
+    sys.exit(main())

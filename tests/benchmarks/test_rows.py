@@ -1,0 +1,34 @@
+"""The command of the benchmarks. Nothing is measured here."""
+
+import re
+import sys
+
+import pytest
+from benchmarks import __main__ as command
+from benchmarks.harness import usage
+from benchmarks.harness.cluster import REPOSITORY
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks read /proc")
+
+
+@pytest.mark.parametrize("row", command.ROWS)
+def test_each_row_explains_its_method(row, monkeypatch, capsys):
+    monkeypatch.setattr(sys, "argv", ["benchmarks", row, "--help"])
+    with pytest.raises(SystemExit, match="0"):
+        command.main()
+    assert command.module_of(row).__doc__.strip() in capsys.readouterr().out
+
+
+def test_the_manual_names_every_row_and_no_other():
+    manual = " ".join(page.read_text() for page in (REPOSITORY / "docs").rglob("*.md"))
+    in_commands = set(re.findall(r"(?:ROWS=|-m benchmarks )(\w[\w-]*)", manual))
+    assert in_commands <= set(command.ROWS)
+    assert [row for row in command.ROWS if row not in in_commands and f"`{row}`" not in manual] == []
+
+
+def test_a_file_system_in_memory_is_refused(monkeypatch, tmp_path):
+    monkeypatch.setattr(sys, "argv", ["benchmarks", "etcd"])
+    monkeypatch.setattr(command, "DATA", tmp_path)
+    monkeypatch.setattr(usage, "file_system", lambda _: "tmpfs")
+    monkeypatch.setattr(usage, "sync_latency_us", lambda _: 0)
+    assert "move it to a real disk" in command.main()

@@ -4,9 +4,10 @@ import re
 import sys
 
 import pytest
-from benchmarks import __main__ as command
 from benchmarks.harness import usage
 from benchmarks.harness.cluster import REPOSITORY
+
+from benchmarks import __main__ as command
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks read /proc")
 

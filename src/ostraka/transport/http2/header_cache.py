@@ -14,7 +14,7 @@ Departs:  §4.2 requires a size update at the start of the peer's next block. We
           the table is an error.
 Evidence: tests/transport/http2/test_blocks.py: cache and library decode random blocks in the same way.
           A block of grpc-go takes 0.15 µs, or 2.7 µs with a timeout. The library needs 51 µs
-          (benchmarks/http2_micro.py).
+          (benchmarks/rows/http2.py).
 """
 
 from __future__ import annotations

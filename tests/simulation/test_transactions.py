@@ -14,6 +14,7 @@ import pytest
 
 from ostraka.database import mvcc, txn
 from ostraka.database.execution import keys
+from ostraka.database.ranges import listing
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Fault, Partitions
 from tests.seeds import until_seen
@@ -81,7 +82,7 @@ def uses_a_revision_without_a_change(patch: Patch) -> None:
 
 
 def reports_more_without_more_keys(patch: Patch) -> None:
-    rewrite(patch, mvcc, "sorted_and_limited", "< len(pairs)", "<= len(pairs)")
+    rewrite(patch, listing, "Listing._has_more", "< self.found", "<= self.found")
 
 
 def reads_compacted_revisions(patch: Patch) -> None:

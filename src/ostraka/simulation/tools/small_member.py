@@ -198,7 +198,7 @@ def comparable(value: Any, now: Instant, names: Mapping[NodeId, NodeId]) -> Hash
             return value  # type: ignore[no-any-return]
         node = value - value % MEMBER_ID_UNIT
         return ("ago", now - value) if value > CLOCK_START // 2 else names.get(node, node) + value % MEMBER_ID_UNIT
-    if value is None or isinstance(value, int | str | bytes):
+    if value is None or isinstance(value, int | float | str | bytes):
         return value
     if isinstance(value, msgspec.Struct):
         return kind, comparable(msgspec.structs.astuple(value), now, names)

@@ -22,6 +22,7 @@ from ostraka.model.ids import MILLISECOND, Duration, Instant, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.server.process import main as program
+from ostraka.server.process import server
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.server import Server
 from ostraka.server.rpc.member import Member
@@ -115,7 +116,7 @@ class RecordedServer(Server):
 
 def record_on_request() -> None:
     """Let the member that this process will start write its log when a recording asks for it."""
-    vars(program)["Server"] = RecordedServer
+    vars(program)["Server"] = vars(server)["Server"] = RecordedServer  # An embedded node imports the latter.
 
 
 if __name__ == "__main__":

@@ -29,9 +29,13 @@ def transfer_and_copy(cluster, amounts, directory):
 
 
 def start(cluster):
+    """Wait only for the port of the data node: it is unhealthy while its only keyspace is torn."""
+    [data_node] = cluster.data_nodes
+    starts = data_node.log.read_text().count("ready to serve")
     for node in cluster.all_nodes:
         cluster.launch(node)
-    cluster.await_ready()
+    cluster.await_ready(nodes=cluster.nodes)
+    until(lambda: data_node.log.read_text().count("ready to serve") > starts, "the data node serves", cluster)
 
 
 @pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT has no sharded keyspaces")
@@ -54,6 +58,7 @@ def test_a_torn_keyspace_is_refused_and_recovered_with_whole_transactions(tmp_pa
                 for key in (b"a", b"x"):
                     with pytest.raises(Refused, match=r"is torn.*recover --save-keyspaces"):
                         client.get(key)
+        assert member.healthy() and not node.healthy()
         until(lambda: run(member, "doctor") and "is torn" in capsys.readouterr().out, "the doctor names it", cluster)
         assert run(member, "keyspace", "delete", "orders", "--yes") != 0 and "is torn" in capsys.readouterr().err
         cluster.stop()

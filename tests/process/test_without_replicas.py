@@ -77,6 +77,7 @@ def test_watches_backups_and_recovery_collect_the_groups_of_all_nodes(cluster, t
     assert "Stop the old data nodes, too: d1, d2." in capsys.readouterr().out
     assert main(["recover", str(member.data), "--save-keyspaces", str(tmp_path / "some")]) == 1
     assert "its replicas were on d1" in capsys.readouterr().out and not (tmp_path / "some/orders.db").exists()
+    assert (tmp_path / "some/orders.partial.db").exists()
     assert main(["recover", str(first.data)]) != 0 and "add the --data-dir of a member" in capsys.readouterr().err
 
     state_of, replica_of = Survivor.state_of, Survivor.replica_of  # The ledger gets an empty table and log.

@@ -245,10 +245,10 @@ def test_every_method_is_sharded_or_refused_or_for_the_whole_cluster(world):
                 kinds["sharded"].append(path)
                 continue
         if refused:
-            assert "sharded" in text and "yet" in text, text
+            assert "sharded" in text and "PBFT" in text, text
         kinds["refused" if refused else "cluster"].append(path)
     assert {PUT, RANGE, DELETE, TXN, COMPACT, COMMIT, RESERVE, SNAPSHOT, GRANT, REVOKE} < {*kinds["sharded"]}
-    assert len(kinds["sharded"]) == 26
+    assert len(kinds["sharded"]) == 28
     assert {path.split("/")[1] for path in kinds["refused"]} == {"ostraka.v1.Signed"}
     assert STATUS in kinds["cluster"] and MEMBERS in kinds["cluster"]
 

@@ -263,6 +263,7 @@ def test_the_documentation_lists_all_metrics(ours, theirs):
     mine, his = names(ours), names(theirs)
     not_here = {name for name in told if re.match("etcd_network_(?!client|known)", name)}  # No other members.
     not_here.add("ostraka_link_works")
+    not_here |= {"ostraka_certificate_end_seconds", "ostraka_mirror_lag_seconds"}  # No TLS, and no mirror.
     not_here |= {name for name in told if name.startswith("ostraka_bucket_")}  # No buckets.
     assert told - mine == not_here | {"grpc_server_handling_seconds"} and mine <= told
     absent = {name for name in his if any(re.fullmatch(pattern, name) for pattern in missing)}

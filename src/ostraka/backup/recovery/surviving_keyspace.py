@@ -193,11 +193,10 @@ class SurvivingKeyspace:
         self.has_gaps = self.has_gaps or any(each is not None and not isinstance(each, Outcome) for each in outcomes)
         timestamps = [each.for_groups if isinstance(each, Outcome) else ABORTED for each in outcomes]
         last, request = self._last[group], Request(encode(Resolve(tuple(zip(holders, timestamps, strict=True)))))
+        entry = Entry(last.index + 1, last.epoch, last.stamp, Kind.REQUESTS, (Batch(1, 1, 1, pack((request,))),))
+        self._machines[group].apply(entry, self._tables[group])  # This also stores the first state of a lost group.
         while self._ask(group, ListPrepared()):  # A large deletion needs many steps.
-            self._machines[group].apply(
-                Entry(last.index + 1, last.epoch, last.stamp, Kind.REQUESTS, (Batch(1, 1, 1, pack((request,))),)),
-                self._tables[group],
-            )
+            self._machines[group].apply(entry, self._tables[group])
 
 
 def newest_copies(held: dict[GroupId, HeldRanges], lost: GroupId) -> list[OwnedRange]:

@@ -21,6 +21,7 @@ from google.protobuf.message import DecodeError
 
 from ostraka.api.services import KEYSPACE, KEYSPACE_PORT, METHODS
 from ostraka.server.auth.guard import Guard
+from ostraka.server.keyspaces.interface import requires_leader
 from ostraka.server.rpc.calls import CANCELLED, Rpc, malformed
 from ostraka.server.rpc.catching_up import catch_up
 from ostraka.server.rpc.member import Member, ServedBy
@@ -192,7 +193,7 @@ class Pipeline:
 
     def _admit(self, rpc: Rpc, ask: Any) -> None:
         """Raise CallRefused if this member does not serve the call now."""
-        if not self._member.admits_all or rpc.keyspace.name:
+        if not self._member.admits_all or (rpc.keyspace.name and requires_leader(rpc.call.head)):
             rule = self._served_by
             refusal = self._member.admission_refusal(rpc.call.head, rule(rpc, ask) if callable(rule) else rule)
             if refusal is not None:

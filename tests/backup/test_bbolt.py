@@ -46,7 +46,7 @@ def test_a_file_has_the_written_rows(seed, tmp_path, monkeypatch):
 
 
 def test_a_file_with_several_levels_of_branches_is_read(tmp_path):
-    rows = [(b"%01000d" % number, b"") for number in range(100)]  # At most three of these keys fit in a page.
+    rows = [(b"%01000d" % number, b"") for number in range(1000)]  # At most three of these keys fit in a branch.
     written(tmp_path / "db", [(b"key", rows)])
     assert contents(tmp_path / "db") == [(b"key", rows)]
 
@@ -77,6 +77,7 @@ def check_tree(data: bytes, number: int, used: list[int], is_root: bool = True) 
 @pytest.mark.parametrize("key_bytes", [17, 500, 1000, 1344, 1345, 2024, 2025, 4064, 4065, 32768])
 def test_trees_of_all_sizes_follow_the_rules_of_bbolt(key_bytes, monkeypatch):
     """Each row has its own leaf. So the sizes include those at which a level gets its second page."""
+    monkeypatch.setattr(bbolt, "LEAF_BYTES", bbolt.PAGE_BYTES)
     for count in (*range(30), *(range(120, 128) if key_bytes == 17 else ()), 247):
         monkeypatch.setattr(bbolt, "MAX_HELD_BYTES", count % 2 << 30)
         buckets = [(b"key", [(number.to_bytes(key_bytes, "big"), bytes(3000)) for number in range(count)])]
@@ -86,9 +87,19 @@ def test_trees_of_all_sizes_follow_the_rules_of_bbolt(key_bytes, monkeypatch):
         assert sorted(used) == list(range(len(data) // bbolt.PAGE_BYTES))
 
 
+@pytest.mark.parametrize("size", [1400, 2100, 3000, 4200, 8300])
+def test_a_file_has_little_padding(size, tmp_path):
+    data = written(tmp_path / "db", [(b"key", [(b"%03d" % number, bytes(size)) for number in range(500)])])
+    used = [0, 1, 2]
+    check_tree(data, struct.unpack_from("<Q", data, 32)[0], used)
+    assert sorted(used) == list(range(len(data) // bbolt.PAGE_BYTES))
+    assert len(data) < 1.2 * 500 * size
+
+
 @pytest.mark.parametrize("seed", range(100))
-def test_a_damaged_file_is_refused_or_read_to_its_end(seed, tmp_path):
+def test_a_damaged_file_is_refused_or_read_to_its_end(seed, tmp_path, monkeypatch):
     """Damage of values is detected only by the SHA-256. All other damage raises Corruption, and nothing hangs."""
+    monkeypatch.setattr(bbolt, "LEAF_BYTES", bbolt.PAGE_BYTES * (1 + seed % 2))
     dice = random.Random(seed)
     path = tmp_path / "db"
     data = bytearray(written(path, [(b"key", [(b"%05d" % number, b"value") for number in range(1000)])]))
@@ -121,7 +132,7 @@ def test_one_damaged_meta_page_is_harmless(tmp_path):
 
 def test_rows_that_change_while_they_are_written_are_noticed(monkeypatch):
     monkeypatch.setattr(bbolt, "MAX_HELD_BYTES", 0)
-    rows = [(b"%d" % number, bytes(5000)) for number in range(5)]
+    rows = [(b"%d" % number, bytes(bbolt.LEAF_BYTES)) for number in range(5)]
     calls = iter(([(b"key", rows)], [(b"key", rows[1:])]))
     with pytest.raises(AssertionError, match="the rows have changed"):
         list(bbolt.write(lambda: next(calls)))

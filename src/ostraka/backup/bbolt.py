@@ -6,7 +6,7 @@ Evidence: tests/backup/test_bbolt.py; etcdutl checks our files in tests/backup/t
 
 A file consists of numbered pages. The first two are meta pages. The valid one with the higher transaction id is used.
 It has the number of the root page of a tree that maps the names of buckets to their own trees. A tree has its rows in
-leaf pages, and branch pages above them. A page with large rows continues on the following pages.
+leaf pages, and branch pages above them. A page whose rows need more room continues on the following pages.
 """
 
 from __future__ import annotations
@@ -22,6 +22,9 @@ from ostraka.errors import Corruption
 
 PAGE_BYTES: Final = 4096
 """The size of a page in written files. Files with another size can be read."""
+
+LEAF_BYTES = 8 * PAGE_BYTES
+"""Maximum size of a leaf with several rows. With leaves of one page, up to half of a file would be padding."""
 
 MAX_HELD_BYTES = 32 << 20
 """Maximum size of the pages that are built before the first one is written."""
@@ -151,6 +154,7 @@ class _Level:
         self._pages: Final = pages
         self._kind: Final = kind
         self._flags: Final = flags
+        self._max_size: Final = LEAF_BYTES if kind == _LEAF else PAGE_BYTES
         self._above: _Level | None = None
         self._rows: list[Row] = []
         self._size = _PAGE.size
@@ -158,7 +162,7 @@ class _Level:
     def add(self, key: bytes, value: bytes) -> bool:
         """Add a row; in a branch, the value is a page number. Returns True if a page was completed for it."""
         size = _ROW_BYTES + len(key) + (len(value) if self._kind == _LEAF else 0)
-        completed = self._size + size > PAGE_BYTES and len(self._rows) > (0 if self._kind == _LEAF else 2)
+        completed = self._size + size > self._max_size and len(self._rows) > (0 if self._kind == _LEAF else 2)
         if completed and self._kind == _LEAF:
             self._complete_page()
         elif completed:

@@ -26,7 +26,7 @@ from pathlib import Path
 from benchmarks.harness.cluster import Cluster, until
 from benchmarks.harness.filling import VALUES, fill, key
 from benchmarks.harness.options import new_parser
-from benchmarks.harness.systems import find_etcd, find_ostraka
+from benchmarks.harness.systems import find_etcdctl, find_ostraka
 from benchmarks.harness.usage import memory_kib
 from ostraka.client import AsyncClient, Client
 
@@ -134,7 +134,7 @@ def cold(cluster: Cluster, keys: int) -> None:
 @contextlib.contextmanager
 def watching(endpoint: str) -> Iterator[None]:
     """Watch all keys during a block, and then wait for the response with their deletion."""
-    command = [f"{find_etcd().command[0]}ctl", "--endpoints", endpoint, "watch", "--prefix", "key/"]
+    command = [find_etcdctl(), "--endpoints", endpoint, "watch", "--prefix", "key/"]
     with tempfile.TemporaryFile() as output, subprocess.Popen(command, stdout=output) as process:
         try:
             until(lambda: output.tell() or None, 0.005)

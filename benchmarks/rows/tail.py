@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from benchmarks.harness.options import new_parser
 from benchmarks.harness.peers import SYSTEMS, run_peers
-from benchmarks.harness.systems import find_etcd
+from benchmarks.harness.systems import find_etcdctl
 
 
 def main() -> None:
     parser = new_parser(__doc__)
     parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=["ostraka", "etcd", "floor"])
     options, flags = parser.parse_known_args()
-    run_peers("tail", options.systems, [f"-etcdctl={find_etcd().command[0]}ctl", *flags])
+    run_peers("tail", options.systems, [f"-etcdctl={find_etcdctl()}", *flags])

@@ -22,11 +22,7 @@ func tail(s *system) {
 	fmt.Printf("%-24s%8s%8s%8s%8s%8s%12s%11s%7s\n", s.Name, "seconds", "p50 ms", "p99", "p99.9", "longest", "sender late", "CPU µs/put", "errors")
 	s.during("puts and flushes", links, func() { time.Sleep(span(float64(*long))) })
 	if s.Name == "ostraka" || s.Name == "etcd" {
-		if _, err := os.Stat(*etcdctl); err != nil {
-			fmt.Println("  no backup:", err)
-		} else {
-			s.during("a backup", links, func() { s.backUp(leader) })
-		}
+		s.during("a backup", links, func() { s.backUp(leader) })
 		s.during("a snapshot", links, func() { s.fillLearner(leader) })
 		s.during("a compaction", links, func() {
 			physical := pbInt(pbInt(nil, 1, s.revision(leader)-1000), 2, 1)

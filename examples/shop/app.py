@@ -56,7 +56,7 @@ class Mail:
     text: str
 
 
-client = AsyncClient()  # The client reads OSTRAKA_ENDPOINTS.
+client = AsyncClient()  # The client reads OSTRAKA_CLIENT_CONFIG or OSTRAKA_ENDPOINTS.
 products = client.collection("products", Product, key="name")
 orders = client.collection("orders", Order, key="id", indexes=["customer"])
 payments = client.collection("payments", Payment, key="request")  # A simulated bank, outside of our transactions.

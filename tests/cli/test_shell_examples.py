@@ -34,6 +34,9 @@ ELSEWHERE = {
     "docs/use/keyspaces.md": r"",  # tests/process/test_keyspaces.py
     "docs/operate/mirror.md": r"",  # tests/mirror/test_copier.py
     "docs/internals/protocols/pbft.md": r"",  # tests/process/test_pbft.py
+    "docs/start/tutorial.md": r"",  # tests/process/test_tutorial.py, as the next two.
+    "docs/operate/production.md": r"",
+    "docs/operate/troubleshooting.md": r"",
     "docs/operate/scaling.md": r"",  # tests/process/test_scaling.py
     "docs/use/simulating.md": r"",  # tests/cli/test_simulate.py
     "docs/operate/tls.md": r"",  # tests/process/test_tls.py

@@ -34,7 +34,8 @@ PAGE = (Path(__file__).parents[2] / "docs/use/cli.md").read_text()
 def test_the_documentation_lists_all_commands(capsys):
     """Each command has a help text with the name that is used in the documentation."""
     commands = re.findall(r"^\| `ostraka ([^`]+)` \|", PAGE, re.MULTILINE)
-    named = [re.sub(" [A-Z\\[].*", "", command) for command in commands]
+    rows = [re.sub(" [A-Z\\[].*", "", command).rstrip("}").partition("{") for command in commands]
+    named = [start + choice for start, _, choices in rows for choice in choices.split(", ")]
     for name in named:
         with contextlib.suppress(SystemExit):
             assert main([*name.split(), "--help"]) == 0

@@ -39,6 +39,9 @@ ELSEWHERE = {
     "docs/operate/troubleshooting.md": r"",
     "docs/operate/scaling.md": r"",  # tests/process/test_scaling.py
     "docs/use/simulating.md": r"",  # tests/cli/test_simulate.py
+    "docs/operate/init.md": r"",  # tests/process/test_init.py
+    "docs/operate/signing.md": r"",  # tests/process/test_pbft_users.py
+    "docs/operate/undo.md": r"",  # tests/cli/test_undo.py
     "docs/operate/tls.md": r"",  # tests/process/test_tls.py
     "docs/operate/users.md": r"etcdctl",  # tests/differential/test_auth_against_etcd.py
 }

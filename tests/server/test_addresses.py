@@ -9,6 +9,7 @@ import pytest
 
 from ostraka.cli.serve.command import configure
 from ostraka.database import commands as c
+from ostraka.database.commands import ListPlacements
 from ostraka.errors import ConfigurationError
 from ostraka.harness.cluster import free_ports
 
@@ -80,7 +81,9 @@ async def test_further_processes_follow_their_server(tmp_path):
     async with Machines(tmp_path, "--processes=2", f"--process-peer-port={free_ports(1)[0]}") as machines:
         [member] = await machines.found(1)
         await until(lambda: member.server.host.connected)
-        await keyspace_on(*member.server.host.connected, member)
+        await member.command("keyspace", "create", "orders", "--sharded", "--groups=2", "--replicas=1", "--split=b")
+        assert len({each.nodes for each in member.server.group.query(ListPlacements()).groups.values()}) == 2
+        await member.put(keyspace="orders")  # This key needs both groups, since the first one is the ledger.
         with pytest.raises(AssertionError, match="update the first process"):
             await member.command("node", "update", "m0.2", f"--peer-urls={new_url()}")
         member.peer = new_url()

@@ -40,6 +40,7 @@ ELSEWHERE = {
     "docs/operate/scaling.md": r"",  # tests/process/test_scaling.py
     "docs/use/simulating.md": r"",  # tests/cli/test_simulate.py
     "docs/operate/init.md": r"",  # tests/process/test_init.py
+    "docs/operate/performance.md": r"make bench",  # tests/benchmarks/test_rows.py
     "docs/operate/signing.md": r"",  # tests/process/test_pbft_users.py
     "docs/operate/undo.md": r"",  # tests/cli/test_undo.py
     "docs/operate/tls.md": r"",  # tests/process/test_tls.py

@@ -5,15 +5,18 @@ from __future__ import annotations
 import argparse
 import re
 import sys
+from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
-from typing import Final
+from pathlib import Path
+from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.cli.connection import open_client
 from ostraka.cli.request import call_when_ready, integer
-from ostraka.errors import Refused
+from ostraka.errors import NotExecuted, OstrakaError, Refused
 from ostraka.model.durations import parse_duration
 from ostraka.model.ids import SECOND
+from ostraka.transport.keys import read_cluster_keys
 
 MAX_CLOCK_ERROR: Final = timedelta(minutes=1)  # A time further in the future is a mistake, usually of the zone.
 
@@ -64,12 +67,31 @@ def chosen_revision(options: argparse.Namespace) -> int:
     """The revision that the options choose; 0: the present one. Reports that of a time. Raises OstrakaError."""
     if options.time is None:
         return int(options.rev)
-    request = etcd.HistoryFindRequest(time=max(0, int(options.time.timestamp() * SECOND)))
-    with open_client(options) as client:
-        found = call_when_ready(client, "/ostraka.v1.History/Find", request, options.timeout)
+    found = _median_record(options) if options.cluster_keys else _record(options)
     wanted, marked = _shown(options.time), _shown(datetime.fromtimestamp(found.time / SECOND, options.time.tzinfo))
     if not found.revision:
         known = f"the earliest known time is {marked}" if found.time else "it has recorded no times yet"
         raise Refused(f"the keyspace knows no revision for {wanted}; {known}: give a later time, or --rev")
     print(f"{wanted}: using revision {found.revision}, which the keyspace had at {marked}", file=sys.stderr)
     return int(found.revision)
+
+
+def _record(options: argparse.Namespace, endpoints: Sequence[str] = ()) -> Any:
+    request = etcd.HistoryFindRequest(time=max(0, int(options.time.timestamp() * SECOND)))
+    with open_client(options, endpoints) as client:
+        return call_when_ready(client, "/ostraka.v1.History/Find", request, options.timeout)
+
+
+def _median_record(options: argparse.Namespace) -> Any:
+    """With PBFT, each member has its own records. The median of 2f + 1 lies between those of correct members."""
+    faulty = max(len(read_cluster_keys(Path(options.cluster_keys))) - 1, 0) // 3
+    records, failures = [], []
+    for endpoint in dict.fromkeys(options.endpoints):
+        try:
+            records.append(_record(options, [endpoint]))
+        except OstrakaError as error:
+            failures.append(str(error))
+        if len(records) > 2 * faulty:
+            return sorted(records, key=lambda each: each.revision)[faulty]
+    advice = f"{2 * faulty + 1} members must look up a time: give the endpoints of all, or --rev"
+    raise NotExecuted("; ".join([*failures, advice]))

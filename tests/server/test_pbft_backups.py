@@ -7,11 +7,11 @@ import asyncio
 import pytest
 from msgspec import msgpack
 
-from ostraka.cli.backup import certified
-from ostraka.client import AsyncClient
+from ostraka.cli.backup import certified, commands
 from ostraka.database import mvcc
 from ostraka.database.commands import VERSION_13, Put, ReadStatus
 from tests.server.machines import Machines, kill, ostraka, start, until
+from tests.timeouts import WHILE_STARTING
 
 from .test_listener import in_loop
 
@@ -42,8 +42,9 @@ async def test_stopped_directories_confirm_a_backup_and_a_new_cluster_continues_
 
 
 @in_loop
-async def test_a_running_cluster_certifies_a_backup_against_false_rows_and_signatures(tmp_path, monkeypatch):
-    backup = tmp_path / "backup.db"
+async def test_a_running_cluster_certifies_a_backup_against_false_rows_and_signatures(
+    tmp_path, monkeypatch, capsys, caplog
+):
     async with Machines(tmp_path, "--consensus=pbft") as machines:
         members = await machines.found(4)
         await until(lambda: members[0].server.group.query(ReadStatus()).cluster_version >= VERSION_13)
@@ -61,11 +62,17 @@ async def test_a_running_cluster_certifies_a_backup_against_false_rows_and_signa
             return reply
 
         monkeypatch.setattr(certified._Download, "_ask", forge)
-        urls = [each.url for each in members]
-        async with AsyncClient(urls, cluster_keys=keys.partition("=")[2]) as client:
-            await asyncio.gather(
-                certified.save_certified(client._calls, backup),
-                ostraka("snapshot", "save", tmp_path / "second.db", keys, "--endpoints", ",".join(urls)),
-            )
-    assert len(sources) == 3 and b"genuine" in backup.read_bytes() and [*tmp_path.glob("backup*")] == [backup]
+        options = "--endpoints=" + ",".join(each.url for each in members), f"--timeout={WHILE_STARTING}"
+        await asyncio.gather(
+            asyncio.to_thread(commands.save, [f"{tmp_path}/whole", keys, *options]),
+            ostraka("snapshot", "save", tmp_path / "second.db", keys, *options),
+        )
+        assert "unconfirmed" not in capsys.readouterr().err
+        await asyncio.to_thread(commands.save, [f"{tmp_path}/plain", *options])
+        assert "unconfirmed" in capsys.readouterr().err
+        async with members[0].client() as client:
+            await client.save_backup(tmp_path / "plain.db")
+        assert "plain.db: it is unconfirmed" in caplog.text
+    _manifest, backup = sorted((tmp_path / "whole").iterdir())
+    assert len(sources) == 3 and b"genuine" in backup.read_bytes()
     await ostraka("snapshot", "status", tmp_path / "second.db")

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from ostraka.api import etcd
-from ostraka.api.services import LEFT_OUT, LEFT_OUT_BUCKETS
+from ostraka.api.services import LEFT_OUT, LEFT_OUT_BUCKETS, UNCONFIRMED
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.channel import Metadata
 from ostraka.client.connections.endpoints import Endpoint
@@ -26,6 +26,7 @@ from ostraka.transport.http2.errors import Status
 
 SNAPSHOT: Final = "/etcdserverpb.Maintenance/Snapshot"
 DIGEST_BYTES: Final = 32  # The size of the SHA-256 at the end of the file.
+NOT_CONFIRMED: Final = "it is unconfirmed, since one member alone has sent it: see `ostraka backup save --cluster-keys`"
 
 OnData = Callable[[int, int], None]
 """Gets the size of each received piece, and the remaining size, in bytes."""
@@ -46,6 +47,8 @@ async def save_backup(calls: Calls, path: str | os.PathLike[str], stale: bool = 
             log.warning("%s lacks the sharded keyspaces %s: save everything with ostraka backup save", path, missing)
         if missing := trailers.get(LEFT_OUT_BUCKETS):
             log.warning("%s lacks the buckets %s: save everything with ostraka backup save", path, missing)
+        if UNCONFIRMED in trailers:
+            log.warning("%s: %s", path, NOT_CONFIRMED)
         return await asyncio.to_thread(new.finish)
 
 

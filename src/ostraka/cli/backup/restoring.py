@@ -30,6 +30,7 @@ from ostraka.cli.bulk_puts import put_all, put_with_leases
 from ostraka.cli.commands.admin.bucket_backup import LIST, create_bucket, put_values
 from ostraka.cli.connection import calls_of, open_client, wait_for
 from ostraka.client import Client
+from ostraka.database.access.users import is_stored_key
 from ostraka.database.mirror import actions
 from ostraka.database.mirror.actions import OPEN, Action, Phase
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, Refused
@@ -57,6 +58,12 @@ class Restore:
     def run(self) -> None:
         """Raises NotExecuted if the cluster is unchanged, ConfigurationError, or OutcomeUnknown."""
         options, backup = self._options, self._backup
+        needs_keys = backup.users.enabled and any(is_stored_key(each.password) for each in backup.users.users)
+        if needs_keys or options.cluster_keys:
+            raise Refused(
+                "a PBFT cluster, and its users with keys, need another command: give the backup's file "
+                f"{backup.manifest.parts[0].file} to `ostraka snapshot restore --consensus pbft`; nothing was done"
+            )
         if backup.users.enabled and not (options.user or options.cert):
             raise ConfigurationError("the backup requires a login: give one of its users with the role root in --user")
         # Earlier releases take the first digits. They also load deleted keys, so their restores can't be continued.

@@ -19,19 +19,21 @@ import msgspec
 from msgspec import UNSET
 
 from ostraka.api import etcd
-from ostraka.api.services import AT_REVISION, KEYSPACE, VERSION, WITH_MOMENT
+from ostraka.api.services import AT_REVISION, KEYSPACE, UNCONFIRMED, VERSION, WITH_MOMENT
 from ostraka.backup.bbolt import BboltFile
 from ostraka.backup.contents import lease_ttls, revision_of
 from ostraka.backup.own_buckets import OBJECTS
 from ostraka.backup.whole.locations import Location
 from ostraka.backup.whole.manifest import FORMAT, MANIFEST, NEWEST_FORMAT, PART_FILE, Manifest, Part, size_and_digest
 from ostraka.backup.whole.moment import MOMENT_BUCKET, KeyspaceMoment, Moment
+from ostraka.cli.backup.certified import save_certified
 from ostraka.cli.backup.holds import HistoryHolds
 from ostraka.cli.backup.progress import Progress, in_keys, report
 from ostraka.cli.commands.admin.bucket_backup import LIST, save_bucket
 from ostraka.cli.connection import calls_of, open_client, wait_for
 from ostraka.client import Client
-from ostraka.client.backup import download_backup
+from ostraka.client.backup import NOT_CONFIRMED, download_backup
+from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.database.cluster.keyspaces import MAX_SPLITS
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Refused
 from ostraka.files import WholeFile
@@ -54,7 +56,8 @@ def save_cluster(options: argparse.Namespace, location: Location) -> Manifest:
 
     _require_free(location)
     try:
-        manifest = ClusterSave(partial(open_client, options, [_usable_endpoint(options)]), location, file_name).run()
+        endpoints = [] if options.cluster_keys else [_usable_endpoint(options)]
+        manifest = ClusterSave(partial(open_client, options, endpoints), location, file_name).run()
         _require_free(location)
     except BaseException as error:
         _delete_parts(location, lambda name: name.startswith(prefix))
@@ -125,6 +128,9 @@ class ClusterSave:
         """Raises OstrakaError or OSError if the default keyspace can't be saved: it has the users of all parts."""
         began = datetime.now(UTC)
         with self._connect() as client:
+            if isinstance(calls := calls_of(client), QuorumCalls):  # PBFT has no other parts.
+                self._save(Part("default", "default", ""), partial(_write_certified, client, calls))
+                return Manifest(FORMAT, began, datetime.now(UTC), self._parts)
             self._listed, holds = _keyspace_ids(client), HistoryHolds(client._wrapped)
             try:
                 wait_for(client, holds.begin(*self._listed))
@@ -168,8 +174,7 @@ class ClusterSave:
             return self._write_default(client, part, path)
         elif listed:
             self._states = {name: KeyspaceMoment(number, 0, {}) for name, number in listed.items()}
-            self.warnings.append(_NO_MOMENT)
-            report(f"warning: {_NO_MOMENT}")
+            self._warn(_NO_MOMENT)
         revision = revision_of(file)
         self.is_empty = revision == 1 and not any(file.rows(OBJECTS))
         return revision
@@ -205,9 +210,15 @@ class ClusterSave:
 
         progress = Progress("received")
         with WholeFile(path) as new:
-            wait_for(client, download_backup(calls_of(client), new.file, on_data, _LINEARIZABLE + metadata))
+            trailers = wait_for(client, download_backup(calls_of(client), new.file, on_data, _LINEARIZABLE + metadata))
             new.finish()
+        if UNCONFIRMED in trailers:
+            self._warn(NOT_CONFIRMED)
         return BboltFile(path)
+
+    def _warn(self, text: str) -> None:
+        self.warnings.append(text)
+        report(f"warning: {text}")
 
     def _require_space(self, directory: Path, size: int) -> None:
         if self._spare and (disk := shutil.disk_usage(directory)).free < (needed := size + self._spare * disk.total):
@@ -215,6 +226,11 @@ class ClusterSave:
                 f"the backup must leave {self._spare:.0%} of the disk free: this needs {int(needed) >> 20} MiB, and "
                 f"{directory} has {disk.free >> 20} MiB; make room, or lower --backup-keep"
             )
+
+
+def _write_certified(client: Client, calls: QuorumCalls, part: Part, path: Path) -> int:
+    wait_for(client, save_certified(calls, path))
+    return revision_of(BboltFile(path))
 
 
 def _keyspace_ids(client: Client) -> dict[str, int]:

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from ostraka.api.packing import pack_snapshot_part
-from ostraka.api.services import LEFT_OUT, LEFT_OUT_BUCKETS, WITH_MOMENT
+from ostraka.api.services import LEFT_OUT, LEFT_OUT_BUCKETS, UNCONFIRMED, WITH_MOMENT
 from ostraka.backup.bbolt import size_of
 from ostraka.backup.pages import REQUEST
 from ostraka.database.commands import VERSION_13, ReadStatus
@@ -122,7 +122,9 @@ def _start_with_moment(
 
 
 def left_out(member: Member) -> tuple[tuple[str, str], ...]:
-    """The metadata with the sharded keyspaces and buckets, which a backup of the default keyspace does not contain."""
+    """The metadata for what a backup of the default keyspace lacks: keyspaces and buckets, or PBFT's signatures."""
+    if member.group.byzantine:
+        return ((UNCONFIRMED, "1"),)
     keyspaces = ", ".join([each.name for each in member.keyspaces.known()])
     buckets = ", ".join([each.name for each in member.buckets.known().buckets])
     return tuple([pair for pair in ((LEFT_OUT, keyspaces), (LEFT_OUT_BUCKETS, buckets)) if pair[1]])

@@ -177,7 +177,11 @@ def test_the_end_of_a_prefix_range():
     assert (prefix_end(b"a"), prefix_end(b"a\xff"), prefix_end(b"\xff"), prefix_end(b"")) == (b"b", b"b", b"\0", b"\0")
 
 
-def test_an_invalid_public_key_is_a_usage_error(capsys):
+@pytest.mark.parametrize(
+    ("key", "why"),
+    [("n5.key", "'n5.key' is not 64 hexadecimal digits"), ("00" * 32, "no Ed25519"), ("02" + "00" * 31, "no Ed25519")],
+)
+def test_an_invalid_public_key_is_a_usage_error(capsys, key, why):
     with pytest.raises(SystemExit) as ended:
-        main(["member", "add", "n5", "--peer-urls", "http://a:1", "--key", "n5.key"])
-    assert ended.value.code == 2 and "'n5.key' is not 64 hexadecimal digits" in capsys.readouterr().err
+        main(["member", "add", "n5", "--peer-urls", "http://a:1", "--key", key])
+    assert ended.value.code == 2 and why in capsys.readouterr().err

@@ -8,6 +8,7 @@ import sys
 from typing import Any
 
 import pytest
+from nacl.signing import SigningKey
 
 from ostraka.client import Client
 from ostraka.harness.cluster import Cluster, MemberProcess, choose_addresses
@@ -97,7 +98,7 @@ def test_refusals_name_the_cause_and_the_next_step(start: Start, words: tuple[st
 
 def test_a_change_requested_from_one_member_has_no_effect(start: Start) -> None:
     cluster = start(4, "pbft")
-    key = f"--key={bytes(range(32)).hex()}"
+    key = f"--key={SigningKey(bytes(32)).verify_key.encode().hex()}"
     words = ("member", "add", "n5", "--peer-urls=http://127.0.0.1:1", key)
     alone = ostraka(cluster.endpoints[:1], *words)
     assert alone.returncode == 3 and ASK_ANOTHER_MEMBER[1] in alone.stderr

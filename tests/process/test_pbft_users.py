@@ -11,6 +11,7 @@ from ostraka.api import etcd
 from ostraka.client import Client, Put
 from ostraka.client.bft.gateway import RUN
 from ostraka.errors import PermissionDenied, Unauthenticated
+from ostraka.transport.keys import new_key
 from tests.preloaded import run
 from tests.process.recorder import until
 from tests.process.test_pbft import etcdctl, gateway
@@ -45,14 +46,21 @@ def check_gateway(cluster):
 
 
 def check_member_changes(cluster):
-    add = f"member add n5 --peer-urls=http://127.0.0.1:1 --key={bytes(range(32)).hex()}"
+    add = f"member add n5 --peer-urls=http://127.0.0.1:1 --key={new_key(cluster.keys, 'n5').hex()}"
     first, second = cluster.endpoints[:1], cluster.endpoints[1:2]
     assert "only your own member" in as_owner(cluster, "n1", add).stderr
-    assert "ask another" in as_owner(cluster, "n1", add, first).stderr
+    assert "each at its own member" in as_owner(cluster, "n1", add, first).stderr
     assert "user name is empty" in ostraka(second, *add.split()).stderr
     for name in ("n1", "ann"):
         assert "its own organisation" in as_owner(cluster, name, add, second).stderr
     until(lambda: as_owner(cluster, "n2", add, second).returncode == 0, "the member is added", cluster)
+
+
+def check_whole_backup(cluster, location):
+    saved = as_owner(cluster, "n3", f"backup save {location} --timeout={DURING_FAULTS}")
+    assert saved.returncode == 0 and "unconfirmed" not in saved.stderr, saved.stderr
+    with_password = ostraka(cluster.endpoints, "backup", "restore", str(location), "--user=root:secret")
+    assert "snapshot restore --consensus pbft`; nothing was done" in with_password.stderr
 
 
 def test_users_are_keys_and_organisations_decide_together(start, tmp_path):
@@ -91,4 +99,5 @@ def test_users_are_keys_and_organisations_decide_together(start, tmp_path):
         assert ann.save_backup(tmp_path / "backup.db") and key.encode() in (tmp_path / "backup.db").read_bytes()
     with_raft = run([*OSTRAKA, "snapshot", "restore", f"{tmp_path}/backup.db", f"--data-dir={tmp_path}/restored"])
     assert "nobody could log in" in with_raft.stderr
+    check_whole_backup(cluster, tmp_path / "whole")
     check_member_changes(cluster)

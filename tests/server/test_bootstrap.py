@@ -230,7 +230,7 @@ def test_a_member_cannot_change_its_signing_key(tmp_path):
 def test_wrong_keys_are_refused(tmp_path):
     with pytest.raises(ConfigurationError, match=r"n2\.key is n2's, and this member is n1"):
         read_keys(keyed(tmp_path, "n2"))
-    with pytest.raises(ConfigurationError, match="is of nobody in"):
+    with pytest.raises(ConfigurationError, match=r"is of nobody in.*put the new public key"):
         read_keys(keyed(tmp_path, "../others/n1"))
     with pytest.raises(ConfigurationError, match="has no key for n2, n3, n4"):
         read_keys(keyed(tmp_path, public="others"))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from ostraka.client import Client
 from ostraka.errors import ConfigurationError
 from ostraka.transport import keys
 from ostraka.transport import keys as keys_module
@@ -112,6 +113,18 @@ def test_an_invalid_file_of_public_keys_is_refused(tmp_path, text, why):
     (tmp_path / CLUSTER_KEYS_FILE).write_text(text)
     with pytest.raises(ConfigurationError, match=why):
         read_cluster_keys(tmp_path / CLUSTER_KEYS_FILE)
+
+
+def test_pasted_public_keys_may_have_other_spaces_and_capitals(tmp_path):
+    (tmp_path / CLUSTER_KEYS_FILE).write_text(f"n1\t{'AB' * 32}\nn2 \xa0 {'cd' * 32}\n", "utf-8")
+    assert read_cluster_keys(tmp_path / CLUSTER_KEYS_FILE) == {"n1": b"\xab" * 32, "n2": b"\xcd" * 32}
+
+
+@pytest.mark.parametrize("names", ["abc", "abcd"])
+def test_a_client_warns_of_too_few_keys_to_notice_a_lie(tmp_path, caplog, names):
+    make_keys(tmp_path, list(names))
+    Client(["127.0.0.1:1", "127.0.0.1:2"], cluster_keys=tmp_path / CLUSTER_KEYS_FILE).close()
+    assert ("one member's reply is believed" in caplog.text) == (len(names) < 4)
 
 
 def test_missing_and_invalid_key_files_are_refused(tmp_path):

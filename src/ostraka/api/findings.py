@@ -101,7 +101,10 @@ def _down(node: NodeStatus) -> Finding:
     if not node.name:
         what = "this member was added, and has not started yet"
         return Finding("down", what, "start it, or remove it", where=(node.id,))
-    advice = "check the process, its machine and the network; if its disk is lost, remove the node, and add a new one"
+    advice = (
+        "check the process, its machine and the network; if its disk is lost, remove the node, and add a new one "
+        "(with PBFT: `ostraka member replace`)"
+    )
     return Finding("down", "down, or unreachable", advice, where=(node.name,))
 
 

@@ -9,6 +9,8 @@ import ssl
 from collections.abc import Coroutine, Sequence
 from typing import Any, Final
 
+from nacl.bindings import crypto_core_ed25519_is_valid_point
+
 from ostraka.cli.paths import path_text
 from ostraka.client import Client
 from ostraka.client.connections.calls import Calls
@@ -74,6 +76,8 @@ def public_key(text: str) -> str:
         raise argparse.ArgumentTypeError(
             f"{text!r} is not 64 hexadecimal digits: give the key after the name in cluster.pub, or from `ostraka keys`"
         )
+    if not crypto_core_ed25519_is_valid_point(bytes.fromhex(text)):  # Nobody could sign for it, or everybody.
+        raise argparse.ArgumentTypeError(f"{text} is no Ed25519 key: compare it with the output of `ostraka keys`")
     return text
 
 

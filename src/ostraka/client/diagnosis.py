@@ -91,7 +91,7 @@ def _examine(endpoint: str, open_client: Callable[[str], Client], timeout: float
     except TlsError as error:
         return "it can't be reached with TLS", str(error).partition(f"{endpoint}: ")[2]
     except (Unauthenticated, PermissionDenied) as error:
-        return f"the status request failed: {error}", "log in: give --user NAME"
+        return f"the status request failed: {error}", "log in: give --user NAME, or with PBFT --user-key FILE"
     except OstrakaError as error:
         return f"the status request failed: {error}", "read the log of this member"
     except (socket.gaierror, UnicodeError):  # UnicodeError: it has an empty or very long part.

@@ -137,8 +137,8 @@ CONSENT_RECORDED = Failure(
 )
 CONSENT_NOT_NEEDED = Failure(
     Code.FAILED_PRECONDITION,
-    "ostraka: other organisations have made this change within the last hour: repeat the command only to make it "
-    "again; nothing was done",
+    "ostraka: your consent was not recorded, since others have made this change within the last hour: if it has been "
+    "reversed since, run the command again; nothing was done",
 )
 KEY_OF_ANOTHER_USER = Failure(
     Code.FAILED_PRECONDITION, "ostraka: another user has this key: make one with `ostraka keys new`; nothing was done"

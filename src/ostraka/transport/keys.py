@@ -35,7 +35,7 @@ MAX_CACHED_SIGNATURES: Final = 1 << 14
 """Maximum number of valid signatures that are remembered. Several certificates contain the same signatures."""
 
 _NAME: Final = re.compile(r"[^\s/#=,]+")
-_LINE: Final = re.compile(r"(\S+) ([0-9a-f]{64})")
+_LINE: Final = re.compile(r"(\S+)\s+([0-9a-fA-F]{64})")
 
 
 class NodeKey:

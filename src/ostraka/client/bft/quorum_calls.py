@@ -9,6 +9,7 @@ Evidence: tests/client/test_quorum_calls.py, with faulty members; tests/simulati
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
@@ -53,6 +54,8 @@ _INVALID_NUMBERS: Final = Outcome(
     answered=True,
 )
 
+log = logging.getLogger("ostraka.client")
+
 
 class _InvalidArguments(ConfigurationError, ValueError):
     """The keys don't fit the endpoints. The command line reports a ConfigurationError."""
@@ -76,6 +79,8 @@ class QuorumCalls(Calls):
         self.name: Final = f"{self.faulty + 1} members"
         if not keys:
             raise _InvalidArguments("the file of cluster keys has no key: give the cluster.pub of the members")
+        if not self.faulty:
+            log.warning("with fewer than 4 cluster keys, one member's reply is believed: list the keys of all members")
         if user_key is None:
             self.require_endpoints(_InvalidArguments)
 

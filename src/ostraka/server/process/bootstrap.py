@@ -172,7 +172,8 @@ def read_keys(config: ServerConfig) -> tuple[NodeKey | None, Mapping[NodeId, byt
         belongs = f"is {owner}'s" if owner else f"is of nobody in {config.cluster_keys}"
         raise ConfigurationError(
             f"--node-key: the key in {config.node_key} {belongs}, and this member is {config.name}: the others would "
-            f"reject all its messages; give the key that was made for {config.name}"
+            f"reject all its messages; give the key that was made for {config.name}, or after `ostraka member "
+            "replace` put the new public key into its line of that file"
         )
     return mine, {node: keys[name] for name, node in config.member_ids().items()}
 

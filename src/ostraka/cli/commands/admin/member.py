@@ -21,7 +21,7 @@ from ostraka.cli.request import (
     send_request,
 )
 from ostraka.database import error_messages
-from ostraka.errors import ConfigurationError, OstrakaError
+from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown
 from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER
 from ostraka.server.services.cluster.service import KEY, REPLACES
 from ostraka.text import printable
@@ -30,6 +30,10 @@ from ostraka.transport.urls import listen_url
 MORE_REQUESTS_NEEDED = (ASK_ANOTHER_MEMBER[1], error_messages.NOT_THE_MEMBER_ITSELF.message)
 """Errors of a PBFT member that mean: request the same change from another member, too."""
 
+_AWAITS_CONSENT = (
+    "your consent is recorded; the change is made once f + 1 organisations have run the same command, each at its own "
+    "member: see `ostraka members`"
+)
 _LIST_NODES = "/ostraka.v1.Nodes/List"
 
 
@@ -249,7 +253,8 @@ def _change(
             print_reply(options, reply, lines, _MEMBERS_TABLE)
             return DONE
     assert failure is not None, "there is an endpoint"
-    return print_error(failure)
+    awaits_consent = options.user_key and ASK_ANOTHER_MEMBER[1] in str(failure)  # Others would refuse this key.
+    return print_error(OutcomeUnknown(_AWAITS_CONSENT) if awaits_consent else failure)
 
 
 def _add_urls(parser: argparse.ArgumentParser) -> None:

@@ -33,6 +33,22 @@ class AuthModel:
         self.revision = 1
         self.users: dict[str, set[str]] = {}  # The roles of each user.
         self.roles: dict[str, Grants] = {}
+        self._sharded: set[tuple[str, str, bytes, bytes]] = set()  # Keyspace, role and range of each permission.
+
+    def after_keyspace_change(self, command: c.InKeyspace | c.DeleteKeyspace | c.DeleteClosedKeyspace) -> AuthModel:
+        """The model after such a command has succeeded. Each changed role raises the auth revision."""
+        new = copy.deepcopy(self)
+        if not isinstance(command, c.InKeyspace):
+            new._sharded = {each for each in self._sharded if each[0] != command.name}
+            new.revision += len({role for _, role, _, _ in self._sharded - new._sharded})
+            return new
+        change = command.command
+        if isinstance(change, c.RoleRevokePermission):
+            new._sharded.remove((command.keyspace, change.role, change.key, change.range_end))
+        elif change.permission is not None:
+            new._sharded.add((command.keyspace, change.role, change.permission.key, change.permission.range_end))
+        new.revision += 1
+        return new
 
     def after(self, command: Any) -> tuple[AuthModel, str | None]:
         """The model after a command of the Auth service, and the command's error. The old model stays valid."""
@@ -98,6 +114,7 @@ class AuthModel:
                     return INVALID, False
                 if roles.pop(role, None) is None:
                     return NO_ROLE, False
+                self._sharded = {each for each in self._sharded if each[1] != role}
                 for granted in users.values():
                     granted.discard(role)
             case c.RoleGrantPermission(role, permission):

@@ -45,6 +45,9 @@ _MODELLED: Final = (
 _AUTH: Final = get_args(commands.AuthCommand)
 """The commands of the model of users and roles."""
 
+_IN_KEYSPACES: Final = (commands.InKeyspace, commands.DeleteKeyspace, commands.DeleteClosedKeyspace)
+"""The commands that change permissions in sharded keyspaces."""
+
 _REPEATED_AFTER_LOGIN: Final = (
     commands.encode(error_messages.USER_EMPTY),
     commands.encode(error_messages.AUTH_OLD_REVISION),
@@ -261,6 +264,8 @@ class Replay:
         elif isinstance(command, _MODELLED):
             expected, found = self._reference.execute(command), plain(done)
             assert found == expected, f"{command} returned {found}, but the reference model {expected}"
+        elif isinstance(command, _IN_KEYSPACES) and not isinstance(done, commands.Failure):
+            self._auth = self._auth.after_keyspace_change(command)
         elif isinstance(done, commands.SessionBegun):
             assert done.client > 0 and done.client not in self._sessions, f"session {done.client} began twice"
             self._sessions[done.client] = Session()

@@ -27,7 +27,7 @@ def doctor(arguments: Sequence[str]) -> int:
         ("outage" if each.outage else "warning", each.kind, ", ".join(each.where) or "cluster", each.what, each.advice)
         for each in findings
     ]
-    lines = ["{endpoint}: node {id}, {version}, {state}".format(**each) for each in endpoints]
+    lines = ["{endpoint}: node {id}, etcd API {version}, {state}".format(**each) for each in endpoints]
     for _, _, where, what, advice in rows:
         lines += [f"{where}: {what}", f"    {advice}"]
     if not findings:

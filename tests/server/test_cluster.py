@@ -22,7 +22,13 @@ from ostraka.errors import (
 from ostraka.model.engine import Settings
 from ostraka.model.requests import Members, Request
 from ostraka.server.services.cluster.maintenance import NO_CHOICE
-from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, KEY_TAKEN, NO_KEY, TOO_FEW_VOTERS
+from ostraka.server.services.cluster.member_changes import (
+    ASK_ANOTHER_MEMBER,
+    HANDOVER_TIMEOUT,
+    KEY_TAKEN,
+    NO_KEY,
+    TOO_FEW_VOTERS,
+)
 from ostraka.server.tasks import member_lifecycle
 from ostraka.server.tasks.member_lifecycle import MemberLifecycle, was_removed
 from ostraka.storage.birth_record import Birth
@@ -254,6 +260,17 @@ def test_a_change_with_an_unknown_outcome_is_checked_and_retried(error):
         world.engine.decide()
     world.deliver()
     assert outcomes[0].status == 0 and world.group.meta.members == Members((ME,))
+
+
+def test_a_removal_that_a_keyspace_prevents_is_refused_with_the_reason():
+    world = cluster_of(ME, OTHER, THIRD)
+    world.group.change_checks.append(lambda members: "" if OTHER in members.voters else "it has the only replica")
+    outcomes = world.call(REMOVE, etcd.MemberRemoveRequest(ID=OTHER))
+    world.settle()
+    world.clock.pass_time(HANDOVER_TIMEOUT)
+    world.settle()
+    assert (outcomes[0].status, outcomes[0].message) == (Status.FAILED_PRECONDITION, "ostraka: it has the only replica")
+    assert OTHER in world.group.meta.members.voters
 
 
 def test_without_a_leader_a_change_is_refused():

@@ -195,11 +195,15 @@ class Group(Driver):
 
         `base`: the configuration that the caller has seen; None: the present one.
         """
-        if refusal := "; ".join(filter(None, [check(members) for check in self.change_checks])):
+        if refusal := self.change_refusal(members):
             self._host.clock.call_soon(lambda: done(MembersChanged(refusal)))
             return
         base = base or self.engine.status().members
         self._start_operation(lambda token: events.ChangeMembers(token, members, base), done)
+
+    def change_refusal(self, members: Members) -> str:
+        """The reasons why these can't be the members now, or ""."""
+        return "; ".join(filter(None, [check(members) for check in self.change_checks]))
 
     def change_replicas(self, replicas: Members, done: OperationDone) -> None:
         """Change the configuration to these ids of replicas. The engine must lead, and does not forward the change."""

@@ -101,7 +101,7 @@ NO_NEW_KEY: Final[Refusal] = (
 )
 
 HANDOVER_TIMEOUT: Final[Duration] = 4 * SECOND
-"""The time that a removal waits for the member's data of buckets, before it is refused."""
+"""The time that a removal waits for the member's buckets and replicas, before it is refused."""
 
 MATCH_RETRIES: Final = 10
 """With PBFT: the time in which other members must get the same request, in retry intervals."""
@@ -175,7 +175,7 @@ class MemberChange:
             self._answer(refused)
         elif view.configuration.outgoing:
             self._retry_later()  # The leader ends a joint configuration by itself.
-        elif reason := self.obstacle():
+        elif reason := self.obstacle() or self.group.change_refusal(self.target(view)):
             if self._attempted or self.host.clock.now() < self._began + HANDOVER_TIMEOUT:
                 self._retry_later()
             else:

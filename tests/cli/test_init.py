@@ -35,6 +35,11 @@ def test_a_folder_works_at_any_path_without_a_warning(tmp_path):
     assert config.requires_users and config.retention.age and config.backups.directory
 
 
+def test_localhost_and_its_address_get_different_ports():
+    assert main(["init", "localhost", "127.0.0.1", "127.0.0.2", "--dir", "local"]) == 0
+    assert "localhost:2379,https://127.0.0.1:2479,https://127.0.0.2:2379" in Path("local/admin/client.yaml").read_text()
+
+
 def test_each_key_is_private_and_in_one_folder():
     keys = contents("*/*.key")
     assert len(set(keys.values())) == len(keys) == 9

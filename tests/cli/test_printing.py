@@ -169,6 +169,8 @@ def test_errors_without_a_leading_dash_do_not_suggest_two_dashes(capsys: pytest.
         ["put", "k"],
         ["put", "k", "v", "--lease", "-1"],
         ["lock", "name", "--ttl", "5"],
+        ["undo", "k", "--to", "10", "--dry-run"],
+        ["undo", "k", "--to=10"],
         ["get", "--", "-a"] * 2,
     ):
         with pytest.raises(SystemExit):

@@ -116,8 +116,10 @@ def test_an_interrupted_undo_continues_without_the_history_and_keeps_later_write
     client.put("k7", "later")
     client.compact(revision(client))
     assert "or --backup; nothing was written" in ostraka("undo", "k", "--rev", good, "--yes")[1]
-    code, shown = ostraka("undo", "--continue", re.search(r"--continue (\S+)", shown)[1])
+    plan = re.search(r"--continue (\S+)", shown)[1]
+    code, shown = ostraka("undo", "--continue", plan)
     assert code == 1 and "skipped b'k7'" in shown and state(client) == wanted | {"k1": "later", "k7": "later"}
+    assert "its undo is complete" in ostraka("undo", "--continue", plan)[1]
 
 
 def test_a_deleted_collection_returns_from_a_backup(client, ostraka, node, tmp_path):

@@ -65,6 +65,8 @@ def test_a_cluster_is_closed_grows_and_renews_its_certificates(start, capsys):
     assert main(["init", "--renew"]) == 0
     until(lambda: served_certificate(ports["n1"]) == Path("cluster/n1/server.crt").read_text(), "the new certificate")
     for name, option in (("d1", "--add-data-node"), ("n2", "--add-member")):
+        assert main(["init", option, f"127.0.0.1:{ports['n1'] + 1}"]) == 2
+        assert "too close to the node n1" in capsys.readouterr().err
         assert main(["init", option, f"127.0.0.1:{ports[name]}"]) == 0
         start(name, ports[name])
         with Client(f"127.0.0.1:{ports[name]}", config="cluster/shop/client.yaml", timeout=DURING_FAULTS) as shop:

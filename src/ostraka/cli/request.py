@@ -156,7 +156,8 @@ class Parser(argparse.ArgumentParser):
             if text == "--":
                 break
             name = text.partition("=")[0]
-            known = name in self._option_string_actions and place < len(arguments) - 1
+            action = self._option_string_actions.get(name)
+            known = action is not None and (action.nargs == 0 or "=" in text or place < len(arguments) - 1)
             if text.startswith("-") and text != "-" and not text[1].isdigit() and not known:
                 command = f"{self.prog} {shlex.join([*arguments[:place], '--', *arguments[place:]])}"
                 shown = name if name in SECRET_OPTIONS else text

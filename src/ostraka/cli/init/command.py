@@ -6,7 +6,7 @@ import argparse
 import os
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import count
 from pathlib import Path
 from typing import Any, Final
@@ -41,7 +41,7 @@ from ostraka.client.operations import prefix_end
 from ostraka.errors import ConfigurationError, OstrakaError, Refused
 from ostraka.model.paths import s3_place
 from ostraka.text import decode_text
-from ostraka.transport.urls import ip_address
+from ostraka.transport.urls import endpoint, ip_address
 
 CLIENT_PORT: Final = 2379
 PORT_STEP: Final = 100  # The distance between the ports of members on one host.
@@ -123,7 +123,7 @@ def _create(options: argparse.Namespace) -> None:
         raise ConfigurationError("--dir is the working directory: name a new folder")
     members: dict[str, Address] = {}
     for number, (host, given) in enumerate(options.hosts, 1):
-        taken = {each.port + step for each in members.values() if each.host == host for step in (-1, 0, 1)}
+        taken = _taken_ports(host, members.values())
         port = given or next(each for each in count(CLIENT_PORT, PORT_STEP) if each not in taken)
         if port in taken:
             raise ConfigurationError(f"{host}:{port} is too close to another member: each needs PORT and PORT + 1")
@@ -141,7 +141,8 @@ def _create(options: argparse.Namespace) -> None:
 
 
 def _add_member(options: argparse.Namespace, issuer: Issuer, client: Client) -> None:
-    address, members = _with_port(options.add_member), _members(client)
+    members = _members(client)
+    address = _unused_address(options.add_member, _nodes(client))
     # A member that has never started has no name. It is left from an attempt that wrote no folder.
     if not any(address.peer_url in each.peerURLs and not each.name for each in members):
         request = etcd.MemberAddRequest(peerURLs=[address.peer_url])
@@ -159,8 +160,8 @@ def _add_member(options: argparse.Namespace, issuer: Issuer, client: Client) -> 
 
 
 def _add_data_node(options: argparse.Namespace, issuer: Issuer, client: Client) -> None:
-    address, endpoints = _with_port(options.add_data_node), _endpoints(_members(client))
-    nodes = client.call("/ostraka.v1.Nodes/List", etcd.NodeListRequest()).nodes
+    endpoints, nodes = _endpoints(_members(client)), _nodes(client)
+    address = _unused_address(options.add_data_node, nodes)
     name = _free_name("d", options.dir, [each.name for each in nodes])
     write_folder(options.dir / name, issuer.data_node(name, address, endpoints))
     _print_start(options.dir / name, address)
@@ -202,8 +203,28 @@ def _renew(options: argparse.Namespace) -> None:
     print("Copy the *.crt files of each folder to its machine. Nodes need no restart; applications do.")
 
 
-def _with_port(address: Address) -> Address:
-    return Address(address.host, address.port or CLIENT_PORT)
+def _taken_ports(host: str, others: Iterable[tuple[str, int]]) -> set[int]:
+    """The client ports that a new node on `host` can't have beside the nodes at these addresses."""
+    local = ("127.0.0.1", "::1")
+    names = (host, *local) if host == "localhost" else (host, "localhost") if host in local else (host,)
+    return {port + step for name, port in others if name in names for step in (-1, 0, 1)}
+
+
+def _unused_address(given: Address, nodes: Sequence[Any]) -> Address:
+    """The address with its port. Raises ConfigurationError if a member or a running data node has one of its ports."""
+    address = Address(given.host, given.port or CLIENT_PORT)
+    for node in nodes:
+        is_replaceable = not node.member and node.state in ("dead", "silent")
+        if not is_replaceable and address.port in _taken_ports(address.host, map(endpoint, node.client_urls)):
+            raise ConfigurationError(
+                f"{address.client_url} is too close to the node {node.name}, since each needs PORT and PORT + 1: "
+                "give another HOST:PORT, or see docs/operate/init.md to replace a lost member"
+            )
+    return address
+
+
+def _nodes(client: Client) -> Sequence[Any]:
+    return list(client.call("/ostraka.v1.Nodes/List", etcd.NodeListRequest()).nodes)
 
 
 def _members(client: Client) -> Sequence[Any]:

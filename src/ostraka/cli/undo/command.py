@@ -41,7 +41,9 @@ def undo(arguments: Sequence[str]) -> int:
             header = client.call("/etcdserverpb.Maintenance/Status", etcd.StatusRequest()).header
         target = f"{header.cluster_id:x}/{options.keyspace}"
         if options.plan is not None:
-            return _continue(options, options.plan.resolve(strict=True), target)
+            if not options.plan.exists():
+                raise Refused(f"there is no plan {options.plan}: its undo is complete, or the path is wrong")
+            return _continue(options, options.plan.resolve(), target)
         descriptor, path = tempfile.mkstemp(prefix="ostraka-undo-")
         os.close(descriptor)
         with ExitStack() as unless_approved, closing(Plan(path)) as plan:

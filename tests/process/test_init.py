@@ -14,7 +14,7 @@ from ostraka.client import Client
 from ostraka.errors import OstrakaError, PermissionDenied, TlsError
 from ostraka.harness.cluster import SERVE, _reserve, free_ports
 from tests.process.recorder import until
-from tests.timeouts import DURING_FAULTS
+from tests.timeouts import DURING_FAULTS, WHILE_STARTING
 
 pytestmark = pytest.mark.process
 ADMIN = "cluster/admin/client.yaml"
@@ -75,3 +75,17 @@ def test_a_cluster_is_closed_grows_and_renews_its_certificates(start, capsys):
                 shop.put("/other", "1")
     with Client(config=ADMIN, timeout=DURING_FAULTS) as root:
         assert len(root.endpoints) == 2 and root.get("/shop/d1").value == b"1"
+
+
+def test_a_restore_waits_for_a_new_cluster_that_is_still_starting(start):
+    old, new = port_pair(), port_pair()
+    options = ["--config", ADMIN, "--timeout", str(WHILE_STARTING)]
+    assert main(["init", f"127.0.0.1:{old}"]) == 0
+    start("n1", old)
+    assert main(["put", "key", "saved", *options]) == main(["backup", "save", "backup", *options]) == 0
+    assert main(["init", f"127.0.0.1:{new}", "--dir", "new"]) == 0
+    with subprocess.Popen([*SERVE, "--config-file", "new/n1/ostraka.yaml"]) as server, ExitStack() as stack:
+        stack.callback(server.kill)
+        assert main(["backup", "restore", "backup", *options, "--config", "new/admin/client.yaml"]) == 0
+        with Client(config="new/admin/client.yaml", timeout=WHILE_STARTING) as client:
+            assert client.get("key").value == b"saved"

@@ -29,6 +29,7 @@ from ostraka.cli.backup.verifying import VerifiedBackup
 from ostraka.cli.bulk_puts import put_all, put_with_leases
 from ostraka.cli.commands.admin.bucket_backup import LIST, create_bucket, put_values
 from ostraka.cli.connection import calls_of, open_client, wait_for
+from ostraka.cli.request import call_when_ready
 from ostraka.client import Client
 from ostraka.database.access.users import is_stored_key
 from ostraka.database.mirror import actions
@@ -68,6 +69,8 @@ class Restore:
             raise ConfigurationError("the backup requires a login: give one of its users with the role root in --user")
         # Earlier releases take the first digits. They also load deleted keys, so their restores can't be continued.
         source, revision = int(backup.manifest.sha256[-16:], 16), backup.revisions[backup.manifest.parts[0].name]
+        members = etcd.MemberListRequest(linearizable=True)  # The new cluster may still be starting.
+        call_when_ready(self._client, "/etcdserverpb.Cluster/MemberList", members, options.timeout)
         status = wait_for(self._client, self._target.read_status())
         if status.phase != Phase.NONE and status.source != source:
             raise Refused("this cluster has data of another backup or cluster: start a new one; nothing was done")

@@ -139,3 +139,8 @@ def test_a_violation_names_the_invariant(owner: type, check: str, blamed: str, m
     assert isinstance(run, Run) and isinstance(violated, Violated)
     assert violated.invariant == blamed
     assert not blamed or blamed in run.invariants
+
+
+def test_a_frame_that_cannot_be_decoded_is_traced_as_garbled():
+    world = World(1, sink=lambda event: None)
+    assert world.trace.sent(7, 1, 2, b"\xc1") == (7, 1, 2, "Garbled")

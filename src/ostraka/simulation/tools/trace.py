@@ -369,7 +369,10 @@ class Trace:
         """Add a sent frame, which has this number. Returns the fields that later events about this frame need."""
         if self._sink is None:
             return NO_FRAME
-        content = self.content_of(frame)
+        try:
+            content = self.content_of(frame)
+        except msgspec.DecodeError:
+            content = Garbled()
         name = type(content).__name__
         self.add(Sent, number, sender, to, name, fields_of(content), crc32(frame))
         return (number, sender, to, name)

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from ostraka.api.services import METHODS
+from ostraka.api.services import LOCAL_KEYS, METHODS
 from ostraka.database import commands as c
 from ostraka.server.keyspaces.readiness import confirm_node
 from ostraka.server.rpc.options import SHARDED_METHODS
@@ -57,9 +57,12 @@ def test_no_method_of_a_sharded_keyspace_uses_outdated_permissions(number):
         calls[name] = port.stream(path, METHODS[path].request(**REQUESTS.get(name, {})))
         calls[name].call.half_close()
     watch, run = calls.pop("Watch"), calls.pop("Run")
+    del calls["LocalKeys"]  # It asks no other node. So it answers, but must name no bound of a range.
     port.until(lambda: run.heard and all(each.outcome for each in calls.values()))
     assert {name: each.outcome.message for name, each in calls.items() if "no leader" not in each.outcome.message} == {}
     assert "no leader" in run.heard[0].error.message and "secret" not in str(watch.heard)
+    local = port.ask(LOCAL_KEYS)
+    assert {*local.reads, *local.writes} <= {b""}  # No keys, or all.
     assert "users or roles have changed" in cluster.result(partial(confirm_node, port.member))
 
 

@@ -102,18 +102,16 @@ def permitted(ledger: GroupId, version: int, work: Work[T], is_local: bool = Fal
     act: Any = work.send
     value: Any = None
     before: Step | None = None
+    failure: Exception | None = None
     while True:
         try:
             step = act(value)
         except StopIteration as end:
-            if not accepted:
-                yield from check(ledger, version)
             result: T = end.value
-            return result
+            break
         except (Conflict, Refused) as error:
-            if not accepted:
-                yield from check(ledger, version)
-            raise error
+            failure = error
+            break
         command = step.command if type(step) is Propose else None
         decides = command is not None and isinstance(command, Decide | PrepareAndDecide)
         ticket = step.subject if type(step) is Wait else None
@@ -141,3 +139,9 @@ def permitted(ledger: GroupId, version: int, work: Work[T], is_local: bool = Fal
         elif type(step) in (Propose, Together) or (type(step) is Ask and isinstance(step.query, Prepare | Execute)):
             accepted = False  # These steps see data that may be newer than the last clock.
         before = step
+    # Compiled code that yields inside `except` leaves the exception set, and each later one then keeps it alive.
+    if not accepted:
+        yield from check(ledger, version)
+    if failure is not None:
+        raise failure
+    return result

@@ -18,14 +18,14 @@ def early_calls(monkeypatch):
     monkeypatch.setattr(tcp, "CONNECT_BACK_DELAY", 0.05)
 
 
-@pytest.mark.parametrize("claim", ["was_removed", "disk_conflict"])
+@pytest.mark.parametrize(("claim", "answer"), [("was_removed", True), ("disk_conflict", "a lie")])
 @in_loop
-async def test_one_member_that_refuses_the_others_for_good_ends_none(tmp_path, caplog, claim):
+async def test_one_member_that_refuses_the_others_for_good_ends_none(tmp_path, caplog, claim, answer):
     async with Machines(tmp_path, "--consensus=pbft") as machines:
         faulty, victim, *others = machines.plan(4)
         await faulty.launch()
         network = faulty.server.host.network
-        setattr(network, claim, lambda *peer: "a lie")
+        setattr(network, claim, lambda *peer: answer)
         network.keys = None  # It answers calls for any id.
         await victim.launch()
         for name in (faulty.name, *[each.name for each in others]):  # It also speaks under the ids of the others.

@@ -12,6 +12,7 @@ from ostraka.errors import NotLeader
 from ostraka.model.ids import SECOND
 from ostraka.node.metrics import NodeMetrics
 from ostraka.node.timeline import Timeline
+from ostraka.server.monitoring.records import Report
 from ostraka.server.tasks import backup_schedule
 from ostraka.server.tasks.backup_schedule import BackupSchedule
 from tests.server.machines import Machines, ostraka, start, until
@@ -138,3 +139,16 @@ async def test_the_process_needs_no_login_and_saves_an_ordinary_backup(tmp_path,
         assert not first.server.member.access.backup_token
     assert len(list(tmp_path.glob("saved/m0-*Z-2.db"))) == 1
     assert "can be restored" in await ostraka("backup", "verify", tmp_path / "saved")
+
+
+@in_loop
+async def test_a_late_report_of_a_removed_member_is_forgotten(tmp_path):
+    """Otherwise the schedule would wait for this member's backup for ever."""
+    async with Machines(tmp_path) as machines:
+        first, second = await machines.found(2)
+        records = first.server.member.records.of
+        await until(lambda: records[second.id].details)
+        records[99].add(Report(records[second.id].health, details=records[second.id].details))
+        assert records[99].details
+        await until(lambda: records[99].details is None)
+        assert records[first.id].details and records[second.id].details

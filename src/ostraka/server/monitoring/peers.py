@@ -61,7 +61,9 @@ class Peers:
         for peer in before.keys() - self._received.keys():
             self.links.pop(peer, None)
             del self._silent[peer]
-            self._member.records.of[peer].forget_present()
+        for node, record in self._member.records.of.items():
+            if node != self._member.id and node not in self._received:  # A report can arrive after a node's removal.
+                record.forget_present()
         for peer in peers:
             is_heard = peer in connected and (peer not in reporting or self._received[peer] != before.get(peer))
             self._silent[peer] = 0 if is_heard else self._silent[peer] + 1

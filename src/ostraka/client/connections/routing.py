@@ -35,7 +35,7 @@ class Routing:
     """The keys of each endpoint of one client."""
 
     def __init__(self) -> None:
-        # Those for reads, and for writes. Each key in a list begins or ends a range.
+        # The bounds for reads and for writes. Each key in a list begins or ends a range.
         self._bounds: Final[dict[Endpoint, tuple[list[bytes], list[bytes]]]] = {}
         self._next_question: Final[dict[Endpoint, Instant]] = {}
         self._since_question = 0

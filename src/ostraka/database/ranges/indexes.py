@@ -34,7 +34,7 @@ class RangeIndexes:
         """`newest`: the table has no later change."""
         self.keys: Final = KeyCounts(newest)
         self.orders: Final[dict[bytes, CreationOrder]] = {}  # By their prefixes.
-        self._counts: Final = [self.keys]  # Those of items follow.
+        self._counts: Final = [self.keys]  # The counts of items follow.
 
     def note_changes(self, changes: Sequence[Change]) -> None:
         """Report the changes of an entry."""

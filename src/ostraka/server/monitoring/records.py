@@ -41,7 +41,7 @@ class Details(msgspec.Struct, frozen=True):
     """The part of a node's present state that only other nodes see."""
 
     clock: Time
-    problems: tuple[Finding, ...]  # Those of `Host.report`.
+    problems: tuple[Finding, ...]  # From `Host.report`.
     settings: dict[str, str]  # See `shared_settings`.
     retention: Retention
     backups: BackupState | None = None

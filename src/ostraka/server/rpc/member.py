@@ -98,7 +98,7 @@ class Member:
         self.fence: Final = WriteFence(host, group, self.pending_calls)
         self.start_backup = start_backup  # None: the data is only in memory.
         self.keyspaces = keyspaces  # The groups of the sharded keyspaces, and their placement.
-        self.watches: Final[list[Watch]] = []  # Those of each keyspace that has had any.
+        self.watches: Final[list[Watch]] = []  # One for each keyspace that was watched.
         self.buckets = buckets
         self.on_stop: Final[list[Callable[[], None]]] = []  # Called by `stop`, to end streams.
         self.tallies: Final[dict[str, Tally]] = {}

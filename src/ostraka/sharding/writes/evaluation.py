@@ -70,7 +70,7 @@ class Evaluation:
         self._share: Final = share
         self._parts: Final = list(parts_of(command))
         self._whole: list[DeleteRange] = []  # The deletions whose keys are not loaded.
-        self._deletions: Final[list[DeletedRange]] = []  # Those of them that are executed.
+        self._deletions: Final[list[DeletedRange]] = []  # Only the executed ones.
         self._deleted_bytes = 0
         self._only_counts = False
         self._written: list[KeyRange] = []

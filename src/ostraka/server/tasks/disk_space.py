@@ -101,7 +101,7 @@ class DiskSpaceMonitor:
         self.on_checked: Final[list[Callable[[bool], None]]] = []  # Called with True if this node is full.
         self._applied_bytes = 0  # Bytes of the entries that were applied since the last check.
         self._alarm_pending = False
-        self._must_return_space = False  # True from the time when the disk was full until the files are compacted.
+        self._must_return_space = False  # True from the time when space was low until the files are compacted.
         self._compacted = 0  # The last compaction of the history that the files' compaction includes.
         self._refused = 0, 0  # The size of the request that did not fit into the quota, and the size of the data then.
         self._held_until: Instant = 0  # Until then, the data counts with at least that size.
@@ -173,7 +173,8 @@ class DiskSpaceMonitor:
             said = self._was_raised = bool(reason)
         # This member refuses puts at once. The others do so when they have applied the alarm.
         member.note_space(headroom, full if overview.puts_refused else (member.id,) if reason and not said else ())
-        self._must_return_space = self._must_return_space or reason != ""
+        is_low = self._free() < self._recovered_free + self._reserve
+        self._must_return_space = self._must_return_space or reason != "" or is_low
         is_urgent = self._must_return_space or (overview.full_members and member.group.role == "leader")
         if is_urgent and overview.is_sweeping and not self._sweeping:
             self._sweep()
@@ -183,7 +184,7 @@ class DiskSpaceMonitor:
                 self._return_space(compacted)
         for checked in self.on_checked:
             checked(reason != "")
-        if not reason and self._free() >= self._recovered_free + self._reserve:
+        if not reason and not is_low:
             self._reserves.keep()
         if bool(reason) != said and not self._alarm_pending:
             self._alarm_pending = True

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
-from itertools import groupby, zip_longest
+from itertools import groupby, pairwise, zip_longest
 from operator import itemgetter
 from pathlib import Path
 from time import perf_counter
@@ -215,7 +215,8 @@ class Compactor:
         failures = self._property("rocksdb.background-errors")
         try:
             for family in self._families.all():
-                family.compact_range(None, None)
+                for start, end in pairwise([None, *self._bounds_of_parts(family), None]):
+                    family.compact_range(start, end)
             self._families.flush()
         except Exception as error:
             raise storage_error(self._path, error) from error
@@ -224,6 +225,15 @@ class Compactor:
                 f"the files of {self._path} could not be rewritten: the file LOG there says why, most likely that the "
                 "disk is full; no data is lost"
             )
+
+    def _bounds_of_parts(self, family: Any) -> list[bytes]:
+        """The keys at which a compaction on a small disk is divided.
+
+        RocksDB's own limit is not enough: it takes two upper files at once, with all lower files between them.
+        """
+        if self._memtable >= MEMTABLE_BYTES:
+            return []
+        return sorted([each["end_key"] for each in self._families.files(family) if each["level"] == _LAST_LEVEL])
 
     def _finish(self, failure: OstrakaError | None, seconds: float) -> None:
         if self._closing:

@@ -283,7 +283,7 @@ def _patiently(send, node):
     deadline = time.monotonic() + WHILE_STARTING
     while (
         (answer := send(node))[0]
-        and re.search(r"nothing was \w+; try again|etcdserver: no leader", answer[1])
+        and re.search(r"nothing was \w+; try again|etcdserver: no leader|still hand over data", answer[1])
         and time.monotonic() < deadline
     ):
         time.sleep(0.02)

@@ -41,7 +41,7 @@ def keys(at):
 
 
 def local_reads(at):
-    """[serializable reads](consistency.md)"""
+    """[serializable reads](../start/consistency.md)"""
     at.call("KV/Range", "revision", key=at.key, serializable=True)
     at.run(f"get {at.name} --serializable")
 
@@ -68,7 +68,7 @@ def watches(at):
 
 
 def history(at):
-    """[undo](undo.md), compaction"""
+    """[undo](../operate/undo.md), compaction"""
     first, second = [at.prepare("KV/Put", key=at.key, value=value).header.revision for value in (b"old", b"new")]
     at.call("History/Find", time=time.time_ns() - 10**9)
     at.call("History/Hold", id=at.number)
@@ -113,13 +113,13 @@ def hashes(at):
 
 
 def snapshots(at):
-    """[backup of one keyspace](backup.md)"""
+    """[backup of one keyspace](../operate/backup.md)"""
     at.run(f"snapshot save {at.file}")
     at.works["Maintenance/Snapshot"] = at.works["snapshot save"]  # A second call would start another process.
 
 
 def permissions(at):
-    """[roles of users with passwords](users.md)"""
+    """[roles of users with passwords](../operate/users.md)"""
     at.call("Auth/RoleAdd", name=at.name)
     at.call("Auth/RoleGrantPermission", name=at.name, perm={"key": b"granted"})
     at.call("Auth/RoleGet", "granted", role=at.name)
@@ -135,7 +135,7 @@ def permissions(at):
 
 
 def signed_replies(at):
-    """[signed replies](protocols/pbft.md)"""
+    """[signed replies](../internals/protocols/pbft.md)"""
     key, request = NodeKey(Ed25519PrivateKey.generate()), Request(commands.encode(commands.RegisterSession(at.number)))
     signed = domain(at.prepare("Maintenance/Status").header.cluster_id, DEFAULT_GROUP) + to_sign(request)
     request = msgspec.structs.replace(request, signature=key.public + key.sign(signed))
@@ -148,7 +148,7 @@ def signed_replies(at):
 
 
 def monitoring(at):
-    """status, [findings](findings.md), [events](events.md)"""
+    """status, [findings](../operate/findings.md), [events](../operate/events.md)"""
     at.call("Maintenance/Status", "leader")
     at.call("Health/Check", ": SERVING")
     at.call("Health/Watch", ": SERVING")
@@ -164,14 +164,14 @@ def monitoring(at):
 
 
 def maintenance(at):
-    """[alarms and defragmentation](disks.md), [downgrades](upgrades.md)"""
+    """[alarms and defragmentation](../operate/disks.md), [downgrades](../operate/upgrades.md)"""
     at.call("Maintenance/Alarm")
     at.call("Maintenance/Defragment")
     at.call("Maintenance/Downgrade", version="3.5", refusal="all members run the newest version")
 
 
 def users(at):
-    """[users with passwords](users.md)"""
+    """[users with passwords](../operate/users.md)"""
     at.call("Auth/UserAdd", name="root", password="old")
     at.call("Auth/UserChangePassword", name="root", password="new")
     at.call("Auth/UserGrantRole", user="root", role="root")
@@ -197,7 +197,7 @@ def users(at):
 
 
 def users_with_keys(at):
-    """[users with keys, and their roles](signing.md#users)"""
+    """[users with keys, and their roles](../operate/signing.md#users)"""
     name, add = at.name, f"user add {at.name} --public-key={at.site.new_key(at.name)}"
     if not at.site.signs:
         at.run(add)
@@ -213,13 +213,13 @@ def users_with_keys(at):
 
 
 def backups(at):
-    """[backup of the cluster](backup.md)"""
+    """[backup of the cluster](../operate/backup.md)"""
     at.run(f"backup save {at.file}")
     at.run(f"backup restore {at.file}", refusal="new cluster")
 
 
 def mirrors(at):
-    """[being a mirror](mirror.md)"""
+    """[being a mirror](../operate/mirror.md)"""
     for command in ("follow", "switch"):
         at.run(f"mirror {command} --from={at.site.other}", refusal="needs a new cluster")
     at.call("Mirror/Status")
@@ -236,7 +236,7 @@ def leadership(at):
 
 
 def members(at):
-    """[changes of members](deploying.md)"""
+    """[changes of members](../operate/deploying.md)"""
     if at.site.signs:
         at.metadata["ostraka-key"] = at.site.new_key(f"{at.name}m")
     added = at.call("Cluster/MemberAdd", peerURLs=[_unused_url()], isLearner=True, seconded=True).member.ID
@@ -273,7 +273,7 @@ def replacement(at):
 
 
 def data_nodes(at):
-    """[data nodes](data-nodes.md)"""
+    """[data nodes](../operate/data-nodes.md)"""
     joining = {"name": at.name, "peer_urls": [_unused_url()], "disk": at.number, "version": commands.COMMAND_VERSION}
     at.call("Joining/Join", client_urls=[_unused_url()], **joining)
     at.call("Nodes/Drain", node=at.name)

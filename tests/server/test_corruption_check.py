@@ -82,3 +82,27 @@ def test_rows_in_the_format_of_an_earlier_release_are_no_corruption():
     served = []
     cluster.nodes[5].server.corruption_check.check_first(lambda: served.append(5))
     assert cluster.until(lambda: served, 2) and not failed(cluster)
+
+
+def miss_comparisons(cluster, number, begin):
+    """The node's replicas skip the entries of a comparison, as when a snapshot replaces them."""
+    comparisons = cluster.nodes[number].server.corruption_check._comparisons.values()
+    for each in comparisons:
+        each.group.notice_observers.remove(each._observe)
+    begin()
+    cluster.wait(1.5)
+    for each in comparisons:
+        each.group.notice_observers.append(each._observe)
+
+
+def test_a_replica_that_has_missed_a_comparison_does_not_hold_up_the_next():
+    cluster = Placed()
+    miss_comparisons(cluster, 6, lambda: start_checks(cluster, interval=SECOND))
+    change_value(cluster, 6)
+    assert cluster.until(lambda: failed(cluster), 4) == [6]
+
+
+def test_a_starting_node_that_has_missed_its_comparison_asks_again():
+    cluster, served = Placed(), []
+    miss_comparisons(cluster, 6, lambda: cluster.nodes[6].server.corruption_check.check_first(lambda: served.append(6)))
+    assert cluster.until(lambda: served, 4)

@@ -17,9 +17,10 @@ from functools import partial
 from typing import Final
 
 from ostraka.database.cluster.alarms import AlarmKind
-from ostraka.database.commands import CompareStates, SetAlarm
+from ostraka.database.commands import CompareStates, SetAlarm, encode
 from ostraka.errors import StorageError
 from ostraka.model.ids import SECOND, Duration, GroupId
+from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host_core import Problem
 from ostraka.node.recovery.log_damage import has_quorum_without
@@ -90,10 +91,26 @@ class CorruptionCheck:
         for group in [group for each in self._member.served.all() if each.can_compare() for group in each.replicas()]:
             if self._comparisons[group.id].is_possible:
                 self._unchecked.add(group.id)
-                propose_while(host, group, CompareStates(), partial(self._unchecked.__contains__, group.id))
+                self._ask(self._comparisons[group.id])
         self._on_checked = serve
         self._serve_if_checked()
         host.clock.call_at(host.clock.now() + INITIAL_CHECK_TIMEOUT, partial(host.attempt, self._give_up))
+
+    def _ask(self, comparison: ReplicaComparison) -> None:
+        comparison.group.propose(Request(encode(CompareStates())), lambda _reply, _error: self._await(comparison))
+
+    def _await(self, comparison: ReplicaComparison) -> None:
+        """Ask again whenever a comparison ends with too few hashes for a verdict."""
+
+        def look() -> None:
+            if comparison.group.id not in self._unchecked or not comparison.is_possible:
+                return
+            if comparison.is_under_way:
+                self._await(comparison)
+            elif comparison.is_replayed or comparison.silent_nodes():
+                self._ask(comparison)
+
+        self._host.clock.call_at(self._host.clock.now() + SECOND, partial(self._host.attempt, look))
 
     def _give_up(self) -> None:
         if self._unchecked:

@@ -31,8 +31,10 @@ BYTES_PER_STEP: Final = 1 << 20
 """Limits for the rows that are hashed in one step, which takes about a millisecond."""
 PAUSE: Final[Duration] = 3 * MILLISECOND
 """The time between two steps of a node, in which it serves requests."""
-REPORT_TIMEOUT: Final[Duration] = 60 * SECOND
-"""The time after its own hash for which a leader waits for the others, before it may begin the next comparison."""
+REPORT_TIMEOUT: Final[Duration] = SECOND
+MAX_SLOWDOWN: Final = 10
+"""A replica waits for the others' hashes for this timeout, plus this multiple of the time that its own has taken.
+Some never come: a replica misses a comparison if it joins later, or gets a snapshot instead of the entry."""
 
 
 class Verdict(Enum):
@@ -64,6 +66,7 @@ class ReplicaComparison:
         self._hashing: Final = hashing
         self._judged: Final = judged
         self._hashes: dict[NodeId, int] = {}  # By the ids of replicas.
+        self._began: Instant = 0
         self._waits_until: Instant = 0
         self._compact_revision = 0  # The compacted revision at the last comparison.
         group.notice_observers.append(self._observe)
@@ -72,14 +75,23 @@ class ReplicaComparison:
     def is_possible(self) -> bool:
         return self._host.runs(self.group) and len(self.group.meta.members.voters) > 1
 
+    @property
+    def is_under_way(self) -> bool:
+        """True while hashes are expected. A new comparison would replace this one, which then never ends."""
+        host = self._host
+        waits = host.clock.now() < self._waits_until and not host.connected.isdisjoint(self.silent_nodes())
+        return waits or self in self._hashing
+
+    def silent_nodes(self) -> list[NodeId]:
+        """The nodes whose hashes this replica lacks."""
+        group = self.group
+        return [group.ids.node_of(each) for each in group.meta.members.everyone() if each not in self._hashes]
+
     def request(self, after_compaction: bool) -> None:
-        """Begin a comparison if this replica leads. It would replace a running one, which then never ends."""
-        host, group = self._host, self.group
-        awaited = [group.ids.node_of(each) for each in group.meta.members.everyone() if each not in self._hashes]
-        waits = host.clock.now() < self._waits_until and not host.connected.isdisjoint(awaited)
+        """Begin a comparison if this replica leads."""
         is_due = not after_compaction or self._compacted() > self._compact_revision
-        if is_due and group.role == "leader" and self.is_possible and not waits and self not in self._hashing:
-            propose_while(host, group, CompareStates(), lambda: False)
+        if is_due and self.group.role == "leader" and self.is_possible and not self.is_under_way:
+            propose_while(self._host, self.group, CompareStates(), lambda: False)
 
     def _observe(self, entry: Entry, outcome: Outcome) -> None:
         for notice in outcome.notices:
@@ -87,7 +99,7 @@ class ReplicaComparison:
                 self.request(notice.after_compaction)
             elif isinstance(notice, CompareStates) and self.is_possible and entry.index != self.index:
                 self.index, self._hashes, self._compact_revision = entry.index, {}, self._compacted()
-                self.is_replayed = self.group.read_waiters.is_behind
+                self.is_replayed, self._began = self.group.read_waiters.is_behind, self._host.clock.now()
                 self._hashing.add(self)
                 pinned = self.group.pin()
                 rows = pinned.scan(b"\x01", None) if self.group.id == DEFAULT_GROUP else pinned.scan(*SHARDED_ROWS)
@@ -112,7 +124,8 @@ class ReplicaComparison:
         except StopIteration:
             pinned.release()
             self._hashing.remove(self)
-            self._waits_until = host.clock.now() + REPORT_TIMEOUT
+            now = host.clock.now()
+            self._waits_until = now + REPORT_TIMEOUT + MAX_SLOWDOWN * (now - self._began)
             propose_while(host, self.group, ReportHash(own, index, crc), lambda: index == self.index)
             self._note(own, crc)
         except StorageError as failure:

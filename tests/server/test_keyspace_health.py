@@ -173,3 +173,10 @@ def test_the_disk_is_checked_after_large_writes_to_a_sharded_keyspace():
         cluster.put(4, b"a", bytes(size))
         counts.append(len(checks))
     assert counts[1] > counts[0]
+
+
+def test_a_stopping_node_is_not_ready():
+    cluster = Placed()
+    assert not unready(cluster, 4)
+    cluster.nodes[4].server.member.stop()
+    assert unready(cluster, 4) == "this node stops"

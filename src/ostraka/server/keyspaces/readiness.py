@@ -13,6 +13,8 @@ from ostraka.server.rpc.member import Member
 
 def lag(member: Member) -> str:
     """The reason why the other replicas can't rely on this node's yet; "" once all have caught up since its start."""
+    if member.is_stopping:
+        return "this node stops"
     if not member.host.connected and _has_data_port(member):  # Its catalog may lack replicas, too.
         return "this node reaches no other node"
     if len(member.keyspaces.open()) < len(member.keyspaces.known()):

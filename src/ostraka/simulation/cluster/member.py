@@ -27,7 +27,6 @@ from ostraka.server.process.config import ServerConfig
 from ostraka.simulation.cluster.computer import Computer, Crashed, EventQueue
 from ostraka.simulation.cluster.database import NEXT_VERSION
 from ostraka.simulation.cluster.disk import SimulatedDisk
-from ostraka.simulation.cluster.keys import FakeSigner
 from ostraka.simulation.cluster.network import DATA_NODE_IDS, Endpoint, SimulatedNetwork
 from ostraka.simulation.cluster.settings import ClusterConfig
 from ostraka.simulation.tools.trace import Started
@@ -265,7 +264,7 @@ class SimulatedPlatform(Platform):
         if config.flags.backups.directory and member.is_member:
             self.backup_saver = member.backups
         if config.consensus.signs:
-            self.signer = FakeSigner(config.keys_of.get(member.id, member.id))
+            self.signer = config.signer_of(member.id)
 
     def make_machine(self, byzantine: bool, table: Table) -> Machine:
         return self._world.make_database(self._member, table)

@@ -47,6 +47,7 @@ class MemberChurn:
         self.members = world.config.members
         self.removed: Final[set[NodeId]] = set()
         self.replacing: Final[set[NodeId]] = set()  # Destroyed nodes whose replacement is not complete.
+        self.expects_keyspace = False  # True if a sharded keyspace may be created at any time.
         self._world: Final = world
         self._dice: Final = dice
         self._ids_created = 0  # Count of ids given to new members. No id is used twice.
@@ -223,6 +224,7 @@ class MemberChurn:
         # logs first, since it accepts no connection of a removed leader. This interface waits for neither.
         is_plain = (
             member.group is not None
+            and not self.expects_keyspace
             and not member.group.query(ListBuckets()).ring
             and not member.group.query(ListKeyspaces())
         )

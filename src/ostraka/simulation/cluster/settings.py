@@ -13,7 +13,7 @@ from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
 from ostraka.model.requests import Members
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.server.process.config import BackupSettings, CorruptionChecks, Retention, ServerConfig
-from ostraka.simulation.cluster.keys import with_keys
+from ostraka.simulation.cluster.keys import FakeSigner, with_keys
 
 MAX_DRIFT: Final = 100_000  # Maximum drift of a clock, in parts per million.
 # Parts per million by which the fastest clock may exceed the slowest: 1.1 / 0.9 - 1.
@@ -54,6 +54,9 @@ class ClusterConfig:
         self.watch_limits = WatchLimits()
         # The node whose key a member has, by member id. Needed with PBFT, where a member's id is computed from its key.
         self.keys_of: Final[dict[NodeId, NodeId]] = {}
+
+    def signer_of(self, member: NodeId) -> FakeSigner:
+        return FakeSigner(self.keys_of.get(member, member))
 
 
 def draw_settings(dice: Dice, dice_for: Callable[[str], Dice], acceptors: int) -> Settings:

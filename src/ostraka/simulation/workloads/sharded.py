@@ -131,6 +131,7 @@ class ShardedWorkload(RecordedWorkload):
 
     def begin(self) -> None:
         super().begin()
+        self._world.member_churn.expects_keyspace = True
         self._create_keyspace()
         self._change_ranges()
         if self.CHANGES_USERS:

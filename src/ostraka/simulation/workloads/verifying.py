@@ -33,7 +33,7 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request, unpack
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.simulation.cluster.keys import FakeSigner, key_of
+from ostraka.simulation.cluster.keys import FakeSigner
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.judges.signed_users import GUEST, SHARED, SignedUsersJudge
 from ostraka.simulation.workloads.mix.caller import pick
@@ -51,7 +51,7 @@ def user_key(name: str) -> NodeKey:
 def verifying_client(world: Simulation, key: NodeKey | FakeSigner | None, timeout: float = TIMEOUT) -> AsyncClient:
     """A client as with `cluster_keys` and `user_key`, but without their files."""
     endpoints = [f"n{node}:2379" for node in world.nodes]
-    keys = {f"n{node}": key_of(node) for node in world.member_churn.members.voters}
+    keys = {f"n{node}": world.config.signer_of(node).public for node in world.member_churn.members.voters}
     client: Any = AsyncClient(endpoints)
     client._calls = QuorumCalls(Endpoints(endpoints), timeout, keys, cast(NodeKey, key))
     client._commit_sessions = CommitSessions(client._calls)
@@ -125,7 +125,7 @@ class Verifying(Programs):
     async def _sign(self, voter: NodeId, changes: list[Command]) -> None:
         batch = CommandBatch(tuple(map(commands.encode, changes)))
         with suppress(OstrakaError):
-            async with verifying_client(self.world, FakeSigner(voter)) as client:
+            async with verifying_client(self.world, self.world.config.signer_of(voter)) as client:
                 calls = cast(QuorumCalls, client._calls)
                 await calls.session.execute(batch, calls.loop.time() + TIMEOUT)
 

@@ -85,8 +85,17 @@ def test_no_generator_that_is_compiled_does_anything_before_it_raises_an_error_a
                 assert all(node.exc for node in late), f"{name}, line {handler.lineno}"
 
 
-def yields(function: ast.FunctionDef) -> bool:
-    return any(isinstance(node, ast.Yield | ast.YieldFrom) for node in ast.walk(function))
+def test_no_generator_that_is_compiled_yields_while_it_handles_an_error(modules: set[str]) -> None:
+    """There, the error stays the current one for all code that runs meanwhile, and is kept as the context of others."""
+    for name in modules:
+        for node in ast.walk(ast.parse((ROOT / "src" / "ostraka" / name).read_text())):
+            if isinstance(node, ast.Try):
+                for part in (*node.handlers, *node.finalbody):
+                    assert not yields(part), f"{name}, line {part.lineno}: yield after the `try` statement"
+
+
+def yields(code: ast.AST) -> bool:
+    return any(isinstance(node, ast.Yield | ast.YieldFrom) for node in ast.walk(code))
 
 
 def test_no_module_that_is_compiled_compares_the_identity_of_a_tuple(modules: set[str]) -> None:

@@ -390,11 +390,13 @@ class _RangeRead:
     def _read(self) -> Generator[None, None, bytes | Refusal]:
         if refused := range_error(self._query):
             return refusal_of(refused)
+        listing: Listing | None = None
         try:
             listing = yield from self._list(None)
         except CallRefused as error:
             if error.refusal != refusal_of(COMPACTED) or self._query.revision > 0 or self._is_stream:
                 raise error
+        if listing is None:
             # The client has named no revision, so a compaction must not fail its read, however often one happens.
             self.share.clear()
             group = self._member.group

@@ -172,16 +172,18 @@ class Attempts:
         replies = {group: reply for group, reply in locked.items() if isinstance(reply, LockedFirst)}
         changed = [reply.changed for reply in replies.values() if reply.changed is not None]
         confirmed: Terms | None = terms
+        failure: NotExecuted | None = None
         try:
             for group, reply in replies.items():
                 yield from self._wait_for_rivals(group, reply, (first_start, txn))
             if changed or any(command.reads and replies[group].rivals for group, command in commands):
                 confirmed = None if reevaluate is None else (yield from reevaluate())
         except NotExecuted as error:
-            yield from self.end(txn, ABORTED, _entries(locked))
-            raise error
+            confirmed, failure = None, error
         if confirmed is None:
             yield from self.end(txn, ABORTED, _entries(locked))
+            if failure is not None:
+                raise failure
             return Changed(changed[0]) if changed else Outcome(ABORTED)
         return (yield from self.decide(_decision(txn, _entries(locked), request, first_start, confirmed)))
 
@@ -261,11 +263,13 @@ class Attempts:
                     reply = outcome
                     break
         except TimedOut as error:
-            yield from self.end(txn, ABORTED, ((group, 0),))
-            raise error
-        if refusals is not None and not isinstance(reply, Prepared):
-            refusals.append(reply)
-        return reply
+            failure = error
+        else:
+            if refusals is not None and not isinstance(reply, Prepared):
+                refusals.append(reply)
+            return reply
+        yield from self.end(txn, ABORTED, ((group, 0),))
+        raise failure
 
     def decide(self, command: Decide, key: bytes = b"", own: Prepare | None = None) -> Work[Reply]:
         """Let the ledger commit a transaction, and release its locks. Returns the ledger's reply.
@@ -273,29 +277,30 @@ class Attempts:
         `key`: if other writers of this node wait for it, it is unlocked without delay. `own`: the transaction's part in
         the ledger's own ranges, which can be refused. Raises OutcomeUnknown if the transaction may have been committed.
         """
-        timestamp: Timestamp = ABORTED
         proposal = command if own is None else PrepareAndDecide(own, command)
-        is_sure = True  # Each attempt had a reply.
+        doubt: OutcomeUnknown | None = None  # The error of an attempt without a reply.
         try:
             try:
                 reply: Reply = yield Propose(self._ledger, proposal)
             except OutcomeUnknown as error:
-                is_sure = False
+                doubt = error
+            if doubt is not None:
                 reply = yield from propose(self._ledger, proposal, persistent=True)
                 if isinstance(reply, Forgotten) and not command.request:
-                    raise error
+                    raise doubt
             if isinstance(proposal, PrepareAndDecide) and isinstance(reply, Busy | NotMine):
-                reply = yield from self._retry_or_abort(proposal, reply, is_sure)
-            if isinstance(reply, Outcome):
-                timestamp = reply.timestamp
-        except TimedOut:
-            yield Start(self._settle(command))
-            raise OutcomeUnknown(UNDECIDED) from None
+                reply = yield from self._retry_or_abort(proposal, reply, doubt is None)
         except NotExecuted as error:
-            yield from self.end(command.txn, ABORTED, command.prepared)
-            raise error
-        yield from self.end(command.txn, timestamp, command.prepared, self.queues.has_waiters(key))
-        return reply
+            failure = error
+        else:
+            timestamp = reply.timestamp if isinstance(reply, Outcome) else ABORTED
+            yield from self.end(command.txn, timestamp, command.prepared, self.queues.has_waiters(key))
+            return reply
+        if isinstance(failure, TimedOut):
+            yield Start(self._settle(command))
+            raise OutcomeUnknown(UNDECIDED)
+        yield from self.end(command.txn, ABORTED, command.prepared)
+        raise failure
 
     def _retry_or_abort(self, command: PrepareAndDecide, reply: Reply, is_sure: bool) -> Work[Reply]:
         """Repeat a command that met locks in the ledger's own ranges. If it can't succeed, abort the transaction.

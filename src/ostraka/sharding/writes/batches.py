@@ -249,15 +249,17 @@ class Batches:
         """Let the ledger decide. Each refusal is final. Raises TimedOut or OutcomeUnknown if the outcome is unknown."""
         try:
             reply = yield Propose(self._ledger, command)
+            return reply if isinstance(reply, Outcome) else Outcome(ABORTED)
         except OutcomeUnknown as error:
-            reply = yield from propose(self._ledger, command, persistent=True)
-            if not isinstance(reply, Outcome):
-                raise error
+            doubt = error
         except TimedOut:
             raise
         except NotExecuted:
             return Outcome(ABORTED)
-        return reply if isinstance(reply, Outcome) else Outcome(ABORTED)
+        reply = yield from propose(self._ledger, command, persistent=True)
+        if not isinstance(reply, Outcome):
+            raise doubt
+        return reply
 
 
 def _add_parts(parts: dict[GroupId, list[Part]], ranges: Sequence[OwnedRange], ticket: Ticket, place: int) -> None:

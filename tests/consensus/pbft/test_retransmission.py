@@ -161,3 +161,15 @@ def test_a_member_that_left_its_view_alone_refers_callers_to_the_remaining_membe
         lone.receive(node, Report(0, True, 0, 0))
     lone.wait(100)
     assert lone.replica.status().leader == 1 and lone.all(RoleChanged)[-1].leader == 1
+
+
+def test_a_flood_of_reports_gets_no_flood_of_votes() -> None:
+    lone, repeated = Lone(), 0
+    lone.receive(1, pre_prepare(A))
+    lone.save()
+    for _ in range(2):
+        for _ in range(20):
+            lone.receive(4, Report(0, True, 0, 0))
+            repeated += len(lone.sends(Prepare))
+        lone.wait(100)
+    assert repeated == 2

@@ -182,6 +182,9 @@ def may_repeat(replica: Replica, entry: Entry) -> bool:
 
 def resend_votes(replica: Replica, peer: NodeId, executed: Index) -> None:
     """Send this replica's votes again, for entries that the peer has not executed."""
+    if replica.now < replica.reports.quiet_until.get(peer, 0):
+        return  # A correct peer reports once in a heartbeat. Each further report would cost dozens of messages.
+    replica.reports.quiet_until[peer] = replica.now + replica.settings.heartbeat // 2
     for index, slot in replica.log.after(max(executed, replica.low)):
         if index > max(executed, replica.low) + MAX_RESENT_INDEXES:
             return

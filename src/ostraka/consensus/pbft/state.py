@@ -161,6 +161,7 @@ class Reports:
     helper: NodeId = 0  # The peer that has sent decided entries and may have more of them; 0: none.
     helped_upto: Index = 0  # The index of the last entry that `helper` has sent.
     sent: dict[NodeId, SentEntries] = field(default_factory=dict)  # The last decided entries sent to each peer.
+    quiet_until: dict[NodeId, Instant] = field(default_factory=dict)  # No votes are repeated for a peer before then.
 
     def expect(self, peers: tuple[NodeId, ...], now: Instant) -> None:
         """Set the peers, and give new ones time for their first report."""

@@ -221,12 +221,13 @@ def backups(at):
 def mirrors(at):
     """[being a mirror](../operate/mirror.md)"""
     for command in ("follow", "switch"):
-        at.run(f"mirror {command} --from={at.site.other}", refusal="needs a new cluster")
+        at.run(f"mirror {command} --from={at.site.other}", refusal="needs a new cluster|not created as a mirror")
     at.call("Mirror/Status")
     at.call("Mirror/Step", copier=1, number=1, refusal="the step has no action")
     at.run("mirror status", "is no mirror")
     for command in ("finish", "failover --source-is-down"):
-        at.run(f"mirror {command}", refusal="is no mirror")
+        at.run(f"mirror {command}", refusal="is no mirror|not created as a mirror")
+    at.run("mirror unfence --mirror-is-separate", "is no mirror")
 
 
 def leadership(at):
@@ -338,9 +339,9 @@ def bucket_values(at):
 
 OF_A_KEYSPACE = (
     *(keys, local_reads, transactions, watches, history, leases, locks),
-    *(hashes, snapshots, permissions, signed_replies),
+    *(hashes, snapshots, permissions, signed_replies, mirrors),
 )
 OF_THE_CLUSTER = (
-    *(monitoring, maintenance, users, users_with_keys, backups, mirrors, leadership),
+    *(monitoring, maintenance, users, users_with_keys, backups, leadership),
     *(keyspaces, buckets, bucket_values, members, replacement, data_nodes),
 )

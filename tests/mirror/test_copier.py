@@ -383,13 +383,17 @@ def test_the_commands_of_the_manual(tmp_path, capsys):
         assert not re.search(r":2379\b", page), "each address of the page must be replaced"
         old, new, standby = [started.enter_context(Client(each.endpoints)) for each in clusters.values()]
         lines = [[*shlex.split(each), WAIT] for each in re.findall(r"^ +ostraka (mirror .*)", page, re.M)]
-        follow, status, switch, finish, stand_by, fail_over = lines
+        follow, status, switch, finish, stand_by, fail_over = [each for each in lines if "--keyspace" not in each]
         copier = MemberProcess("copier", choose_addresses(1)[0], tmp_path)
         started.callback(copier.kill)
 
         def is_copied():
             with suppress(Refused):  # It still loads.
                 return standby.get("k") == new.get("k")
+
+        def standby_status():
+            assert main(["mirror", "status", WAIT, "--endpoints", *standby.endpoints]) == 0
+            return capsys.readouterr().out
 
         def lag():
             capsys.readouterr()
@@ -409,8 +413,9 @@ def test_the_commands_of_the_manual(tmp_path, capsys):
         for value in ("first", "second"):
             new.put("k", value)
             until(is_copied, "the standby follows")
+        until(lambda: "keyspace orders: following" in standby_status(), "the standby has all keyspaces")
         copier.kill()
-        assert "not copied: orders (sharded keyspace)" in copier.output()
+        assert "not copied" not in copier.output()
         lost = new.put("k", "lost").revision
         clusters["new"].stop()
         assert (main(stand_by), main(fail_over)) == (1, 0)

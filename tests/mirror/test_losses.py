@@ -26,7 +26,7 @@ async def run(cluster, line):
     return await asyncio.to_thread(main, [*line.split(), "--endpoints", *cluster.endpoints])
 
 
-async def test_later_keyspaces_and_buckets_are_named_need_force_and_are_stopped_on_each_node(tmp_path, capsys):
+async def test_later_buckets_are_named_need_force_and_are_stopped_on_each_node(tmp_path, capsys):
     async def write():
         async with AsyncClient([node.endpoint]) as client, AsyncClient([node.endpoint], keyspace="orders") as orders:
             writes = orders.put("k", "v"), client.bucket("likes").counter("k").add(1)
@@ -39,12 +39,12 @@ async def test_later_keyspaces_and_buckets_are_named_need_force_and_are_stopped_
         for line in ("keyspace create orders --sharded", "bucket create likes --type counter"):
             assert await run(site.source, f"{line} --replicas 1") == 0
         target = site.copier().target
-        while len((await target.read_status()).not_copied) < 2:
+        while (await target.read_status()).not_copied != ["likes (bucket)"]:
             await asyncio.sleep(0.05)
         await stop(follower)
-        lack = "orders (sharded keyspace), likes (bucket)"
+        lack = "likes (bucket)"
         assert await run(site.mirror, "mirror status") == 0 and lack in capsys.readouterr().out
-        with pytest.raises(NotExecuted, match=r"lacks orders .* likes .*--force"):
+        with pytest.raises(NotExecuted, match=r"lacks likes .*--force"):
             await Switchover(site.copier(), PAUSE).run()
         assert not any(isinstance(each, Exception) for each in await write())
 

@@ -31,6 +31,7 @@ class Mirror(LocalDatabase):
     """A mirror that restarts before each step. It has the methods of `Target` that a load needs."""
 
     steps_until_crash = -1
+    keyspace = ""
 
     def __init__(self, *actions):
         super().__init__(DictTable())
@@ -85,6 +86,25 @@ def created(key, revision, lease=0):
 def mirror():
     leases = a.SetLeases([(7, 10), (8, 10)], [])
     return Mirror(a.Claim(99, 1), a.Loaded(1, 0), leases, a.Append([created(b"a", 2, 7), created(b"b", 2, 8)]))
+
+
+@pytest.mark.parametrize("caller", [lambda command: command, c.ForServer], ids=["client", "server"])
+def test_a_fence_stops_keys_and_expiry_but_not_users_or_renewals(caller):
+    source = Mirror()
+    for command in (c.LeaseGrant(7, 1), c.Put(b"k", b"v", 7)):
+        source.do(command)
+    for action in (a.Fence(1, True), a.Fence(2, True), a.Fence(1, False)):
+        assert source.begin(action) == c.Done()
+    source.database = Database(source.table)
+    for command in (c.DeleteRange(b"k"), c.Txn((), (c.Put(b"k"),))):
+        assert source.do(caller(command)) == steps.FENCED
+    assert source.do(c.Put(b"k")) == source.do(c.LeaseRevoke(7)) == steps.FENCED
+    assert source.do(c.LeaseRenew((7,))).ttls == (1,) and not isinstance(source.do(c.RoleAdd("new")), c.Failure)
+    source.now += 5 * SECOND
+    for count in (1, 0):
+        source.do(c.LeaseExpire((7,)))
+        assert source.read(**ALL).count == count
+        source.begin(a.Fence(2, False))
 
 
 def test_other_writes_are_refused_until_the_switch(mirror):
@@ -231,7 +251,7 @@ async def test_a_snapshot_of_another_history_changes_nothing(mirror, tmp_path, k
 def test_the_data_that_is_not_copied_is_stored_once_all_members_can_do_that():
     report = a.ReportNotCopied(["cart (bucket)"])
     mirror = Mirror(a.Claim(5, 1), report)
-    assert mirror.ask(a.ReadCoverage()) == a.Coverage(report.parts, has_objects=False)
+    assert mirror.ask(a.ReadCoverage()) == a.Coverage(report.parts, has_objects=False, fences=[])
     mirror.step(a.LoadObjects([(OBJECT_ROWS[0] + b"counter", b"")]))
     assert mirror.ask(a.ReadCoverage()).has_objects
     older = LocalDatabase(DictTable())

@@ -42,6 +42,7 @@ class Checked:
         clock = SimpleNamespace(now=lambda: int(self.time * SECOND))
         self.host = SimpleNamespace(clock=clock, metrics=NodeMetrics(), report=self.problems.__setitem__)
         self.group, self.query = SimpleNamespace(leader=1), lambda query: self.mirror
+        self.sharded, self.keyspaces = [], SimpleNamespace(open=lambda: self.sharded)
         self.state_size = self.size_in_use = lambda: self.size
         self.checks = Checks(self, BackupSettings(backups), Vitals(**vitals))
 
@@ -82,6 +83,16 @@ def test_an_overdue_backup(tmp_path):
     node.host.metrics.last_backup = node.time
     assert not node.found(after=7200) and "overdue" in node.found(after=100)
     assert not Checked().found(after=10**6)
+
+
+def test_a_sharded_mirror_that_has_stopped():
+    node, orders = (
+        Checked(),
+        SimpleNamespace(keyspace=SimpleNamespace(name="orders"), mirror=MirrorState(Phase.FOLLOWING)),
+    )
+    assert not node.found(sharded=[orders]) and "in the keyspace orders has stopped" in node.found(after=600)
+    orders.mirror = None
+    assert not node.found()
 
 
 def test_a_mirror_that_lags_or_has_stopped_and_an_incomplete_restore():

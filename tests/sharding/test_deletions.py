@@ -110,7 +110,7 @@ def test_the_clean_up_completes_the_deletion_of_a_dead_node(keyspace):
 
 
 def test_a_deletion_in_steps_has_the_same_limit(keyspace, monkeypatch):
-    assert overlay.MAX_DELETED_BYTES // overlay.DELETED_KEY_BYTES < footprints.SUBS_PER_PIECE
+    assert overlay.MAX_DELETED_BYTES // overlay.DELETED_KEY_BYTES < footprints.DELETION_SUBS // footprints.MAX_PIECES
     monkeypatch.setattr(overlay, "MAX_DELETED_BYTES", 53 * 119)
     assert do(keyspace, BOTH) == overlay.DELETION_TOO_LARGE
     assert do(keyspace, DeleteRange(b"b01", b"y")).deleted == 119

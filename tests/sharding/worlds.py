@@ -161,6 +161,8 @@ MAINTENANCE_TIME_LIMIT = 5 * SECOND
 class World:
     """Nodes and groups of one keyspace. `splits` cut the keys into ranges, which the data groups own in turn."""
 
+    is_mirror = False
+
     def __init__(
         self, seed: int, splits: tuple[bytes, ...] = (b"b",), groups: int = 2, faults: Faults | None = None
     ) -> None:
@@ -194,7 +196,7 @@ class World:
 
     def _machine(self, group: int, table: DictTable) -> Any:
         ranges = [OwnedRange(*owned, 1, ((0, owner),)) for owned, owner in self.owners]
-        ledger = partial(Ledger, groups=self.data, ranges=ranges)
+        ledger = partial(Ledger, groups=self.data, ranges=ranges, is_mirror=self.is_mirror)
         shard = partial(Shard, group=group, ranges=[(owned, 1) for owned, owner in self.owners if owner == group])
         return LedgerShard(table, ledger, shard) if group == LEDGER else shard(table)
 

@@ -70,8 +70,8 @@ class Move(contextlib.AsyncExitStack):
 
     async def kill_a_switch(self) -> None:
         """Kill a switch as soon as it has stopped the source."""
-        program = "from ostraka.mirror.switch import Switchover; from ostraka.cli.__main__ import main; import os, sys"
-        program += "; Switchover._compare_stopped = lambda _: os.kill(os.getpid(), 9); main(sys.argv[1:])"
+        program = "from ostraka.mirror.comparison import Comparison; from ostraka.cli.__main__ import main"
+        program += "; import os, sys; Comparison.of_stopped = lambda _: os.kill(os.getpid(), 9); main(sys.argv[1:])"
         words = ["mirror", "switch", "--endpoints", self.new.endpoints[0], "--from", self.old.endpoints[0]]
         process = await asyncio.create_subprocess_exec(sys.executable, "-c", program, *words, env=environment())
         self.push_async_callback(kill, process)

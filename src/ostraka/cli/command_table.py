@@ -186,12 +186,13 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
         "move in from a running etcd, or keep a standby of another cluster",
         {
             "follow": Command(
-                "commands.admin.mirror.follow", "copy a source into a new cluster, and follow its changes"
+                "commands.admin.mirror.follow", "copy a source into a new cluster or keyspace, and follow its changes"
             ),
             "status": Command("commands.admin.mirror.status", "show the phase of a mirror, and its lag"),
             "switch": Command("commands.admin.mirror.switch", "stop the source's writes, and open the mirror"),
             "finish": Command("commands.admin.mirror.finish", "let copied leases expire, once the source is shut down"),
             "failover": Command("commands.admin.mirror.failover", "open a mirror whose source is lost"),
+            "unfence": Command("commands.admin.mirror.unfence", "let a keyspace write again that a switch has stopped"),
         },
     ),
     "recover": Command(

@@ -207,7 +207,7 @@ def add_keyspace_option(parser: argparse.ArgumentParser) -> None:
     """Add the option for a sharded keyspace, which `open_client` uses."""
     parser.add_argument(
         "--keyspace",
-        type=_keyspace,
+        type=keyspace_name,
         default="",
         metavar="NAME",
         help="use this sharded keyspace: see ostraka keyspace --help",
@@ -273,7 +273,7 @@ def lease_id(text: str) -> int:
     return found
 
 
-def _keyspace(text: str) -> str:
+def keyspace_name(text: str) -> str:
     if not text.isascii() or not text.isprintable():
         raise argparse.ArgumentTypeError(f"{text!r} is not the name of a keyspace: see ostraka keyspace list")
     return text

@@ -684,6 +684,10 @@ class CreatePlacedKeyspace(Command, frozen=True, tag=100):
     nodes: tuple[tuple[Unsigned, ...], ...]  # The nodes of each group, its preferred leader first.
 
 
+class CreateMirrorKeyspace(CreatePlacedKeyspace, frozen=True, tag=180):
+    """Create a keyspace that only a copier can fill, since its revisions are those of a source. Since version 13."""
+
+
 class SetReplicas(Command, frozen=True, tag=101):
     """Change a keyspace's number of replicas. Errors: it doesn't exist; the members have changed.
 
@@ -733,7 +737,14 @@ class SetFullNodes(Command, frozen=True, tag=105):
 
 
 PlacementCommand = (
-    CreatePlacedKeyspace | SetReplicas | BeginPlacement | EndPlacement | AddDataGroup | RemoveDataGroup | SetFullNodes
+    CreatePlacedKeyspace
+    | CreateMirrorKeyspace
+    | SetReplicas
+    | BeginPlacement
+    | EndPlacement
+    | AddDataGroup
+    | RemoveDataGroup
+    | SetFullNodes
 )
 
 

@@ -3,24 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Iterable
-from typing import Any, Final
+from collections.abc import AsyncGenerator, Container, Iterable
+from typing import Any, Final, Self
 
 import msgspec
 
 from ostraka.api import etcd
 from ostraka.api.monitoring import NODES, NodeStatus
-from ostraka.api.services import COPIER, MIRROR_STATUS, MIRROR_STEP
+from ostraka.api.services import COPIER, KEYSPACE, MIRROR_STATUS, MIRROR_STEP
 from ostraka.backup.restore import stored_pair
 from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
 from ostraka.client.connections.login import Tokens
 from ostraka.client.connections.outcomes import error_of
 from ostraka.client.kv import RANGE
 from ostraka.client.watch import WATCH, EventKind, ResponseStream
-from ostraka.database.commands import KeyValue, encode
-from ostraka.database.mirror.actions import Action
+from ostraka.database.commands import VERSION_13, KeyValue, encode
+from ostraka.database.mirror.actions import OPEN, Action, Fence, Phase
 from ostraka.database.mvcc import OPEN_END
-from ostraka.errors import Compacted, NotExecuted, NotSupported, Refused, TooLarge
+from ostraka.errors import Compacted, NotExecuted, NotSupported, OstrakaError, OutcomeUnknown, Refused, TooLarge
 
 FIRST_KEY: Final = b"\0"
 PART_BYTES: Final = 512 << 10  # Maximum size of one step, unless the mirror accepts less.
@@ -29,19 +29,51 @@ MAX_PAGE_KEYS: Final = 2000
 PAGE_BYTES: Final = 2 << 20  # A page of keys that is smaller is followed by a longer one.
 MAX_PARALLEL_CALLS: Final = 200
 MAX_UNCOPIED_BYTES: Final = 256 << 20  # Maximum size of received changes that wait for the mirror.
+MAX_FIRST_RANGES: Final = 100  # Ranges with which the mirror of a sharded keyspace begins.
 OBJECTS: Final = "the replicated objects"
 TXN: Final = "/etcdserverpb.KV/Txn"
 
 _GRPC_OVERHEAD_BYTES: Final = 512 << 10  # A server receives messages that exceed its --max-request-bytes by this much.
+_KEYSPACES: Final = "/ostraka.v1.Keyspaces"
 _ALARM: Final = "/etcdserverpb.Maintenance/Alarm"
 
 
 class Side:
-    """One of the two clusters. All methods raise OstrakaError."""
+    """A keyspace in one of the two clusters. All methods raise OstrakaError."""
 
     def __init__(self, calls: Calls) -> None:
         self.calls: Final = calls
         self.cluster = 0  # The id that all replies must have; 0: that of the first reply.
+        self.status: Any = etcd.MirrorStatus()  # The last one that was received.
+
+    @property
+    def keyspace(self) -> str:
+        """The name of the sharded keyspace, or "". At the port of a keyspace, only the status shows it."""
+        return dict(self.calls.metadata)[KEYSPACE] if self.calls.is_sharded else str(self.status.keyspace)
+
+    def in_keyspace(self, name: str) -> Self:
+        """A sharded keyspace of the same cluster. It shares the connections."""
+        side = type(self)(Calls(self.calls.endpoints, self.calls.timeout, lambda: None, self.calls.login, name))
+        side.cluster = self.cluster
+        return side
+
+    async def keyspaces(self) -> dict[str, int]:
+        """The id of each sharded keyspace of the cluster, by its name."""
+        reply = await self.read(f"{_KEYSPACES}/List", etcd.KeyspaceListRequest())
+        return {each.name: each.id for each in reply.keyspaces}
+
+    async def read_status(self) -> Any:
+        status = await self.read(MIRROR_STATUS, etcd.MirrorStatusRequest())
+        if self.keyspace and not status.keyspace:  # An earlier release ignores the name.
+            raise Refused(f"the cluster with the keyspace {self.keyspace} is too old for a mirror of it: upgrade it")
+        if self.status.keyspace_id not in (0, status.keyspace_id):
+            raise Refused(f"the keyspace {self.keyspace} was deleted and created again: start a new mirror")
+        self.status = status
+        return status
+
+    async def set_fence(self, fence: int, raised: bool) -> None:
+        step = etcd.MirrorStepRequest(copier=secrets.getrandbits(64), action=encode(Fence(fence, raised)))
+        self._checked(await self.calls.unary(MIRROR_STEP, step, repeatable=True))
 
     def _checked(self, reply: Any) -> Any:
         found = reply.header.cluster_id
@@ -72,7 +104,8 @@ class Side:
                 return reply
 
     async def lease_ids(self) -> set[int]:
-        reply = await self._read_current("/etcdserverpb.Lease/LeaseLeases", etcd.LeaseLeasesRequest())
+        read = self.read if self.keyspace else self._read_current
+        reply = await read("/etcdserverpb.Lease/LeaseLeases", etcd.LeaseLeasesRequest())
         return {each.ID for each in reply.leases}
 
     async def nodes(self) -> list[NodeStatus]:
@@ -90,6 +123,29 @@ class Source(Side):
     """The cluster that is copied: etcd, or Ostraka."""
 
     _is_etcd = False  # True once it has refused one of Ostraka's own methods.
+
+    async def read_status(self) -> Any:
+        """etcd and the first releases have an empty status."""
+        try:
+            return self.status if self._is_etcd else await super().read_status()
+        except NotSupported:
+            if self.keyspace:
+                raise
+            return self.status
+
+    async def keyspaces(self) -> dict[str, int]:
+        try:
+            return {} if self._is_etcd else await super().keyspaces()
+        except NotSupported:
+            self._is_etcd = True
+            return {}
+
+    async def has_fences(self) -> bool:
+        """True if a switch can stop one keyspace. False: there are no others, so it can stop the cluster."""
+        await self.keyspaces()
+        if not self._is_etcd and (await self.read_status()).command_version < VERSION_13:
+            raise Refused("the source is too old for a mirror in a sharded keyspace: upgrade all its nodes")
+        return not self._is_etcd
 
     async def is_etcd_3_5(self) -> bool:
         request = etcd.StatusRequest()
@@ -137,32 +193,28 @@ class Source(Side):
         request = etcd.AlarmRequest(action="ACTIVATE" if raised else "DEACTIVATE", memberID=member, alarm=kind)
         self._checked(await self.calls.unary(_ALARM, request, repeatable=True))
 
-    async def keyspaces_and_buckets(self) -> list[str]:
-        """Descriptions of the sharded keyspaces and the buckets."""
+    async def buckets(self) -> list[str]:
+        await self.keyspaces()
         if self._is_etcd:
             return []
-        try:
-            sharded = await self.read("/ostraka.v1.Keyspaces/List", etcd.KeyspaceListRequest())
-        except NotSupported:
-            self._is_etcd = True
-            return []
-        buckets = await self._read_current("/ostraka.v1.Buckets/List", etcd.BucketListRequest())
-        parts = {"sharded keyspace": sharded.keyspaces, "bucket": buckets.buckets}
-        return [f"{each.name} ({kind})" for kind, found in parts.items() for each in found]
+        return [
+            each.name
+            for each in (await self._read_current("/ostraka.v1.Buckets/List", etcd.BucketListRequest())).buckets
+        ]
 
     async def has_objects(self) -> bool | None:
         """True if it has replicated objects. None: it is an earlier release, so only a snapshot shows that."""
         if self._is_etcd:
             return False
-        try:
-            status = await self.read(MIRROR_STATUS, etcd.MirrorStatusRequest())
-        except NotSupported:
-            return None
+        status = await self.read_status()
         return status.has_objects if status.command_version else None
 
-    async def not_copied(self) -> list[str]:
-        """Descriptions of all data that a mirror does not copy."""
-        parts = await self.keyspaces_and_buckets()
+    async def not_copied(self, copied: Container[int]) -> list[str]:
+        """Descriptions of all data beside the default keyspace, except the sharded keyspaces with these ids."""
+        parts = [
+            f"{name} (sharded keyspace)" for name, number in (await self.keyspaces()).items() if number not in copied
+        ]
+        parts += [f"{name} (bucket)" for name in await self.buckets()]
         return [*parts, OBJECTS] if await self.has_objects() else parts
 
     async def watch(self, after: int) -> ResponseStream:
@@ -182,12 +234,13 @@ class Source(Side):
         stream.call.send(etcd.WatchRequest(create_request=create).SerializeToString())
         return stream
 
-    async def changes(self, stream: ResponseStream, after: int) -> AsyncGenerator[list[KeyValue]]:
-        """The changes of a watch that come after this revision, in whole revisions.
+    async def changes(self, stream: ResponseStream, after: int) -> AsyncGenerator[tuple[list[KeyValue], int]]:
+        """The changes of a watch that come after this revision, in whole revisions; and its last progress report.
 
         Raises TooLarge if a response exceeds the size of a message. etcd puts up to 1,000 revisions into one.
         """
         pairs: list[KeyValue] = []
+        progress = after
         while (message := await stream.next()) is not None:
             response = self._checked(etcd.WatchResponse.FromString(message))
             if response.canceled:
@@ -197,8 +250,10 @@ class Source(Side):
                 for each in response.events
                 if each.kv.mod_revision > after
             ]
-            if pairs and (len(pairs) >= MAX_PAGE_KEYS or not stream.has_messages):
-                yield pairs
+            if self.keyspace and not (response.events or response.created):
+                progress = response.header.revision
+            if len(pairs) >= MAX_PAGE_KEYS or not stream.has_messages:
+                yield pairs, progress
                 pairs = []
         assert stream.outcome is not None, "the stream has ended"
         kind = TooLarge if " larger than max " in stream.outcome.message else NotExecuted
@@ -210,7 +265,6 @@ class Target(Side):
 
     def __init__(self, calls: Calls) -> None:
         super().__init__(calls)
-        self.status: Any = etcd.MirrorStatus()  # The last one that was received.
         self.copier = 0
         self._number = 0  # The number of the next step.
         self._part_bytes = PART_BYTES
@@ -223,10 +277,48 @@ class Target(Side):
 
     async def read_status(self) -> Any:
         try:
-            self.status = await self.read(MIRROR_STATUS, etcd.MirrorStatusRequest())
+            return await super().read_status()
         except NotSupported as error:
             raise NotSupported(f"{error}: --endpoints must name the new Ostraka cluster") from None
-        return self.status
+
+    async def exists(self) -> bool:
+        """Read the status. False: the sharded keyspace must be created first."""
+        try:
+            await self.read_status()
+        except Refused as error:
+            if "there is no sharded keyspace" not in str(error) or not self.keyspace:
+                raise
+            return False
+        return True
+
+    async def create(self, source: Source) -> None:
+        """Create the sharded keyspace, with the layout of a sharded source as far as it suits this cluster."""
+        request = etcd.KeyspaceCreateRequest(name=self.keyspace, sharded=True, mirror=True)
+        if source.keyspace:
+            found = await source.read(f"{_KEYSPACES}/Describe", etcd.KeyspaceDescribeRequest(name=source.keyspace))
+            request.data_groups = min(found.keyspace.data_groups, max(len(await self.nodes()), 2))
+            request.replicas = found.keyspace.replicas
+            request.splits.extend([each.key for each in found.ranges[1 :: len(found.ranges) // MAX_FIRST_RANGES + 1]])
+        try:
+            await self.calls.unary(f"{_KEYSPACES}/Create", request, repeatable=True)
+        except (Refused, OutcomeUnknown):  # Another copier, or an earlier attempt, may have created it.
+            if not await self.exists():
+                raise
+        await self.read_status()
+
+    async def standby_keyspaces(self) -> tuple[list[Target], dict[str, OstrakaError]]:
+        """The sharded mirrors that belong to this mirror of a cluster, and the errors of keyspaces that may do so."""
+        status = self.status
+        if self.keyspace or not status.source or status.command_version < VERSION_13:
+            return [], {}
+        sides, errors = [self.in_keyspace(name) for name in await self.keyspaces()], {}
+        for side in sides:
+            try:
+                await side.read_status()
+            except OstrakaError as error:
+                errors[side.keyspace] = error
+        sources = (status.source,) if status.phase in OPEN else (status.source, 0)  # 0: it has had no copier yet.
+        return [each for each in sides if each.status.phase and each.status.source in sources], errors
 
     async def begin(self, action: Action) -> None:
         """Send an action as the first step of a new copier."""
@@ -239,6 +331,8 @@ class Target(Side):
         # The last step executes all parts at once, which takes many seconds for a very large revision.
         last_timeout = self.calls.timeout * (1 + len(data) // PART_BYTES)
         async with self._sending:
+            if self._number and self.status.phase == Phase.SWITCHED:  # Its copier runs until all keyspaces are open.
+                return
             if self._is_interrupted:  # The mirror might take the next step for a repetition, or for another part.
                 raise NotExecuted("an earlier step was not confirmed")
             self._is_interrupted = True

@@ -2,7 +2,9 @@
 
 Any error ends the epoch. The next one begins with the mirror's state alone, as after a crash.
 
-Evidence: tests/mirror/test_copier.py.
+A copier copies one keyspace. That of a default keyspace runs a further one for each sharded keyspace of its source.
+
+Evidence: tests/mirror/test_copier.py, test_keyspaces.py.
 """
 
 from __future__ import annotations
@@ -10,15 +12,27 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Collection, Coroutine, Iterable
 from contextlib import aclosing, closing, suppress
 from typing import Any, Final
 
+from ostraka.api import etcd
 from ostraka.backup.revisions import DEFAULT_BUMP
 from ostraka.client.connections.outcomes import is_temporary
 from ostraka.client.watch import ResponseStream
 from ostraka.database.commands import VERSION_13, KeyValue
-from ostraka.database.mirror.actions import OPEN, Append, Claim, CompactHistory, Phase, ReportLag, ReportNotCopied
+from ostraka.database.mirror.actions import (
+    CLOSED,
+    OPEN,
+    Append,
+    Claim,
+    ClaimSharded,
+    CompactHistory,
+    Loaded,
+    Phase,
+    ReportLag,
+    ReportNotCopied,
+)
 from ostraka.database.mvcc import OPEN_END
 from ostraka.errors import Compacted, Conflict, NoSpace, NotExecuted, NotSupported, OstrakaError, Refused, TooLarge
 from ostraka.mirror import snapshots
@@ -28,11 +42,14 @@ from ostraka.mirror.deletions import send_changes
 POLL_INTERVAL = 1.0  # Seconds between two reports of the lag, and at least between two reads of leases and users.
 POLL_PAUSE_FACTOR: Final = 4  # After a slow poll, the pause is this multiple of its duration.
 TAKEOVER_POLLS = 5  # Polls without a step of the present copier, after which a waiting one takes over.
+RETRY_POLLS = 10  # Polls after which a standby tries again to copy a keyspace that was refused.
+PROGRESS_INTERVAL: Final = 0.02  # Seconds between two requests for the progress of a watch that a switch waits for.
 STALL_TIMEOUT: Final = 60.0  # Seconds without a missing change, after which the watch is created again.
 COUNT_TIMEOUT: Final = 60.0  # Seconds in which a cluster must count all its keys.
 MAX_LAG_SAMPLES: Final = 3600
 RESTORE_GAP: Final = DEFAULT_BUMP // 2  # A source that is this many revisions ahead was raised by a restore.
 _EPOCH_BITS: Final = 32
+_PROGRESS: Final = etcd.WatchRequest(progress_request=etcd.WatchProgressRequest()).SerializeToString()
 
 Work = Coroutine[Any, Any, None]
 
@@ -40,13 +57,20 @@ Work = Coroutine[Any, Any, None]
 class Copier:
     """Copies a source into a mirror. All methods raise OstrakaError, and OSError for the file of a snapshot."""
 
-    def __init__(self, source: Source, target: Target, report: Callable[[str], None]) -> None:
-        """`report`: gets lines for the operator."""
+    def __init__(
+        self, source: Source, target: Target, report: Callable[[str], None], parent: Copier | None = None
+    ) -> None:
+        """`report`: gets lines for the operator. `parent`: the copier of the default keyspace, in a standby."""
+        self.parent: Final = parent
         self.source: Final = source
         self.target: Final = target
         self.report: Final = report
         self.epoch = 0  # The last epoch that this copier has claimed.
         self.changed_keys: set[bytes] | None = None  # Collects the keys of copied changes, unless it is None.
+        self.copied_keyspaces: set[int] = set()  # The source's ids of the sharded keyspaces that have a copier.
+        self._uses_fence = False  # True if a switch stops the source with a fence, in place of an alarm.
+        self._has_whole_roles = False  # False while the roles may be from an earlier release's copier.
+        self._stream: ResponseStream | None = None
         self._copied = 0  # The revision up to which `changed_keys` is complete.
         self._is_appending = False  # True while the copier does not wait for the watch.
         self._not_copied: list[str] = []  # As last reported to the operator.
@@ -57,28 +81,97 @@ class Copier:
 
     async def follow(self) -> None:
         """Follow the source until the mirror is opened. Wait while another copier works, or a cluster is down."""
-        if (await self.target.read_status()).phase in OPEN:
-            await self.require_stopped_source()
+        if not await self.prepare():  # At the start, an error more likely means a wrong endpoint.
             return
-        await self.source.read_revision()  # At the start, an error more likely means a wrong endpoint.
         while True:
             try:
-                if not await self._wait_for_turn():
+                has_turn = self.parent is not None and not self.epoch  # The parent has waited for it.
+                if not await self._wait_for_turn(0 if has_turn else TAKEOVER_POLLS):
                     return
                 await self.claim()
-                await self.copy_during(asyncio.Event().wait)
+                await self.copy_during(asyncio.Event().wait if self.target.keyspace else self._follow_keyspaces)
             except OstrakaError as error:
                 if not (is_temporary(error) or isinstance(error, Conflict | Compacted | NoSpace)):
                     raise
                 self.report(f"interrupted, and will try again: {error}")
                 await asyncio.sleep(POLL_INTERVAL)
 
-    async def require_stopped_source(self) -> None:
+    async def prepare(self) -> bool:
+        """Check that the two sides fit, and create a missing keyspace. False: the mirror is open already."""
+        source, target = self.source, self.target
+        exists = await target.exists()
+        if target.status.phase in OPEN:
+            await self._require_stopped_source()
+            return False
+        await source.read_revision()
+        if (await source.read_status()).keyspace and not target.keyspace:
+            raise Refused("only a sharded keyspace can mirror a sharded one: add --keyspace; nothing was done")
+        if target.keyspace:
+            if source.status.phase in CLOSED:
+                raise Refused("the source is a mirror itself: copy its source, or open it first; nothing was done")
+            self._uses_fence = await source.has_fences()
+            await self._check_users()
+        if not exists:
+            await target.create(source)
+        return True
+
+    async def _check_users(self) -> None:
+        """Users belong to a cluster, so the copier of a sharded keyspace does not copy them."""
+        if self.parent is not None:
+            if not self.target.status.epoch and self.parent.epoch:
+                await self.parent.copy_users(needs_whole_roles=True)
+        elif (await self.source.auth_version())[1]:
+            if not (await self.target.auth_version())[1]:
+                raise Refused(
+                    "only the source requires a login, so anyone could read the copy: first run `ostraka auth enable` "
+                    "at --endpoints; nothing was done"
+                )
+            self.report(
+                f"warning: users and roles are not copied: grant permissions with --keyspace {self.target.keyspace}"
+            )
+
+    async def source_keyspaces(self) -> dict[str, int]:
+        """The sharded keyspaces that belong into this mirror, as far as both clusters can copy them."""
+        if self.target.keyspace or self.target.status.command_version < VERSION_13:
+            return {}
+        return await self.source.keyspaces() if (await self.source.read_status()).command_version >= VERSION_13 else {}
+
+    def child(self, name: str) -> Copier:
+        """A copier of a sharded keyspace between the same clusters."""
+        source, target = self.source.in_keyspace(name), self.target.in_keyspace(name)
+        return Copier(source, target, lambda line: self.report(f"keyspace {name}: {line}"), self)
+
+    async def _follow_keyspaces(self) -> None:
+        """Keep a copier running for each sharded keyspace. The failure of one does not stop the others."""
+        tasks: dict[str, asyncio.Task[None]] = {}
+        try:
+            while True:
+                for name in [name for name, task in tasks.items() if task.done()]:
+                    tasks.pop(name).result()
+                for name, number in (await self.source_keyspaces()).items():
+                    if name not in tasks:
+                        self.copied_keyspaces.add(number)
+                        tasks[name] = asyncio.create_task(self._follow_keyspace(self.child(name), number))
+                await self.report_not_copied()
+                await asyncio.sleep(POLL_INTERVAL)
+        finally:
+            await _cancel(tasks.values())
+
+    async def _follow_keyspace(self, child: Copier, number: int) -> None:
+        try:
+            await child.follow()
+        except OstrakaError as error:
+            self.copied_keyspaces.discard(number)
+            child.report(f"warning: it is not copied, and the standby keeps its last state: {error}")
+        await asyncio.sleep(RETRY_POLLS * POLL_INTERVAL)
+
+    async def _require_stopped_source(self) -> None:
         """Raise Refused unless the open mirror has replaced this source. A source that is shut down can't be asked."""
         self.source.cluster = self.target.status.source
         try:
             await self.source.read_revision()
-            is_stopped = await self.source.alarms()
+            await self._require_same_keyspace()
+            is_stopped = await self.source.alarms() or self.source.status.fences
         except OstrakaError as error:
             if not is_temporary(error):
                 raise Refused(f"the cluster at --endpoints accepts writes, and copies no source: {error}") from None
@@ -87,12 +180,19 @@ class Copier:
         if not is_stopped:
             raise Refused("the mirror is open already, and it and the source both accept writes: shut one of them down")
 
-    async def _wait_for_turn(self) -> bool:
-        """Wait until no other copier makes steps. False: the mirror is open."""
+    async def _require_same_keyspace(self) -> None:
+        status = self.target.status
+        if (await self.source.read_status()).keyspace_id != status.source_keyspace and status.epoch:
+            raise Refused(
+                "this is the mirror of another keyspace, or of an earlier one with this name: check --from-keyspace"
+            )
+
+    async def _wait_for_turn(self, polls: int) -> bool:
+        """Wait until no other copier has made a step for this number of polls. False: the mirror is open."""
         last, silent = None, 0
         while (status := await self.target.read_status()).phase not in OPEN:
             silent = silent + 1 if last == (status.epoch, status.number) else 0
-            if status.copier in (0, self.target.copier) or silent >= TAKEOVER_POLLS:
+            if status.copier in (0, self.target.copier) or silent >= polls:
                 return True
             if last is None:
                 self.report("waiting until no other `ostraka mirror` command works on this mirror")
@@ -108,23 +208,35 @@ class Copier:
             await source.auth_version()
         except NotSupported as error:
             raise NotSupported(f"{error}: the source must be etcd 3.5 or later, or Ostraka") from None
-        if source.cluster == target.cluster:
+        await self._require_same_keyspace()
+        if source.cluster == target.cluster and not target.keyspace:
             raise Refused(
-                "the source and the mirror have the same cluster id: check the endpoints, or start the mirror with "
-                "another --initial-cluster-token; nothing was done"
+                "the source and the mirror have the same cluster id: check the endpoints, add --keyspace, or start the "
+                "mirror with another --initial-cluster-token; nothing was done"
             )
         epoch = target.status.epoch + 1
-        await target.begin(Claim(source.cluster, epoch))
+        await self.begin_epoch(epoch)
         self.epoch = epoch
+        if self._uses_fence:
+            await self.resume_source(self.alarm - 1)  # This shows early if the source refuses fences, as PBFT does.
         await self._clear_old_alarms()
+
+    async def begin_epoch(self, epoch: int) -> None:
+        cluster, keyspace = self.source.cluster, self.source.status.keyspace_id
+        await self.target.begin(
+            ClaimSharded(cluster, epoch, False, keyspace) if self.target.keyspace else Claim(cluster, epoch)
+        )
 
     @property
     def alarm(self) -> int:
-        """The member id of the alarm with which this epoch may stop the source."""
+        """The id of the fence, or the member id of the alarm, with which this epoch may stop the source."""
         return int(self.target.status.first_copier >> _EPOCH_BITS << _EPOCH_BITS) + self.epoch
 
     async def stop_source(self) -> None:
-        """Raise the alarms of this epoch."""
+        """Raise the fence or the alarms of this epoch."""
+        if self._uses_fence:
+            await self.source.set_fence(self.alarm, True)
+            return
         # In etcd 3.5, the first alarm of a kind replaces the rules of the other kind. So a put beyond the quota would
         # let deletions pass again, unless NOSPACE is raised already.
         if await self.source.is_etcd_3_5():
@@ -132,12 +244,20 @@ class Copier:
         await self.source.set_alarm(self.alarm, True)
 
     async def resume_source(self, alarm: int) -> None:
-        """Clear the alarms with this member id. Their epoch must have ended."""
+        """Clear the fence or the alarms with this id. Their epoch must have ended."""
+        if self._uses_fence:
+            await self.source.set_fence(alarm, False)
+            return
         for kind in ("NOSPACE", "CORRUPT"):
             await self.source.set_alarm(alarm, False, kind)
 
+    async def stops(self, kind: str = "CORRUPT") -> set[int]:
+        """The ids of the source's alarms of this kind, and of its fences, as far as they concern this copier."""
+        alarms = await self.source.alarms(kind) if self.parent is None else set()
+        return alarms.union((await self.source.read_status()).fences if self._uses_fence else ())
+
     async def _clear_old_alarms(self) -> None:
-        alarms = await self.source.alarms("NONE")
+        alarms = await self.stops("NONE")
         for alarm in [each for each in sorted(alarms) if self.alarm - self.epoch < each < self.alarm]:
             await self.resume_source(alarm)
             self.report("a switch was not completed: the source accepts writes again")
@@ -151,9 +271,13 @@ class Copier:
                 f"all keys. {advice}"
             )
 
+    async def not_copied(self) -> list[str]:
+        """Descriptions of the data that a switch would stop, and leave behind."""
+        return [] if self.target.keyspace else await self.source.not_copied(self.copied_keyspaces)
+
     async def report_not_copied(self) -> None:
         """Tell the operator and the mirror about the source's other data, if that has changed."""
-        parts, status = await self.source.not_copied(), self.target.status
+        parts, status = await self.not_copied(), self.target.status
         if parts and parts != self._not_copied:
             self.report(f"warning: this data is not copied: {', '.join(parts)}")
         self._not_copied = parts
@@ -162,7 +286,7 @@ class Copier:
 
     async def copy_during(self, work: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         """Copy in the claimed epoch. Start `work` when the mirror is loaded, and end with it."""
-        await _until_first(self._copy(work), _poll(self._sample_source), self._report_lag())
+        await until_first(self._copy(work), _poll(self._sample_source), self._report_lag())
 
     async def _copy(self, work: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         source, target = self.source, self.target
@@ -173,26 +297,27 @@ class Copier:
             if loads:
                 self.report("loading a snapshot of the source")
                 await snapshots.load(await snapshots.download(source), target)
+                self._has_whole_roles = True
             if target.revision < after:
                 raise NotExecuted("the snapshot came from a member that lags behind")
             await self._copy_compaction()  # A full mirror needs it before it can accept changes.
-            await self.report_not_copied()
-            self._copied = target.revision
+            self._advance(target.revision)
             polls = (
                 self.copy_leases,
                 self.copy_users,
                 self._copy_compaction,
                 self._clear_old_alarms,
-                self.report_not_copied,
+                self._request_progress,
             )
-            await _until_first(work(), self._copy_changes(stream), self._detect_stall(), *map(_poll, polls))
+            await until_first(work(), self._copy_changes(stream), self._detect_stall(), *map(_poll, polls))
 
     async def _needs_snapshot(self) -> bool:
         """True if the source lacks the next changes. Raises Refused if it had other keys at the mirror's revision."""
         source, target = self.source, self.target
         ahead = await source.read_revision() - target.revision
         # To the keys, a restore looks like deletions and a compaction. Copying it would destroy their last copy.
-        if ahead < 0 or (ahead >= RESTORE_GAP and target.status.phase != Phase.LOADING):
+        has_nothing = target.status.phase == Phase.LOADING or (target.keyspace and not target.status.last_key)
+        if ahead < 0 or (ahead >= RESTORE_GAP and not has_nothing):
             raise snapshots.other_history()
         if target.status.phase == Phase.LOADING or await source.is_compacted(target.revision):
             return True
@@ -206,10 +331,14 @@ class Copier:
 
     async def _copy_changes(self, stream: ResponseStream) -> None:
         while True:
+            self._stream = stream
             with closing(stream), suppress(TooLarge):
                 async with aclosing(self.source.changes(stream, self._copied)) as changes:
-                    async for pairs in changes:
+                    async for pairs, progress in changes:
                         await self._without_watch(self._append(pairs))
+                        if progress > self._copied:
+                            await self.target.send(Loaded(progress, 0))
+                            self._advance(progress)
             await self._without_watch(self._append_from_snapshot())
             stream = await self.source.watch(self._copied)
 
@@ -236,15 +365,26 @@ class Copier:
             await send_changes(self.target, Append(batch))
             if self.changed_keys is not None:
                 self.changed_keys.update(pair.key for pair in batch)
-            self._copied = batch[-1].mod_revision
-            self._has_copied.set()
+            self._advance(batch[-1].mod_revision)
+
+    def _advance(self, revision: int) -> None:
+        self._copied = revision
+        self._has_copied.set()
+
+    async def _request_progress(self) -> None:
+        """A sharded source has revisions without changes. Only its watch can tell them from missing ones."""
+        if self.source.keyspace and self._stream is not None and not self._is_appending:
+            self._stream.call.send(_PROGRESS)
 
     async def catch_up(self) -> int:
         """Wait until the mirror has the source's present revision, and return that."""
         revision = await self.source.read_revision()
         while self._copied < revision:
             self._has_copied.clear()
-            await self._has_copied.wait()
+            await self._request_progress()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(PROGRESS_INTERVAL):
+                    await self._has_copied.wait()
         return revision
 
     async def _detect_stall(self) -> None:
@@ -266,15 +406,18 @@ class Copier:
             async with self._copying_leases:
                 await snapshots.send_leases(self.target, await self.source.ttls(leases), [])
 
-    async def copy_users(self) -> None:
+    async def copy_users(self, needs_whole_roles: bool = False) -> None:
         """Copy users and roles if they have changed. Only a snapshot has the hashes of passwords."""
+        if self.target.keyspace:
+            return
         async with self._copying_users:
             ours, theirs = await self.target.auth_version(), await self.source.auth_version()
             if theirs < ours:
                 raise snapshots.other_history()
-            if theirs > ours:
+            if theirs > ours or (needs_whole_roles and ours[0] > 1 and not self._has_whole_roles):
                 self.report("users or roles have changed: reading them from a snapshot")
-                await self.target.send((await snapshots.download(self.source)).users())
+                await self.target.send((await snapshots.download(self.source)).whole_users())
+                self._has_whole_roles = True
 
     async def _copy_compaction(self) -> None:
         """Find the source's compact revision by bisection, since no cheap call returns it."""
@@ -314,12 +457,16 @@ async def _poll(work: Callable[[], Work]) -> None:
         await asyncio.sleep(max(POLL_INTERVAL, POLL_PAUSE_FACTOR * (time.monotonic() - began)))
 
 
-async def _until_first(*works: Work) -> None:
+async def until_first(*works: Work) -> None:
     """Run all until the first one ends, and raise its error."""
     tasks = [asyncio.create_task(work) for work in works]
     try:
         await next(iter(asyncio.as_completed(tasks)))
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await _cancel(tasks)
+
+
+async def _cancel(tasks: Collection[asyncio.Task[None]]) -> None:
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)

@@ -51,6 +51,11 @@ class Losses:
                 f"warning: only the source accepts requests of over {self._max_request_bytes} bytes: if clients send "
                 "any, raise the mirror's --max-request-bytes"
             )
+        mirrors, _ = await self._copier.target.standby_keyspaces()
+        if deleted := sorted({each.keyspace for each in mirrors}.difference(await source.keyspaces())):
+            self._found_at_start.append(
+                f"the source has deleted {', '.join(deleted)}: in the mirror, too, run `ostraka keyspace delete`"
+            )
         if await source.has_objects() is None and (await snapshots.download(source)).has_objects():
             self._found_at_start.append(_left_behind([OBJECTS]))
 
@@ -66,7 +71,7 @@ class Losses:
     async def check(self) -> None:
         """Raise Refused with all losses so far, unless the switch is forced."""
         found = [*self._found_at_start]
-        if parts := await self._copier.source.not_copied():
+        if parts := await self._copier.not_copied():
             found.append(_left_behind(parts))
         if self._too_large:
             key, size = max(self._too_large.items(), key=lambda each: each[1])

@@ -5,13 +5,17 @@ from __future__ import annotations
 import asyncio
 import tempfile
 from collections.abc import Iterable, Iterator
-from itertools import chain, islice
+from heapq import merge
+from itertools import chain, islice, repeat
+from math import ceil
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
 from ostraka.backup.bbolt import BboltFile
 from ostraka.backup.contents import changes, lease_ttls, newest_pairs
-from ostraka.backup.own_buckets import OBJECTS
+from ostraka.backup.own_buckets import OBJECTS, with_keyspace_permissions
 from ostraka.backup.restore import stored_pair
 from ostraka.backup.users import read_users
 from ostraka.client.backup import download_backup
@@ -63,6 +67,11 @@ class SourceSnapshot:
         auth, roles, users = [list(self._file.rows(name)) for name in (b"auth", b"authRoles", b"authUsers")]
         return SetUsers(*read_users(self._file, auth, roles, users))
 
+    def whole_users(self) -> SetUsers:
+        """The same, with the permissions for sharded keyspaces."""
+        users = self.users()
+        return replace(users, roles=with_keyspace_permissions(self._file, users.roles))
+
     def keys_at(self, revision: int) -> dict[bytes, tuple[int, int | None]]:
         """The keys that are known to have existed at this revision, which may be compacted.
 
@@ -86,6 +95,7 @@ async def download(source: Source) -> SourceSnapshot:
         await download_backup(source.calls, file)
         file.flush()
         await source.read_revision()  # A snapshot has no cluster id, so check that the source is still the same.
+        await source.read_status()
         return SourceSnapshot(BboltFile(Path(f"/dev/fd/{file.fileno()}")))
 
 
@@ -93,13 +103,31 @@ async def load(snapshot: SourceSnapshot, target: Target) -> None:
     """Bring the mirror to the snapshot's state."""
     present = target.revision
     deleted = await _deleted_keys(snapshot, target) if present > 1 else []
-    await target.send(snapshot.users())  # First, since they protect the keys.
+    if target.keyspace:  # Its nodes check the phase before a read, so the phase must change before the keys.
+        await target.send(Load([], 0))
+    else:
+        await target.send(snapshot.whole_users())  # First, since they protect the keys.
     await send_leases(target, snapshot.ttls(), [])
-    # The true revisions of these deletions are compacted. So no client can read that they have another one here.
-    deletions = [KeyValue(key, 0, present + 1, 0, b"") for key in deleted]
-    for part in batches(chain(deletions, await snapshot.pairs_after(present))):
+    later = await snapshot.pairs_after(present)
+    for part in batches(_with_deletions(later, deleted, present + 1, snapshot.compact_revision)):
         await send_changes(target, Load(part, snapshot.compact_revision))
     await target.send(Loaded(snapshot.revision, snapshot.compact_revision))
+
+
+def _with_deletions(pairs: Iterable[KeyValue], deleted: list[bytes], first: int, compacted: int) -> Iterator[KeyValue]:
+    """Add deletions whose true revisions are compacted. So no client can read that they have other ones here.
+
+    They are spread over the compacted revisions from `first` on, since one large revision would stall the members.
+    """
+    together = max(BATCH_CHANGES, ceil(len(deleted) / max(compacted - first, 1)))
+    deletions = (KeyValue(key, 0, first + place // together, 0, b"") for place, key in enumerate(deleted))
+    waiting = set(deleted)
+    for pair, is_added in merge(
+        zip(deletions, repeat(True)), zip(pairs, repeat(False)), key=lambda each: each[0].mod_revision
+    ):
+        if not is_added or pair.key in waiting:  # Otherwise a later version has replaced the key already.
+            yield pair
+        waiting.discard(pair.key)
 
 
 async def _deleted_keys(snapshot: SourceSnapshot, target: Target) -> list[bytes]:

@@ -2,31 +2,28 @@
 
 The source's alarm is cleared only when this epoch can no longer open the mirror. So the two never both accept writes.
 
-Evidence: tests/mirror/test_copier.py, test_losses.py.
+A standby opens its default keyspace first, when all keyspaces are stopped and equal. From then on, the source's alarm
+stays, and stops all its keyspaces. So an interrupted switch is undone as a whole, or can only be completed.
+
+Evidence: tests/mirror/test_copier.py, test_keyspaces.py, test_losses.py.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable
-from itertools import zip_longest
-from typing import Any, Final
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
 
-from ostraka.api import etcd
 from ostraka.api.monitoring import Health
-from ostraka.database.mirror.actions import OPEN, Claim, Switch
-from ostraka.errors import Compacted, NotExecuted, NotSupported, OstrakaError, OutcomeUnknown, Refused
-from ostraka.mirror.clusters import TXN
-from ostraka.mirror.copier import Copier
-from ostraka.mirror.losses import Losses
+from ostraka.database.mirror.actions import CLOSED, OPEN, Switch
+from ostraka.errors import NotExecuted, NotSupported, OstrakaError, OutcomeUnknown
+from ostraka.mirror.comparison import Comparison
+from ostraka.mirror.copier import Copier, until_first
 
-KEYS_PER_READ: Final = 100  # Changed keys that one transaction reads, unless a cluster refuses that.
-FEW_KEYS: Final = 200  # Number of changed keys that may be left for the pause.
-MAX_ROUNDS: Final = 10  # Maximum number of comparisons of changed keys before the pause.
+T = TypeVar("T")
+
 NODES_INTERVAL: Final = 0.02  # Seconds between two reads of the source's nodes.
-
-_TIME_TO_LIVE: Final = "/etcdserverpb.Lease/LeaseTimeToLive"
 
 
 class Switchover:
@@ -38,54 +35,81 @@ class Switchover:
         self._source: Final = copier.source
         self._target: Final = copier.target
         self._max_pause: Final = max_pause
-        self._losses: Final = Losses(copier, force)
+        self._force: Final = force
+        self._claimed: Final[list[Copier]] = []  # The copiers of the keyspaces to open, the default one first.
         self._awaited: list[str] = []  # The names of the source's nodes for which the switch waits.
         self._stopped_at: float | None = None  # When the alarm was sent.
 
     async def run(self) -> None:
         """Switch, unless the mirror is open. Raises NotExecuted, or OutcomeUnknown if the source may stay stopped."""
         copier = self._copier
-        if (await self._target.read_status()).phase in OPEN:
-            await copier.require_stopped_source()
+        is_closed = await copier.prepare()
+        if not is_closed and not await self._unopened():
             return
         try:
-            await copier.claim()
-            await copier.copy_during(self._switch)
+            if is_closed:
+                await self._claim(copier)
+                await copier.copy_during(self._switch_all)
+            else:
+                await self._switch_all()
         except BaseException as error:
-            if self._stopped_at is None or await self._undo():
+            if self._stopped_at is None or await self._undo(error):
                 if isinstance(error, OstrakaError):
                     # It says nothing about the source, which another switch may have stopped.
                     raise NotExecuted(f"this switch was not made: {error}") from None
                 raise
-        assert self._stopped_at is not None, "the mirror is opened only after the alarm"
-        copier.report(f"writes were stopped for {time.monotonic() - self._stopped_at:.2f} s")
+        if self._stopped_at is not None:
+            copier.report(f"writes were stopped for {time.monotonic() - self._stopped_at:.2f} s")
+
+    async def _unopened(self) -> list[str]:
+        """The keyspaces that an interrupted switch has left closed."""
+        mirrors, errors = await self._target.standby_keyspaces()
+        return [*errors, *[each.keyspace for each in mirrors if each.status.phase in CLOSED]]
+
+    async def _claim(self, copier: Copier) -> None:
+        await copier.claim()
+        self._claimed.append(copier)
+
+    async def _switch_all(self) -> None:
+        """Start the copiers of a standby's sharded keyspaces, and switch."""
+        keyspaces = await self._copier.source_keyspaces()
+        self._copier.copied_keyspaces = set(keyspaces.values())
+        for name in keyspaces if self._claimed else sorted(keyspaces.keys() & await self._unopened()):
+            child = self._copier.child(name)
+            if await _named(child, child.prepare()):
+                await _named(child, self._claim(child))
+        children = [_named(each, each.copy_during(asyncio.Event().wait)) for each in self._claimed if each.parent]
+        await until_first(self._switch(), *children)
 
     async def _switch(self) -> None:
-        copier = self._copier
-        await self._require_no_other_alarm()
+        copier, claimed = self._copier, self._claimed
+        stops_cluster = copier in claimed and not self._target.keyspace
+        comparisons = {each: Comparison(each, self._force) for each in claimed}
         await copier.warn_of_unprotected_users("Let only trusted clients reach it, and shut it down after the switch")
-        await self._losses.begin()
-        await copier.catch_up()
-        copier.report("comparing all keys, while the source accepts writes")
-        copier.changed_keys = set()
-        copier.report(f"{await self._compare_all():,} keys are equal")
-        await copier.copy_leases(reads_all=True)
-        await copier.copy_users()
-        for _ in range(MAX_ROUNDS):
-            await copier.catch_up()
-            if await self._compare_changed() <= FEW_KEYS:
-                break
-        await self._losses.check()
+        for compare in (Comparison.of_all, Comparison.of_recent):
+            for each in claimed:
+                await _named(each, compare(comparisons[each]))
         try:
             async with asyncio.timeout(self._max_pause):
-                await self._wait_for_nodes(lambda health: health.max_request_bytes > 0)
+                if stops_cluster:
+                    await self._wait_for_nodes(lambda health: health.max_request_bytes > 0)
             users = await self._target.auth_version()
             copier.report("stopping the source's writes")
             self._stopped_at = time.monotonic()
             async with asyncio.timeout(self._max_pause):
-                await copier.stop_source()
-                await self._wait_for_nodes(lambda health: f"{copier.alarm:x}" in health.fenced_by)
-                await self._target.send(Switch(await self._compare_stopped(users)))
+                for each in claimed:
+                    await each.stop_source()
+                if stops_cluster:
+                    await self._wait_for_nodes(lambda health: f"{copier.alarm:x}" in health.fenced_by)
+                switches = [
+                    (each.target, Switch(await _named(each, comparisons[each].of_stopped()))) for each in claimed
+                ]
+                if stops_cluster:
+                    await self._check_cluster(users)
+                for target, switch in switches[:1]:
+                    await target.send(switch)
+            for target, switch in switches[1:]:  # There is no way back, so no time limit either.
+                await target.send(switch)
         except TimeoutError:
             if self._awaited:
                 raise _unfenced(self._awaited) from None
@@ -96,7 +120,7 @@ class Switchover:
 
     async def _wait_for_nodes(self, is_ready: Callable[[Health], bool]) -> None:
         """Wait for all nodes of the source, if it has data that they can write without the default group."""
-        while await self._source.keyspaces_and_buckets():
+        while await self._source.keyspaces() or await self._source.buckets():
             try:
                 nodes = await self._source.nodes()
             except NotSupported:
@@ -106,97 +130,49 @@ class Switchover:
                 return
             await asyncio.sleep(NODES_INTERVAL)
 
-    async def _compare_stopped(self, users: tuple[int, bool]) -> int:
-        """Copy and compare the last changes. Returns the final revision. `users`: the auth version before the alarm."""
-        source, target = self._source, self._target
-        revision = await self._copier.catch_up()
-        await self._compare_changed()
-        await self._losses.check()
-        await self._copier.report_not_copied()
-        leases = await source.lease_ids()
-        while (ours := await target.lease_ids()) != leases:
-            await self._require_no_keys(ours - leases)
-            await self._copier.copy_leases()
-        if await source.auth_version() != users:  # The mirror may have the change, but anyone may have made it.
+    async def _check_cluster(self, users: tuple[int, bool]) -> None:
+        """`users`: the auth version before the alarm."""
+        if await self._source.auth_version() != users:  # The mirror may have the change, but anyone may have made it.
             raise NotExecuted("users or roles were changed meanwhile: check them, and repeat it")
-        if not await self._require_no_other_alarm() or await source.read_revision() != revision:
-            raise NotExecuted("the alarm that stops the source's writes was cleared meanwhile: repeat it")
-        return revision
+        fences = (await self._source.read_status()).fences  # A default keyspace that has moved out stays stopped.
+        for fence in sorted({*fences} ^ {*self._target.status.fences}):
+            await self._target.set_fence(fence, fence in fences)
 
-    async def _require_no_keys(self, ended: set[int]) -> None:
-        """Raise Refused if one of these leases has a key. The source keeps it, but the mirror would delete it."""
-        for lease in sorted(ended):
-            reply = await self._target.read(_TIME_TO_LIVE, etcd.LeaseTimeToLiveRequest(ID=lease, keys=True))
-            if reply.keys:
-                raise Refused(
-                    f"the key {reply.keys[0]!r} has a lease that the source has lost: delete the key there, or put it "
-                    "again"
-                )
-
-    async def _require_no_other_alarm(self) -> bool:
-        """Returns True if this switch's own alarm is raised."""
-        alarms = await self._source.alarms()
-        if alarms - {self._copier.alarm}:
-            raise Refused(
-                "the source already has an alarm CORRUPT, so it is damaged, or was switched to another mirror: see "
-                "`etcdctl alarm list`"
-            )
-        return bool(alarms)
-
-    async def _undo(self) -> bool:
+    async def _undo(self, cause: BaseException) -> bool:
         """Let the source accept writes again. False: the mirror was opened after all."""
-        copier, target = self._copier, self._target
         try:
-            status = await target.read_status()
-            if status.phase not in OPEN and status.epoch == copier.epoch:
-                await target.begin(Claim(status.source, status.epoch + 1))  # A `Switch` may still be on its way.
-            if status.phase in OPEN:
-                return False
-            await copier.resume_source(copier.alarm)
+            for copier in self._claimed:
+                status = await copier.target.read_status()
+                if status.phase in OPEN:
+                    continue
+                if self._target.status.phase in OPEN:
+                    break
+                if status.epoch == copier.epoch:
+                    await copier.begin_epoch(status.epoch + 1)  # A `Switch` may still be on its way.
+                await copier.resume_source(copier.alarm)
         except OstrakaError as error:
             raise OutcomeUnknown(
                 f"the switch was interrupted, and the source may still refuse writes: {error}. When both clusters "
                 "answer, repeat the switch, or let `ostraka mirror follow` undo it. If the mirror is lost, shut it "
-                "down, and run `etcdctl alarm disarm` on the source"
+                "down, and run `etcdctl alarm disarm` or `ostraka mirror unfence` on the source"
             ) from None
-        return True
+        closed = [each.target.keyspace for each in self._claimed if each.target.status.phase not in OPEN]
+        if closed and self._target.status.phase in OPEN:
+            raise OutcomeUnknown(
+                f"the source is stopped for good, but {', '.join(closed)} may still be closed: repeat the switch. "
+                f"It was interrupted by: {cause!r}"
+            ) from None
+        return bool(closed)
 
-    async def _compare_all(self) -> int:
-        """Compare all keys, and return their number."""
-        count = 0
-        async for start, end, page in self._target.pages():
-            while True:
-                try:
-                    theirs = await self._source.range(start, range_end=end, revision=page.header.revision)
-                    break
-                except Compacted:
-                    await self._copier.catch_up()
-                    page = await self._target.range(start, range_end=end)
-            _require_equal(theirs.kvs, page.kvs)
-            self._losses.measure(page.kvs)
-            count += len(page.kvs)
-        return count
 
-    async def _compare_changed(self) -> int:
-        """Compare the keys that have changed since the last comparison began, and return their number."""
-        keys, self._copier.changed_keys = sorted(self._copier.changed_keys or ()), set()
-        done, size = 0, KEYS_PER_READ
-        while done < len(keys):
-            reads = [etcd.RangeRequest(key=key, revision=self._target.revision) for key in keys[done : done + size]]
-            request = etcd.TxnRequest(success=[etcd.RequestOp(request_range=each) for each in reads])
-            try:
-                theirs, ours = await asyncio.gather(self._source.read(TXN, request), self._target.read(TXN, request))
-            except Compacted:
-                await self._copier.catch_up()
-            except Refused:
-                if not (size := size // 2):
-                    raise
-            else:
-                for read, one, other in zip(reads, theirs.responses, ours.responses, strict=True):
-                    _require_equal(one.response_range.kvs, other.response_range.kvs)
-                    self._losses.measure(other.response_range.kvs, [read.key])
-                done += len(reads)
-        return len(keys)
+async def _named(copier: Copier, work: Awaitable[T]) -> T:
+    """Do the work of a copier. In a standby, its errors name the keyspace."""
+    try:
+        return await work
+    except OstrakaError as error:
+        if copier.parent is None:
+            raise
+        raise NotExecuted(f"keyspace {copier.target.keyspace}: {error}") from None
 
 
 def _unfenced(nodes: list[str]) -> NotExecuted:
@@ -204,10 +180,3 @@ def _unfenced(nodes: list[str]) -> NotExecuted:
         f"these nodes of the source might go on writing to sharded keyspaces or buckets: {', '.join(nodes)}. Start "
         "them with this version of Ostraka, or remove them from their cluster. If they are only slow, raise --max-pause"
     )
-
-
-def _require_equal(theirs: Iterable[Any], ours: Iterable[Any]) -> None:
-    for one, other in zip_longest(theirs, ours):
-        if one != other:
-            key = min(each.key for each in (one, other) if each is not None)
-            raise Refused(f"the key {key!r} differs between the source and the mirror: start a new mirror")

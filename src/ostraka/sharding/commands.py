@@ -28,6 +28,7 @@ from ostraka.database.commands import (
     LeaseId,
     LeaseRenewed,
     MarkTime,
+    MirrorStep,
     Put,
     Range,
     Reply,
@@ -40,6 +41,7 @@ from ostraka.database.commands import (
     TxnDone,
     Unsigned,
 )
+from ostraka.database.mirror.actions import MirrorState
 from ostraka.model.ids import ClusterTime, Count, GroupId, Index
 
 Timestamp = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
@@ -92,6 +94,7 @@ class Leased(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     value: bytes | None
     lease: LeaseId
+    copied: tuple[int, int, int] | None = None  # In a mirror: the source's create revision, mod revision and version.
 
 
 Value = bytes | Leased | None
@@ -163,6 +166,17 @@ class SessionRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     user: str = ""
 
 
+class CopiedChanges(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The step of a copier that a transaction carries out: see `mirroring`. Since command version 13."""
+
+    copier: Unsigned
+    number: Unsigned
+    first: Timestamp  # The revision of its first change, which becomes its commit timestamp.
+    last: Timestamp
+    last_key: bytes  # The key of its last put, if it has one.
+    snapshot_compacted: Timestamp | None  # The compact revision of their snapshot. None: they come from a watch.
+
+
 class Terms(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The conditions and effects of a transaction in the ledger's leases and sessions: see `leases`."""
 
@@ -174,6 +188,7 @@ class Terms(msgspec.Struct, frozen=True, array_like=True, gc=False):
     result: Response | Failure | None = None  # The session stores this as its reply, with the commit timestamp.
     sizes: tuple[tuple[LeaseId, int], ...] = ()  # The size of the keys that each lease gets. It must have room.
     spans: dict[LeaseId, Spans] | None = None  # The spans of these keys. None below command version 13.
+    copied: CopiedChanges | None = None  # This step must be the next one. Then the leases in `sizes` need no room.
 
 
 class DecideOnTerms(Decide, frozen=True, tag=15):
@@ -329,6 +344,12 @@ class RaiseClock(Command, frozen=True, tag=90):
     """Set the clock to this timestamp, if that is later. Reply: `Outcome` with the clock. Since version 12."""
 
     timestamp: Timestamp
+
+
+class MirrorCompacted(Command, frozen=True, tag=181):
+    """Record that all groups of a mirror are compacted at this revision. Reply: `Done`. Since command version 13."""
+
+    revision: Timestamp
 
 
 class RequirePermissions(Command, frozen=True, tag=9):
@@ -755,6 +776,27 @@ class ReadRequest(msgspec.Struct, frozen=True, gc=False):
     first_start: Timestamp
 
 
+class ReadMirrorProgress(msgspec.Struct, frozen=True, gc=False):
+    """Read the ledger's state as a mirror, and as a source. Answer: `MirrorProgress`. Since command version 13."""
+
+
+class MirrorProgress(msgspec.Struct, frozen=True):
+    """The answer to `ReadMirrorProgress`. mirror.proto explains the fields."""
+
+    state: MirrorState
+    revision: Timestamp
+    fences: list[int]
+    source_keyspace: int
+    compact_revision: Timestamp
+    must_compact: bool  # True if some groups may not have this compaction yet.
+
+
+class ReadActionPart(msgspec.Struct, frozen=True, gc=False):
+    """Read the part of an incomplete action that a copier's step has stored. Answer: its bytes, or None."""
+
+    number: int
+
+
 class ReadLeases(msgspec.Struct, frozen=True, gc=False):
     """Look up these leases in the ledger; None: all, by deadline. Answer: the `LeaseState` of each by its id."""
 
@@ -1010,7 +1052,7 @@ _PermissionCommand = RequirePermissions | DecideIfPermitted
 _RangeCommand = AddGroup | RetireGroup | Split | Merge | BeginMove | EndMove
 _RegistryCommand = DecideOnTerms | RenewLeases | ExpireLeases | CorrectLeaseSize | DecideBatchWithSpans | BeginSession
 _DecisionCommand = _RegistryCommand | Decide | DecideBatch | PrepareAndDecide | Abort | AbortRequest
-_ClockCommand = RaiseClock | MarkTime | FindTime | PauseCommits | HoldHistory
+_ClockCommand = RaiseClock | MirrorStep | MirrorCompacted | MarkTime | FindTime | PauseCommits | HoldHistory
 _LedgerCommand = _DecisionCommand | Sweep | Floored | _ClockCommand | _RangeCommand | _PermissionCommand
 _LockCommand = (
     Prepare | LockFirst | PrepareBatch | Execute | ExecuteIfSmall | ExecuteWithinLimits | Reserve | ReserveKeys

@@ -13,8 +13,8 @@ from ostraka.sharding.routing import parts_by_owner, pieces_of
 
 MAX_LISTED_KEYS = 200
 """A transaction that deletes more keys names their ranges instead, and the groups remove them in steps."""
-SUBS_PER_PIECE: Final = 400_000
-"""The numbers of changes that each piece of a deleted range gets. A request may delete fewer keys than this."""
+DELETION_SUBS: Final = 4_000_000_000
+"""The numbers of changes that the pieces of deleted ranges share equally. No request deletes more than a share."""
 MAX_PIECES: Final = 10_000
 
 
@@ -56,6 +56,7 @@ def _deletions_by_owner(footprint: Footprint, snapshot: Snapshot) -> dict[GroupI
     if len(pieces) > MAX_PIECES:
         raise Refused(f"the request deletes more than {MAX_PIECES} ranges: divide it; nothing was done")
     found: dict[GroupId, list[DeletedRange]] = {}
+    subs = DELETION_SUBS // max(len(pieces), 1)
     for place, (group, keys, lease) in enumerate(pieces):
-        found.setdefault(group, []).append(DeletedRange(keys, lease, len(footprint.writes) + place * SUBS_PER_PIECE))
+        found.setdefault(group, []).append(DeletedRange(keys, lease, len(footprint.writes) + place * subs))
     return found

@@ -38,6 +38,8 @@ ANSWER_TYPES: Final[dict[type, Any]] = {
     c.ReadLastCommit: tuple[c.TxnId | None, int | None],
     c.ReadProgress: c.Progress,
     c.ReadSize: int,
+    c.ReadMirrorProgress: c.MirrorProgress,
+    c.ReadActionPart: bytes | None,
 }
 """Each query that a work may `Ask`, except `ReadClock`, and the type of its answer. Its place here is its number."""
 

@@ -23,6 +23,7 @@ from ostraka.database.commands import (
     AddDataGroup,
     Code,
     CreateKeyspace,
+    CreateMirrorKeyspace,
     CreatePlacedKeyspace,
     DeleteClosedKeyspace,
     DeleteKeyspace,
@@ -44,6 +45,8 @@ MAX_SPLITS: Final = 1000
 """Maximum number of split keys of a new keyspace. Each snapshot of a ledger lists all ranges."""
 REVISION_GAP: Final = 1000
 """The revisions that are skipped after a deleted keyspace's last one, since its clean-up may still use a few."""
+MIRRORED: Final = -1
+"""The first revision of a keyspace that was created as a mirror. It gets the revisions of its source."""
 
 _LAST_IDS: Final = b"zj"
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -62,7 +65,7 @@ def exists(table: Table, name: str) -> bool:
 
 
 def first_revision(table: Table, name: str) -> int:
-    """A revision above all revisions of the deleted keyspaces with this name; 0: there were none."""
+    """A revision above all revisions of the deleted keyspaces with this name; 0: there were none. Or `MIRRORED`."""
     return int(table.get(_LAST_IDS + name.encode()) or 0)
 
 
@@ -93,6 +96,8 @@ def create_placed(table: TrackedTable, command: CreatePlacedKeyspace) -> Keyspac
     if not _fit(table.table, command.nodes):
         return placement.OUTDATED
     keyspace = _add(table, command.name, len(command.nodes), command.splits, ())
+    if isinstance(command, CreateMirrorKeyspace):
+        table.put(_LAST_IDS + command.name.encode(), b"%d" % MIRRORED)
     placement.set_replication(table, keyspace, Replication(command.replicas, len(keyspace.groups)))
     for group, founders in zip(keyspace.groups, command.nodes, strict=True):
         placement.place(table, group, founders, [PlacedReplica(node) for node in founders])

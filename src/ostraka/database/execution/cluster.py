@@ -74,7 +74,7 @@ def remove_alarms_of_former_members(context: Context, everyone: Sequence[NodeId]
 
 def create(create: Callable[[TrackedTable, Any], Reply], context: Context, command: Command) -> Reply:
     """Create a keyspace or bucket."""
-    if context.mirror.is_closed and not context.mirror.state.restores:
+    if context.mirror.follows_source and not isinstance(command, commands.CreateMirrorKeyspace):
         return READ_ONLY
     return context.alarm_error() or notify_if_done(create, context, command)
 
@@ -92,6 +92,7 @@ def delete_keyspace(context: Context, command: commands.DeleteKeyspace | command
         return error_messages.CORRUPT
     if refused := keyspaces.delete(context.tracked, command):
         return refused
-    context.auth.forget_keyspace(command.name)
+    if not context.mirror.follows_source:  # A standby has exactly the roles of its source.
+        context.auth.forget_keyspace(command.name)
     context.notices.append(command)
     return Done()

@@ -24,7 +24,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.deletions.steps import Deletions
 from ostraka.database.digest import StateDigest, TrackedTable
-from ostraka.database.mirror.steps import MirrorSteps
+from ostraka.database.mirror.default import DefaultMirror
 from ostraka.database.ranges.indexes import RangeIndexes
 from ostraka.database.results import ResultBudget
 from ostraka.database.sessions import Sessions
@@ -57,7 +57,7 @@ class Context:
         self.consent = Consent(self.tracked)
         self.witnesses = Witnesses(self.tracked, self.leases, self.consent)
         self.auth.visible_rows = partial(getattr, self.deletions, "table")
-        self.mirror = MirrorSteps(self.tracked, self.state, self.leases, self.auth, self.deletions)
+        self.mirror = DefaultMirror(self.tracked, self.state, self.leases, self.auth, self.deletions)
         self.application = None if make_application is None else make_application(self.tracked, byzantine)
         self.indexes: RangeIndexes | None = None  # None until a query needs them.
         self.handlers: dict[type[Command], Handler] = {}  # Set by `handlers.choose`.
@@ -88,6 +88,10 @@ class Context:
         else:
             reported = len(self.state.full_members) > (members.max_faulty(self.table) if self.byzantine else 0)
         return reported or self.alarms.has(AlarmKind.NOSPACE)
+
+    def keeps_leases(self) -> bool:
+        """True if no lease may expire, since the keys must not change."""
+        return self.alarms.has(AlarmKind.CORRUPT) or bool(self.mirror.fences)
 
     def alarm_error(self) -> Failure | None:
         """The error for a command that adds data, if an alarm forbids that."""

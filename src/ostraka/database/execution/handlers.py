@@ -12,7 +12,7 @@ from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import VERSION_11, VERSION_12, VERSION_13, Command, Failure, Reply
 from ostraka.database.execution import byzantine, cluster, keys, leases, revisions, users
 from ostraka.database.execution.context import Context, Handler
-from ostraka.database.mirror.steps import is_write
+from ostraka.database.mirror.steps import FENCED, is_write
 from ostraka.database.state import USES_TRANSACTIONS_KEY
 from ostraka.errors import NewerFormat
 
@@ -34,6 +34,10 @@ _REFUSED_BY_MIRRORS: Final[tuple[type[Command], ...]] = (
     commands.Calls,
 )
 """The commands besides those of clients that a closed mirror refuses if they write."""
+_REFUSED_BY_FENCES: Final[tuple[type[Command], ...]] = (
+    *(commands.Put, commands.DeleteRange, commands.Txn, commands.CommitTransaction),
+    *(commands.Compact, commands.LeaseGrant, commands.LeaseRevoke),
+)
 
 
 def choose(context: Context) -> None:
@@ -50,6 +54,8 @@ def choose(context: Context) -> None:
             _refuse_as_corrupt,
         )
         clients[commands.Txn] = _refuse_txn_as_corrupt
+    for kind in _REFUSED_BY_FENCES if context.mirror.fences else ():
+        clients[kind] = partial(_execute_unless_write, FENCED, clients[kind])
     is_fenced = context.alarms.has(AlarmKind.CORRUPT) and context.state.cluster_version >= VERSION_13
     if is_fenced:
         clients |= dict.fromkeys((*get_args(commands.AuthCommand), commands.InKeyspace), _refuse_as_corrupt)
@@ -64,7 +70,9 @@ def choose(context: Context) -> None:
         context.handlers |= dict.fromkeys(clients, partial(users.execute_for, NOBODY))
     if context.mirror.is_closed:
         for kind in [*clients, *_REFUSED_BY_MIRRORS]:
-            context.handlers[kind] = partial(_execute_unless_write, context.handlers[kind])
+            context.handlers[kind] = partial(
+                _execute_unless_write, context.mirror.write_refusal, context.handlers[kind]
+            )
     context.auth.unavailable = None
     if is_first_version:  # Older members may not know the newer commands.
         context.handlers |= dict.fromkeys(_SINCE_VERSION_11, _refuse_unknown)
@@ -74,7 +82,7 @@ def choose(context: Context) -> None:
     if context.state.cluster_version < VERSION_12:
         context.handlers |= dict.fromkeys(_SINCE_VERSION_12, _refuse_unknown)
     if context.state.cluster_version < VERSION_13:
-        context.handlers[commands.MarkTime] = _refuse_unknown
+        context.handlers[commands.MarkTime] = context.handlers[commands.CreateMirrorKeyspace] = _refuse_unknown
         context.handlers[commands.SetForked] = context.handlers[commands.SetKeyspaceUrls] = _refuse_unknown
     if context.byzantine:
         byzantine.restrict(context)
@@ -130,6 +138,7 @@ def _member_handlers() -> dict[type[Command], Handler]:
         commands.ForServer: users.execute_for_server,
         commands.CreateKeyspace: partial(cluster.create, keyspaces.create),
         commands.CreatePlacedKeyspace: partial(cluster.create, keyspaces.create_placed),
+        commands.CreateMirrorKeyspace: partial(cluster.create, keyspaces.create_placed),
         commands.SetReplicas: partial(cluster.notify_if_done, keyspaces.set_replicas),
         commands.RemoveDataGroup: partial(cluster.notify_if_done, keyspaces.remove_group),
         commands.AddDataGroup: partial(cluster.notify_if_done, keyspaces.add_group),
@@ -176,8 +185,8 @@ def _call_application(context: Context, command: commands.Calls) -> Reply:
         raise
 
 
-def _execute_unless_write(execute: Handler, context: Context, command: Command) -> Reply:
-    return context.mirror.write_refusal if is_write(command) else execute(context, command)
+def _execute_unless_write(refusal: Failure, execute: Handler, context: Context, command: Command) -> Reply:
+    return refusal if is_write(command) else execute(context, command)
 
 
 def _refusing(failure: Failure) -> Handler:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from ostraka.database import commands, error_messages, lease, mvcc, results
-from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import DeleteRange, Failure, LeaseId, LeaseTimeLeft, Reply
 from ostraka.database.execution.context import Context
 from ostraka.database.results import Cost
@@ -34,7 +33,7 @@ def revoke(context: Context, command: commands.LeaseRevoke) -> Reply:
 def expire(context: Context, command: commands.LeaseExpire) -> Reply:
     """End leases that are due. That can't be refused, so too many long keys are deleted in several entries."""
     expired = []
-    for each in () if context.alarms.has(AlarmKind.CORRUPT) else command.ids:
+    for each in () if context.keeps_leases() else command.ids:
         if not _is_due(context, each):
             continue
         keys, rest, cost = _first_keys_of(context, each)

@@ -99,7 +99,7 @@ def _status(context: Context) -> commands.DatabaseStatus:
 
 
 def _due_leases(context: Context, query: commands.ListDueLeases) -> commands.DueLeaseList:
-    if context.alarms.has(AlarmKind.CORRUPT) or context.needs_consent():  # Then cluster time ends no lease.
+    if context.keeps_leases() or context.needs_consent():  # Then cluster time ends no lease.
         return commands.DueLeaseList((), False, len(context.leases))
     return commands.DueLeaseList(*context.leases.due(query.now, query.limit), len(context.leases))
 

@@ -53,13 +53,21 @@ class MirrorState(msgspec.Struct, array_like=True):
     stored_bytes: int = 0  # The size of the parts of an incomplete action.
     restores: bool = False  # True while the copier is `ostraka backup restore`, and has not finished.
 
+    def is_last(self, copier: int, number: int) -> bool:
+        """True if this step repeats the last executed one."""
+        return self.epoch > 0 and (copier, number) == (self.copier, self.number)
+
+    def is_next(self, copier: int, number: int) -> bool:
+        """True if this step continues the present epoch."""
+        return self.phase in CLOSED and self.is_last(copier, number - 1)
+
 
 class ReadMirror(msgspec.Struct, frozen=True, gc=False):
     """Read the mirror's progress. Answer: the live `MirrorState`, which must not be changed."""
 
 
 class ReadCoverage(msgspec.Struct, frozen=True, gc=False):
-    """Read the facts about data that no mirror copies. Answer: `Coverage`."""
+    """Read the facts about data that no mirror copies, and the fences. Answer: `Coverage`."""
 
 
 class Coverage(msgspec.Struct, frozen=True):
@@ -67,6 +75,7 @@ class Coverage(msgspec.Struct, frozen=True):
 
     not_copied: list[str]
     has_objects: bool
+    fences: list[int]
 
 
 class Action(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -81,6 +90,19 @@ class Claim(Action, frozen=True, tag=1):
     restores: bool = False  # True if the source is a backup.
 
 
+class ClaimSharded(Claim, frozen=True, tag=14):
+    """The `Claim` of a sharded keyspace. Since version 13."""
+
+    source_keyspace: Number = 0  # Its id in the source; 0: the default keyspace.
+
+
+class Fence(Action, frozen=True, tag=15):
+    """Raise or clear a fence, which stops all changes of a source. It needs no epoch. Since version 13."""
+
+    id: Unsigned
+    raised: bool
+
+
 class Load(Action, frozen=True, tag=2):
     """Append whole revisions of a snapshot. Its history has gaps up to `compact_revision`."""
 
@@ -89,7 +111,7 @@ class Load(Action, frozen=True, tag=2):
 
 
 class Loaded(Action, frozen=True, tag=3):
-    """End the load of a snapshot with these revisions."""
+    """End the load of a snapshot with these revisions, or pass revisions without changes in a sharded source."""
 
     revision: Number
     compact_revision: Number
@@ -176,6 +198,8 @@ class Restored(Action, frozen=True, tag=21):
 
 decode_action: Final[Callable[[bytes], Action]] = msgspec.msgpack.Decoder(
     Claim
+    | ClaimSharded
+    | Fence
     | Load
     | Loaded
     | Append

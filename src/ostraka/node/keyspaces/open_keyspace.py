@@ -7,10 +7,12 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from ostraka.database.access.auth import AuthState
+from ostraka.database.cluster.keyspaces import MIRRORED
 from ostraka.database.commands import (
     COMMAND_VERSION,
     Keyspace,
 )
+from ostraka.database.mirror.actions import OPEN, MirrorState, Phase
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.ids import Duration, GroupId, NodeId
 from ostraka.model.machine import Outcome
@@ -23,6 +25,7 @@ from ostraka.node.keyspaces.range_load import RangeLoad
 from ostraka.node.keyspaces.read_rounds import ReadRounds
 from ostraka.node.keyspaces.routes import MUST_WAIT, ROUND_PAUSE, Routes
 from ostraka.node.keyspaces.step_runner import Abort, StepRunner
+from ostraka.sharding import mirroring
 from ostraka.sharding.commands import (
     CLOSED,
     ListHeldRanges,
@@ -58,7 +61,9 @@ class OpenKeyspace:
         self.keyspace = keyspace
         self.groups: Final[dict[GroupId, Group]] = {}  # The local replicas.
         self.nodes_of: Final = nodes_of
-        self.first_revision: Final = first_revision  # Lower revisions belong to deleted keyspaces with this name.
+        self.first_revision: Final = max(first_revision, 0)  # Lower ones belong to deleted keyspaces with this name.
+        # The last known state of a closed mirror. Once this is None, it stays so.
+        self.mirror: MirrorState | None = MirrorState(Phase.LOADING) if first_revision == MIRRORED else None
         life = host.dice.getrandbits(62)
         self.coordinator: Final = Coordinator(
             keyspace.ledger, keyspace.data, host.identity.member, life, version, host.read_memory, host.clock.now
@@ -107,6 +112,18 @@ class OpenKeyspace:
         """See `GroupRoute.check_detour`."""
         for group in list(self.groups):
             self.routes.to(group).check_detour(self._changed)
+
+    def check_mirror(self) -> None:
+        """Keep `mirror` up to date. Call this regularly."""
+        if self.mirror is not None:
+            self.run(self.read_mirror(), lambda _result, _error: None)
+
+    def read_mirror(self) -> Work[MirrorState | None]:
+        """Update and return `mirror`."""
+        state = yield from mirroring.current_state(self.keyspace.ledger)
+        if self.mirror is not None:
+            self.mirror = None if state.phase in OPEN else state
+        return self.mirror
 
     def _changed(self) -> None:
         for group in self.keyspace.data:  # Each other group is checked before its first step.

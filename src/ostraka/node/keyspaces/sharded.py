@@ -24,7 +24,7 @@ import msgspec
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import ReadAuth
 from ostraka.database.cluster.alarms import corrupt_members
-from ostraka.database.cluster.keyspaces import unknown
+from ostraka.database.cluster.keyspaces import MIRRORED, unknown
 from ostraka.database.commands import (
     VERSION_13,
     AddNode,
@@ -336,6 +336,7 @@ class Keyspaces:
         for keyspace in self.open():
             keyspace.checks.note_version()
             keyspace.check_detours()
+            keyspace.check_mirror()
         for keyspace in [each for each in self.open() if each.is_leader]:
             if not keyspace.is_closed:
                 has_room = not self.placer.lacks_space(keyspace.keyspace, ())
@@ -412,10 +413,12 @@ def machines(
     ranges = [KeyRange(start, end) for start, end in zip(starts, (*keyspace.splits, b""), strict=True)]
     owners = [data[place % len(data)] for place in range(len(ranges))]
     owned = [OwnedRange(*keys, _EPOCH, ((0, owner),)) for keys, owner in zip(ranges, owners, strict=True)]
-    ledger = partial(Ledger, groups=data, ranges=owned, clock=first_revision or 1)
+    ledger = partial(
+        Ledger, groups=data, ranges=owned, clock=max(first_revision, 1), is_mirror=first_revision == MIRRORED
+    )
     found: dict[GroupId, Callable[[Table], Machine]] = {}
     for group in keyspace.data:
         held = [(keys, _EPOCH) for keys, owner in zip(ranges, owners, strict=True) if owner == group]
-        shard = partial(Shard, group=group, ranges=held, compacted=first_revision)
+        shard = partial(Shard, group=group, ranges=held, compacted=max(first_revision, 0))
         found[group] = partial(LedgerShard, ledger=ledger, shard=shard) if group == keyspace.ledger else shard
     return found

@@ -80,6 +80,7 @@ METHODS_FOR_USERS: Final = frozenset(
         *(f"/etcdserverpb.KV/{name}" for name in ("Range", "RangeStream", "Put", "DeleteRange", "Txn")),
         *(path for path in NEEDS if path.startswith(("/etcdserverpb.Lease/", "/v3lockpb.", "/v3electionpb."))),
         "/ostraka.v1.History/Find",
+        "/ostraka.v1.Mirror/Status",
         "/ostraka.v1.Routing/LocalKeys",
         "/ostraka.v1.Sessions/Register",
         "/etcdserverpb.Cluster/MemberList",

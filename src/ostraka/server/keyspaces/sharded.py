@@ -166,7 +166,7 @@ class ShardedKeyspace(ServedKeyspace):
 
     def history(self) -> LocalHistory | None:
         opened = self._opened
-        if not opened.groups or opened.checks.tears:
+        if not opened.groups or opened.checks.tears or opened.mirror is not None:  # A mirror compacts with its source.
             return None
         held = [group.query(ListHeldRanges()) for group in opened.groups.values()]
         revision = max(opened.revision, *[each.newest for each in held])  # The ledger may be on other nodes.

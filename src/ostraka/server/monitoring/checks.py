@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Final
 
-from ostraka.database.mirror.actions import CLOSED, Phase, ReadMirror
-from ostraka.model.ids import SECOND
+from ostraka.database.mirror.actions import CLOSED, MirrorState, Phase, ReadMirror
+from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import Problem
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process.config import BackupSettings
@@ -29,6 +29,12 @@ MAX_REPAIR_LAG: Final = 600  # Seconds since a replica of buckets was compared w
 Problems = Iterator[tuple[str, Problem]]  # With their keys for `Host.report`.
 
 
+def closed_mirrors(member: Member) -> dict[str, MirrorState]:
+    """The keyspaces that only a copier may write, by name."""
+    found = {"": member.query(ReadMirror())} | {each.keyspace.name: each.mirror for each in member.keyspaces.open()}
+    return {name: mirror for name, mirror in found.items() if mirror is not None and mirror.phase in CLOSED}
+
+
 class Checks:
     """Reports the problems that it finds, and withdraws those that have ended."""
 
@@ -37,12 +43,12 @@ class Checks:
         self._backups: Final = backups
         self._vitals: Final = vitals
         self._found: dict[str, Problem] = {}
-        self._started_at = self._stepped_at = member.host.clock.now()
-        self._step = 0, 0  # The copier's last epoch and number.
+        self._started_at = member.host.clock.now()
+        self._steps: dict[str, tuple[tuple[int, int], Instant]] = {}  # Each mirror's last epoch and number, and when.
 
     def run(self, time: float) -> None:
         """`time`: seconds since 1970."""
-        found = dict([*self._space(), *self._certificates(time), *self._backup(time), *self._mirror(time)])
+        found = dict([*self._space(), *self._certificates(time), *self._backup(time), *self._mirrors(time)])
         found.update(self._buckets())
         for key in self._found | found:
             self._member.host.report(key, found.get(key))
@@ -76,24 +82,30 @@ class Checks:
             what = f"the regular backup is overdue: none was saved since {_date(last) if last else 'its start'}"
             yield "backup_overdue", Problem(what, "read its log; until that is solved, run `ostraka backup save`")
 
-    def _mirror(self, time: float) -> Problems:
-        member, mirror = self._member, self._member.query(ReadMirror())
-        if mirror is None or mirror.phase not in CLOSED:
-            return
-        if (mirror.epoch, mirror.number) != self._step or not member.group.leader:
-            self._step, self._stepped_at = (mirror.epoch, mirror.number), member.host.clock.now()
-        has_stopped = member.host.clock.now() - self._stepped_at > MAX_COPIER_SILENCE
+    def _mirrors(self, time: float) -> Problems:
+        mirrors = closed_mirrors(self._member)
+        self._steps = {name: step for name, step in self._steps.items() if name in mirrors}
+        for name, mirror in mirrors.items():
+            for key, problem in self._mirror(name, mirror, time):
+                yield f"{key} {name}".strip(), problem
+
+    def _mirror(self, name: str, mirror: MirrorState, time: float) -> Problems:
+        member, now, step = self._member, self._member.host.clock.now(), (mirror.epoch, mirror.number)
+        if name not in self._steps or self._steps[name][0] != step or not member.group.leader:
+            self._steps[name] = step, now
+        has_stopped = now - self._steps[name][1] > MAX_COPIER_SILENCE
+        subject = f"the mirror in the keyspace {name}" if name else "the mirror"
         lag = time - mirror.complete_at / 1000 if mirror.complete_at and member.group.leader else 0
         advice = "check that `ostraka mirror follow` runs, and read its output"
         if mirror.restores:
             advice = "wait for `ostraka backup restore`; if it has ended, run it again"
             yield "restore", Problem("the restore of a backup is incomplete", advice, outage=has_stopped)
         elif has_stopped:
-            yield "mirror", Problem("the mirror has stopped: it gets no changes from its source", advice)
-        elif mirror.phase is Phase.LOADING:
-            yield "mirror", Problem("the mirror loads a snapshot, so it can't replace its source", "wait for the load")
+            yield "mirror", Problem(f"{subject} has stopped: it gets no changes from its source", advice)
+        elif mirror.phase is Phase.LOADING and mirror.epoch:
+            yield "mirror", Problem(f"{subject} loads a snapshot, so it can't replace its source", "wait for the load")
         elif lag > MAX_MIRROR_LAG:
-            yield "mirror", Problem(f"the mirror lags behind its source by over {MAX_MIRROR_LAG} s", advice)
+            yield "mirror", Problem(f"{subject} lags behind its source by over {MAX_MIRROR_LAG} s", advice)
 
     def _buckets(self) -> Problems:
         status = self._member.buckets.status()

@@ -22,7 +22,6 @@ from ostraka.consensus.quorum import faulty
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import DatabaseStatus, ReadStatus
 from ostraka.database.lease import CountLeases, LeaseCounts
-from ostraka.database.mirror.actions import CLOSED, ReadMirror
 from ostraka.model.ids import SECOND, NodeId
 from ostraka.node.metrics import (
     DEFRAGMENTATION_BOUNDS,
@@ -33,6 +32,7 @@ from ostraka.node.metrics import (
     Histogram,
 )
 from ostraka.node.placement.findings import NODE_STATES, missing_replicas, state_of
+from ostraka.server.monitoring.checks import closed_mirrors
 from ostraka.server.monitoring.status import node_statuses
 from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.version import CLUSTER_VERSION, SERVER_VERSION
@@ -198,8 +198,8 @@ class NodeCollector(Collector):
         yield _gauge("ostraka_disk_free_bytes", "Bytes until the disk counts as full.", member.disk_headroom)
         ends = [([flag], end) for flag, end in member.host.metrics.certificate_ends.items()]
         yield _labelled(GaugeMetricFamily, "ostraka_certificate_end_seconds", "Time of expiry.", ["flag"], ends)
-        if (mirror := member.query(ReadMirror())) is not None and mirror.phase in CLOSED and mirror.complete_at:
-            lag = max(time.time() - mirror.complete_at / 1000, 0)
+        if times := [each.complete_at for each in closed_mirrors(member).values() if each.complete_at]:
+            lag = max(time.time() - min(times) / 1000, 0)
             yield _gauge("ostraka_mirror_lag_seconds", "The mirror has all changes that are older.", lag)
 
     def _leases(self) -> Iterator[Metric]:

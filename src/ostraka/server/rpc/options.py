@@ -47,6 +47,7 @@ _SHARDED: Final = (
     *(f"/etcdserverpb.{start}" for start in ("KV/", "Watch/", "Lease/", "Maintenance/Snapshot", "Maintenance/Hash")),
     *("/v3lockpb.Lock/", "/v3electionpb.Election/", "/ostraka.v1.Transactions/", "/ostraka.v1.Sessions/"),
     "/ostraka.v1.History/",
+    "/ostraka.v1.Mirror/",
     "/ostraka.v1.Routing/",
 )
 SHARDED_METHODS: Final = frozenset(path for path in METHODS if path.startswith(_SHARDED))

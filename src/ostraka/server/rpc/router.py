@@ -3,7 +3,7 @@
 1. The call is counted, as it becomes an `Rpc`.
 2. `Guard` authorizes it, and the keyspace that it names is found. This member may lag behind: the client may just have
    got its token, or created its keyspace, at another member. So a refused call is checked again after a read index.
-3. After a start, local reads wait until this member has caught up: see `catching_up`.
+3. After a start, local reads wait until this member has caught up: see `catching_up`. See also `closed_mirrors`.
 4. Its consistency level and its request are parsed.
 5. It is admitted, if this member can serve it now: see `Member.admission_refusal`.
 6. Its handler runs, and the call is answered with the result: see `steps`.
@@ -24,6 +24,7 @@ from ostraka.server.auth.guard import Guard
 from ostraka.server.keyspaces.interface import requires_leader
 from ostraka.server.rpc.calls import CANCELLED, Rpc, malformed
 from ostraka.server.rpc.catching_up import catch_up
+from ostraka.server.rpc.closed_mirrors import require_served
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.options import (
     OPENING,
@@ -106,14 +107,17 @@ class Pipeline:
         self._served_by: Final = served_by
         self._parse: Final = parse or METHODS[path].request.FromString
         self._is_sharded: Final = path in SHARDED_METHODS
-        # Reads and writes of keys make this check later, where it costs nothing.
-        self._needs_whole_data: Final = self._is_sharded and ".KV/" not in path and ".Transactions/" not in path
+        # Reads and writes of keys make this check later, where it costs nothing. A mirror's steps bring the data.
+        is_exempt = any(name in path for name in (".KV/", ".Transactions/", ".Mirror/"))
+        self._needs_whole_data: Final = self._is_sharded and not is_exempt
         self._not_sharded: Final = not_sharded(path)
 
     def serve(self, call: ServerCall, message: bytes) -> None:
         """Serve a unary call."""
         rpc = Rpc(self._member, self._tally, call, len(message))
-        if self._refusal(rpc, message, False) is None and not rpc.keyspace.is_behind(rpc.call.head):
+        if self._refusal(rpc, message, False) is None and not (
+            rpc.keyspace.is_behind(call.head) or _may_be_closed(rpc)
+        ):
             self._handle(rpc, message)
         else:
             answer(rpc, self._wait(rpc, message, partial(self._handle, rpc, message)))
@@ -147,13 +151,16 @@ class Pipeline:
 
     def _wait(self, rpc: Rpc, message: bytes, handle: Callable[[], None]) -> Steps[Result]:
         """Call `handle` when steps 2 and 3 allow it. Each wait can change their results, so both are repeated."""
-        is_current, pauses = False, 0
+        is_current, pauses, serving = False, 0, self._member.served.default
         while not rpc.call.over:
             if (refusal := self._member.suspension_refusal(rpc.call.head)) is not None:
                 return refusal
             refusal = self._refusal(rpc, message, is_current)
             if rpc.keyspace.is_behind(rpc.call.head):
                 yield from catch_up(rpc)
+            elif refusal is None and _may_be_closed(rpc) and rpc.keyspace is not serving:
+                yield from require_served(rpc)
+                serving = rpc.keyspace
             elif refusal is None:
                 handle()
                 return None
@@ -198,6 +205,10 @@ class Pipeline:
             refusal = self._member.admission_refusal(rpc.call.head, rule(rpc, ask) if callable(rule) else rule)
             if refusal is not None:
                 raise CallRefused(refusal)
+
+
+def _may_be_closed(rpc: Rpc) -> bool:
+    return rpc.keyspace.name != "" and rpc.sharded.mirror is not None
 
 
 class _WaitingStream:

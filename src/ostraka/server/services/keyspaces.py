@@ -12,6 +12,7 @@ from ostraka.database.commands import (
     VERSION_11,
     VERSION_12,
     CreateKeyspace,
+    CreateMirrorKeyspace,
     CreatePlacedKeyspace,
     DatabaseStatus,
     DeleteKeyspace,
@@ -35,6 +36,7 @@ from ostraka.server.rpc.options import OPENING, OPENING_CHECK_INTERVAL, find_key
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, Coordinate, Pause, Propose, Result, Steps, Wait
 from ostraka.server.services.cluster.nodes import overview_of, refusal, require_placement
+from ostraka.server.services.mirror import require_sharded_mirrors
 from ostraka.sharding import steps
 from ostraka.sharding.commands import (
     MAX_RAISED_CLOCK,
@@ -113,6 +115,8 @@ class Keyspaces:
         yield from wait_for_version(rpc, self._is_too_early)
         if self._is_too_early():
             return NO_KEYSPACES_YET
+        if ask.mirror:
+            yield from require_sharded_mirrors(rpc)
         _check_split_keys(ask.splits)
         yield from read_index_for_root(rpc)
         done = yield Propose(self._creation(ask))
@@ -136,7 +140,8 @@ class Keyspaces:
                 f"{MAX_FIRST_GROUPS}: request fewer, as one group can hold many ranges"
             )
             raise CallRefused(refusal(reason, Status.RESOURCE_EXHAUSTED))
-        return CreatePlacedKeyspace(ask.name, tuple(ask.splits), replicas, tuple(nodes))
+        kind = CreateMirrorKeyspace if ask.mirror else CreatePlacedKeyspace
+        return kind(ask.name, tuple(ask.splits), replicas, tuple(nodes))
 
     def set_replicas(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Change the number of a keyspace's replicas."""
@@ -195,7 +200,9 @@ class Keyspaces:
         if not 0 <= ask.revision <= MAX_RAISED_CLOCK:
             raise Refused(f"the revision must be between 0 and {MAX_RAISED_CLOCK}; nothing was done")
         raised = yield from propose(coordinator.ledger, RaiseClock(ask.revision))
-        assert isinstance(raised, Outcome), "the ledger never refuses this command"
+        if isinstance(raised, Failure):
+            raise Refused(raised.message)
+        assert isinstance(raised, Outcome), f"the ledger answered {raised}"
         try:
             yield from coordinator.compact(raised.timestamp)  # Its only refusal: this revision is compacted already.
         except NotExecuted as error:

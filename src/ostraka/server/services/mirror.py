@@ -1,4 +1,4 @@
-"""Ostraka's Mirror service, with which `ostraka mirror` copies another cluster into this one."""
+"""Ostraka's Mirror service, with which `ostraka mirror` copies another cluster or keyspace into this one."""
 
 from __future__ import annotations
 
@@ -9,14 +9,20 @@ import msgspec
 
 from ostraka.api import etcd
 from ostraka.api.services import MIRROR_STATUS, MIRROR_STEP
-from ostraka.database.commands import VERSION_12, Failure, MirrorStep, ReadStatus
-from ostraka.database.mirror.actions import Phase, ReadCoverage, ReadMirror
+from ostraka.database.commands import VERSION_12, VERSION_13, Failure, MirrorStep, ReadStatus
+from ostraka.database.error_messages import CORRUPT
+from ostraka.database.mirror.actions import MirrorState, Phase, ReadCoverage, ReadMirror
+from ostraka.server.kv.sharded import reply_of
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import execute, wait_for_version
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
-from ostraka.server.rpc.steps import ReadIndex, Result, Steps
-from ostraka.translation.refusals import Refusal
+from ostraka.server.rpc.steps import CallRefused, Coordinate, ReadIndex, Result, Steps
+from ostraka.sharding import mirroring
+from ostraka.sharding.commands import MirrorProgress
+from ostraka.sharding.permissions import permitted_before
+from ostraka.sharding.steps import Work
+from ostraka.translation.refusals import NO_SPACE, Refusal
 from ostraka.transport.http2.errors import Status
 
 NO_MIRRORS: Final[Refusal] = (
@@ -26,11 +32,11 @@ NO_MIRRORS: Final[Refusal] = (
 )
 
 _EVENTS: Final = {
-    Phase.LOADING: "the cluster loads a snapshot of the cluster {:x}, as its mirror",
-    Phase.FOLLOWING: "the cluster follows the cluster {:x}, as its mirror",
-    Phase.SWITCHED: "the cluster accepts writes in place of the cluster {:x}",
-    Phase.FINISHED: "the leases from the cluster {:x} can expire again",
-    Phase.FAILED_OVER: "the cluster accepts writes after the loss of the cluster {:x}",
+    Phase.LOADING: "{0} loads a snapshot of the cluster {1:x}, as its mirror",
+    Phase.FOLLOWING: "{0} follows the cluster {1:x}, as its mirror",
+    Phase.SWITCHED: "{0} accepts writes in place of the cluster {1:x}",
+    Phase.FINISHED: "the leases from the cluster {1:x} can expire again",
+    Phase.FAILED_OVER: "{0} accepts writes after the loss of the cluster {1:x}",
 }
 
 
@@ -46,6 +52,9 @@ class Mirror:
 
     def status(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Read the state. Any user may, so it has no key, and names keyspaces and buckets only to root."""
+        if rpc.keyspace.name:
+            yield from require_sharded_mirrors(rpc)
+            return _pack_sharded(rpc, (yield Coordinate(mirroring.read_progress(rpc.sharded.keyspace.ledger))), b"")
         yield ReadIndex()
         access = self.member.access
         return self._pack(b"", hides_names=access.enabled and access.root_refusal(rpc.call) is not None)
@@ -55,18 +64,21 @@ class Mirror:
         member = self.member
         if not ask.action:
             return Status.INVALID_ARGUMENT, "ostraka: the step has no action: use `ostraka mirror`; nothing was done"
+        step = MirrorStep(ask.copier, ask.number, ask.action, ask.more)
+        if rpc.keyspace.name:
+            return (yield from _sharded_step(rpc, step))
         if not member.group.byzantine:
             yield from wait_for_version(rpc, self._is_too_early)
         if member.group.byzantine or self._is_too_early():
             return NO_MIRRORS
         before = copy(member.read(ReadMirror()))
-        done = yield from execute(rpc, MirrorStep(ask.copier, ask.number, ask.action, ask.more))
+        done = yield from execute(rpc, step)
         if isinstance(done, Failure):
             return done
         if (state := member.read(ReadMirror())).restores != before.restores:
             member.host.timeline.record("backup", f"the restore of a backup {'begins' if state.restores else 'ends'}")
         elif state.phase != before.phase:
-            member.host.timeline.record("mirror", _EVENTS[state.phase].format(state.source))
+            member.host.timeline.record("mirror", _EVENTS[state.phase].format("the cluster", state.source))
         return self._pack(state.last_key)
 
     def _is_too_early(self) -> bool:
@@ -74,8 +86,7 @@ class Mirror:
 
     def _pack(self, last_key: bytes, hides_names: bool = False) -> bytes:
         overview = self.member.read(ReadStatus())
-        fields = msgspec.structs.asdict(self.member.read(ReadMirror())) | {"last_key": last_key}
-        del fields["stored_bytes"], fields["restores"]
+        fields = _fields(self.member.read(ReadMirror()), last_key)
         fields |= msgspec.structs.asdict(self.member.read(ReadCoverage()))
         if hides_names and fields["not_copied"]:
             fields["not_copied"] = ["data that only root may list"]
@@ -83,3 +94,53 @@ class Mirror:
             command_version=overview.cluster_version, compact_revision=overview.compact_revision, **fields
         )
         return self.member.packer.header(overview.revision) + bytes(status.SerializeToString())
+
+
+def require_sharded_mirrors(rpc: Rpc) -> Steps[None]:
+    """Raise CallRefused unless all nodes know sharded keyspaces as mirrors and sources."""
+
+    def is_too_early() -> bool:
+        return bool(rpc.member.read(ReadStatus()).cluster_version < VERSION_13)
+
+    yield from wait_for_version(rpc, is_too_early)
+    if is_too_early():
+        raise CallRefused(NO_MIRRORS)
+
+
+def _sharded_step(rpc: Rpc, step: MirrorStep) -> Steps[Result]:
+    rpc.check_size()
+    yield from require_sharded_mirrors(rpc)
+    member, coordinator = rpc.member, rpc.sharded.coordinator
+    alarm = CORRUPT if member.fence.alarms else Failure(*NO_SPACE) if rpc.keyspace.lacks_space(rpc, rpc.size) else None
+
+    def begin(version: int) -> Work[MirrorProgress | Failure]:
+        return permitted_before(coordinator.ledger, version, mirroring.execute(coordinator, step, alarm, version))
+
+    before = yield Coordinate(mirroring.current_state(coordinator.ledger))
+    rpc.writes = True
+    done = yield from reply_of(rpc, step, begin)
+    if isinstance(done, Failure):
+        return done
+    if (state := done.state).phase != before.phase:
+        text = _EVENTS[state.phase].format(f"the keyspace {rpc.keyspace.name}", state.source)
+        member.host.timeline.record("mirror", text)
+    return _pack_sharded(rpc, done, state.last_key)
+
+
+def _pack_sharded(rpc: Rpc, progress: MirrorProgress, last_key: bytes) -> bytes:
+    status = etcd.MirrorStatus(
+        command_version=rpc.sharded.version(),
+        compact_revision=progress.compact_revision,
+        keyspace=rpc.keyspace.name,
+        keyspace_id=rpc.sharded.keyspace.number,
+        source_keyspace=progress.source_keyspace,
+        fences=progress.fences,
+        **_fields(progress.state, last_key),
+    )
+    return rpc.keyspace.packer.header(progress.revision) + bytes(status.SerializeToString())
+
+
+def _fields(state: MirrorState, last_key: bytes) -> dict[str, Any]:
+    fields = msgspec.structs.asdict(state) | {"last_key": last_key}
+    del fields["stored_bytes"], fields["restores"]
+    return fields

@@ -14,6 +14,8 @@ from ostraka.sharding.groups.overlay import DELETED_KEY_BYTES
 
 def leased_version(key: bytes, old: KeyValue | None, write: Leased, timestamp: Timestamp) -> KeyValue | None:
     """The next version of a key, as `mvcc.append_change` takes it. None: the write changes nothing."""
+    if write.copied is not None:
+        return KeyValue(key, *write.copied, write.value or b"", write.lease)
     if write.value is None:
         return KeyValue(key, 0, timestamp, 0, b"") if old is not None and old.lease == write.lease else None
     created, version = (timestamp, 0) if old is None else (old.create_revision, old.version)

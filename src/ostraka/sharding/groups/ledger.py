@@ -15,6 +15,7 @@ Rows, by their first byte:
     o key                 the `OwnedRange` that begins with this key
     w                     the `time_map`
     a e l s               leases and sessions: see `registry`
+    p                     see `mirror`
 """
 
 from __future__ import annotations
@@ -26,8 +27,11 @@ import msgspec
 from msgspec.structs import replace
 
 from ostraka.database import time_map
-from ostraka.database.commands import Code, Failure, LeaseRenewed, MarkTime, Reply, ReserveKeys
+from ostraka.database.commands import Code, Failure, LeaseRenewed, MarkTime, MirrorStep, Reply, ReserveKeys
+from ostraka.database.digest import TrackedTable
 from ostraka.database.error_messages import AUTH_OLD_REVISION
+from ostraka.database.lease import Leases
+from ostraka.database.mirror.steps import SUPERSEDED
 from ostraka.model.ids import SECOND, ClusterTime, Duration, GroupId, Index
 from ostraka.model.machine import Table
 from ostraka.model.requests import Entry
@@ -47,6 +51,7 @@ from ostraka.sharding.commands import (
     DecideIfPermitted,
     DecideOnTerms,
     Done,
+    DueLeases,
     EndMove,
     EntryTime,
     ExecutedBefore,
@@ -58,16 +63,19 @@ from ostraka.sharding.commands import (
     IsNewest,
     KeyRange,
     Merge,
+    MirrorCompacted,
     Outcome,
     OwnedRange,
     PauseCommits,
     PrepareAndDecide,
     RaiseClock,
     RangeChanged,
+    ReadActionPart,
     ReadClock,
     ReadDueLeases,
     ReadLastCommit,
     ReadLeases,
+    ReadMirrorProgress,
     ReadOutcomes,
     ReadRequest,
     RenewLeases,
@@ -82,6 +90,7 @@ from ostraka.sharding.commands import (
     encode,
 )
 from ostraka.sharding.groups.machine import AgingRows, GroupMachine, TableSection, encode_timestamp, encode_txn
+from ostraka.sharding.groups.mirror import LedgerMirror
 from ostraka.sharding.groups.range_map import RangeMap
 from ostraka.sharding.groups.registry import Registry
 from ostraka.sharding.groups.rows import DataGroup, LedgerState
@@ -121,6 +130,8 @@ _LEDGER_QUERIES: Final = (
     ReadOutcomes,
     ReadRequest,
     ReadLastCommit,
+    ReadMirrorProgress,
+    ReadActionPart,
 )
 
 _decode_state: Final[Callable[[bytes], LedgerState]] = msgspec.msgpack.Decoder(LedgerState).decode
@@ -135,9 +146,15 @@ class Ledger(GroupMachine):
     """The state machine of a ledger."""
 
     def __init__(
-        self, table: Table, groups: Sequence[GroupId], ranges: Sequence[OwnedRange], clock: Timestamp = 1
+        self,
+        table: Table,
+        groups: Sequence[GroupId],
+        ranges: Sequence[OwnedRange],
+        clock: Timestamp = 1,
+        is_mirror: bool = False,
     ) -> None:
-        """Load the state from this table. The other arguments: data groups, range map and clock of an empty table."""
+        """Load the state from this table. The other arguments are the state of an empty table."""
+        self._is_mirror: Final = is_mirror
         self._first_clock: Final = clock
         self._first_groups: Final = groups
         self._first_ranges: Final = ranges
@@ -153,6 +170,8 @@ class Ledger(GroupMachine):
             Sweep: self._sweep,
             Floored: self._floored,
             RaiseClock: self._raise_clock,
+            MirrorStep: self._mirror_step,
+            MirrorCompacted: self._mirror_compacted,
             MarkTime: self._mark_time,
             FindTime: self._find_time,
             RetireGroup: self._retire_group,
@@ -182,7 +201,10 @@ class Ledger(GroupMachine):
         self._snapshot: Snapshot | None = None  # The answer to `ReadClock`, once it was asked after an entry.
         self._outcomes, self._requests = AgingRows(table, b"t"), AgingRows(table, b"f")
         self._aborted_requests = AgingRows(table, b"r")
-        self._registry = Registry(table)
+        leases = Leases(TrackedTable(table))
+        self._registry = Registry(table, leases)
+        self._mirror = LedgerMirror(table, self._state, leases, self._registry, self._is_mirror)
+        self._stop: Failure | None = self._mirror.stop()  # While it is set, only a copier advances the clock.
 
     def begin(self, entry: Entry) -> None:
         super().begin(entry)
@@ -229,7 +251,11 @@ class Ledger(GroupMachine):
             case ReadLeases():
                 return self._registry.states(query.ids)
             case ReadDueLeases():
-                return self._registry.due(query)
+                return self._registry.due(query) if self._stop is None else DueLeases((), False, (), 0)
+            case ReadMirrorProgress():
+                return self._mirror.progress()
+            case ReadActionPart():
+                return self._mirror.part(query.number)
             case _:
                 raise TypeError(f"not a query of a ledger: {query!r}")
 
@@ -239,6 +265,15 @@ class Ledger(GroupMachine):
 
     def _find_time(self, command: FindTime) -> Reply:
         return time_map.find(time_map.marks(self._table, b"w"), command.time)
+
+    def _mirror_step(self, command: MirrorStep) -> Reply:
+        reply = self._mirror.step(command, self._now)
+        self._stop = self._mirror.stop()
+        return reply
+
+    def _mirror_compacted(self, command: MirrorCompacted) -> Reply:
+        self._mirror.note_compacted(command.revision)
+        return Done()
 
     # ---- Transactions ------------------------------------------------------------------------------------------------
 
@@ -274,10 +309,16 @@ class Ledger(GroupMachine):
             return Forgotten()
         if any(group not in self._groups for group, _ in command.prepared):
             return UNKNOWN_GROUP
-        if isinstance(command, DecideOnTerms) and (refused := self._registry.refusal(command.terms, command.txn.start)):
+        if refused := self._terms_refusal(command) if isinstance(command, DecideOnTerms) else self._stop:
             self._abort(Abort(command.txn))  # The terms may hold later, when the transaction has no locks any more.
             return refused
         return None
+
+    def _terms_refusal(self, command: DecideOnTerms) -> Reply | None:
+        copied = command.terms.copied
+        if copied is not None:
+            return None if self._mirror.state.is_next(copied.copier, copied.number) else SUPERSEDED
+        return self._registry.refusal(command.terms, command.txn.start) or self._stop
 
     def _is_too_late(self, request: bytes, start: Timestamp, first_start: Timestamp) -> bool:
         """True if a request's attempts with this start are too old, or were aborted."""
@@ -287,6 +328,10 @@ class Ledger(GroupMachine):
 
     def commit(self, command: Decide) -> Outcome:
         """Commit a transaction. The timestamp is assigned here, so it is later than all reads before this entry."""
+        if isinstance(command, DecideOnTerms) and (copied := command.terms.copied) is not None:
+            self._mirror.commit(copied, command.terms)
+            self._record(command, Outcome(copied.first))
+            return Outcome(copied.first)
         self._state.clock += 1
         outcome = Outcome(self._state.clock)
         self._record(command, outcome)
@@ -333,6 +378,8 @@ class Ledger(GroupMachine):
         self._requests.add(encode_timestamp(first_start) + request, b"")
 
     def _raise_clock(self, command: RaiseClock) -> Reply:
+        if self._stop is not None:
+            return self._stop
         self._state.clock = max(self._state.clock, command.timestamp)
         return Outcome(self._state.clock)
 
@@ -370,13 +417,15 @@ class Ledger(GroupMachine):
     # ---- Leases and sessions -----------------------------------------------------------------------------------------
 
     def _renew_leases(self, command: RenewLeases) -> Reply:
+        if self._stop is not None and self._mirror.is_closed:
+            return self._stop
         is_open = self._permissions != CLOSED
         return LeaseRenewed(
             self._state.clock, tuple([self._registry.renew(each) if is_open else 0 for each in command.ids])
         )
 
     def _expire_leases(self, command: ExpireLeases) -> Reply:
-        if command.ids:
+        if command.ids and self._stop is None:
             self._state.clock += 1
             self._registry.expire(command.ids, self._state.clock)
         return EntryTime(self._now)
@@ -393,7 +442,7 @@ class Ledger(GroupMachine):
     def _sweep(self, _: Sweep) -> Reply:
         """Advance the clock, also in a quiet cluster: otherwise the newest transactions could never be forgotten."""
         state, now, minutes = self._state, self._now, self._minutes
-        state.clock += 1
+        self._tick()
         if not minutes or now - minutes[-1][0] >= 60 * SECOND:
             minutes.append((now, state.clock))
             while len(minutes) > 1 and now - minutes[1][0] >= REQUEST_TIME:
@@ -402,6 +451,13 @@ class Ledger(GroupMachine):
         state.swept = max(state.swept, self._clock_before(TRANSACTION_TIME))
         state.expired = max(state.expired, self._clock_before(REQUEST_TIME))
         return Swept(state.swept)
+
+    def _tick(self) -> Timestamp:
+        """The next timestamp, for a change without keys. A stopped clock reaches it only with the next commit."""
+        if self._stop is not None:
+            return self._state.clock + 1
+        self._state.clock += 1
+        return self._state.clock
 
     def _clock_before(self, duration: Duration) -> Timestamp:
         """The clock's value at the last recorded minute that is at least this long ago, or 0."""
@@ -490,8 +546,7 @@ class Ledger(GroupMachine):
                 return RANGE_CHANGED
             owners = found.owners
             if not command.cancel:
-                self._state.clock += 1
-                owners = (*owners, (self._state.clock, found.moving_to))
+                owners = (*owners, (self._tick(), found.moving_to))
                 self._need(found.moving_to, command.loaded)
             found = replace(found, epoch=epoch, owners=owners, moving_to=0)
             self._ranges.replace(found)

@@ -60,9 +60,9 @@ _decode_result: Final = msgspec.msgpack.Decoder(Response | Failure).decode
 class Registry:
     """All leases and sessions, in memory and in the ledger's table."""
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, table: Table, leases: Leases) -> None:
         self._table: Final = table
-        self._leases: Final = Leases(TrackedTable(table))
+        self._leases: Final = leases
         self._sessions: Final = Sessions(TrackedTable(TableSection(table, b"s")))
         self._ending: Final[dict[LeaseId, Timestamp]] = {
             int.from_bytes(key[1:], "big", signed=True): int(row) for key, row in table.scan(b"e", b"f")
@@ -107,11 +107,7 @@ class Registry:
         for lease in terms.revoked:
             self._begin_end(lease, timestamp)
         for lease in dict.fromkeys(terms.emptied):
-            self._leases.remove(lease)
-            self._table.delete(_ending_key(lease))
-            self._table.delete(_size_key(lease))
-            self._table.delete(_spans_key(lease))
-            del self._ending[lease]
+            self.remove(lease)
         if terms.session is not None:
             result = terms.result or error_messages.REPLY_DISCARDED
             reply = result if isinstance(result, Failure) else committed_at(result, timestamp)
@@ -124,9 +120,14 @@ class Registry:
 
     def attach(self, lease: LeaseId, size: int, spans: dict[LeaseId, Spans] | None) -> bool:
         """Count keys of this size for a lease, and extend its spans. False: it can't get them."""
-        known = self._size(lease)
-        if not (self.is_alive(lease) and has_room(known, size)):
+        if not (self.is_alive(lease) and has_room(self._size(lease), size)):
             return False
+        self.add_keys(lease, size, spans)
+        return True
+
+    def add_keys(self, lease: LeaseId, size: int, spans: dict[LeaseId, Spans] | None) -> None:
+        """The same as `attach`, without its conditions."""
+        known = self._size(lease)
         if spans is None:
             self._table.delete(_spans_key(lease))
         else:
@@ -134,7 +135,13 @@ class Registry:
         self._table.put(
             _size_key(lease), encode(LeaseSize(known.since or self._index, known.added + size, known.removed))
         )
-        return True
+
+    def remove(self, lease: LeaseId) -> None:
+        """Remove a lease that has no keys."""
+        self._leases.remove(lease)
+        for key in (_ending_key(lease), _size_key(lease), _spans_key(lease)):
+            self._table.delete(key)
+        self._ending.pop(lease, None)
 
     def correct_size(self, command: CorrectLeaseSize) -> None:
         known = self._size(command.lease)

@@ -579,9 +579,9 @@ class Shard(GroupMachine):
             before = mvcc.current(self._table, key)
             if (pair := leased_version(key, before, value, timestamp)) is not None:
                 mvcc.append_change(self._table, pair, sub)
-                self._changes.append(
-                    Change(timestamp, key, before and self._kept(before), pair if pair.version else None, sub)
-                )
+                timestamp, after = pair.mod_revision, pair if pair.version else None
+                if before or after:  # A copied history may begin with a deletion.
+                    self._changes.append(Change(timestamp, key, before and self._kept(before), after, sub))
         else:
             done = mvcc.put(self._table, Put(key, value), timestamp, sub)
             assert isinstance(done, tuple), f"put of {key!r}: {done}"

@@ -58,6 +58,7 @@ def create(arguments: Sequence[str]) -> int:
         metavar="KEY",
         help="keys at which new ranges begin, in ascending order; the groups get the ranges in turn",
     )
+    parser.add_argument("--mirror", action="store_true", help="keep it closed, for `ostraka mirror follow --keyspace`")
     options = parser.parse_args(arguments)
     if not options.sharded:
         print(
@@ -67,6 +68,7 @@ def create(arguments: Sequence[str]) -> int:
     request = etcd.KeyspaceCreateRequest(
         name=options.name,
         sharded=True,
+        mirror=options.mirror,
         data_groups=options.groups,
         replicas=options.replicas,
         splits=map(os.fsencode, options.split),

@@ -1,4 +1,4 @@
-"""`ostraka mirror`: copies a running etcd or Ostraka into a new cluster, and switches to that."""
+"""`ostraka mirror`: copies a running etcd or Ostraka into a new cluster or keyspace, and switches to that."""
 
 from __future__ import annotations
 
@@ -10,18 +10,28 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import Any, Final
 
 from ostraka.backup.revisions import next_revision
 from ostraka.cli.connection import complete_login, complete_tls, tls_of
 from ostraka.cli.paths import path_text
 from ostraka.cli.printing import print_as
-from ostraka.cli.request import DONE, NOT_DONE, command_parser, endpoint_list, positive_seconds, print_error
+from ostraka.cli.request import (
+    DONE,
+    NOT_DONE,
+    add_keyspace_option,
+    command_parser,
+    endpoint_list,
+    keyspace_name,
+    positive_seconds,
+    print_error,
+)
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.endpoints import Endpoints
 from ostraka.client.connections.login import Login
 from ostraka.database.mirror.actions import CLOSED, FailOver, Finish, Phase
-from ostraka.errors import OstrakaError
+from ostraka.errors import OstrakaError, OutcomeUnknown
 from ostraka.mirror.clusters import Source, Target
 from ostraka.mirror.copier import Copier
 from ostraka.mirror.switch import Switchover
@@ -31,13 +41,12 @@ PROGRESS_INTERVAL: Final = 5.0  # Seconds between two lines about the lag.
 INTERRUPTED: Final = 130  # The exit code after a signal.
 
 _PHASES: Final = {
-    Phase.NONE: "this cluster is no mirror",
+    Phase.NONE: "this {kind} is no mirror",
     Phase.LOADING: "loading: at revision {revision}, {revisions_behind} behind the source",
     Phase.FOLLOWING: "following: at revision {revision}, {revisions_behind} behind the source",
-    Phase.SWITCHED: "switched: the mirror accepts writes, at revision {revision}. Move the clients, shut the source "
-    "down, and run `ostraka mirror finish`",
-    Phase.FINISHED: "finished: this is an ordinary cluster, at revision {revision}",
-    Phase.FAILED_OVER: "failed over, or restored: this is an ordinary cluster, at revision {revision}. After a "
+    Phase.SWITCHED: "switched: the mirror accepts writes, at revision {revision}. Move the clients, {last_step}",
+    Phase.FINISHED: "finished: this is an ordinary {kind}, at revision {revision}",
+    Phase.FAILED_OVER: "failed over, or restored: this is an ordinary {kind}, at revision {revision}. After a "
     "failover, never start its source again",
 }
 
@@ -46,8 +55,8 @@ def follow(arguments: Sequence[str]) -> int:
     """Run `ostraka mirror follow`. Returns the exit code."""
     parser = _copier_parser(
         "follow",
-        "Copy the source into the new cluster at --endpoints, and follow its changes until the switch. The new cluster "
-        "refuses other writes meanwhile. After an interruption, run the command again.",
+        "Copy the source into the new cluster at --endpoints, or into a new --keyspace there, and follow its changes "
+        "until the switch. The mirror refuses other writes meanwhile. After an interruption, run the command again.",
     )
     return _run_copier(parser, parser.parse_args(arguments), Copier.follow)
 
@@ -73,20 +82,20 @@ def switch(arguments: Sequence[str]) -> int:
 
 def status(arguments: Sequence[str]) -> int:
     """Run `ostraka mirror status`. Returns the exit code."""
-    parser = command_parser("mirror status", "Show the phase of a mirror, and its lag.")
+    parser = _parser("status", "Show the phase of a mirror, and its lag.")
     return _run(parser.parse_args(arguments), Target.read_status)
 
 
 def finish(arguments: Sequence[str]) -> int:
     """Run `ostraka mirror finish`. Returns the exit code."""
-    parser = command_parser("mirror finish", "Let all copied leases expire again. First shut the source down.")
-    return _run(parser.parse_args(arguments), lambda target: target.begin(Finish()))
+    parser = _parser("finish", "Let all copied leases expire again. First shut the source down.")
+    return _run(parser.parse_args(arguments), partial(_in_all_keyspaces, lambda target: target.begin(Finish())))
 
 
 def failover(arguments: Sequence[str]) -> int:
     """Run `ostraka mirror failover`. Returns the exit code."""
-    parser = command_parser(
-        "mirror failover",
+    parser = _parser(
+        "failover",
         "Open a mirror whose source is lost. Changes that were not copied are lost, and clients must read their keys "
         "again. This can't be undone.",
     )
@@ -95,17 +104,59 @@ def failover(arguments: Sequence[str]) -> int:
     )
 
     async def fail_over(target: Target) -> None:
-        _report(_line(await target.read_status()))
+        _report(_line(target.status))
         await target.begin(FailOver(next_revision(max(target.revision, target.status.source_revision))))
 
-    return _run(parser.parse_args(arguments), fail_over)
+    return _run(parser.parse_args(arguments), partial(_in_all_keyspaces, fail_over))
+
+
+def unfence(arguments: Sequence[str]) -> int:
+    """Run `ostraka mirror unfence`. Returns the exit code."""
+    parser = _parser("unfence", "Let the keyspace at --endpoints accept writes again, after a switch has stopped it.")
+    parser.add_argument(
+        "--mirror-is-separate",
+        action="store_true",
+        required=True,
+        help="confirm that the mirror is lost, or that all clients of the copied data have moved to it",
+    )
+
+    async def clear(side: Target) -> None:
+        for fence in (await side.read_status()).fences or [0]:  # Even without one, the rights are checked.
+            await side.set_fence(fence, False)
+        await side.read_status()
+
+    return _run(parser.parse_args(arguments), clear)
+
+
+async def _in_all_keyspaces(work: Callable[[Target], Awaitable[None]], target: Target) -> None:
+    """Do the work in a mirror, and in as many of its sharded keyspaces as possible if it is a standby."""
+    await target.read_status()
+    mirrors, errors = await target.standby_keyspaces()
+    await work(target)
+    for each in mirrors:
+        try:
+            await work(each)
+        except OstrakaError as error:
+            errors[each.keyspace] = error
+    if errors:
+        reasons = "".join([f". Keyspace {name}: {error}" for name, error in errors.items()])
+        raise OutcomeUnknown(f"it is done in all keyspaces but these, for which the command can be repeated{reasons}")
+
+
+def _parser(name: str, description: str) -> argparse.ArgumentParser:
+    parser = command_parser(f"mirror {name}", description)
+    add_keyspace_option(parser)
+    return parser
 
 
 def _copier_parser(name: str, description: str) -> argparse.ArgumentParser:
-    parser = command_parser(f"mirror {name}", description)
+    parser = _parser(name, description)
     group = parser.add_argument_group("the source")
     group.add_argument(
         "--from", dest="source", type=endpoint_list, required=True, metavar="ENDPOINTS", help="as --endpoints"
+    )
+    group.add_argument(
+        "--from-keyspace", type=keyspace_name, default="", metavar="NAME", help="copy this sharded keyspace"
     )
     for option in ("cacert", "cert", "key"):
         group.add_argument(f"--from-{option}", type=path_text, metavar="FILE", help=f"as --{option}")
@@ -123,6 +174,7 @@ def _source_options(parser: argparse.ArgumentParser, options: argparse.Namespace
         parser.error("--from-key needs --from-cert, the certificate that belongs to the key")
     source = argparse.Namespace(**vars(options))
     source.endpoints, source.insecure_transport, source.insecure_skip_tls_verify = options.source, None, False
+    source.keyspace = options.from_keyspace
     source.cacert, source.cert, source.cert_key = options.from_cacert, options.from_cert, options.from_key
     complete_tls(parser, source)
     if options.from_user:
@@ -136,7 +188,7 @@ def _connect(options: argparse.Namespace, opened: AsyncExitStack) -> Calls:
     user, token = options.user or "", options.auth_jwt_token or ""
     login = Login(user, options.password or "", token) if user or token else None
     tls = tls_of(options) if options.cacert or options.cert or options.insecure_skip_tls_verify else None
-    calls = Calls(Endpoints(options.endpoints, tls), options.timeout, lambda: None, login)
+    calls = Calls(Endpoints(options.endpoints, tls), options.timeout, lambda: None, login, options.keyspace)
     opened.push_async_callback(calls.close)
     return calls
 
@@ -162,13 +214,13 @@ def _run_copier(
 def _run(options: argparse.Namespace, work: Callable[[Target], Awaitable[Any]]) -> int:
     """Do the work, and print the mirror's status after it. Returns the exit code."""
 
-    async def run() -> Any:
+    async def run() -> list[Any]:
         async with AsyncExitStack() as opened:
             await work(target := Target(_connect(options, opened)))
-            return target.status
+            return [target.status, *await _keyspace_statuses(target)]
 
     try:
-        reply = asyncio.run(run())
+        replies = asyncio.run(run())
     except OstrakaError as error:
         return print_error(error)
     except OSError as error:
@@ -176,11 +228,23 @@ def _run(options: argparse.Namespace, work: Callable[[Target], Awaitable[Any]]) 
         return NOT_DONE
     except asyncio.CancelledError:
         return INTERRUPTED
-    facts = _facts(reply)
+    facts, *others = map(_facts, replies)
     columns = [name.replace("_", " ").upper() for name in facts]
-    row = facts | {"not_copied": ", ".join(reply.not_copied)}
-    print_as(options.output, [_line(reply)], columns, [list(row.values())], facts)
+    rows = [list((each | {"not_copied": ", ".join(each["not_copied"])}).values()) for each in (facts, *others)]
+    print_as(options.output, [_line(each) for each in replies], columns, rows, facts | {"keyspaces": others})
     return DONE
+
+
+async def _keyspace_statuses(target: Target) -> list[Any]:
+    """The statuses of a standby's sharded keyspaces. The command's work is done, so errors are only warnings."""
+    try:
+        mirrors, errors = await target.standby_keyspaces()
+    except OstrakaError as error:
+        _report(f"warning: sharded keyspaces are not shown: {error}")
+        return []
+    for name, reason in errors.items():
+        _report(f"warning: the keyspace {name} is not shown: {reason}")
+    return [each.status for each in mirrors]
 
 
 async def _show_progress(target: Target) -> None:
@@ -199,14 +263,23 @@ def _facts(reply: Any) -> dict[str, Any]:
         "revisions_behind": max(reply.source_revision - reply.header.revision, 0),
         "lag_seconds": round(max(time.time() - reply.complete_at / 1000, 0), 1) if has_lag else None,
         "not_copied": list(reply.not_copied),
+        "keyspace": reply.keyspace or "default",
+        "fenced": bool(reply.fences),
     }
 
 
 def _line(reply: Any) -> str:
     facts = _facts(reply)
-    line, lag = _PHASES[reply.phase].format(**facts), facts["lag_seconds"]
+    kind, lag = "keyspace" if reply.keyspace else "cluster", facts["lag_seconds"]
+    option = f" --keyspace {reply.keyspace}" if reply.keyspace else ""
+    last_step = f"{'' if reply.keyspace else 'shut the source down, '}and run `ostraka mirror finish{option}`"
+    line = _PHASES[reply.phase].format(kind=kind, last_step=last_step, **facts)
+    if reply.keyspace:
+        line = f"keyspace {reply.keyspace}: {line}"
     if lag is not None:
-        line += f"; it has the default keyspace's changes that are older than {lag} s"
+        line += f"; it has the {'' if reply.keyspace else 'default '}keyspace's changes that are older than {lag} s"
+    if reply.fences:
+        line += f". A switch to another keyspace has stopped the writes of the keyspace {facts['keyspace']}"
     return f"{line}. Not copied: {', '.join(reply.not_copied)}" if reply.not_copied else line
 
 

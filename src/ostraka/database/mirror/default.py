@@ -1,0 +1,161 @@
+"""The default keyspace as a mirror. It also gets the source's users, and a backup's objects.
+
+The row `pn` holds the last `ReportNotCopied`.
+
+Evidence: tests/mirror/test_steps.py.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from ostraka.database import error_messages, lease, mvcc
+from ostraka.database.access.auth import ROOT, AuthState
+from ostraka.database.call_journal import OBJECT_ROWS
+from ostraka.database.cluster import buckets, keyspaces
+from ostraka.database.commands import (
+    VERSION_13,
+    Deletion,
+    Failure,
+    KeyValue,
+    encode,
+)
+from ostraka.database.deletions.steps import Deletions
+from ostraka.database.digest import TrackedTable
+from ostraka.database.mirror import actions
+from ostraka.database.mirror.actions import Action, Phase
+from ostraka.database.mirror.steps import INCOMPLETE, NOT_NEW, OTHER_HISTORY, Executed, MirrorSteps, is_in_order
+from ostraka.database.state import DatabaseState
+from ostraka.model.ids import ClusterTime
+from ostraka.model.machine import Change
+
+_NOT_COPIED: Final = b"pn"
+
+
+class DefaultMirror(MirrorSteps):
+    """The part of a database that a copier changes."""
+
+    def __init__(
+        self, table: TrackedTable, database: DatabaseState, leases: lease.Leases, auth: AuthState, deletions: Deletions
+    ) -> None:
+        super().__init__(table, leases)
+        self._deletions: Final = deletions
+        self._database: Final = database
+        self._auth: Final = auth
+
+    @property
+    def revision(self) -> int:
+        return self._database.revision
+
+    @property
+    def follows_source(self) -> bool:
+        """True for a closed mirror of another cluster, and not of a backup."""
+        return self.is_closed and not self.state.restores
+
+    def _raise_revision(self, revision: int) -> None:
+        self._database.revision = max(self._database.revision, revision)
+
+    def _has_fences(self) -> bool:
+        return self._database.cluster_version >= VERSION_13
+
+    def coverage(self) -> actions.Coverage:
+        row = self._table.get(_NOT_COPIED)
+        return actions.Coverage([] if row is None else msgspec.msgpack.decode(row), self._has_objects(), self.fences)
+
+    def _has_objects(self) -> bool:
+        return any(self._table.table.scan(*OBJECT_ROWS))
+
+    def _admit(self, claim: actions.Claim) -> Failure | None:
+        if isinstance(claim, actions.ClaimSharded):
+            return error_messages.UNKNOWN_COMMAND
+        return None if self.state.epoch or self._is_new(claim.restores) else NOT_NEW
+
+    def _is_new(self, restores: bool) -> bool:
+        table, auth = self._table.table, self._auth
+        has_users = auth.version != 0
+        if restores and self._database.cluster_version >= VERSION_13:  # `--require-users` creates root at the start.
+            has_users = any(each.name != ROOT or each.password for each in auth.users())
+            has_users = has_users or any(each.name != ROOT for each in auth.roles())
+        has_others = len(self._leases) or has_users or keyspaces.known(table) or buckets.known(table).buckets
+        return self._database.revision == 1 and not has_others and not self._has_objects()
+
+    def _act(self, action: Action | None, now: ClusterTime) -> Executed | Failure:
+        state, database = self.state, self._database
+        match action:
+            case actions.Append() if state.phase is Phase.LOADING:
+                return INCOMPLETE
+            case actions.Append() if is_in_order(action.pairs, database.revision) and self._continues(action.pairs):
+                return Executed(self._append(action.pairs))
+            case actions.Load() if is_in_order(action.pairs, database.revision):
+                state.phase = Phase.LOADING
+                return Executed(self._append(action.pairs), action.compact_revision, True)
+            case actions.Append() | actions.Load():
+                return OTHER_HISTORY
+            case actions.WithDeletions() if action.action.pairs and database.cluster_version >= VERSION_13:
+                return self._act_and_delete(action, now)
+            case actions.SetLeases():
+                self._set_leases(action)
+            case actions.SetUsers():
+                theirs, ours = (action.revision, action.enabled), (self._auth.revision, self._auth.enabled)
+                if theirs > ours or (theirs == ours and action.roles and database.cluster_version >= VERSION_13):
+                    self._auth.restore(action.users, action.roles, action.enabled, action.revision)
+            case actions.ReportNotCopied() if database.cluster_version >= VERSION_13:
+                self._table.put(_NOT_COPIED, encode(action.parts))
+            case actions.LoadObjects() if all(key.startswith(OBJECT_ROWS[0]) for key, _ in action.rows):
+                for key, row in action.rows:
+                    self._table.table.put(key, row)
+                return Executed(has_new_objects=True)
+            case actions.Restored() if state.restores:
+                return self._open_at(action.revision, now)
+            case _:
+                return super()._act(action, now)
+        return Executed()
+
+    def _act_and_delete(self, action: actions.WithDeletions, now: ClusterTime) -> Executed | Failure:
+        if not all(start < stop for start, stop, _ in action.ranges):
+            return error_messages.UNKNOWN_COMMAND
+        done = self._act(action.action, now)
+        if isinstance(done, Executed):
+            for number, (start, stop, owner) in enumerate(action.ranges):
+                self._deletions.hide(Deletion(self._database.revision, number, start, stop, owner))
+        return done
+
+    def _continues(self, pairs: list[KeyValue]) -> bool:
+        """True if these changes skip no revision, and no version of a key."""
+        revision = self._database.revision
+        latest: dict[bytes, KeyValue | None] = {}
+        for pair in pairs:
+            old = latest[pair.key] if pair.key in latest else mvcc.current(self._deletions.table, pair.key)
+            expected = (pair.mod_revision, 1) if old is None else (old.create_revision, old.version + 1)
+            fits = (pair.create_revision, pair.version) == expected if pair.version else old is not None
+            if not fits or pair.mod_revision > revision + 1:
+                return False
+            revision, latest[pair.key] = pair.mod_revision, pair if pair.version else None
+        return True
+
+    def _append(self, pairs: list[KeyValue]) -> list[Change]:
+        table, database = self._deletions.table, self._database
+        changes, sub = [], 0
+        for pair in pairs:
+            sub = sub + 1 if pair.mod_revision == database.revision else 0
+            database.revision = pair.mod_revision
+            self._deletions.prepare_put(pair.key)
+            old, new = mvcc.current(table, pair.key), pair if pair.version else None
+            mvcc.append_change(table, pair, sub)
+            if pair.lease and self._leases.get(pair.lease) is None:
+                self._leases.hold(pair.lease, 1)  # It has ended in the source. A later change detaches its keys.
+            if new is not None:
+                self.state.last_key = pair.key
+            if old is not None or new is not None:
+                changes.append(Change(pair.mod_revision, pair.key, mvcc.kept(old), new))
+        return changes
+
+    def _set_leases(self, action: actions.SetLeases) -> None:
+        for each, ttl in action.ttls:
+            if each:
+                self._leases.hold(each, ttl)
+        for each in action.ended:
+            if self._leases.get(each) is not None and lease.next_attached_key(self._table.table, each, b"") is None:
+                self._leases.remove(each)

@@ -1,0 +1,118 @@
+"""A sharded keyspace as a mirror or a fenced source: the part of its ledger. `mirroring` has the coordinator's part.
+
+The row `pk` holds a `_Source`. The other rows `p` are those of `database.mirror.steps`.
+"""
+
+from __future__ import annotations
+
+from copy import copy
+from typing import Final
+
+import msgspec
+
+from ostraka.database.commands import Failure, MirrorStep, Reply
+from ostraka.database.digest import TrackedTable
+from ostraka.database.lease import Leases
+from ostraka.database.mirror import actions, steps
+from ostraka.database.mirror.actions import Action, Phase
+from ostraka.model.ids import ClusterTime
+from ostraka.model.machine import Table
+from ostraka.sharding.commands import CopiedChanges, Done, MirrorProgress, Terms, Timestamp, encode
+from ostraka.sharding.groups.registry import Registry
+from ostraka.sharding.groups.rows import LedgerState
+
+_SOURCE: Final = b"pk"
+
+
+class _Source(msgspec.Struct, array_like=True):
+    keyspace: int = 0
+    compacted: Timestamp = 0
+    copied_compaction: Timestamp = 0  # All groups of the mirror are compacted at this revision.
+
+
+class LedgerMirror(steps.MirrorSteps):
+    """The steps of a copier in a ledger."""
+
+    def __init__(self, table: Table, ledger: LedgerState, leases: Leases, registry: Registry, is_mirror: bool) -> None:
+        """`is_mirror`: the keyspace was created as one. Any other has used revisions for its clean-up."""
+        super().__init__(TrackedTable(table), leases)
+        self._ledger: Final = ledger
+        self._registry: Final = registry
+        row = table.get(_SOURCE)
+        self._source: Final = _Source() if row is None else msgspec.msgpack.decode(row, type=_Source)
+        if is_mirror and self.state.phase is Phase.NONE:
+            self.state.phase = Phase.LOADING
+
+    @property
+    def revision(self) -> int:
+        return self._ledger.clock
+
+    def _raise_revision(self, revision: int) -> None:
+        self._ledger.clock = max(self._ledger.clock, revision)
+
+    def stop(self) -> Failure | None:
+        """The reason why the ledger must assign no timestamp of its own, or None."""
+        return steps.KEYSPACE_READ_ONLY if self.is_closed else steps.FENCED if self.fences else None
+
+    def progress(self) -> MirrorProgress:
+        source = self._source
+        must_compact = source.copied_compaction < source.compacted and self.state.phase is not Phase.LOADING
+        return MirrorProgress(
+            copy(self.state), self.revision, self.fences, source.keyspace, source.compacted, must_compact
+        )
+
+    def step(self, step: MirrorStep, now: ClusterTime) -> Reply:
+        """Execute a step that changes no key."""
+        done = self.execute(step, now, None)
+        if isinstance(done, Failure):
+            return steps.NO_MIRROR_KEYSPACE if done == steps.NO_MIRROR else done
+        self._compact(done.compact_revision)
+        return Done()
+
+    def commit(self, copied: CopiedChanges, terms: Terms) -> None:
+        """Commit the next step, whose changes the groups have prepared."""
+        self._raise_revision(copied.last)
+        self.state.last_key = copied.last_key or self.state.last_key
+        if copied.snapshot_compacted is not None:
+            self.state.phase = Phase.LOADING
+            self._compact(copied.snapshot_compacted)
+        for lease, size in terms.sizes:
+            if self._leases.get(lease) is None:
+                self._leases.hold(lease, 1)  # It has ended in the source. A later change detaches its keys.
+            self._registry.add_keys(lease, size, terms.spans)
+        self._record(copied.copier, copied.number)
+
+    def note_compacted(self, revision: Timestamp) -> None:
+        self._source.copied_compaction = max(self._source.copied_compaction, revision)
+        self._table.put(_SOURCE, encode(self._source))
+
+    def _compact(self, revision: Timestamp) -> None:
+        if revision > self._source.compacted:
+            self._source.compacted = min(revision, self.revision)
+            self._table.put(_SOURCE, encode(self._source))
+
+    def _admit(self, claim: actions.Claim) -> Failure | None:
+        if self.state.phase is Phase.NONE or not isinstance(claim, actions.ClaimSharded) or claim.restores:
+            return steps.NO_MIRROR
+        if self.state.epoch and claim.source_keyspace != self._source.keyspace:
+            return steps.OTHER_SOURCE
+        self._source.keyspace = claim.source_keyspace
+        self._table.put(_SOURCE, encode(self._source))
+        return None
+
+    def _whole_action(self, last: bytes) -> bytes:
+        return last  # The coordinator has joined the parts.
+
+    def _act(self, action: Action | None, now: ClusterTime) -> steps.Executed | Failure:
+        if isinstance(action, actions.Load) and not action.pairs:
+            self.state.phase = Phase.LOADING
+        elif isinstance(action, actions.SetLeases):
+            for lease, ttl in action.ttls:
+                if lease:
+                    self._leases.hold(lease, ttl)
+            for lease in action.ended:  # The coordinator has left out those with keys.
+                if self._leases.get(lease) is not None:
+                    self._registry.remove(lease)
+        else:
+            return super()._act(action, now)
+        return steps.Executed()

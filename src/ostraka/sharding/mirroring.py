@@ -1,0 +1,155 @@
+"""The steps of a copier in a sharded keyspace.
+
+A step with changes is one ordinary transaction, except that its writes bring their revisions with them. The ledger
+commits it only as the copier's next step, and then sets its clock to the last of these revisions. So locks, recovery
+and moves need no rules for mirrors. All other steps are commands of the ledger.
+
+Evidence: tests/mirror/test_sharded_steps.py. Reasons: docs/decisions/0039-a-mirror-is-fed-through-the-log.md.
+"""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from typing import Final
+
+from msgspec.structs import replace
+
+from ostraka.database.commands import Failure, KeyValue, LeaseId, MirrorStep
+from ostraka.database.error_messages import UNKNOWN_COMMAND
+from ostraka.database.mirror import steps
+from ostraka.database.mirror.actions import OPEN, Append, Load, MirrorState, Phase, SetLeases, WithDeletions
+from ostraka.model.ids import GroupId
+from ostraka.sharding.cleanup import compact
+from ostraka.sharding.commands import (
+    ALL_KEYS,
+    CopiedChanges,
+    DeletedRange,
+    KeyRange,
+    Leased,
+    MirrorCompacted,
+    MirrorProgress,
+    Outcome,
+    ReadActionPart,
+    ReadMirrorProgress,
+    Write,
+    encode,
+)
+from ostraka.sharding.coordinator import Coordinator
+from ostraka.sharding.footprints import Footprint
+from ostraka.sharding.permissions import permitted
+from ostraka.sharding.reads import fresh_snapshot
+from ostraka.sharding.recovery import RETRY_PAUSE, propose
+from ostraka.sharding.steps import Ask, Pause, Work, ask
+
+LEASE_KEYS_BYTES: Final = 64 << 10  # Size of the keys that one search for the leases with keys reads in a group.
+
+_READ: Final = ReadMirrorProgress()
+
+
+def read_progress(ledger: GroupId, is_current: bool = True) -> Work[MirrorProgress]:
+    """Read a mirror's progress, once its groups have the compaction that the ledger has accepted.
+
+    A snapshot or a failover leaves gaps in the history, which clients must find compacted. The node that executed the
+    step may have died before it compacted the groups, so each reader of the phase completes that.
+    """
+    progress: MirrorProgress = yield from ask(ledger, _READ, is_current)
+    if progress.must_compact:
+        yield from compact(ledger, progress.compact_revision, True)  # Its only refusal: it is done already.
+        yield from propose(ledger, MirrorCompacted(progress.compact_revision))
+    return progress
+
+
+def current_state(ledger: GroupId) -> Work[MirrorState]:
+    """A state with the present phase, or an earlier open one. An open mirror needs no quorum for this."""
+    known = yield from read_progress(ledger, is_current=False)
+    return known.state if known.state.phase in OPEN else (yield from read_progress(ledger)).state
+
+
+def execute(
+    coordinator: Coordinator, step: MirrorStep, alarm: Failure | None = None, version: int = 0
+) -> Work[MirrorProgress | Failure]:
+    """Execute a step. `alarm`: the reason why it may add no data. `version`: see `permissions`."""
+    ledger = coordinator.ledger
+    refused = yield from (_next_step(coordinator, step, alarm, version) if step.number else _propose(ledger, step))
+    progress = yield from read_progress(ledger)
+    # Another node may have executed the same step meanwhile.
+    return progress if refused is None or progress.state.is_last(step.copier, step.number) else refused
+
+
+def _propose(ledger: GroupId, step: MirrorStep) -> Work[Failure | None]:
+    reply = yield from propose(ledger, step)
+    return reply if isinstance(reply, Failure) else None
+
+
+def _next_step(coordinator: Coordinator, step: MirrorStep, alarm: Failure | None, version: int) -> Work[Failure | None]:
+    """Only steps change a closed mirror. So if the ledger accepts this one, all that was read for it is still true."""
+    ledger = coordinator.ledger
+    progress: MirrorProgress = yield from ask(ledger, _READ, is_current=True)
+    if not progress.state.is_next(step.copier, step.number):
+        return steps.SUPERSEDED
+    if step.more:
+        return alarm or (yield from _propose(ledger, step))
+    parts = [step.action]
+    while progress.state.stored_bytes and (part := (yield Ask(ledger, ReadActionPart(step.number - len(parts))))):
+        parts.append(part)
+    action = steps.decoded(b"".join(reversed(parts)))
+    if alarm is not None and steps.adds_data(action):
+        return alarm
+    if isinstance(action, Append | Load) and action.pairs:
+        action = WithDeletions(action, [])
+    if isinstance(action, WithDeletions):
+        return _refusal(action, progress) or (yield from _commit(coordinator, step, action, version))
+    if isinstance(action, SetLeases):
+        action = replace(action, ended=(yield from _without_keys(coordinator, action.ended)))
+    return (yield from _propose(ledger, replace(step, action=encode(action))))
+
+
+def _refusal(changes: WithDeletions, progress: MirrorProgress) -> Failure | None:
+    pairs, is_load = changes.action.pairs, isinstance(changes.action, Load)
+    revisions = {pair.mod_revision for pair in pairs}
+    bounds = [bound for start, stop, _ in changes.ranges for bound in (start, stop)]
+    # The groups delete ranges at the commit timestamp, which is the first revision.
+    if not pairs or (bounds and (len(revisions) > 1 or not all(lower < upper for lower, upper in pairwise(bounds)))):
+        return UNKNOWN_COMMAND
+    if not is_load and progress.state.phase is Phase.LOADING:
+        return steps.INCOMPLETE
+    has_gaps = max(revisions) - progress.revision != len(revisions)
+    if not steps.is_in_order(pairs, progress.revision) or (has_gaps and not (is_load or progress.source_keyspace)):
+        return steps.OTHER_HISTORY
+    return None
+
+
+def _commit(coordinator: Coordinator, step: MirrorStep, changes: WithDeletions, version: int) -> Work[Failure | None]:
+    action, pairs = changes.action, changes.action.pairs
+    writes = [_write(pair, sub) for sub, pair in enumerate(pairs)]
+    footprint = Footprint(
+        (), writes, [DeletedRange(KeyRange(start, stop), lease) for start, stop, lease in changes.ranges]
+    )
+    last_key = next((pair.key for pair in reversed(pairs) if pair.version), b"")
+    compacted = action.compact_revision if isinstance(action, Load) else None
+    copied = CopiedChanges(step.copier, step.number, pairs[0].mod_revision, pairs[-1].mod_revision, last_key, compacted)
+    leased = [write for write, pair in zip(writes, pairs, strict=True) if pair.lease]
+    terms = replace(
+        coordinator.leases.terms(tuple(sorted({pair.lease for pair in pairs} - {0})), leased), copied=copied
+    )
+    while True:
+        snapshot = yield from fresh_snapshot(coordinator.ledger)
+        if snapshot.timestamp >= copied.first:
+            return steps.SUPERSEDED
+        attempt = coordinator.attempts.run_on_terms(snapshot, snapshot.timestamp, footprint, terms)
+        reply = yield from permitted(coordinator.ledger, version, attempt)
+        if isinstance(reply, Failure):
+            return reply
+        if isinstance(reply, Outcome) and reply.timestamp:
+            return None
+        yield Pause(RETRY_PAUSE)
+
+
+def _write(pair: KeyValue, sub: int) -> Write:
+    return Write(pair.key, Leased(pair.value, pair.lease, (pair.create_revision, pair.mod_revision, pair.version)), sub)
+
+
+def _without_keys(coordinator: Coordinator, leases: list[LeaseId]) -> Work[list[LeaseId]]:
+    while leases and (found := (yield from coordinator.leases.keys(tuple(leases), ALL_KEYS, LEASE_KEYS_BYTES))):
+        leases = sorted({*leases} - {lease for _, lease in found})
+    return leases

@@ -9,6 +9,7 @@
 //	        a closed loop: each caller sends its next request when the last one was answered;
 //	transact
 //	        the same with interactive transactions: see transactions.go;
+//	watch   a fixed number of updates under three watches: see watches.go;
 //	operation
 //	        a fixed amount of lists, locks or other work: see operations.go.
 //
@@ -55,9 +56,10 @@ func main() {
 
 func run() error {
 	var work workload
-	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, transact or operation")
+	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, transact, watch or operation")
 	name := flag.String("operation", "", "for operation: its name")
 	older := flag.Int64("older", 0, "for operation: the revision of older lists")
+	updates := flag.Int("updates", 8000, "for watch: the number of updates")
 	endpoints := flag.String("endpoints", "", "the nodes' client URLs, with commas between them; the first is used first")
 	flag.IntVar(&work.callers, "callers", 1, "how many requests are under way at once")
 	flag.IntVar(&work.connections, "connections", 0, "over how many connections; 0: one for 16 callers")
@@ -88,6 +90,8 @@ func run() error {
 		result, err = enableUsers(nodes)
 	case "fill":
 		result, err = fill(nodes, work)
+	case "watch":
+		result, err = watchUpdates(nodes, work, *updates)
 	case "operation":
 		result, err = operate(nodes, *name, work.keyspace, *older)
 	default:

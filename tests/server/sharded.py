@@ -13,6 +13,7 @@ from ostraka.database.commands import (
 )
 from ostraka.model.ids import MILLISECOND
 from ostraka.model.requests import Members
+from ostraka.node.keyspaces.changes.feed import ROUND_PAUSE
 from ostraka.transport.http2.client import Outcome as Ending
 from tests.sharding.local_keyspace import LocalKeyspace
 
@@ -66,6 +67,9 @@ class ShardedWorld(World):
                 break
             self.local.turn(MILLISECOND)
         self.clock.turn()
+        if any(watch.keyspace.name and watch.watchers.count for watch in self.member.watches):
+            self.local.turn(ROUND_PAUSE)
+            self.clock.run()
         self.deliver()
 
     def sharded(self, path: str, request: Any, **metadata: str) -> Any:

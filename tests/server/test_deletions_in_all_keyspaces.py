@@ -8,8 +8,10 @@ from ostraka.api import etcd
 from ostraka.database import commands as c
 from ostraka.database import results
 from ostraka.database.error_messages import RESULTS_TOO_LARGE
+from ostraka.model.ids import SECOND
 from ostraka.server.monitoring.changes import Changes
 from ostraka.server.tasks.deletion_sweeper import DeletionSweeper
+from ostraka.sharding.recovery import RESOLVE_TIMEOUT
 from tests.database.test_deletions import use_small_steps
 
 from .sharded import ORDERS, ShardedWorld
@@ -83,9 +85,9 @@ def test_a_compaction_during_the_steps_loses_no_previous_key(world):
 
 
 @pytest.mark.parametrize("where", [ORDERS])
-@pytest.mark.parametrize("pages", [0.1, 8], ids=["in parts", "whole"])
-def test_only_the_watches_of_a_sharded_deletion_wait_for_it(world, pages, monkeypatch):
-    monkeypatch.setattr("ostraka.sharding.groups.changes.LONG_REVISION_PAGES", pages)
+@pytest.mark.parametrize("long", [50, 4000], ids=["in parts", "whole"])
+def test_only_the_watches_of_a_sharded_deletion_wait_for_it(world, long, monkeypatch):
+    monkeypatch.setattr("ostraka.node.keyspaces.changes.merging.LONG_REVISION_CHANGES", long)
     inside, beside = [
         world.stream("/etcdserverpb.Watch/Watch", etcd.WatchRequest(create_request=fields), **ORDERS).heard
         for fields in (ALL | {"prev_kv": True}, {"key": b"a"})
@@ -94,9 +96,10 @@ def test_only_the_watches_of_a_sharded_deletion_wait_for_it(world, pages, monkey
     world.sharded(KV + "DeleteRange", etcd.DeleteRangeRequest(key=b"b", range_end=b"\0"))
     for key in (b"a", b"a", KEYS[0]):
         world.sharded(KV + "Put", etcd.PutRequest(key=key))
+        world.clock.advance(world.clock.time + RESOLVE_TIMEOUT)
     assert len(beside) > 1 and len(inside) == 1 and all(world.local.locks().values())
-    for _ in range(3):
-        world.settle()
+    world.local.advance(SECOND)
+    world.settle()
     assert [each.prev_kv.value for reply in inside for each in reply.events] == [*KEYS, b""]
     assert len(inside[1].events) >= len(KEYS) and sum(len(reply.events) for reply in beside) == 2
 

@@ -16,6 +16,9 @@ from ostraka.server.process.metrics import metrics_registry
 from ostraka.server.rpc import large_requests
 from ostraka.server.services.watch import service
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor, Reserves
+from ostraka.sharding.commands import Decide, Prepare, TxnId, Write
+from ostraka.sharding.steps import Propose
+from tests.node.remote.spread import step
 from tests.node.remote.test_torn_keyspaces import no_moves  # noqa: F401
 
 from .placed import HOLDERS, MEMBERS, PUT, RANGE, SPARE, Placed, Port
@@ -27,6 +30,10 @@ NO_LEADER = "etcdserver: no leader"
 def unready(cluster, number):
     member = cluster.nodes[number].server.member
     return lag(member) or cluster.result(partial(confirm_node, member))
+
+
+def values(watch):
+    return [event.kv.value for each in watch.heard for event in each.events]
 
 
 def test_watches_and_readiness_follow_the_keyspaces_side_of_a_partition():
@@ -64,6 +71,27 @@ def test_a_silent_data_group_ends_only_the_watches_that_wait_for_it():
     assert error == cluster.result(partial(port.member.served.get("orders").confirm, whole=True))
 
 
+@pytest.mark.parametrize("node", [4, SPARE], ids=["all replicas", "no replica"])
+def test_an_unresolved_commit_in_a_group_without_a_quorum_stops_only_the_watches_of_that_group(node):
+    cluster = Placed()
+    port, (ledger, group) = Port(cluster, node), cluster.orders.data
+    unrelated, waiting, patient = port.watch_keys(b"a", b"b"), port.watch_keys(), port.watch_keys(hasleader="false")
+    txn = TxnId(unrelated.heard[0].header.revision, 9, 9, 9)
+    prepared = cluster.run(4, step(Propose(group, Prepare(txn, txn.start, (), (Write(b"x", b"1", 0),)))))
+    for number in HOLDERS:
+        cluster.nodes[number].host.network.deaf_groups.add(group)
+    cluster.run(4, step(Propose(ledger, Decide(txn, ((group, prepared.index),)))))
+    cluster.put(4, b"a", b"2")
+    port.until(lambda: values(unrelated) == [b"2"], 2)
+    assert port.until(lambda: waiting.outcome, 7).message == NO_LEADER
+    cluster.put(4, b"a", b"3")
+    port.until(lambda: values(unrelated) == [b"2", b"3"], 0.5)
+    assert not (unrelated.outcome or values(waiting) or values(patient))
+    for number in HOLDERS:
+        cluster.nodes[number].host.network.deaf_groups.clear()
+    port.until(lambda: values(patient) == [b"1", b"2", b"3"])
+
+
 def test_the_streams_of_a_torn_keyspace_end_with_the_reason():
     cluster = Placed(((4,), (5,)))
     old = cluster.stop_and_copy(5)
@@ -84,6 +112,7 @@ def test_a_node_is_ready_once_all_its_replicas_have_caught_up():
     node.host.network.deaf_groups.add(cluster.orders.data[1])
     cluster.wait(4)
     assert f"group {cluster.orders.data[1]} of the keyspace orders has not caught up" in unready(cluster, 6)
+    assert Port(cluster, 6).watch_keys(b"a", b"b").heard[0].created, "watches of other groups don't wait for it"
     node.host.network.deaf_groups.clear()
     cluster.until(lambda: not unready(cluster, 6))
     cluster.disconnect(SPARE)
@@ -105,7 +134,7 @@ def test_a_follower_without_a_link_to_its_leader_uses_the_other_replicas(engine)
         assert port.ask(RANGE, key=b"x").kvs[0].value == value
     cluster.wait(1)
     port.deliver()
-    assert [event.kv.value for each in watch.heard for event in each.events] == [b"cut", b"healed"]
+    assert values(watch) == [b"cut", b"healed"]
     assert port.member.keyspaces.get("orders").has_all_replicas
 
 

@@ -210,6 +210,7 @@ def test_a_compaction_removes_the_history_of_all_groups(world):
     stream = world.stream(WATCH, etcd.WatchRequest(create_request=ask), **ORDERS)
     world.clock.turn()
     world.deliver()
+    world.settle()
     assert stream.heard[-1].canceled and stream.heard[-1].compact_revision == last
 
 
@@ -455,6 +456,7 @@ def test_a_watch_shows_each_transaction_whole_and_can_be_resumed(world):
     resumed = world.stream(WATCH, etcd.WatchRequest(create_request=ask), **ORDERS)
     world.clock.turn()
     world.deliver()
+    world.settle()
     assert events(resumed) == expected
 
 

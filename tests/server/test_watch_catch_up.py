@@ -42,7 +42,8 @@ def test_one_pass_serves_all_watches_and_decodes_only_their_changes(kind, monkey
     for _ in range(20):
         world.settle()
     assert sorted(event.kv.key for each in stream.heard for event in each.events) == keys[-WATCHES:]
-    assert CHANGES <= calls["key_of"] < 2 * CHANGES, "a third of the pages is for watches that are ahead"
+    rows = CHANGES if kind is World else CHANGES // 2  # Only one group has watched keys.
+    assert rows <= calls["key_of"] < 2 * rows, "a third of the pages is for watches that are ahead"
     assert calls["decode_pair"] <= 2 * WATCHES and calls["add"] <= 3 * WATCHES
 
 

@@ -784,7 +784,6 @@ class ReadHistory(msgspec.Struct, frozen=True, gc=False):
     max_changes: int
     max_bytes: int
     wants: Callable[[bytes], object] = bool  # Keys for which it is false may be left out, but count for the limits.
-    last_revision: int = (1 << 63) - 1  # A data group reads no further.
 
 
 class GetIndexes(msgspec.Struct, frozen=True, gc=False):

@@ -37,7 +37,7 @@ SWEEPS_PER_ROUND: Final = 20
 """Maximum number of entries in one round that remove compacted versions of a group. Each write removes some, too."""
 
 RETAINING_ROUNDS = 5
-"""Number of rounds for which compacted changes stay, since nodes without replicas may not have read them yet."""
+"""Number of rounds for which compacted changes stay, since watching nodes may not have read them yet."""
 
 
 class Cleanup:

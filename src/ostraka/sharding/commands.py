@@ -896,7 +896,7 @@ class ReadChanges(msgspec.Struct, frozen=True, gc=False):
     last: Timestamp
     with_previous: bool
     max_bytes: int
-    is_live: bool = False  # They are for up-to-date watches, which also get compacted changes that are retained.
+    is_live: bool = False  # They are for running watches, which also get compacted changes that are retained.
     rest: tuple[Sub, int] = (0, 0)  # Continue the first revision: see `ChangePage.rest`.
 
 
@@ -908,7 +908,7 @@ class ChangePage(Reply, frozen=True, tag=78):
     compacted: Timestamp
     newest: Timestamp  # As in `HeldRanges`.
     has_locks: bool
-    # The page ends within the revision after `upto`: the next change, and the bytes that were read before it.
+    # The page ends within the revision after `upto`: the next change, and the size of the earlier previous values.
     rest: tuple[Sub, int] | None = None
 
 
@@ -1034,7 +1034,7 @@ class ListPrepared(msgspec.Struct, frozen=True, gc=False):
 
 
 class ReadRemoval(msgspec.Struct, frozen=True, gc=False):
-    """Read a transaction's remaining `DeletedRange`s in a local replica. They are empty while it has other locks."""
+    """Read a transaction's remaining `DeletedRange`s; none while it has other locks. Since command version 13."""
 
     txn: TxnId
 

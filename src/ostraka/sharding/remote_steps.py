@@ -40,6 +40,7 @@ ANSWER_TYPES: Final[dict[type, Any]] = {
     c.ReadSize: int,
     c.ReadMirrorProgress: c.MirrorProgress,
     c.ReadActionPart: bytes | None,
+    c.ReadRemoval: tuple[c.DeletedRange, ...],
 }
 """Each query that a work may `Ask`, except `ReadClock`, and the type of its answer. Its place here is its number."""
 

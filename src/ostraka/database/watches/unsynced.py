@@ -23,10 +23,11 @@ PAGES_PER_CYCLE: Final = 6
 class Cohort:
     """Watchers that have received all changes before `start`. Their `next_revision` is updated when they leave."""
 
-    __slots__ = ("start", "watchers")
+    __slots__ = ("is_new", "start", "watchers")
 
     def __init__(self, start: int) -> None:
         self.start = start
+        self.is_new = False  # True if a watch begins at `start`.
         self.watchers: Final[dict[Watcher, None]] = {}
 
 
@@ -45,6 +46,7 @@ class UnsyncedWatchers:
     def add(self, watcher: Watcher) -> None:
         cohort = self.cohorts.setdefault(watcher.next_revision, Cohort(watcher.next_revision))
         cohort.watchers[watcher], self._cohort_of[watcher] = None, cohort
+        cohort.is_new |= watcher.start == cohort.start
         self.index.add_watcher(watcher)
 
     def discard(self, watcher: Watcher) -> None:
@@ -70,7 +72,7 @@ class UnsyncedWatchers:
 
     def take(self, first: int, last: int, changes: Sequence[Change] | None = None) -> list[Watcher]:
         """Remove and return the watchers between two revisions. With `changes`, those that get none may stay."""
-        cohorts = self._between(first, last)
+        cohorts = self.between(first, last)
         if changes is None or sum(len(each.watchers) for each in cohorts) <= len(changes):
             taken = [watcher for cohort in cohorts for watcher in cohort.watchers]
         else:
@@ -84,18 +86,19 @@ class UnsyncedWatchers:
 
     def skip(self, first: int, last: int) -> None:
         """Move the watchers between two revisions into one cohort after the last. They have no changes there."""
-        if not self._between(first, last):
+        if not self.between(first, last):
             return
-        cohorts = self._between(first, last + 1)
+        cohorts = self.between(first, last + 1)
         largest = max(cohorts, key=lambda each: len(each.watchers))
         for cohort in cohorts:
             del self.cohorts[cohort.start]
             if cohort is not largest:
                 largest.watchers.update(cohort.watchers)
                 self._cohort_of.update(dict.fromkeys(cohort.watchers, largest))
+        largest.is_new = any(each.is_new and each.start > last for each in cohorts)
         largest.start = last + 1
         self.cohorts[largest.start] = largest
 
-    def _between(self, first: int, last: int) -> list[Cohort]:
+    def between(self, first: int, last: int) -> list[Cohort]:
         starts = range(first, last + 1) if last - first < len(self.cohorts) else self.cohorts
         return [self.cohorts[start] for start in starts if first <= start <= last and start in self.cohorts]

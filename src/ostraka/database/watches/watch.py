@@ -10,7 +10,8 @@ Evidence: tests/database/test_watch.py, tests/simulation/test_watches.py (judged
 A watcher belongs to a sink: the client's stream, which has many watchers. As in etcd, a watcher is *synced* or
 *unsynced*. A synced one receives changes from memory, an unsynced one reads them from the history. A watcher is
 *blocked* while its sink is full. A *round* sends all synced watchers the changes up to one revision.
-The changes of a large deletion are only in the history, so its watchers are *held* until all are there.
+The changes of a large deletion are only in the history, so its watchers are *held* until all are there. So are
+the watchers of a sharded keyspace's group that does not answer.
 
 A watcher has received all changes in its range before `next_revision`, and none after. `next_revision` only increases,
 by whole revisions. So no change is lost or sent twice when a watcher moves between memory and history.
@@ -28,7 +29,7 @@ import msgspec
 
 from ostraka.database.commands import Deletion, HistoryPage, KeyValue, RevisionInParts
 from ostraka.database.mvcc import UNREAD
-from ostraka.database.watches.unsynced import UnsyncedWatchers
+from ostraka.database.watches.unsynced import Cohort, UnsyncedWatchers
 from ostraka.database.watches.watch_index import Interval, WatchedRange, WatchIndex
 from ostraka.model.machine import Change
 
@@ -192,6 +193,7 @@ class Watchers:
         self._held_by_others: Final = held_by_others
         self.revision = revision  # The applied state's revision.
         self.count = 0
+        self.may_need_previous = False  # False if no watcher needs previous values.
         self._reader: Final = reader
         self._limits: Final = limits
         self._index = WatchIndex()
@@ -216,10 +218,20 @@ class Watchers:
         return len(self._unsynced) + sum(map(len, [*self._blocked.values(), *self.held.values()]))
 
     def intervals(self) -> Iterator[tuple[Interval, bool]]:
-        """The ranges of all watchers that are not blocked, each with True if it needs previous values."""
-        for index in (self._index, self._unsynced.index):
-            for watched in index:
-                yield watched.interval, watched.prev_kv
+        """The ranges of all watchers that are not held, each with True if it needs previous values."""
+        for watched in self._index:
+            yield watched.interval, watched.prev_kv
+        yield from self.unsynced_intervals()
+        for blocked in self._blocked.values():
+            for watcher in blocked:
+                yield watcher.interval, watcher.filter.prev_kv
+
+    def unsynced_intervals(self) -> Iterator[tuple[Interval, bool]]:
+        for watched in self._unsynced.index:
+            yield watched.interval, watched.prev_kv
+
+    def cohort_at(self, revision: int) -> Cohort | None:
+        return self._unsynced.cohorts.get(revision)
 
     @property
     def wanted_keys(self) -> Callable[[bytes], object]:
@@ -235,6 +247,7 @@ class Watchers:
     # Requests of clients.
 
     def add(self, watcher: Watcher) -> None:
+        self.may_need_previous = watcher.filter.prev_kv or (self.may_need_previous and self.count > 0)
         self.count += 1
         self._assign(watcher)
 
@@ -307,6 +320,24 @@ class Watchers:
             self._assign(watcher)
         return needs_previous or were_behind or any(watched.prev_kv for watched in ranges)
 
+    def advance(self, changes: Sequence[Change], revision: int, lacks: Callable[[Interval, bool], bool] | None) -> None:
+        """Report the changes up to a revision. Those of the `intervals` that it `lacks` are read from the history."""
+        ranges = [watched for watched in self._index if lacks(watched.interval, watched.prev_kv)] if lacks else []
+        detached = [watcher for watched in ranges for watcher in self._detach_watchers(watched)]
+        self.add_changes(changes)
+        self.revision = revision
+        for watcher in detached:
+            self._assign(watcher)
+
+    def hold(self, is_unreadable: Callable[[Interval], bool], first: int, last: int) -> bool:
+        """Hold the unsynced watchers between two revisions whose keys can't be read. True if there are any."""
+        cohorts = self._unsynced.between(first, last)
+        found = [watcher for cohort in cohorts for watcher in cohort.watchers if is_unreadable(watcher.interval)]
+        for watcher in found:
+            self._unsynced.discard(watcher)
+            self.held.setdefault(watcher.next_revision, {})[watcher] = None
+        return bool(found)
+
     def release_held(self, pending: Sequence[Deletion]) -> None:
         """Continue with the held watchers, except those of these unfinished deletions."""
         for revision in sorted(self.held.keys() - {each.revision for each in pending}):
@@ -335,7 +366,7 @@ class Watchers:
             if not self._round:
                 rows = self._begin_round()
                 if rows is None:
-                    return False
+                    return bool(self._round)  # Synced watchers don't wait for the history.
                 budget -= 1 + rows // 2
                 if not self._round:
                     self._answer_progress()

@@ -73,7 +73,6 @@ class OpenKeyspace:
         self.routes: Final = Routes(host, keyspace.ledger, timeout, version, nodes_of, self.checks)
         self.ledger: Final = self.routes.to(keyspace.ledger)
         self._runner: Final = StepRunner(self.routes)
-        self.on_changed: Final[list[Callable[[], None]]] = []  # Called after the groups or replicas have changed.
         self.rounds: Final[dict[bool, ReadRounds]] = {}  # At True, those of the reads that need no fresh snapshot.
         self.contacts: Final = Contacts(self.routes, self.run_even_if_torn)
         self._is_tidying = False
@@ -129,8 +128,6 @@ class OpenKeyspace:
         for group in self.keyspace.data:  # Each other group is checked before its first step.
             if group in self.groups or self.keyspace.ledger in self.groups:
                 self.checks.begin(group)
-        for tell in self.on_changed:
-            tell()
 
     @property
     def has_all_replicas(self) -> bool:
@@ -144,11 +141,6 @@ class OpenKeyspace:
             if group.read_waiters.is_behind and self.routes.to(group.id).local() is not None:
                 return True
         return False
-
-    @property
-    def may_be_torn(self) -> bool:
-        """True if watches would read local replicas that were not compared with the ledger yet."""
-        return self.has_all_replicas and not self.checks.passed.issuperset(self.groups)
 
     def holds(self, snapshot: Snapshot) -> bool:
         """True if the local replicas have all that works have seen of the groups of a snapshot."""

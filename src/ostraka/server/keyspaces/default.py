@@ -51,7 +51,7 @@ from ostraka.server.keyspaces.interface import KeyspaceStatus, LocalHistory, Ser
 from ostraka.server.kv.default import DefaultKV, propose_write, request_of
 from ostraka.server.kv.levels import Levels
 from ostraka.server.kv.transactions import check_commit
-from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.calls import Call, Rpc
 from ostraka.server.rpc.catching_up import RUN, catch_up_briefly, reads_local_state
 from ostraka.server.rpc.commands import execute, read_index_for_root
 from ostraka.server.rpc.member import Member
@@ -214,8 +214,8 @@ class DefaultKeyspace(ServedKeyspace):
     def has_leader(self) -> bool:
         return self.member.group.leader != 0
 
-    def is_stalled(self, path: str) -> bool:
-        return not self.member.has_leader
+    def stalled_streams(self) -> list[Call]:
+        return [] if self.member.has_leader else list(self.streams)
 
     def lag(self) -> str:
         is_behind = any(group.read_waiters.is_behind for group in self.replicas())

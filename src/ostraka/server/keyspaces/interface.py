@@ -207,8 +207,8 @@ class ServedKeyspace(ABC):
         """False if calls that require a leader are refused."""
 
     @abstractmethod
-    def is_stalled(self, path: str) -> bool:
-        """True if this method's streams have been cut off from the keyspace for `Member.leader_timeout`."""
+    def stalled_streams(self) -> list[Call]:
+        """The streams that have been cut off from a group that they need, for `Member.leader_timeout`."""
 
     @abstractmethod
     def lag(self) -> str:
@@ -231,10 +231,10 @@ class ServedKeyspace(ABC):
         refusal = self.suspension() or self.refusal()
         if refusal is not None:
             self.end_streams(refusal)
-        elif self.streams and (stalled := [path for path in _STREAMS if self.is_stalled(path)]):
-            for call, end in list(self.streams.items()):
-                if call.head.path in stalled and requires_leader(call.head):
-                    call.attempt(end, NO_LEADER)
+        elif self.streams:
+            for call in self.stalled_streams():
+                if call in self.streams and call.head.path in _STREAMS and requires_leader(call.head):
+                    call.attempt(self.streams[call], NO_LEADER)
 
     def end_streams(self, refusal: Refusal) -> None:
         for call, end in list(self.streams.items()):

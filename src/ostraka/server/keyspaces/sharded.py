@@ -45,7 +45,7 @@ from ostraka.server.kv.sharded import ShardedKV, reply_of
 from ostraka.server.kv.sharded_commands import caller_of, using_leases, work_of
 from ostraka.server.kv.sharded_pages import hash_keys
 from ostraka.server.kv.transactions import commit_sharded, reserve_sharded
-from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.calls import Call, Rpc
 from ostraka.server.rpc.catching_up import RANGE, RUN, WATCH, reads_local_state
 from ostraka.server.rpc.commands import wait_for_version
 from ostraka.server.rpc.member import Member
@@ -64,7 +64,6 @@ from ostraka.sharding.permissions import permitted
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Work
-from ostraka.translation.elections import OBSERVE
 from ostraka.translation.refusals import NO_SPACE, Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.headers import RequestHead
@@ -232,8 +231,7 @@ class ShardedKeyspace(ServedKeyspace):
         if opened.is_deleted or opened.checks.tears:  # Their groups never catch up.
             return False
         if head.path == WATCH:  # A watch begins at the revision that this node knows.
-            is_known = opened.ledger.has_been_current and opened.snapshot_now() is not None
-            return opened.is_behind or opened.may_be_torn or not is_known
+            return not opened.ledger.has_been_current or opened.snapshot_now() is None
         return (
             head.path in (RANGE, RUN)
             and (opened.is_behind or not opened.ledger.has_been_current)
@@ -255,14 +253,11 @@ class ShardedKeyspace(ServedKeyspace):
     def knows_permissions(self) -> bool:
         return self._opened.ledger.last_snapshot().permissions <= self.member.access.state.version
 
-    def is_stalled(self, path: str) -> bool:
+    def stalled_streams(self) -> list[Call]:
         if not self.has_leader():
-            return True
+            return list(self.streams)
         # A group that is down must not end leases, nor watches that go on without it.
-        timeout, contacts = self.member.leader_timeout, self._opened.contacts
-        if path not in (WATCH, OBSERVE) or self._watch is None or self._watch.waiting_time() < timeout // 2:
-            return False
-        return max([contacts.silence(group) for group in self._opened.keyspace.data]) >= timeout
+        return [] if self._watch is None else self._watch.stalled_calls()
 
     def lag(self) -> str:
         for group in self.replicas():

@@ -30,7 +30,6 @@ from ostraka.database.commands import (
     Put,
     PutDone,
     Range,
-    ReadHistory,
     Reply,
     Response,
 )
@@ -111,7 +110,7 @@ from ostraka.sharding.commands import (
     encode,
 )
 from ostraka.sharding.groups import deletions
-from ostraka.sharding.groups.changes import read_changes, read_history, sample_keys
+from ostraka.sharding.groups.changes import read_changes, sample_keys
 from ostraka.sharding.groups.execution import as_txn, execute, is_plain, response_to, with_revision, without_results
 from ostraka.sharding.groups.holdings import LOCKABLE, READABLE, Holdings
 from ostraka.sharding.groups.leased_keys import leased_version, read_lease_keys
@@ -259,8 +258,6 @@ class Shard(GroupMachine):
                 return () if prepared is None or prepared.reads or prepared.writes else prepared.deletions
             case ListPrepared():
                 return self._locks.holders()
-            case ReadHistory():
-                return read_history(self._table, query, state.compacted or -1)
             case _:
                 raise TypeError(f"not a query of a data group: {query!r}")
 

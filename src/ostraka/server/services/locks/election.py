@@ -269,7 +269,7 @@ class ShardedObserver(Observer):
                 self.end(self._service.member.refusal(found))
             elif not self._ended:
                 watch, keys = self._rpc.keyspace.watch, Interval(*queue_range(name))
-                self._watch = InnerWatch(watch, keys, found.revision, self.call.guarded(self._changed))
+                self._watch = InnerWatch(watch, self.call, keys, found.revision, self.call.guarded(self._changed))
                 self._show(found)
 
         self._stop_watching()

@@ -46,7 +46,9 @@ class ShardedWaiter(LockWaiter):
             self._settle(SESSION_EXPIRED)
         elif before:
             key = Interval(before[0].key, before[0].key + b"\0")
-            self._watch = InnerWatch(self._rpc.keyspace.watch, key, done.revision, self.guarded(self._changed))
+            self._watch = InnerWatch(
+                self._rpc.keyspace.watch, self._rpc.call, key, done.revision, self.guarded(self._changed)
+            )
         else:
             self.granted_revision = done.revision
             self._settle(None)

@@ -128,12 +128,16 @@ class Watch:
         try:
             if self.member.failed is None and self.watchers.turn():
                 self.schedule()
-        except StorageError as failure:
-            self.member.host.fail(failure)
         except Exception as error:  # noqa: BLE001
-            self._abort_streams(error)
+            self._failed(error)
         while self.pinned and not self.watchers.may_read((oldest := next(iter(self.pinned)))[-1]):
             self.pinned.pop(oldest).release()
+
+    def _failed(self, error: Exception) -> None:
+        if isinstance(error, StorageError):
+            self.member.host.fail(error)
+        else:
+            self._abort_streams(error)
 
     def _abort_streams(self, error: Exception) -> None:
         """Any watch may have missed events after an unexpected error, so all streams end. Clients resume them."""

@@ -99,6 +99,13 @@ async def free_lock(data):
     await data.call("Lock/Unlock", key=locked.key)
 
 
+async def join_waiters(data):
+    first = {"key": b"lock/", "range_end": b"lock0", "limit": 1, "sort_order": "ASCEND", "sort_target": "CREATE"}
+    put, read = {"request_put": {"key": b"lock/new"}}, {"request_range": first}
+    await data.call("KV/Txn", success=[put, read], failure=[read])
+    await data.client.delete("lock/new")
+
+
 async def free_election(data):
     won = await data.call("Election/Campaign", name=b"free", lease=data.lease)
     await data.call("Election/Proclaim", leader=won.leader, value=b"new")
@@ -157,6 +164,7 @@ REQUESTS = {
         data.client.txn().when(Version("aged/z") > 0).then(Put("a", ""), Get(prefix="aged/")).commit()
     ),
     "KV/Txn: a page": lambda data: data.client.txn().then(Get(prefix="keys/", limit=10), Get("a")).commit(),
+    "KV/Txn: etcd's Mutex behind waiters": join_waiters,
     "Watch/Watch": watch,
     "Lease/LeaseGrant Lease/LeaseKeepAlive Lease/LeaseTimeToLive Lease/LeaseRevoke": lease,
     "Lease/LeaseLeases": lambda data: data.call("Lease/LeaseLeases"),

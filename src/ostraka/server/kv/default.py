@@ -11,6 +11,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from ostraka.api.packing import pack_found_key
 from ostraka.database.commands import (
     CheckSize,
@@ -36,6 +38,7 @@ from ostraka.database.commands import (
 from ostraka.database.compaction import BUSY_SWEEP_INTERVAL
 from ostraka.database.mirror.steps import STILL_LOADING
 from ostraka.database.mvcc import decode_pair
+from ostraka.database.ranges.creation_order import asks_for_waiters
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import Instant
@@ -52,6 +55,7 @@ from ostraka.server.rpc.options import level_of
 from ostraka.server.rpc.runner import answer
 from ostraka.server.rpc.steps import CallRefused, Pause, Propose, Result, Steps, StopTimeout, Wait
 from ostraka.server.tasks.sweeps import add_sweeps
+from ostraka.sharding.writes.executor import RESULT_LOST
 from ostraka.translation.refusals import SERVER_STOPPED, TIMED_OUT, Refusal
 from ostraka.transport.http2.batches import BatchReply
 from ostraka.transport.http2.errors import Status
@@ -100,10 +104,37 @@ class DefaultKV(KeyspaceKV):
             self._check_result_size(rpc, command, request)
         if rpc.level is not None:
             rpc.call.reply_trailers = self._levels.token_trailers
-        if not isinstance(command, Put) and deletions.wants_previous_ranges(command):
-            return self._write_with_previous(rpc, command, expected)
+        if not isinstance(command, Put):
+            if deletions.wants_previous_ranges(command):
+                return self._write_with_previous(rpc, command, expected)
+            if (
+                isinstance(command, Txn)
+                and _joins_waiters(command)
+                and not (request.client or rpc.member.group.byzantine)
+            ):
+                return self._write_then_read(rpc, command)
         propose_write(rpc, self._reservations, command, request, expected)
         return None
+
+    def _write_then_read(self, rpc: Rpc, command: Txn) -> Steps[Result]:
+        """Propose a transaction that `_joins_waiters` without its read, and answer that at the revision of the put.
+
+        In the log, each member would read all waiters. Here, one member uses its index. A session must store the whole
+        reply, and PBFT's members must agree on it, so they can't take this way.
+        """
+        put, query = command.success
+        assert isinstance(query, Range)
+        proposed = replace(command, success=(put,))
+        encoded = yield Wait(partial(_propose, rpc, self._reservations, proposed, request_of(rpc, proposed)))
+        done = decode_reply(encoded)
+        if not isinstance(done, TxnDone):
+            return _refusal_for(done)
+        if done.succeeded:
+            found = self._member.query(replace(query, revision=done.revision))
+            if not isinstance(found, RangeDone):  # The member has failed, or the same entry has compacted the revision.
+                raise CallRefused(TIMED_OUT, RESULT_LOST)
+            done = replace(done, responses=(*done.responses, replace(found, revision=done.revision)))
+        return response_of(self._member.packer, done)
 
     def _write_with_previous(self, rpc: Rpc, command: DeleteRange | Txn, expected: type) -> Steps[Result]:
         proposed = yield from deletions.without_large_results(rpc, command)
@@ -279,6 +310,19 @@ class _Write(PendingCall):
                 rpc.refuse(_refusal_for(done))
         except Exception as unexpected:  # noqa: BLE001
             rpc.call.abort(unexpected)
+
+
+def _joins_waiters(command: Txn) -> bool:
+    """True if a transaction puts a key and then reads the first waiter, as etcd's `Mutex` does.
+
+    Its other branch has the same read. So the log checks the permission for it, also if the first branch lacks it.
+    """
+    if len(command.success) != 2:
+        return False
+    put, query = command.success
+    if not (isinstance(put, Put) and isinstance(query, Range) and query.limit == 1) or query.revision:
+        return False
+    return asks_for_waiters(query) and query in command.failure and all(type(each) is Range for each in command.failure)
 
 
 def _answer_when_counted(rpc: Rpc, reply: Deleting) -> Steps[Result]:

@@ -127,6 +127,18 @@ def test_a_key_that_was_created_again_is_not_removed_with_its_old_deletion(store
     assert store.read(key=b"a", revision=5).kvs[0].create_revision == 4
 
 
+def test_the_sweep_of_a_deleted_range_keeps_the_later_deletions_in_it(store: LocalDatabase) -> None:
+    keys = [b"k%03d" % number for number in range(700)]
+    store.do(Txn((), tuple(map(Put, keys))))
+    store.do(DeleteRange(b"k", b"l"))
+    later = sorted([*keys[::7], *[key + b"x" for key in keys[::5]]])
+    revision = store.do(Txn((), tuple(map(Put, later)))).revision
+    store.do(DeleteRange(b"k", b"l"))
+    store.do(Compact(revision))
+    finish(store)
+    assert [name[1:] for name, _ in store.table.scan(b"d", b"e")] == later
+
+
 def test_keys_with_a_common_prefix_are_distinguished(store: LocalDatabase) -> None:
     odd = [b"a", b"a\0", b"a\0\xff", b"a\0\0", b"a\x01"]
     put(store, *odd, *odd)

@@ -27,7 +27,7 @@ from ostraka.database import error_messages, lease
 from ostraka.database.commands import DeleteRange, Failure, KeyValue, Put, Range
 from ostraka.database.digest import scan_in_slices
 from ostraka.database.etcd_enums import SortOrder, SortTarget
-from ostraka.database.stored_pairs import stored_version
+from ostraka.database.stored_pairs import stored_lease, stored_version
 from ostraka.model.machine import Change, Table, TableView
 
 OPEN_END: Final = b"\0"
@@ -77,6 +77,7 @@ _SHORT_BYTES: Final = 0xC4
 _pack_header: Final = struct.Struct(">BQQI").pack
 _pack_linked_header: Final = struct.Struct(">BQQIQI").pack  # Packs a header and its link of level 0.
 _unpack_header: Final = struct.Struct(">BQQI").unpack_from
+_unpack_revision: Final = struct.Struct(">9xQ").unpack_from
 _decode_summary: Final = msgspec.msgpack.Decoder(tuple[int, int, int, bytes, int, int, int]).decode
 _KeyValue: Final = KeyValue  # Compiled code reads a constant of its own module much faster than an imported name.
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -114,7 +115,7 @@ def change_id_of(row: bytes) -> bytes:
 
 def revision_of(row: bytes) -> int:
     """The revision of the change in this row."""
-    revision: int = _unpack_header(row)[2]
+    revision: int = _unpack_revision(row)[0]
     return revision
 
 
@@ -214,7 +215,7 @@ def put(table: Table, command: Put, revision: int, sub: int) -> tuple[KeyValue |
         new = _KeyValue(key, old.create_revision, revision, old.version + 1, value, owner)
     if owner != before:
         lease.move_key(table, key, before, owner)
-    if row is None and (row := table.get(b"d" + key)) is not None:
+    if row is None and (row := table.peek(b"d" + key)) is not None:
         table.delete(b"d" + key)
     change_id = encode_change_id(revision, sub)
     row = next_header(row, change_id) + _encode(new)
@@ -330,22 +331,30 @@ def _delete_each(
     table: Table, command: DeleteRange, revision: int, sub: int, limit: int = UNLIMITED_ROWS
 ) -> Iterator[KeyValue]:
     for at, row in enumerate(current_rows(table, command.key, command.range_end), sub):
-        yield delete_row(table, row, revision, at)
+        delete_rows(table, [row], revision, at)
+        yield decode_pair(row)
         limit -= row_cost(row)
         if limit <= 0:
             return
 
 
-def delete_row(table: Table, present: bytes, revision: int, sub: int) -> KeyValue:
-    """Delete the key with this present row. Returns its pair."""
-    old = decode_pair(present)
-    row = deletion_row(old.key, present, revision, sub)
-    if old.lease:
-        lease.move_key(table, old.key, old.lease, 0)
-    table.delete(b"c" + old.key)
-    table.put(b"d" + old.key, row)
-    table.put(b"h" + change_id_of(row), row)
-    return old
+def delete_rows(table: Table, present: list[bytes], revision: int, sub: int) -> list[bytes]:
+    """Delete the keys with these present rows, and return them. `sub`: the number of the first change."""
+    keys: list[bytes] = []
+    rows: list[bytes] = []
+    put, delete = table.put, table.delete
+    # One kind of rows after the other, so that the commit finds them sorted.
+    for old in present:
+        keys.append(key := key_of(old))
+        rows.append(deletion_row(key, old, revision, sub + len(rows)))
+        if owner := stored_lease(old, pair_offset(old)):
+            lease.move_key(table, key, owner, 0)
+        delete(b"c" + key)
+    for place, row in enumerate(rows):
+        put(b"d" + keys[place], row)
+    for row in rows:
+        put(b"h" + change_id_of(row), row)
+    return keys
 
 
 def deletion_row(key: bytes, present: bytes, revision: int, sub: int) -> bytes:

@@ -34,10 +34,20 @@ _KVS: Final = _field_starts(0x12)  # In a `RangeResponse`.
 
 def stored_version(row: bytes, at: int) -> int:
     """The version of the pair at this offset."""
+    return _number(row, _version_offset(row, at))[0]
+
+
+def stored_lease(row: bytes, at: int) -> int:
+    """The lease of the pair at this offset."""
+    at = _number(row, _version_offset(row, at))[1]
+    length, at = _number(row, at)
+    return _number(row, at + length)[0]
+
+
+def _version_offset(row: bytes, at: int) -> int:
     length, at = _number(row, at + 1)
     at = _number(row, at + length)[1]
-    at = _number(row, at)[1]
-    return _number(row, at)[0]
+    return _number(row, at)[1]
 
 
 def add_stored_key(parts: list[bytes], row: bytes, at: int, with_value: bool) -> None:

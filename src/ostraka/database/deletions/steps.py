@@ -141,11 +141,11 @@ class Deletions:
 
     def _remove(self, deletion: Deletion, rows: list[bytes], rest: bytes) -> None:
         """Remove the hidden keys with these present rows. The deletion then continues at `rest`."""
-        tracked = self._tracked
-        for sub, row in enumerate(rows, self._next_change(deletion.revision)):
-            if tracked.previous_rows is not None:  # The digest finds only the new rows at the history's end.
+        tracked, first = self._tracked, self._next_change(deletion.revision)
+        if tracked.previous_rows is not None:  # The digest finds only the new rows at the history's end.
+            for sub in range(first, first + len(rows)):
                 tracked.track(b"h" + mvcc.encode_change_id(deletion.revision, sub))
-            self.removed.append(mvcc.delete_row(self._rows, row, deletion.revision, sub).key)
+        self.removed += mvcc.delete_rows(self._rows, rows, deletion.revision, first)
         after = replace(deletion, start=rest, removed=deletion.removed + len(rows))
         if rest < deletion.stop:
             tracked.put(b"y" + _id(after), _encode(after))

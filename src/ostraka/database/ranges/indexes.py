@@ -53,7 +53,9 @@ class RangeIndexes:
         """Report hidden keys whose rows are gone now. They were deleted earlier, but no read has used their blocks."""
         if keys:
             self.orders.clear()  # The entry may have created one of these keys, before or after its removal.
-            self.note_changes([Change(revision, key, mvcc.UNREAD, None) for key in keys])
+            for counts in self._counts:
+                for key in keys:
+                    counts.note(key, revision, -1)
 
     def note_compaction(self, compacted: int) -> None:
         """Report the compact revision."""

@@ -553,16 +553,20 @@ class Shard(GroupMachine):
         """Delete the first keys of these ranges, up to the limit of the entry. Returns the rest."""
         self._newest = max(self._newest, timestamp)
         for place, deleted in enumerate(ranges):
-            sub = deleted.sub
+            rows, rest, sub = [], b"", deleted.sub
             for row in deletions.present_rows(self._table, deleted):
                 if self._rows_to_remove <= 0:
-                    rest = DeletedRange(KeyRange(mvcc.key_of(row), deleted.keys.end), deleted.lease, sub)
-                    return rest, *ranges[place + 1 :]
+                    rest = mvcc.key_of(row)
+                    break
                 self._rows_to_remove -= mvcc.row_cost(row)
                 if mvcc.revision_of(row) != timestamp:
-                    old = mvcc.delete_row(self._table, row, timestamp, sub)
+                    rows.append(row)
+                    old = mvcc.decode_pair(row)
                     self._changes.append(Change(timestamp, old.key, self._kept(old), None, sub))
                     sub += 1
+            mvcc.delete_rows(self._table, rows, timestamp, deleted.sub)
+            if rest:
+                return DeletedRange(KeyRange(rest, deleted.keys.end), deleted.lease, sub), *ranges[place + 1 :]
         return ()
 
     def _write(self, write: Write, timestamp: Timestamp, sub: int) -> None:

@@ -41,7 +41,7 @@ class DeletedRows:
         self._scans = 0
 
     def times_next_scan(self) -> bool:
-        """True if the next scan is to measure all its steps. That makes it about half as fast."""
+        """True if the next scan is to measure all its steps. That slows it down."""
         self._scans += 1
         return self._scans % SCANS_PER_SAMPLE == 0
 

@@ -134,6 +134,13 @@ class Families:
             return None
         return own if own is not None and own.owns(key) else None
 
+    def between(self, start: bytes, stop: bytes) -> list[Any]:
+        """The families that can have rows between these keys."""
+        own = self._own_family(start)
+        if own is not None and stop <= start[:PREFIX_BYTES] + own.stop:
+            return [own.family]
+        return self.all() if self.may_be_apart(start, stop) else [self.common]
+
     def may_be_apart(self, start: bytes, stop: bytes) -> bool:
         """True if keys between these two may belong to a family other than the common one."""
         if self._own_history is None:
@@ -200,13 +207,13 @@ class _OwnFamily:
     def __init__(self, common: Any, name: str, start: bytes) -> None:
         """Open the family, and find each table's last row of this kind in the common family."""
         self._start: Final = start
-        self._stop: Final = successor(start)
+        self.stop: Final = successor(start)
         self._last_common: Final[dict[bytes, bytes]] = {}  # Maps a table's prefix to the key of that last row.
         rows = common.iter()
         rows.seek(bytes([_GROUP]))
         while rows.valid() and rows.key()[0] == _GROUP:
             prefix = rows.key()[:PREFIX_BYTES]
-            end = prefix + self._stop
+            end = prefix + self.stop
             rows.seek_for_prev(end)
             if rows.valid() and rows.key() == end:
                 rows.prev()
@@ -224,4 +231,4 @@ class _OwnFamily:
 
     def overlaps(self, start: bytes, stop: bytes) -> bool:
         """True if rows of this kind may be between these two keys. The keys don't include the table's prefix."""
-        return start < self._stop and stop > self._start
+        return start < self.stop and stop > self._start

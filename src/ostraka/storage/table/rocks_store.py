@@ -74,7 +74,7 @@ class RocksReader:
         return value
 
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
-        families = self._families_with(start, stop)
+        families = self._families.between(start, stop)
         # With a lower bound, rocksdict finds no rows. So only forward scans have an end.
         end = None if reverse else stop
         scans = [_Cursor(family, self._deleted, end).scan(start, stop, reverse) for family in families]
@@ -85,14 +85,11 @@ class RocksReader:
         return _ReaderView(self, _View(self._families, self._deleted))
 
     def keys(self, start: bytes, stop: bytes, most: int) -> Iterator[bytes]:
-        families = self._families_with(start, stop)
+        families = self._families.between(start, stop)
         try:
             yield from islice(merge(*[_Cursor(family, self._deleted, stop).keys(start) for family in families]), most)
         except Exception as error:
             raise self._failure(error) from error
-
-    def _families_with(self, start: bytes, stop: bytes) -> list[Any]:
-        return self._families.all() if self._families.may_be_apart(start, stop) else [self._families.common]
 
     def rows(self, stored: Iterable[Pair], view: _View | None) -> Iterator[Pair]:
         """These rows, with the view's original rows instead of references. None: the store has no references."""
@@ -281,12 +278,13 @@ class RocksStore(RocksReader):
             self._families.close()
 
     def write(self, batch: Batch) -> None:
-        writes, handle_of = rocksdict.WriteBatch(raw_mode=True), self._families.handle_of
+        writes, families = rocksdict.WriteBatch(raw_mode=True), self._families
+        put, delete = writes.put, writes.delete
         for key in sorted(batch):  # RocksDB inserts a key faster directly after its neighbour.
             if (value := batch[key]) is None:
-                writes.delete(key, handle_of(key))
+                delete(key, families.handle_of(key))
             else:
-                writes.put(key, value, handle_of(key))
+                put(key, value, families.handle_of(key))
         self._has_room = False
         self._written += writes.size_in_bytes()
         if self._written - self._flushed > self._memtable // 2:  # RocksDB may soon flush by itself.
@@ -356,13 +354,14 @@ class _Cursor:
 
     def keys(self, start: bytes) -> Iterator[bytes]:
         """The keys from this one to the end, as the cursor's only scan. Raises RocksDB's errors."""
-        key_of, move = self._iterator.key, self._mover(False)
+        key_of, move = self._iterator.key, self._iterator.next
+        is_timed = self._deleted.times_next_scan()
         began = perf_counter()
         self._iterator.seek(start)
         self._stepped(start, False, began)
         while (key := key_of()) is not None:
             yield key
-            move()
+            self._step(move, key, False, is_timed)
         self._iterator.status()
 
     def row(self, key: bytes) -> bytes | None:
@@ -377,7 +376,8 @@ class _Cursor:
 
     def _rows(self, scan: int, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
         iterator = self._iterator
-        key_of, value_of, move = iterator.key, iterator.value, self._mover(reverse)
+        key_of, value_of, move = iterator.key, iterator.value, iterator.prev if reverse else iterator.next
+        is_timed = self._deleted.times_next_scan()
         self._placed_by = scan
         began = perf_counter()
         if reverse:
@@ -393,18 +393,15 @@ class _Cursor:
             if self._placed_by != scan:
                 self._placed_by = scan
                 iterator.seek(key)
-            move()
+            self._step(move, key, reverse, is_timed)
         iterator.status()  # Raises an error if the iterator stopped because a block is damaged or can't be read.
 
-    def _mover(self, reverse: bool) -> Callable[[], object]:
-        """The function that moves a scan to its next row."""
-        move: Callable[[], object] = self._iterator.prev if reverse else self._iterator.next
-        return partial(self._timed_move, move, reverse) if self._deleted.times_next_scan() else move
-
-    def _timed_move(self, move: Callable[[], object], reverse: bool) -> None:
-        origin, began = self._iterator.key(), perf_counter()
+    def _step(self, move: Callable[[], object], origin: bytes, reverse: bool, is_timed: bool) -> None:
+        """Move a scan from this key to its next row."""
+        began = perf_counter() if is_timed else 0.0
         move()
-        self._stepped(origin, reverse, began)
+        if is_timed:
+            self._stepped(origin, reverse, began)
 
     def _stepped(self, origin: bytes, reverse: bool, began: float) -> None:
         """Report the step from this key to the present place, if it was slow."""

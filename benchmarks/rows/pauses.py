@@ -31,6 +31,7 @@ from benchmarks.harness.usage import memory_kib
 from ostraka.client import AsyncClient, Client
 
 RATE, COLD_CALLERS, COLD_SECONDS = 200, 64, 4.0
+HEADER = "| during | seconds | p50, ms | p99 | p99.9 | longest | |\n|---|---:|---:|---:|---:|---:|---|"
 STRACE = ("strace", "-D", "-f", "--seccomp-bpf", "-o", os.devnull, "--trace=pread64")
 Call = Callable[[AsyncClient], Awaitable[object]]
 
@@ -47,7 +48,7 @@ async def get(client: AsyncClient) -> None:
     await client.get(key(0))
 
 
-def send(endpoints: list[str], call: Call, pipe: Connection) -> None:
+def send(endpoints: list[str], keyspace: str, call: Call, pipe: Connection) -> None:
     """Send calls until the pipe has a message, and answer with their latencies."""
     took: list[float] = []
 
@@ -56,7 +57,7 @@ def send(endpoints: list[str], call: Call, pipe: Connection) -> None:
         took.append(time.monotonic() - due)
 
     async def run() -> None:
-        async with AsyncClient(endpoints, timeout=120) as client, asyncio.TaskGroup() as calls:
+        async with AsyncClient(endpoints, keyspace=keyspace, timeout=120) as client, asyncio.TaskGroup() as calls:
             await call(client)
             pipe.send(None)
             due = time.monotonic()
@@ -72,11 +73,11 @@ def send(endpoints: list[str], call: Call, pipe: Connection) -> None:
 
 
 @contextlib.contextmanager
-def row(name: str, endpoints: list[str], call: Call) -> Iterator[list[str]]:
+def row(name: str, endpoints: list[str], call: Call, keyspace: str = "") -> Iterator[list[str]]:
     """Print the latency of the calls during a block, and the notes that the block adds."""
     context = multiprocessing.get_context("spawn")
     here, there = context.Pipe()
-    sender = context.Process(target=send, args=(endpoints, call, there), daemon=True)
+    sender = context.Process(target=send, args=(endpoints, keyspace, call, there), daemon=True)
     sender.start()
     there.close()
     here.recv()
@@ -168,7 +169,7 @@ def main() -> None:
     )
     parser.add_argument("--watch", action="store_true", help="for deletion: etcdctl watches the deleted keys")
     options, system = parser.parse_args(), find_ostraka()
-    print("| during | seconds | p50, ms | p99 | p99.9 | longest | |\n|---|---:|---:|---:|---:|---:|---|")
+    print(HEADER)
     delay = (*STRACE, f"--inject=pread64:delay_enter={options.read_delay}") if options.read_delay else ()
     with Cluster(replace(system, command=(*delay, *system.command)), 1, starts=False) as cluster:
         fill(cluster, options.keys)

@@ -1,0 +1,104 @@
+"""Measures how long other clients wait during each kind of large deletion, and while the keys are restored.
+
+The waits are measured as in the row `pauses`: 200 puts/s of other keys in the same keyspace, until the last step
+of the deletion. A mirror gets reads instead. During a restore, the puts go to the default keyspace.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import time
+
+from benchmarks.harness.cluster import Cluster, until
+from benchmarks.harness.options import new_parser
+from benchmarks.harness.systems import find_ostraka
+from benchmarks.harness.usage import metric
+from benchmarks.rows.pauses import HEADER, get, put, row
+from ostraka.client import Client, Put, Txn
+from ostraka.errors import OstrakaError
+
+KEYS, KEYS_PER_TXN = 100_000, 100
+PREFIX = "key/"
+
+
+def fill(client: Client) -> None:
+    for first in range(0, KEYS, KEYS_PER_TXN):
+        client.commit(Txn().then(*[Put(f"{PREFIX}{first + each:06}", bytes(100)) for each in range(KEYS_PER_TXN)]))
+
+
+def delete(cluster: Cluster, keyspace: str, prev_kv: bool) -> None:
+    name = f"a deletion{' with prev_kv' * prev_kv}, {'sharded' if keyspace else 'default'}"
+    with (
+        Client(cluster.endpoints, keyspace=keyspace, timeout=120) as client,
+        row(name, cluster.endpoints, put, keyspace),
+    ):
+        assert client.delete(prefix=PREFIX, prev_kv=prev_kv).deleted == KEYS
+        assert client.range(prefix=PREFIX, count_only=True).count == 0  # In a sharded keyspace, it waits for the steps.
+
+
+def default(cluster: Cluster) -> None:
+    for prev_kv in (False, True):
+        with Client(cluster.endpoints) as client:
+            fill(client)
+        delete(cluster, "", prev_kv)
+
+
+def sharded(cluster: Cluster) -> None:
+    file = str(cluster.directory / "backup.db")
+    for name in ("first", "restored"):
+        cluster.create_sharded(name, 3, [f"{PREFIX}033", f"{PREFIX}066"])
+    with Client(cluster.endpoints, keyspace="first") as client:
+        fill(client)
+    cluster.ostraka("snapshot", "save", file, "--keyspace", "first")
+    delete(cluster, "first", False)
+    with row("a restore", cluster.endpoints, put):
+        cluster.ostraka("keyspace", "restore", "restored", file)
+    delete(cluster, "restored", True)
+
+
+def mirror(cluster: Cluster) -> None:
+    def await_count(wanted: int) -> None:
+        def has_count() -> bool | None:
+            try:
+                return copy.range(prefix=PREFIX, count_only=True).count == wanted or None
+            except OstrakaError:  # It refuses reads while it is loading.
+                return None
+
+        until(has_count, 0.2)
+
+    with (
+        Cluster(cluster.system, 1) as source,
+        Client(source.endpoints, timeout=120) as client,
+        Client(cluster.endpoints, timeout=120) as copy,
+    ):
+        fill(client)
+        sides = ("--from", source.endpoints[0], "--endpoints", cluster.endpoints[0])
+        command = [sys.executable, "-P", "-m", "ostraka.cli", "mirror", "follow", *sides]
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as follower:
+            try:
+                await_count(KEYS)
+                with row("a deletion, at a mirror", cluster.endpoints, get):
+                    client.delete(prefix=PREFIX)
+                    await_count(0)
+                    until(lambda: removed_keys(cluster) >= KEYS or None, 0.5)
+            finally:
+                follower.kill()
+
+
+def removed_keys(cluster: Cluster) -> int:
+    return metric(cluster.nodes[0].fetch("/metrics", 5.0)[1], "etcd_mvcc_delete_total") or 0
+
+
+def main() -> None:
+    parts = {each.__name__: each for each in (default, sharded, mirror)}
+    parser = new_parser(__doc__)
+    parser.add_argument("--only", nargs="+", choices=parts, default=parts)
+    parser.add_argument("--members", type=int, default=1, help="each needs a core, or the waits are for one")
+    options = parser.parse_args()
+    print(HEADER)
+    for name in options.only:
+        with Cluster(find_ostraka(), options.members) as cluster:
+            with row("no work", cluster.endpoints, get):
+                time.sleep(2)
+            parts[name](cluster)

@@ -7,9 +7,11 @@ import pytest
 from ostraka.database import commands as c
 from ostraka.database import mvcc
 from ostraka.database.mirror import actions as a
-from ostraka.mirror import deletions
+from ostraka.mirror import deletions, snapshots
+from tests.database.dict_table import DictTable
+from tests.database.local_database import LocalDatabase
 
-from .test_steps import ALL, Mirror, created
+from .test_steps import ALL, Mirror, created, snapshot_of
 
 KEYS = [b"k%02d" % number for number in range(60)]
 
@@ -48,6 +50,31 @@ async def test_a_large_deletion_is_copied_in_steps(action, revision):
     for at in (2, 3, 4):
         assert mirror.read(**ALL, revision=at) == expected.read(**ALL, revision=at)
     assert set(mvcc.history(mirror.table, 0)) == set(mvcc.history(expected.table, 0))
+
+
+@pytest.mark.process  # For real time, since a load uses a thread.
+@pytest.mark.parametrize("is_scattered", [False, True])
+async def test_deletions_before_a_compaction_are_loaded_in_small_steps(is_scattered, tmp_path, monkeypatch):
+    for name in ("BATCH_CHANGES", "MAX_LISTED_DELETIONS"):
+        monkeypatch.setattr(snapshots, name, 5)
+    monkeypatch.setattr(deletions, "MAX_DELETED_RANGES", 2)
+    source, mirror, sent = LocalDatabase(DictTable()), Mirror(a.Claim(99, 1)), []
+    for key in KEYS:
+        source.do(c.Put(key))
+    if is_scattered:
+        await snapshots.load(snapshot_of(source, tmp_path / "before"), mirror)
+    for deletion in map(c.DeleteRange, KEYS[::2]) if is_scattered else [c.DeleteRange(b"k", b"k55")]:
+        revision = source.do(deletion).revision
+    source.do(c.Compact(revision))
+    while source.do(c.Sweep()).more:
+        pass
+    mirror.send = lambda action: sent.append(getattr(action, "action", action)) or Mirror.send(mirror, action)
+    await snapshots.load(snapshot_of(source, tmp_path / "after"), mirror)
+    assert max(len(each.pairs) for each in sent if isinstance(each, a.Load)) <= 10
+    while mirror.ask(c.ListDeletions()):
+        mirror.do(c.Sweep())
+    assert mirror.read(**ALL) == source.read(**ALL)
+    assert list(mvcc.history(mirror.table, revision)) == list(mvcc.history(source.table, revision))
 
 
 async def test_a_history_that_is_compacted_at_a_deletion_keeps_its_events():

@@ -213,7 +213,8 @@ def snapshot_of(source, path):
 @pytest.mark.process  # For real time, since a load uses a thread.
 @pytest.mark.parametrize("seed", range(8))
 async def test_interrupted_loads_of_a_compacting_source_end_with_its_history(seed, tmp_path, monkeypatch):
-    monkeypatch.setattr(snapshots, "BATCH_CHANGES", 3)
+    monkeypatch.setattr(snapshots, "BATCH_CHANGES", 1 + seed % 3)
+    monkeypatch.setattr(snapshots, "MAX_LISTED_DELETIONS", 0)
     dice, source, mirror, revision = Random(seed), LocalDatabase(DictTable()), Mirror(a.Claim(99, 1)), 1
     for turn in range(12):
         for _ in range(dice.randrange(1, 30)):

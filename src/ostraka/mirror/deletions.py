@@ -32,7 +32,8 @@ async def send_changes(target: Target, action: Append | Load) -> None:
     if earlier := action.pairs[: -len(pairs)]:
         await target.send(replace(action, pairs=earlier))
     leases = await _leases_of_keys(target, deleted)
-    omitted: set[bytes] = set()
+    is_hidden = isinstance(action, Load) and revision < action.compact_revision
+    omitted = deleted - leases.keys() if is_hidden else set()  # The source was about to remove these rows.
     ranges = []
     for keys, lease in _runs(deleted & leases.keys(), leases, pairs):
         ranges.append((keys[0], keys[-1] + b"\0", lease))

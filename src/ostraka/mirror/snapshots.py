@@ -24,7 +24,7 @@ from ostraka.database.mirror.actions import Load, Loaded, Phase, SetLeases, SetU
 from ostraka.database.mirror.steps import OTHER_HISTORY
 from ostraka.errors import NotExecuted, Refused
 from ostraka.mirror.clusters import Source, Target
-from ostraka.mirror.deletions import send_changes
+from ostraka.mirror.deletions import MAX_LISTED_DELETIONS, send_changes
 
 BATCH_CHANGES: Final = 500  # Changes or leases in one action, unless one revision has more.
 BATCH_BYTES: Final = 256 << 10  # Size of keys and values after which an action ends with its revision.
@@ -56,6 +56,15 @@ class SourceSnapshot:
         """The history after this revision. A thread skips the older changes, which may take seconds."""
         later = (pair for pair in self.pairs() if pair.mod_revision > revision)
         return chain(await asyncio.to_thread(list, islice(later, 1)), later)
+
+    def deleted_at_compaction(self) -> set[bytes]:
+        """The keys whose history begins with their deletion at the compact revision, if there are many."""
+        prefix = self.compact_revision.to_bytes(8, "big")
+        rows = [row for row in self._file.rows(b"key") if row[0].startswith(prefix)] if self.compact_revision else []
+        keys = {each.pair.key for each in changes(self._file, rows) if each.is_deletion}
+        if len(keys) <= MAX_LISTED_DELETIONS:
+            return set()
+        return keys.difference(each.key for each in self.pairs() if each.mod_revision < self.compact_revision)
 
     def has_objects(self) -> bool:
         return any(self._file.rows(OBJECTS))
@@ -108,23 +117,30 @@ async def load(snapshot: SourceSnapshot, target: Target) -> None:
     else:
         await target.send(snapshot.whole_users())  # First, since they protect the keys.
     await send_leases(target, snapshot.ttls(), [])
-    later = await snapshot.pairs_after(present)
-    for part in batches(_with_deletions(later, deleted, present + 1, snapshot.compact_revision)):
+    # Only keys that exist can be deleted as ranges, in steps. So those of a large deletion get a placeholder.
+    compacted = snapshot.compact_revision
+    doomed = await asyncio.to_thread(snapshot.deleted_at_compaction) if present < compacted else set()
+    added = {key: 0 for key in deleted if key not in doomed}
+    added |= dict.fromkeys(sorted(doomed.difference(deleted)) if present + 1 < compacted else (), 1)
+    for part in batches(_with_hidden_changes(await snapshot.pairs_after(present), added, present + 1, compacted)):
         await send_changes(target, Load(part, snapshot.compact_revision))
     await target.send(Loaded(snapshot.revision, snapshot.compact_revision))
 
 
-def _with_deletions(pairs: Iterable[KeyValue], deleted: list[bytes], first: int, compacted: int) -> Iterator[KeyValue]:
-    """Add deletions whose true revisions are compacted. So no client can read that they have other ones here.
+def _with_hidden_changes(
+    pairs: Iterable[KeyValue], versions: dict[bytes, int], first: int, compacted: int
+) -> Iterator[KeyValue]:
+    """Add deletions (version 0) and empty values (version 1) at revisions that no client can read.
 
     They are spread over the compacted revisions from `first` on, since one large revision would stall the members.
     """
-    together = max(BATCH_CHANGES, ceil(len(deleted) / max(compacted - first, 1)))
-    deletions = (KeyValue(key, 0, first + place // together, 0, b"") for place, key in enumerate(deleted))
-    waiting = set(deleted)
-    for pair, is_added in merge(
-        zip(deletions, repeat(True)), zip(pairs, repeat(False)), key=lambda each: each[0].mod_revision
-    ):
+    together = max(BATCH_CHANGES, ceil(len(versions) / max(compacted - first, 1)))
+    added = (
+        (KeyValue(key, first if version else 0, first + place // together, version, b""), True)
+        for place, (key, version) in enumerate(versions.items())
+    )
+    waiting = set(versions)
+    for pair, is_added in merge(added, zip(pairs, repeat(False)), key=lambda each: each[0].mod_revision):
         if not is_added or pair.key in waiting:  # Otherwise a later version has replaced the key already.
             yield pair
         waiting.discard(pair.key)

@@ -18,6 +18,7 @@ from ostraka.errors import Refused
 from ostraka.sharding import mirroring
 from ostraka.sharding.commands import Write
 from ostraka.sharding.groups import deletions
+from ostraka.sharding.groups.mirror import TOO_HIGH
 from ostraka.sharding.tears import find_tear
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
@@ -143,6 +144,7 @@ def test_refusals_leases_and_a_failover_whose_node_dies():
         assert mirror.send(a.Append([created(b"a", revision)])) == steps.OTHER_HISTORY
     for action in (b"\xc1", a.Restored(9), a.WithDeletions(a.Append([created(b"a", 6)]), [(b"z", b"b", 0)])):
         assert mirror.send(action) == UNKNOWN_COMMAND
+    assert mirror.send(a.Loaded(1 << 62, 0)) == mirror.send(a.Load([created(b"a", 1 << 62)], 0)) == TOO_HIGH
     mirror.send(a.SetLeases([], [7, 8]))
     assert mirror.do(lambda each: each.leases.all()).ids == (7,)
     assert mirror.begin(a.ClaimSharded(99, 2, False, 3)) == steps.OTHER_SOURCE

@@ -144,13 +144,15 @@ class Copier:
     async def _follow_keyspaces(self) -> None:
         """Keep a copier running for each sharded keyspace. The failure of one does not stop the others."""
         tasks: dict[str, asyncio.Task[None]] = {}
+        tried: set[int] = set()  # After a failure, a keyspace counts as copied only when it follows again.
         try:
             while True:
                 for name in [name for name, task in tasks.items() if task.done()]:
                     tasks.pop(name).result()
                 for name, number in (await self.source_keyspaces()).items():
                     if name not in tasks:
-                        self.copied_keyspaces.add(number)
+                        self.copied_keyspaces |= {number} - tried
+                        tried.add(number)
                         tasks[name] = asyncio.create_task(self._follow_keyspace(self.child(name), number))
                 await self.report_not_copied()
                 await asyncio.sleep(POLL_INTERVAL)
@@ -302,6 +304,8 @@ class Copier:
                 raise NotExecuted("the snapshot came from a member that lags behind")
             await self._copy_compaction()  # A full mirror needs it before it can accept changes.
             self._advance(target.revision)
+            if self.parent is not None:
+                self.parent.copied_keyspaces.add(source.status.keyspace_id)
             polls = (
                 self.copy_leases,
                 self.copy_users,

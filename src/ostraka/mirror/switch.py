@@ -79,7 +79,8 @@ class Switchover:
             if await _named(child, child.prepare()):
                 await _named(child, self._claim(child))
         children = [_named(each, each.copy_during(asyncio.Event().wait)) for each in self._claimed if each.parent]
-        await until_first(self._switch(), *children)
+        if self._claimed:
+            await until_first(self._switch(), *children)
 
     async def _switch(self) -> None:
         copier, claimed = self._copier, self._claimed

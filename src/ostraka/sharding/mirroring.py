@@ -22,6 +22,7 @@ from ostraka.model.ids import GroupId
 from ostraka.sharding.cleanup import compact
 from ostraka.sharding.commands import (
     ALL_KEYS,
+    MAX_RAISED_CLOCK,
     CopiedChanges,
     DeletedRange,
     KeyRange,
@@ -36,6 +37,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.footprints import Footprint
+from ostraka.sharding.groups.mirror import TOO_HIGH
 from ostraka.sharding.permissions import permitted
 from ostraka.sharding.reads import fresh_snapshot
 from ostraka.sharding.recovery import RETRY_PAUSE, propose
@@ -116,7 +118,7 @@ def _refusal(changes: WithDeletions, progress: MirrorProgress) -> Failure | None
     has_gaps = max(revisions) - progress.revision != len(revisions)
     if not steps.is_in_order(pairs, progress.revision) or (has_gaps and not (is_load or progress.source_keyspace)):
         return steps.OTHER_HISTORY
-    return None
+    return TOO_HIGH if max(revisions) > MAX_RAISED_CLOCK else None
 
 
 def _commit(coordinator: Coordinator, step: MirrorStep, changes: WithDeletions, version: int) -> Work[Failure | None]:

@@ -35,7 +35,7 @@ _REFUSED_BY_MIRRORS: Final[tuple[type[Command], ...]] = (
 )
 """The commands besides those of clients that a closed mirror refuses if they write."""
 _REFUSED_BY_FENCES: Final[tuple[type[Command], ...]] = (
-    *(commands.Put, commands.DeleteRange, commands.Txn, commands.CommitTransaction),
+    *(commands.Put, commands.DeleteRange, commands.Txn),
     *(commands.Compact, commands.LeaseGrant, commands.LeaseRevoke),
 )
 

@@ -10,17 +10,20 @@ from typing import Final
 
 import msgspec
 
-from ostraka.database.commands import Failure, MirrorStep, Reply
+from ostraka.database.commands import Code, Failure, MirrorStep, Reply
 from ostraka.database.digest import TrackedTable
 from ostraka.database.lease import Leases
 from ostraka.database.mirror import actions, steps
 from ostraka.database.mirror.actions import Action, Phase
 from ostraka.model.ids import ClusterTime
 from ostraka.model.machine import Table
-from ostraka.sharding.commands import CopiedChanges, Done, MirrorProgress, Terms, Timestamp, encode
+from ostraka.sharding.commands import MAX_RAISED_CLOCK, CopiedChanges, Done, MirrorProgress, Terms, Timestamp, encode
 from ostraka.sharding.groups.registry import Registry
 from ostraka.sharding.groups.rows import LedgerState
 
+TOO_HIGH: Final = Failure(
+    Code.OUT_OF_RANGE, f"ostraka: a sharded keyspace can't copy revisions above {MAX_RAISED_CLOCK}; nothing was done"
+)
 _SOURCE: Final = b"pk"
 
 
@@ -48,7 +51,7 @@ class LedgerMirror(steps.MirrorSteps):
         return self._ledger.clock
 
     def _raise_revision(self, revision: int) -> None:
-        self._ledger.clock = max(self._ledger.clock, revision)
+        self._ledger.clock = max(self._ledger.clock, min(revision, MAX_RAISED_CLOCK))
 
     def stop(self) -> Failure | None:
         """The reason why the ledger must assign no timestamp of its own, or None."""
@@ -104,6 +107,8 @@ class LedgerMirror(steps.MirrorSteps):
         return last  # The coordinator has joined the parts.
 
     def _act(self, action: Action | None, now: ClusterTime) -> steps.Executed | Failure:
+        if isinstance(action, actions.Loaded) and action.revision > MAX_RAISED_CLOCK:
+            return TOO_HIGH
         if isinstance(action, actions.Load) and not action.pairs:
             self.state.phase = Phase.LOADING
         elif isinstance(action, actions.SetLeases):

@@ -45,13 +45,14 @@ class Authority:
         lifetime: timedelta = DAY,
         serial: int | None = None,
         extensions: Iterable[x509.ExtensionType] | None = None,
+        organization: str = "",
     ) -> tuple[Path, Path]:
         """Write a certificate with this CommonName, for these names and addresses. Returns its file and the key's.
 
         `extensions` replace the key identifiers.
         """
         key = ec.generate_private_key(ec.SECP256R1())
-        builder = _certificate(_name(name), key, self, lifetime, serial, extensions)
+        builder = _certificate(_name(name, organization), key, self, lifetime, serial, extensions)
         if names := [_general_name(host) for host in hosts]:
             builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
         cert_file, key_file = self.directory / f"{name}.crt", self.directory / f"{name}.key"
@@ -99,8 +100,9 @@ def _certificate(
     return builder
 
 
-def _name(text: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
+def _name(text: str, organization: str = "") -> x509.Name:
+    groups = [x509.NameAttribute(NameOID.ORGANIZATION_NAME, organization)] if organization else []
+    return x509.Name([*groups, x509.NameAttribute(NameOID.COMMON_NAME, text)])
 
 
 def _general_name(host: str) -> x509.GeneralName:

@@ -6,7 +6,7 @@
         churn.advance(500)
         print(churn.check())
 
-Call `missing` first. Failures raise AssertionError.
+Call the server's `missing` first. Failures raise AssertionError.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import secrets
 import shutil
 import subprocess
 import threading
@@ -32,39 +31,54 @@ from ostraka.harness.cluster import HOST, MemberProcess, choose_addresses
 from tests.certificates import Authority
 
 PREFIX = Path(os.environ.get("OSTRAKA_TEST_KUBERNETES") or Path(__file__).resolve().parents[2] / "build" / "kubernetes")
-PROGRAM = PREFIX / "bin" / "kube-apiserver"
-OBJECTS = "/api/v1/namespaces/default/configmaps"
+MODULE_VERSION = "v0.37.4"  # Kubernetes 1.37. The next one needs Go 1.27.
 MAX_WAIT = 180.0  # Seconds.
 NAMES_PER_WRITER = 50
 
 
-def missing() -> str:
-    """The reason why no API server can run here; "" if one can. Installs it in build/."""
-    if PROGRAM.exists():
-        return ""
-    if not shutil.which("micromamba"):
-        return "micromamba is not installed, and is needed to install Kubernetes"
-    install = ["micromamba", "create", "-y", "-q", "-p", str(PREFIX), "-c", "conda-forge", "kubernetes-server"]
-    return "Kubernetes can't be installed: see above" if subprocess.run(install, check=False).returncode else ""
-
-
 class ApiServer:
-    """One API server, without controllers and nodes. It compacts its store every ten seconds."""
+    """kube-apiserver, as new as conda-forge has it, without controllers and nodes. It compacts every ten seconds."""
+
+    program = PREFIX / "bin" / "kube-apiserver"
+    installer = "micromamba", "create", "-y", "-q", "-p", str(PREFIX), "-c", "conda-forge", "kubernetes-server"
+    objects = "/api/v1/namespaces/{}/configmaps"
+    kind = (("apiVersion", "v1"), ("kind", "ConfigMap"))
+
+    @classmethod
+    def missing(cls) -> str:
+        """The reason why this server can't run here; "" if it can. Installs it in build/."""
+        if cls.program.exists():
+            return ""
+        if not shutil.which(cls.installer[0]):
+            return f"{cls.installer[0]} is not installed, and is needed to install Kubernetes"
+        variables = os.environ | {"GOBIN": str(cls.program.parent), "CGO_ENABLED": "0"}
+        has_failed = subprocess.run(cls.installer, env=variables, check=False).returncode
+        return "Kubernetes can't be installed: see above" if has_failed else ""
 
     def __init__(self, directory: Path, stores: Sequence[str], flags: Sequence[str] = ()) -> None:
         """`stores`: the client URLs of etcd or Ostraka."""
-        self._authority, self._token = Authority(directory), secrets.token_hex()
-        self.process = MemberProcess("kube-apiserver", choose_addresses(1)[0], directory)
+        self._authority = Authority(directory)
+        self._login = tuple(map(str, self._authority.issue("admin", organization="system:masters")))
+        self.process = MemberProcess(self.program.name, choose_addresses(1)[0], directory)
         self.url = f"https://{self.process.endpoint}"
         cert, key = self._authority.issue("server", [HOST])
-        (directory / "tokens").write_text(f"{self._token},admin,1,system:masters\n")
         self._command = [
-            *(str(PROGRAM), f"--etcd-servers={','.join(stores)}", "--etcd-compaction-interval=10s"),
+            *(str(self.program), f"--etcd-servers={','.join(stores)}", "--etcd-compaction-interval=10s"),
             *(f"--bind-address={HOST}", f"--advertise-address={HOST}", f"--secure-port={self.process.address.client}"),
-            *(f"--tls-cert-file={cert}", f"--tls-private-key-file={key}", f"--token-auth-file={directory}/tokens"),
+            *(
+                f"--tls-cert-file={cert}",
+                f"--tls-private-key-file={key}",
+                f"--client-ca-file={self._authority.ca_file}",
+            ),
+            *self._own_flags(cert, key),
+            *flags,
+        ]
+
+    def _own_flags(self, cert: Path, key: Path) -> list[str]:
+        return [
             *(f"--service-account-key-file={cert}", f"--service-account-signing-key-file={key}"),
             *(f"--service-account-issuer={self.url}", "--service-cluster-ip-range=192.0.2.0/24"),
-            *("--endpoint-reconciler-type=none", "--anonymous-auth=false", *flags),
+            *("--endpoint-reconciler-type=none", "--anonymous-auth=false"),
         ]
 
     def __enter__(self) -> Self:
@@ -87,22 +101,57 @@ class ApiServer:
         """A client with all permissions."""
         session = requests.Session()
         session.trust_env, session.verify = False, str(self._authority.ca_file)
-        session.headers["Authorization"] = f"Bearer {self._token}"
+        session.cert = self._login
         return session
 
-    def until(self, condition: Callable[[], bool], what: str) -> None:
-        deadline = time.monotonic() + MAX_WAIT
+    def until(self, condition: Callable[[], bool], what: str, seconds: float = MAX_WAIT) -> None:
+        deadline = time.monotonic() + seconds
         while not condition():
             assert self.process.pid and time.monotonic() < deadline, f"still not: {what}\n{self.process.log_tail()}"
             time.sleep(0.25)
 
 
+class CustomResourceServer(ApiServer):
+    """The part of a newer Kubernetes that serves custom resources. It has the same storage layer, but no events."""
+
+    program = PREFIX.with_name(f"{PREFIX.name}-{MODULE_VERSION}") / "apiextensions-apiserver"
+    installer = "go", "install", f"k8s.io/apiextensions-apiserver@{MODULE_VERSION}"
+    objects = "/apis/example.org/v1/namespaces/{}/things"
+    kind = (("apiVersion", "example.org/v1"), ("kind", "Thing"))
+
+    def _own_flags(self, cert: Path, key: Path) -> list[str]:
+        """It insists on the address of a main server, so it gets its own."""
+        cluster = {"server": self.url, "certificate-authority": str(self._authority.ca_file)}
+        user = {"client-certificate": self._login[0], "client-key": self._login[1]}
+        parts = {"cluster": cluster, "user": user, "context": {"cluster": "own", "user": "own"}}
+        content = {f"{kind}s": [{"name": "own", kind: part}] for kind, part in parts.items()}
+        (file := cert.with_name("kubeconfig")).write_text(json.dumps(content | {"current-context": "own"}))
+        plugins = [f"{verb}Admission{kind}" for verb in ("Mutating", "Validating") for kind in ("Webhook", "Policy")]
+        return [
+            *[f"--{use}kubeconfig={file}" for use in ("", "authentication-", "authorization-")],
+            *("--authentication-skip-lookup", "--enable-priority-and-fairness=false"),
+            f"--disable-admission-plugins=NamespaceLifecycle,{','.join(plugins)}",
+        ]
+
+    def _is_ready(self) -> bool:
+        schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+        spec = {"group": "example.org", "scope": "Namespaced", "names": {"plural": "things", "kind": "Thing"}}
+        spec["versions"] = [{"name": "v1", "served": True, "storage": True, "schema": schema}]
+        definition = {"metadata": {"name": "things.example.org"}, "spec": spec}
+        with contextlib.suppress(requests.RequestException), self.session() as session:
+            session.post(
+                f"{self.url}/apis/apiextensions.k8s.io/v1/customresourcedefinitions", json=definition, timeout=5
+            )
+            return session.get(self.url + self.objects.format("default"), timeout=5).ok
+        return False
+
+
 class Churn:
-    """Writers that create, replace and delete config maps, and a watch of them that never lists again."""
+    """Writers that create, replace and delete objects, and a watch of them that never lists again."""
 
     def __init__(self, server: ApiServer, writers: int = 4, pause: float = 0.02) -> None:
         """`pause`: seconds between two writes of a writer."""
-        self._server, self._url, self._pause = server, server.url + OBJECTS, pause
+        self._server, self._url, self._pause = server, server.url + server.objects.format("default"), pause
         self._stop_writing, self._stop_watching = threading.Event(), threading.Event()
         self.acknowledged: list[tuple[float, tuple[str, str]]] = []  # The time, and the change: see `_change`.
         self.failures = 0
@@ -164,7 +213,7 @@ class Churn:
                 url, data = f"{self._url}/{name}", {"number": str(next(numbers)), "padding": "x" * 1000}
                 old = known.get(name)
                 if old is None:
-                    method, url, body = "POST", self._url, {"metadata": {"name": name}, "data": data}
+                    method, url, body = "POST", self._url, dict(self._server.kind, metadata={"name": name}, data=data)
                 elif dice.random() < 0.2:
                     method, body = "DELETE", {"preconditions": {"resourceVersion": old["metadata"]["resourceVersion"]}}
                 else:

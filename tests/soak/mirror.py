@@ -22,7 +22,8 @@ from ostraka.api import etcd
 from ostraka.api.services import MIRROR_STATUS
 from ostraka.client import AsyncClient
 from ostraka.database.mirror.actions import Phase
-from ostraka.harness.cluster import SERVE, Cluster, environment
+from ostraka.errors import Refused
+from ostraka.harness.cluster import HOST, SERVE, Cluster, environment, free_ports
 from tests.backup.test_migration import ETCD
 from tests.client.proxy import Proxy
 from tests.soak import kubernetes
@@ -35,17 +36,32 @@ LOCK_TTL = 10  # Seconds.
 class Move(contextlib.AsyncExitStack):
     """Both clusters, and all that runs beside them."""
 
-    def __init__(self, directory: Path, nodes: int) -> None:
+    def __init__(self, directory: Path, nodes: int, keyspace: str = "") -> None:
+        """`keyspace`: the sharded keyspace that becomes the mirror, in place of the new cluster."""
         super().__init__()
-        self.directory = directory
+        self.directory, self.keyspace = directory, keyspace
         self.old = self.enter_context(Cluster(directory / "old", nodes, command=ETCD))
         self.new = self.enter_context(Cluster(directory / "new", nodes))
+        self.ports = [f"{HOST}:{port}" for port in free_ports(nodes)] if keyspace else self.new.endpoints
+
+    def launch(self, place: int) -> None:
+        flags = [f"--listen-keyspace-urls={self.keyspace}=http://{self.ports[place]}"] if self.keyspace else []
+        self.new.launch(self.new.nodes[place], flags)
 
     def client(self, endpoints: list[str]) -> AsyncClient:
         return self.push_async_exit(AsyncClient(endpoints, timeout=60))
 
     async def start(self, command: str) -> asyncio.subprocess.Process:
-        words = ["mirror", command, "--timeout", "20", "--endpoints", ",".join(self.new.endpoints)]
+        words = [
+            "mirror",
+            command,
+            "--keyspace",
+            self.keyspace,
+            "--timeout",
+            "20",
+            "--endpoints",
+            ",".join(self.new.endpoints),
+        ]
         words += [] if command == "finish" else ["--from", ",".join(self.old.endpoints)]
         process = await asyncio.create_subprocess_exec(*SERVE[:-1], *words, env=environment())
         self.push_async_callback(kill, process)
@@ -59,9 +75,11 @@ class Move(contextlib.AsyncExitStack):
             await client.call("/etcdserverpb.KV/Txn", etcd.TxnRequest(success=puts))
 
     async def caught_up(self, copier: asyncio.subprocess.Process) -> None:
-        client, began = self.client(self.new.endpoints), time.time()
+        client, began = self.client(self.ports), time.time()
         while True:
-            status = await client.call(MIRROR_STATUS, etcd.MirrorStatusRequest())
+            status = etcd.MirrorStatus()
+            with contextlib.suppress(Refused):  # The copier has not created the keyspace yet.
+                status = await client.call(MIRROR_STATUS, etcd.MirrorStatusRequest())
             if status.phase == Phase.FOLLOWING and status.complete_at / 1000 > max(began, time.time() - 3):
                 print(f"the mirror has caught up after {time.time() - began:.0f} s", flush=True)
                 return
@@ -73,25 +91,35 @@ class Move(contextlib.AsyncExitStack):
         program = "from ostraka.mirror.comparison import Comparison; from ostraka.cli.__main__ import main"
         program += "; import os, sys; Comparison.of_stopped = lambda _: os.kill(os.getpid(), 9); main(sys.argv[1:])"
         words = ["mirror", "switch", "--endpoints", self.new.endpoints[0], "--from", self.old.endpoints[0]]
+        words += ["--keyspace", self.keyspace, "--timeout", "20"]
         process = await asyncio.create_subprocess_exec(sys.executable, "-c", program, *words, env=environment())
         self.push_async_callback(kill, process)
         assert await process.wait() == -9
 
-    async def run(self, keys: int, has_faults: bool) -> None:
+    async def begin(self) -> None:
+        """Start both clusters, and Kubernetes with its load."""
         self.old.start()
-        self.new.start()
-        await self.fill(keys)
-        address = await self.enter_async_context(Proxy(self.old.endpoints[0], Random(0), 0))
-        server = kubernetes.ApiServer(self.directory / "kubernetes", [f"http://{address.endpoint}"])
+        for place in range(len(self.ports)):
+            self.launch(place)
+        self.new.await_ready()
+        address = self.address = await self.enter_async_context(Proxy(self.old.endpoints[0], Random(0), 0))
+        server = self.server = kubernetes.CustomResourceServer(
+            self.directory / "kubernetes", [f"http://{address.endpoint}"]
+        )
         self.push(await asyncio.to_thread(server.__enter__))
-        churn = await asyncio.to_thread(kubernetes.Churn, server)
+        churn = self.churn = await asyncio.to_thread(kubernetes.Churn, server)
         self.push_async_callback(asyncio.to_thread, churn.__exit__)
+
+    async def move(self, has_faults: bool) -> float:
+        """Returns the longest pause of the writers from the beginning of the last switch, in seconds."""
+        address, churn = self.address, self.churn
         await self.caught_up(copier := await self.start("follow"))
         if has_faults:
             await kill(copier)
             for cluster in (self.old, self.new):
                 cluster.nodes[-1].kill()
-                cluster.launch(cluster.nodes[-1])
+            self.old.launch(self.old.nodes[-1])
+            self.launch(-1)
             await asyncio.sleep(20)  # Kubernetes compacts the changes that the mirror lacks.
             await self.caught_up(copier := await self.start("follow"))
             await self.kill_a_switch()
@@ -100,19 +128,18 @@ class Move(contextlib.AsyncExitStack):
             first = len(churn.acknowledged) - 1
             switch = await self.start("switch")
             assert await switch.wait() == 0
-            address.redirect(self.new.endpoints[0])
+            address.redirect(self.ports[0])
             for node in self.old.nodes:
                 node.kill()
             assert await (await self.start("finish")).wait() == await copier.wait() == 0
             await asyncio.sleep(LOCK_TTL + 2)
-            owners = (await self.client(self.new.endpoints).range(prefix="lock/")).kvs
+            owners = (await self.client(self.ports).range(prefix="lock/")).kvs
             assert [(each.key, each.create_revision) for each in owners] == [(lock.key, lock.token)]
             assert not lock.lost.is_set()
         await asyncio.to_thread(churn.advance, 200)
-        print(f"Kubernetes: {await asyncio.to_thread(churn.check)}")
         pause = max(later - earlier for earlier, later in pairwise(at for at, _ in churn.acknowledged[first:]))
-        print(f"its longest pause from the beginning of the last switch: {pause:.2f} s")
-        assert pause < MAX_PAUSE
+        print(f"the longest pause from the beginning of the last switch: {pause:.2f} s", flush=True)
+        return pause
 
 
 async def kill(process: asyncio.subprocess.Process) -> None:
@@ -127,12 +154,16 @@ async def main() -> None:
     parser.add_argument("--nodes", type=int, default=3, help="members of each cluster")
     parser.add_argument("--no-faults", action="store_true", help="kill nothing")
     options = parser.parse_args()
-    if reason := kubernetes.missing():
+    if reason := kubernetes.CustomResourceServer.missing():
         print(f"skipped: {reason}")
         return
     with tempfile.TemporaryDirectory(prefix="mirror-") as directory:
         async with Move(Path(directory), options.nodes) as move, asyncio.timeout(MAX_DURATION):
-            await move.run(options.keys, not options.no_faults)
+            await move.begin()
+            await move.fill(options.keys)
+            pause = await move.move(not options.no_faults)
+            print(f"Kubernetes: {await asyncio.to_thread(move.churn.check)}")
+            assert pause < MAX_PAUSE
 
 
 if __name__ == "__main__":

@@ -128,7 +128,7 @@ def run(directory, writes=500):
 
 
 def main():
-    if reason := kubernetes.missing():
+    if reason := kubernetes.ApiServer.missing():
         print(f"skipped: {reason}")
         return
     with tempfile.TemporaryDirectory(prefix="kubernetes-") as directory:

@@ -26,6 +26,7 @@ REQUESTS = {
     "Unlock": {"key": b"x"},
     "Commit": {"request": bytes(16), "writes": [{"key": b"x"}]},
     "Reserve": {"request": bytes(16), "writes": [b"x"]},
+    "Step": {"action": b"x"},
     "Run": {"range": {"key": b"x"}},
     "Watch": {"create_request": {"key": b"x", "start_revision": 1}},
 }
@@ -54,8 +55,10 @@ def test_no_method_of_a_sharded_keyspace_uses_outdated_permissions(number):
     calls = {}
     for path in sorted({*SHARDED_METHODS, "/etcdserverpb.Maintenance/Status"}):
         name = path.rpartition("/")[2]
-        calls[name] = port.stream(path, METHODS[path].request(**REQUESTS.get(name, {})))
-        calls[name].call.half_close()
+        call = calls[path if name in calls else name] = port.stream(
+            path, METHODS[path].request(**REQUESTS.get(name, {}))
+        )
+        call.call.half_close()
     watch, run = calls.pop("Watch"), calls.pop("Run")
     del calls["LocalKeys"]  # It asks no other node. So it answers, but must name no bound of a range.
     port.until(lambda: run.heard and all(each.outcome for each in calls.values()))

@@ -61,7 +61,7 @@ class SourceSnapshot:
         """The keys whose history begins with their deletion at the compact revision, if there are many."""
         prefix = self.compact_revision.to_bytes(8, "big")
         rows = [row for row in self._file.rows(b"key") if row[0].startswith(prefix)] if self.compact_revision else []
-        keys = {each.pair.key for each in changes(self._file, rows) if each.is_deletion}
+        keys = {each.pair.key for each in changes(self._file, iter(rows)) if each.is_deletion}
         if len(keys) <= MAX_LISTED_DELETIONS:
             return set()
         return keys.difference(each.key for each in self.pairs() if each.mod_revision < self.compact_revision)

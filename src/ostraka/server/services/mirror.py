@@ -9,7 +9,7 @@ import msgspec
 
 from ostraka.api import etcd
 from ostraka.api.services import MIRROR_STATUS, MIRROR_STEP
-from ostraka.database.commands import VERSION_12, VERSION_13, Failure, MirrorStep, ReadStatus
+from ostraka.database.commands import VERSION_12, VERSION_13, Failure, MirrorStep, ReadStatus, Txn
 from ostraka.database.error_messages import CORRUPT
 from ostraka.database.mirror.actions import MirrorState, Phase, ReadCoverage, ReadMirror
 from ostraka.server.kv.sharded import reply_of
@@ -20,7 +20,7 @@ from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, Coordinate, ReadIndex, Result, Steps
 from ostraka.sharding import mirroring
 from ostraka.sharding.commands import MirrorProgress
-from ostraka.sharding.permissions import permitted_before
+from ostraka.sharding.permissions import permitted, permitted_before
 from ostraka.sharding.steps import Work
 from ostraka.translation.refusals import NO_SPACE, Refusal
 from ostraka.transport.http2.errors import Status
@@ -53,8 +53,7 @@ class Mirror:
     def status(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Read the state. Any user may, so it has no key, and names keyspaces and buckets only to root."""
         if rpc.keyspace.name:
-            yield from require_sharded_mirrors(rpc)
-            return _pack_sharded(rpc, (yield Coordinate(mirroring.read_progress(rpc.sharded.keyspace.ledger))), b"")
+            return (yield from _sharded_status(rpc))
         yield ReadIndex()
         access = self.member.access
         return self._pack(b"", hides_names=access.enabled and access.root_refusal(rpc.call) is not None)
@@ -105,6 +104,13 @@ def require_sharded_mirrors(rpc: Rpc) -> Steps[None]:
     yield from wait_for_version(rpc, is_too_early)
     if is_too_early():
         raise CallRefused(NO_MIRRORS)
+
+
+def _sharded_status(rpc: Rpc) -> Steps[Result]:
+    yield from require_sharded_mirrors(rpc)
+    ledger = rpc.sharded.keyspace.ledger
+    found = yield from reply_of(rpc, Txn(), lambda version: permitted(ledger, version, mirroring.read_progress(ledger)))
+    return found if isinstance(found, Failure) else _pack_sharded(rpc, found, b"")
 
 
 def _sharded_step(rpc: Rpc, step: MirrorStep) -> Steps[Result]:

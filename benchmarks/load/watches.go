@@ -21,7 +21,7 @@ type watchReport struct {
 	Seconds   float64 `json:"seconds"`
 	Delivered float64 `json:"delivered"` // The share of the events that had arrived at the last write's reply.
 	MedianLag float64 `json:"median_lag"`
-	MaxLag    float64 `json:"max_lag"` // Seconds from the start of a write to its event.
+	MaxLag    float64 `json:"max_lag"` // Seconds from the reply to a write until its event at the slowest watch.
 }
 
 // watchUpdates updates the filled keys at all endpoints, and watches them at the first three.
@@ -34,7 +34,7 @@ func watchUpdates(endpoints []string, work workload, updates int) (watchReport, 
 	ctx, cancel := context.WithTimeout(context.Background(), operationLimit)
 	defer cancel()
 	var begun, received atomic.Int64
-	began, lags := time.Now(), make([]float64, watchingNodes*updates)
+	began, replied, arrived := time.Now(), make([]time.Duration, updates), make([]atomic.Int64, updates)
 	watched, written := make(chan error, watchingNodes), make(chan error, work.callers)
 	for _, client := range clients[:watchingNodes] {
 		now, err := client.Get(ctx, prefix)
@@ -44,7 +44,8 @@ func watchUpdates(endpoints []string, work workload, updates int) (watchReport, 
 		replies := client.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithRev(now.Header.Revision+1))
 		go func() {
 			watched <- checkEvents(replies, updates, func(value []byte) {
-				lags[received.Add(1)-1] = (time.Since(began) - time.Duration(binary.BigEndian.Uint64(value))).Seconds()
+				received.Add(1)
+				arrived[binary.BigEndian.Uint64(value)].Store(int64(time.Since(began)))
 			})
 		}()
 	}
@@ -53,10 +54,11 @@ func watchUpdates(endpoints []string, work workload, updates int) (watchReport, 
 			var err error
 			for n := int(begun.Add(1)); n <= updates && err == nil; n = int(begun.Add(1)) {
 				value := []byte(halfRandom(work.valueSize))
-				binary.BigEndian.PutUint64(value, uint64(time.Since(began)))
+				binary.BigEndian.PutUint64(value, uint64(n-1))
 				key := keyName(n * 104_729 % work.keys) // A prime scatters the updates over all groups.
 				txn := clients[watchingNodes+caller%len(endpoints)].Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(key), ">", 0))
 				_, err = txn.Then(clientv3.OpPut(key, string(value))).Else(clientv3.OpGet(key)).Commit()
+				replied[n-1] = time.Since(began)
 			}
 			written <- err
 		}()
@@ -64,9 +66,13 @@ func watchUpdates(endpoints []string, work workload, updates int) (watchReport, 
 	if err := firstError(written); err != nil {
 		return watchReport{}, err
 	}
-	seconds, delivered := time.Since(began).Seconds(), float64(received.Load())/float64(len(lags))
+	seconds, delivered := time.Since(began).Seconds(), float64(received.Load())/float64(watchingNodes*updates)
 	if err := firstError(watched); err != nil {
 		return watchReport{}, err
+	}
+	lags := make([]float64, updates)
+	for n := range lags {
+		lags[n] = (time.Duration(arrived[n].Load()) - replied[n]).Seconds()
 	}
 	slices.Sort(lags)
 	return watchReport{seconds, delivered, lags[len(lags)/2], lags[len(lags)-1]}, nil

@@ -2,8 +2,8 @@
 
 etcd's Go client sends conditional updates to all nodes, and each of the three members has a watch of all keys with
 previous values: see load/watches.go. A sharded keyspace has one group for each node. The clusters take turns, and each
-figure is the median of the rounds. CPU time counts until the nodes are idle again. An event's lag begins when its
-update is sent. The last column has the lag with only one caller.
+figure is the median of the rounds. CPU time counts until the nodes are idle again. The lag lasts from an update's
+reply until all watches have its event. The last column has the lag with only one caller.
 """
 
 from __future__ import annotations

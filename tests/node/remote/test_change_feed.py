@@ -119,8 +119,11 @@ def test_each_change_travels_once(cluster, monkeypatch, delay):
     revisions = [cluster.put(1, bytes([key]), b"1").revision for key in b"kkkakkkx" * 3]
     events = watches.watch(b"a", b"z", revisions[0]) if events is None else events
     cluster.release()
+    cluster.pause(100)
     watches.full = False
     watches.watchers.resume(watches)
+    watches.watchers.turn()
+    assert delay != "client" or len(events) == 24, "one page in each turn would never catch up with busy writers"
     watches.schedule()
     cluster.wait(1)
     assert [each[0] for each in events] == revisions

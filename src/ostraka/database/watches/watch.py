@@ -140,6 +140,10 @@ class BeforeHistory(HistoryPage, frozen=True):
     """
 
 
+class FetchedPage(HistoryPage, frozen=True):
+    """A page from memory. Unlike others, it has not cost this turn a scan."""
+
+
 class HistoryReader(Protocol):
     """Reads earlier changes from the applied state."""
 
@@ -522,7 +526,9 @@ class Watchers:
         self._unsynced.skip(first, upto)
         for watched in index:
             self._assign_batch(list(watched.watchers), found.get(watched, ()), upto)
-        return max(len(page.changes), 0 if is_last else self._limits.history_changes)  # Unwanted ones were read, too.
+        if is_last or isinstance(page, FetchedPage):
+            return len(page.changes)
+        return max(len(page.changes), self._limits.history_changes)  # Unwanted ones were read, too.
 
     def _read_in_parts(self, index: WatchIndex, page: RevisionInParts) -> Iterator[int]:
         """Read one revision for the watchers of this index, and queue it. Yields the number of changes of each part."""

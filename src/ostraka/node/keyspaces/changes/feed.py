@@ -15,7 +15,7 @@ from typing import Final
 
 from ostraka.database.commands import HistoryPage, KeyValue, RevisionInParts
 from ostraka.database.mvcc import UNREAD
-from ostraka.database.watches.watch import Watchers
+from ostraka.database.watches.watch import FetchedPage, Watchers
 from ostraka.database.watches.watch_index import Interval
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
@@ -24,7 +24,7 @@ from ostraka.node.keyspaces.changes.merging import EVERY_KEY, Merge, Selection, 
 from ostraka.node.keyspaces.changes.sources import Sources
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.node.keyspaces.step_runner import Abort
-from ostraka.sharding.commands import Timestamp
+from ostraka.sharding.commands import Snapshot, Timestamp
 from ostraka.sharding.reads import MAX_MOVE_PAUSE, snapshot_since
 from ostraka.sharding.steps import ClockPassed, Pause, Work
 
@@ -68,6 +68,7 @@ class ChangeFeed:
         self._sources: Final = Sources(keyspace, self._recovered, abort)
         self._is_asleep = True
         self._is_reading = self._is_waiting = False
+        self._goal = Snapshot(0, {}, ())  # The rounds read up to this snapshot.
         self._live: Merge | None = None
         self._requested: Merge | None = None  # The pass over the history that watches wait for.
         self._answer: tuple[Merge, Stretch | None] | None = None  # Its next changes; None if they are compacted.
@@ -123,7 +124,9 @@ class ChangeFeed:
     def _round(self) -> Work[None]:
         yield Pause(0)
         watchers = self._watchers
-        snapshot = yield from snapshot_since(self._ledger, max(watchers.revision, self._keyspace.revision))
+        if self._goal.timestamp <= watchers.revision:  # With a newer snapshot, each page would wait for new commits.
+            self._goal = yield from snapshot_since(self._ledger, max(watchers.revision, self._keyspace.revision))
+        snapshot = self._goal
         if snapshot.permissions > self._permissions():
             yield Pause(MAX_MOVE_PAUSE)
             return
@@ -227,7 +230,7 @@ class ChangeFeed:
             self._long = None
             return RevisionInParts([], first, -1, map(self._note_previous, stretch.parts(max_changes)), ())
         changes, last = stretch.page(first, max_changes, max_bytes)
-        return HistoryPage(self._note_previous(changes), last, -1)
+        return FetchedPage(self._note_previous(changes), last, -1)
 
     def _note_previous(self, changes: list[Change]) -> list[Change]:
         self._previous = {(each.key, each.revision): each.old for each in reversed(changes)}

@@ -40,8 +40,6 @@ ROUND_BYTES: Final = 8 << 20
 """Approximate maximum size of the pages of one round together."""
 MAX_PAGE_BYTES = 2 << 20
 """Approximate maximum size of one page."""
-MIN_PAGE_BYTES: Final = 64 << 10
-"""The size of a page after a timeout, since the link may be slow. Each further page may be a quarter larger."""
 PAGE_TIMEOUT: Final[Duration] = SECOND
 """The time after which a round ends without the groups that have not answered."""
 
@@ -95,7 +93,7 @@ class Sources:
         while waiting:
             cursor, merge = waiting.popitem()
             source = self._sources[cursor.group]
-            source.is_silent, source.page_bytes = True, min(MIN_PAGE_BYTES, MAX_PAGE_BYTES)
+            source.is_silent, source.page_bytes = True, source.page_bytes // 4 + 1  # The link may be slow.
             merge.skip(cursor, snapshot.timestamp)
             self.await_recovery(cursor.group)
         ended.give()
@@ -123,7 +121,7 @@ class Sources:
         # An earlier lock could commit without raising the needed entry, and the ledger writes its keys without locks.
         if not page.has_locks and group != self._ledger and page.newest <= page.upto:
             cursor.idle_at = needed
-        source.page_bytes = min(source.page_bytes * 5 // 4, MAX_PAGE_BYTES)
+        source.page_bytes = min(source.page_bytes + MAX_PAGE_BYTES // 32, MAX_PAGE_BYTES)
         if not waiting:
             ended.give()
 

@@ -75,7 +75,7 @@ def mirror(cluster: Cluster) -> None:
         fill(client)
         sides = ("--from", source.endpoints[0], "--endpoints", cluster.endpoints[0])
         command = [sys.executable, "-P", "-m", "ostraka.cli", "mirror", "follow", *sides]
-        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as follower:
+        with subprocess.Popen(command, stdout=sys.stderr) as follower:
             try:
                 await_count(KEYS)
                 with row("a deletion, at a mirror", cluster.endpoints, get):

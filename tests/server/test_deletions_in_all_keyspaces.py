@@ -12,6 +12,7 @@ from ostraka.model.ids import SECOND
 from ostraka.server.monitoring.changes import Changes
 from ostraka.server.tasks.deletion_sweeper import DeletionSweeper
 from ostraka.sharding.recovery import RESOLVE_TIMEOUT
+from ostraka.storage.table.backing import Pinned
 from tests.database.test_deletions import use_small_steps
 
 from .sharded import ORDERS, ShardedWorld
@@ -60,6 +61,25 @@ def test_a_deletion_with_prev_kv_runs_in_steps(world, where, is_nested):
         done = world.decided(KV + "DeleteRange", WITH_PREVIOUS, **where)
     world.settle()
     assert (done.deleted, [pair.value for pair in done.prev_kvs]) == (len(KEYS), KEYS) and max(world.sizes) <= 21
+
+
+@pytest.mark.parametrize("where", [{}])
+def test_the_previous_keys_are_one_scan_since_each_would_skip_all_tombstones(world, monkeypatch):
+    scans, scan = [], Pinned.scan
+    monkeypatch.setattr(Pinned, "scan", lambda self, start, *rest: scans.append(start) or scan(self, start, *rest))
+    assert len(world.decided(KV + "DeleteRange", WITH_PREVIOUS).prev_kvs) == len(KEYS)
+    assert scans == [b"cb", b"db"]
+
+
+@pytest.mark.parametrize("where", [ORDERS])
+def test_the_groups_take_turns_with_their_steps(world):
+    world.sharded(KV + "DeleteRange", etcd.DeleteRangeRequest(**ALL))
+    steps = []
+    for _ in range(200):
+        world.sizes.clear()
+        world.local.turn(0)
+        steps += [sum(world.sizes)] if any(world.sizes) else []
+    assert len(steps) > 10 and max(steps[1:]) == 20 and not any(world.local.locks().values())
 
 
 def test_a_session_repeats_the_previous_keys(world, where):

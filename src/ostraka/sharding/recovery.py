@@ -40,7 +40,7 @@ RETRY_PAUSE: Final[Duration] = 10 * MILLISECOND
 """The pause before a refused command is proposed again."""
 
 
-def propose(group: GroupId, command: Command, persistent: bool = False) -> Work[Reply]:
+def propose(group: GroupId, command: Command, persistent: bool = False, is_long: bool = False) -> Work[Reply]:
     """Propose a command until its reply is known. This is safe, since each command is idempotent.
 
     `persistent`: repeat the command even if it was refused. Raises TimedOut if it may have been executed, and another
@@ -48,7 +48,7 @@ def propose(group: GroupId, command: Command, persistent: bool = False) -> Work[
     """
     while True:
         try:
-            reply: Reply = yield Propose(group, command)
+            reply: Reply = yield Propose(group, command, is_long)
             return reply
         except OutcomeUnknown:
             persistent = True
@@ -63,7 +63,9 @@ def propose(group: GroupId, command: Command, persistent: bool = False) -> Work[
 
 def resolve(group: GroupId, command: Resolve, persistent: bool = False) -> Work[None]:
     """Release the locks of decided transactions. A large deletion needs many entries, with other commands between."""
-    while isinstance((yield from propose(group, command, persistent)), StillPrepared):
+    is_long = False
+    while isinstance((yield from propose(group, command, persistent, is_long)), StillPrepared):
+        is_long = True
         yield Pause(0)
 
 

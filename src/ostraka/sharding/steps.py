@@ -36,6 +36,7 @@ class Propose(msgspec.Struct, frozen=True, gc=False):
 
     group: GroupId
     command: Command
+    is_long: bool = False  # True if it takes long to apply. It then waits for such commands in other groups.
 
 
 class ReadIndex(msgspec.Struct, frozen=True, gc=False):

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, TimedOut
 from ostraka.model.ids import Duration, Instant
 from ostraka.node.clock import Clock
+from ostraka.node.keyspaces.long_proposals import LongProposals
 from ostraka.node.keyspaces.reservations import RESERVATION_TIMEOUT
 from ostraka.node.keyspaces.routes import MUST_WAIT, ROUND_PAUSE, Done, GroupRoute, Routes
 from ostraka.sharding.commands import HasLocks, IsNewest, IsQueued, decode_reply, encode
@@ -46,6 +47,7 @@ class StepRunner:
         self.host: Final = routes.host
         self.clock: Final[Clock] = routes.host.clock
         self.routes: Final = routes
+        self.long_proposals: Final = LongProposals(routes)
         self._timeout: Final = routes.timeout
         self._running: Final[dict[_Run, Instant]] = {}  # The time limit of each work, the earliest first.
         self._alarm_is_set = False
@@ -71,6 +73,7 @@ class StepRunner:
     def stop(self) -> None:
         """Let all works time out, also those that they start, since the groups are about to end."""
         self.is_stopped = True
+        self.long_proposals.clear()
         for run in list(self._running):
             run.time_out()
 
@@ -162,7 +165,7 @@ class _Run:
                 runner.run(step.work, _ignore, self._abort)
             elif self._timed_out:
                 act, value = self._work.throw, _timed_out()
-            elif type(step) is Propose:
+            elif type(step) is Propose and not step.is_long:
                 self._turn += 1
                 runner.routes.to(step.group).propose(encode(step.command), partial(self._on_reply, self._turn))
                 return
@@ -208,6 +211,8 @@ class _Run:
                 if not works:
                     return []
                 self._run_together(turn, works)
+            case Propose(group, command):
+                runner.long_proposals.add(group, encode(command), partial(self._on_reply, turn))
             case _:
                 raise AssertionError(f"not a step: {step}")
         return MUST_WAIT

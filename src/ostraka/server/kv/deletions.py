@@ -12,7 +12,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from ostraka.api.packing import Packer
-from ostraka.database import results
+from ostraka.database import mvcc, results
 from ostraka.database.commands import (
     VERSION_13,
     DeleteDone,
@@ -166,13 +166,15 @@ def _completed(operation: Any, done: Any, table: TableView, share: Share) -> Ste
             responses.append((yield from _completed(each, response, table, share)))
         return replace(done, responses=tuple(responses))
     pairs: list[KeyValue] = []
-    start = operation.key
-    while start:
-        reader = PageReader(table, done.revision, None, ROWS_PER_TURN)
-        page = reader.read(Range(start, operation.range_end), done.revision - 1, False, False)
-        if not share.add(size_of(page.pairs)) or share.used > 2 * results.MAX_RESULT_BYTES:
-            raise CallRefused(RESULTS_OMITTED)
-        start = page.bound
-        pairs += page.pairs
-        yield Pause(0)
+    last, left = mvcc.last_change_id(done.revision - 1), ROWS_PER_TURN
+    # Not in pages: each would skip all tombstones up to the next deleted key, and a pinned table never loses them.
+    for newest in mvcc.last_changes(table, operation.key, operation.range_end):
+        if row := mvcc.existing_row_upto(table, newest, last):
+            pairs.append(mvcc.decode_pair(row))
+            if not share.add(size_of(pairs[-1:])) or share.used > 2 * results.MAX_RESULT_BYTES:
+                raise CallRefused(RESULTS_OMITTED)
+        left -= mvcc.row_cost(row or newest)
+        if left <= 0:
+            left = ROWS_PER_TURN
+            yield Pause(0)
     return replace(done, previous=tuple(pairs))

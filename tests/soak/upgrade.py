@@ -4,7 +4,7 @@ All versions run as real processes. Writers use all kinds of keyspace that the r
 until it succeeds. The exit code is 1 if a write fails for too long, if a member lacks an acknowledged write afterwards,
 if the members' hashes differ, or if the command version does not rise. A release's data nodes are upgraded, too. Then
 the old keyspace and the old bucket move to new data nodes, under the same load. A cluster of the last release is first
-upgraded with `--hold-command-version`, and returns to that release.
+upgraded with `--hold-command-version`, and returns to that release. Watches of the sharded keyspace must miss nothing.
 Command: `python -m tests.soak.upgrade`.
 """
 
@@ -150,6 +150,28 @@ class Writers:
             thread.join()
 
 
+class Watches:
+    """A watch of the sharded keyspace at each of these nodes. It resumes there after a restart."""
+
+    def __init__(self, endpoints: list[str], stack: ExitStack) -> None:
+        self._events: dict[Client, list[tuple[int, bytes, int]]] = {}
+        for endpoint in endpoints:
+            client = stack.enter_context(Client([endpoint], keyspace=ShardedKeyspace.keyspace))
+            watch = client.watch(prefix="")
+            events = ((each.revision, each.key, each.kv.version) for each in watch)
+            thread = threading.Thread(target=self._events.setdefault(client, []).extend, args=(events,))
+            thread.start()
+            stack.callback(thread.join)
+            stack.callback(watch.close)
+
+    def check(self) -> None:
+        """Each watch must get each version of each key once, and in order."""
+        for client, events in self._events.items():
+            written = [(each.key, 1 + older) for each in client.get_prefix("").kvs for older in range(each.version)]
+            wait_until(lambda: sorted(each[1:] for each in events) == written, "a watch is complete")  # noqa: B023
+            assert events and events == sorted(events, key=lambda each: each[0])
+
+
 def losses(endpoints: list[str], written: dict[DefaultKeyspace, list[str]]) -> list[str]:
     """A problem for each member that lacks acknowledged writes, and one if the members' hashes differ."""
     problems, hashes = [], set()
@@ -218,7 +240,8 @@ def upgrade(release: str, consensus: str, directory: Path) -> list[str]:
         if placed and release in since("77ad1288"):
             move_to_data_nodes(old)
         with cluster(command=SERVE) as new:
-            writers = Writers([node.endpoint for node in old.all_nodes], kinds)
+            endpoints = [node.endpoint for node in old.all_nodes]
+            watches, writers = Watches(endpoints if placed else [], stack), Writers(endpoints, kinds)
             try:
                 if release == RELEASES[-1]:  # It refuses to start if the hold has failed.
                     held = stack.enter_context(cluster(command=SERVE, flags=["--hold-command-version"]))
@@ -230,6 +253,7 @@ def upgrade(release: str, consensus: str, directory: Path) -> list[str]:
                     move_to_data_nodes(new)
             finally:
                 writers.stop()
+            watches.check()
             return report(f"{release}, {consensus}", writers)
 
 

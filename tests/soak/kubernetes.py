@@ -242,7 +242,7 @@ def follow(
     with server.session() as session:
         while not stop.is_set():
             query = {"watch": "1", "resourceVersion": version, "timeoutSeconds": str(seconds)}
-            with session.get(url, params=query, stream=True, timeout=MAX_WAIT) as reply:
+            with session.get(url, params=query, stream=True, timeout=seconds + MAX_WAIT) as reply:
                 assert reply.ok, f"the watch can't continue: {reply.text}"
                 for event in map(json.loads, reply.iter_lines(None)):
                     assert event["type"] != "ERROR", f"the watch can't continue: {event['object']}"

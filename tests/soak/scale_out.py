@@ -17,7 +17,6 @@ import tempfile
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
 
 import requests
@@ -98,17 +97,21 @@ class Watch:
     """A watch that lasts as long as its server. `version` "": it begins with all existing objects."""
 
     def __init__(self, server, version):
-        self._server, self._events = server, []
+        self._server, self._events, self._end = server, [], None
         self._thread = threading.Thread(target=self._follow, args=(str(version),), daemon=True)
         self._thread.start()
 
     def _follow(self, version):
-        with suppress(requests.RequestException):
+        try:
             follow(self._server, self._server.url + PATH, version, self._events, threading.Event(), seconds=3600)
+        except requests.RequestException as error:
+            self._end = error
 
     def check(self, expected):
         self._server.until(lambda: len(self._events) >= len(expected) or not self._thread.is_alive(), "all events")
-        assert sorted(identity(each) for _, each in self._events) == sorted(expected), "the watch has other objects"
+        assert self._thread.is_alive(), f"the watch has ended: {self._end}"
+        found = sorted(identity(each) for _, each in self._events)
+        assert found == sorted(expected), f"{len(found)} events, which differ in {sorted({*found} ^ {*expected})[:9]}"
 
 
 def grow(move, names, earlier):

@@ -277,6 +277,7 @@ def _line(reply: Any) -> str:
     if reply.keyspace:
         line = f"keyspace {reply.keyspace}: {line}"
     if lag is not None:
+        line += " when last compared" if lag > PROGRESS_INTERVAL else ""
         line += f"; it has the {'' if reply.keyspace else 'default '}keyspace's changes that are older than {lag} s"
     if reply.fences:
         line += f". A switch to another keyspace has stopped the writes of the keyspace {facts['keyspace']}"

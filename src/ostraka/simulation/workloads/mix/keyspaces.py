@@ -25,6 +25,7 @@ from ostraka.client import (
 from ostraka.client.kv import AsyncKV
 from ostraka.errors import Conflict, EventsLost, NotExecuted, OstrakaError, Refused
 from ostraka.model.ids import Dice, roll
+from ostraka.node.keyspaces.read_rounds import MIN_READS_TO_WAIT
 from ostraka.simulation.cluster.network import DATA_NODE_IDS
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.judges.keyspaces import (
@@ -254,7 +255,18 @@ class ShardedCalls(KeyspaceCalls):
 
     def draw_actions(self, dice: Dice) -> list[Action]:
         own = draw_weights(dice, (self.transact, self.transact_blindly, self.change_ranges))
-        return [*super().draw_actions(dice), *own, *[self.create_again] * (roll(dice, 3) == 0)]
+        return [*super().draw_actions(dice), *own, self.read_in_crowd, *[self.create_again] * (roll(dice, 3) == 0)]
+
+    async def read_in_crowd(self, caller: Caller) -> None:
+        """Many tasks read single keys. They fill a node's rounds, or teach their client the keys of all its nodes."""
+
+        async def read_twice() -> None:
+            with suppress(OstrakaError):
+                for _ in range(2):
+                    await self._read(caller, "read", _only(pick(caller.dice, KEYS)), {})
+
+        tasks = MIN_READS_TO_WAIT + 2 if caller.node else len(self._world.all_nodes)
+        await asyncio.gather(*[read_twice() for _ in range(tasks)])
 
     async def transact(self, caller: Caller) -> None:
         await self._transact(caller, "transaction", [_any_span(caller.dice) for _ in range(1 + roll(caller.dice, 2))])

@@ -29,8 +29,8 @@ from ostraka.sharding.commands import (
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.permissions import PermissionsChanged, permitted, require
 from ostraka.sharding.recovery import propose
+from ostraka.sharding.returning_callers import MAX_CALLER_WAIT
 from ostraka.sharding.steps import Pause
-from ostraka.sharding.writes.batches import MAX_CALLER_WAIT
 from ostraka.sharding.writes.interactive import Committed
 
 from .local_group import LocalGroup, key, make_ledger_shard, make_shard, prepare, txn

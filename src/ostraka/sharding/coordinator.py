@@ -115,13 +115,13 @@ class Coordinator:
     # ---- Writes ------------------------------------------------------------------------------------------------------
 
     def execute(
-        self, command: Put | DeleteRange | Txn, session: SessionRequest | None = None
+        self, command: Put | DeleteRange | Txn, session: SessionRequest | None = None, may_batch: bool = True
     ) -> Work[Response | Failure]:
         """Execute a command on the newest versions. `session`: if this request was executed before, return its result.
 
         Raises NotExecuted if that is not possible now, and OutcomeUnknown if it may have been executed.
         """
-        return self._executor.execute(command, session)
+        return self._executor.execute(command, session, may_batch)
 
     def commit(
         self,

@@ -2,7 +2,9 @@
 
 import pytest
 
+from ostraka.model.ids import MILLISECOND
 from ostraka.node.keyspaces.read_rounds import MAX_ROUND_WAIT, ReadRounds
+from ostraka.sharding.returning_callers import MAX_CALLER_WAIT
 from tests.node.scripted import ManualClock
 
 
@@ -25,6 +27,7 @@ class Rounds:
     def answer(self, number, group):
         round_, reads = list(self.begun.items())[number - 1]
         self.rounds.answered(round_, group, reads.count(group), lambda: self.replied.append(group))
+        self.clock.advance(self.clock.time)
         self.clock.run()
 
 
@@ -48,6 +51,7 @@ def test_a_silent_group_delays_only_one_round():
     node.answer(1, 7)
     node.clock.advance(node.clock.time + MAX_ROUND_WAIT)
     assert node.replied == [7]
+    node.clock.advance(node.clock.time + MAX_CALLER_WAIT)
     node.add([8])
     node.add([7, 8])
     node.answer(3, 7)
@@ -67,3 +71,27 @@ def test_a_group_that_answers_in_time_is_awaited_again():
     node.add([7, 8])
     node.answer(3, 7)
     assert node.replied == [8]
+
+
+def test_callers_that_return_one_by_one_share_the_next_round():
+    node = Rounds()
+    node.add([7] * 24)
+    node.add([7] * 24)
+    node.clock.advance(node.clock.time + MILLISECOND)
+    node.answer(1, 7)
+    for _ in range(20):
+        node.add([7])
+    assert [len(reads) for reads in node.begun.values()] == [24, 44]
+
+
+def test_rounds_seldom_wait_for_callers_that_do_not_return():
+    node, waits = Rounds(), 0
+    node.add([7] * 24)
+    for number in range(1, 61):
+        node.add([7] * 24)
+        node.clock.advance(node.clock.time + MILLISECOND)
+        node.answer(number, 7)
+        waits += len(node.begun) == number
+        node.clock.advance(node.clock.time + 2 * MAX_CALLER_WAIT)
+        node.clock.run()
+    assert waits == 6

@@ -2,7 +2,7 @@
 
 The groups answer at different times. If their clients got the replies at once, they would come back in ever smaller
 numbers, until each read had calls and writes to sockets of its own. So under load, the replies of a round leave
-together, and new reads wait until then.
+together, and new reads wait until then. The next round also waits for these clients: see `returning_callers`.
 
 Evidence: tests/node/remote/test_read_rounds.py.
 """
@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
 from ostraka.node.clock import Clock, Timer
+from ostraka.sharding.returning_callers import MAX_CALLER_WAIT, ReturningCallers
 
 MIN_READS_TO_WAIT: Final = 16
 """Replies and new reads wait for a round only if at least this many reads are unanswered at its beginning."""
@@ -24,8 +25,10 @@ MAX_ROUND_WAIT: Final[Duration] = 250 * MILLISECOND
 class Round:
     """The identity of a round, and the time from which its answers are overdue."""
 
-    def __init__(self, deadline: Instant) -> None:
-        self.deadline: Final = deadline
+    def __init__(self, began: Instant) -> None:
+        self.began: Final = began
+        self.deadline: Final = began + MAX_ROUND_WAIT
+        self.answered = 0  # The number of reads whose replies leave together.
 
 
 class ReadRounds:
@@ -42,10 +45,15 @@ class ReadRounds:
         self._silent: Final[set[GroupId]] = set()  # Groups whose answer is overdue. They must not delay other groups.
         self._replies: list[Callable[[], None]] = []
         self._timer: Timer | None = None  # None: nothing waits for the last round.
+        self._callers: Final = ReturningCallers()
+        self._pause: Timer | None = None  # None: the next round does not wait for callers.
 
     def add(self, read: Any) -> None:
         self._waiting.append(read)
-        if len(self._waiting) == 1 and self._timer is None:
+        if self._pause is not None:
+            if self._callers.count(1):
+                self._end_pause()
+        elif len(self._waiting) == 1 and self._timer is None:
             self._clock.call_soon(self._next_round)
 
     def expect(self, round_: Round, groups: set[GroupId]) -> None:
@@ -64,25 +72,38 @@ class ReadRounds:
             reply()
             return
         self._replies.append(reply)
+        round_.answered += count
         self._awaited.discard(group)
         if not self._awaited:
             self._stop_waiting()
 
     def _stop_waiting(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+        if self._timer is None:  # A timer that is due can't be canceled any more.
+            return
+        self._timer.cancel()
         self._silent.update(self._awaited)
         self._awaited.clear()
         replies, self._replies, self._timer = self._replies, [], None
-        if self._waiting:
+        if self._last.answered >= MIN_READS_TO_WAIT and self._callers.begin_wait(self._last.answered):
+            now = self._clock.now()
+            self._pause = self._clock.call_at(now + min(now - self._last.began, MAX_CALLER_WAIT), self._end_pause)
+        elif self._waiting:
             self._clock.call_soon(self._next_round)
         for reply in replies:
             reply()
 
+    def _end_pause(self) -> None:
+        if self._pause is not None:
+            self._pause.cancel()
+            self._pause = None
+            self._callers.end_wait()
+            if self._waiting:
+                self._clock.call_soon(self._next_round)
+
     def _next_round(self) -> None:
         reads, self._waiting = self._waiting, []
         self._under_way += len(reads)
-        self._last = Round(self._clock.now() + MAX_ROUND_WAIT)
+        self._last = Round(self._clock.now())
         if self._under_way >= MIN_READS_TO_WAIT:
             self._timer = self._clock.call_at(self._last.deadline, self._stop_waiting)
         self._begin(reads, self._last)

@@ -34,6 +34,7 @@ from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, response_o
 from ostraka.server.kv.ranges import counting_of
 from ostraka.server.kv.sharded_commands import caller_of, work_of
 from ostraka.server.kv.sharded_pages import stream_pages
+from ostraka.server.kv.sharded_writes import SmallWrites
 from ostraka.server.rpc.calls import Rpc, abort_all
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.runner import answer, refuse_sharded
@@ -57,13 +58,16 @@ class ShardedKV(KeyspaceKV):
     def __init__(self, member: Member) -> None:
         self._access: Final = member.access
         self._points: Final = ReadBatches(self._answer_points)
+        self._writes: Final = SmallWrites(_retry_write)
 
-    def write(self, rpc: Rpc, command: Put | DeleteRange | Txn) -> Steps[Result]:
+    def write(self, rpc: Rpc, command: Put | DeleteRange | Txn) -> Steps[Result] | None:
         rpc.begin_write()
         if "ostraka-client" in rpc.call.head.metadata:
             return _write_in_session(rpc, command)
         if not isinstance(command, Put) and deletions.wants_previous_ranges(command):
             return _write_with_previous(rpc, command)
+        if self._writes.add(rpc, command):
+            return None
         return coordinate(rpc, lambda: command, partial(_execute, rpc, command), response_of)
 
     def query(self, rpc: Rpc, txn: Txn, serializable: bool) -> Steps[Result]:
@@ -96,7 +100,7 @@ class ShardedKV(KeyspaceKV):
     def read(self, rpc: Rpc, read: Read) -> Steps[Result] | None:
         keyspace = rpc.sharded
         keyspace.load.count_read(read.key)
-        if read.query is not None or rpc.level is not None or self._access.enabled or keyspace.is_deleted:
+        if read.query is not None or rpc.level is not None or keyspace.is_deleted:
             return self._read_snapshot(rpc, read)
         ledger = keyspace.ledger.local()
         if ledger is None or len(keyspace.groups) < len(keyspace.keyspace.data):
@@ -139,14 +143,20 @@ class ShardedKV(KeyspaceKV):
                 _read_keys(group, some, snapshot, partial(self._reply, some, snapshot.timestamp))
 
     def _by_owner(self, points: _Points, snapshot: Snapshot | None) -> dict[GroupId, _Points]:
-        """The point reads of each group. At `_NO_GROUP`, those that this snapshot can't answer."""
-        if snapshot is None or self._access.enabled or snapshot.permissions > self._access.state.version:
+        """The point reads of each group. At `_NO_GROUP`, those that this snapshot can't answer.
+
+        Permissions are checked only now, since the snapshot tells if this node's users and roles are new enough.
+        """
+        if snapshot is None or snapshot.permissions > self._access.state.version:
             return {_NO_GROUP: points}
-        ranges, newest = snapshot.ranges, snapshot.timestamp
+        ranges, newest, access = snapshot.ranges, snapshot.timestamp, self._access
         by_owner: dict[GroupId, _Points] = {}
         for point in points:
-            at = point[1].revision or newest
-            by_owner.setdefault(owner_of(ranges, point[1].key, at) if at <= newest else _NO_GROUP, []).append(point)
+            rpc, read = point
+            at = read.revision or newest
+            is_denied = access.enabled and access.command_refusal(rpc.call, read.as_range(), rpc.keyspace.name)
+            group = _NO_GROUP if is_denied or at > newest else owner_of(ranges, read.key, at)
+            by_owner.setdefault(group, []).append(point)
         return by_owner
 
     def _reply(self, points: _Points, revision: int, found: FoundKeys | None, error: OstrakaError | None) -> None:
@@ -204,8 +214,15 @@ def _abort(points: _Points, error: Exception) -> None:
     abort_all([rpc.call for rpc, _ in points if not rpc.call.over], error)
 
 
-def _execute(rpc: Rpc, command: Command, version: int) -> Work[Any]:
-    return work_of(rpc, caller_of(rpc), command, version)
+def _execute(rpc: Rpc, command: Command, version: int, may_batch: bool = True) -> Work[Any]:
+    return work_of(rpc, caller_of(rpc), command, version, None, may_batch)
+
+
+def _retry_write(rpc: Rpc, command: Command, may_batch: bool) -> Steps[Result]:
+    rpc.begin_write()  # The `write_fence` has waited only for the first attempt.
+    return (
+        yield from coordinate(rpc, lambda: command, partial(_execute, rpc, command, may_batch=may_batch), response_of)
+    )
 
 
 def _write_with_previous(rpc: Rpc, command: Command) -> Steps[Result]:

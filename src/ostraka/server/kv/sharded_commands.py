@@ -50,10 +50,15 @@ def caller_of(rpc: Rpc) -> Caller | None:
 
 
 def work_of(
-    rpc: Rpc, caller: Caller | None, command: Command, version: int, session: SessionRequest | None = None
+    rpc: Rpc,
+    caller: Caller | None,
+    command: Command,
+    version: int,
+    session: SessionRequest | None = None,
+    may_batch: bool = True,
 ) -> Work[Any]:
     """The work of a command whose own keys are permitted at this version of users and roles."""
-    work = _work_of(rpc.sharded, command, version, session)
+    work = _work_of(rpc.sharded, command, version, session, may_batch)
     if isinstance(command, DeleteRange | Txn):
         work = recording_deletions(rpc, caller, work)
     if caller is None and rpc.sharded.coordinator.is_upgraded():
@@ -66,11 +71,13 @@ def work_of(
     return using_leases(rpc, caller, leases, work) if leases or session else work
 
 
-def _work_of(keyspace: OpenKeyspace, command: Command, version: int, session: SessionRequest | None) -> Work[Any]:
+def _work_of(
+    keyspace: OpenKeyspace, command: Command, version: int, session: SessionRequest | None, may_batch: bool
+) -> Work[Any]:
     coordinator, ledger = keyspace.coordinator, keyspace.coordinator.ledger
     match command:
         case Put() | Txn() | DeleteRange():
-            return permitted(ledger, version, coordinator.execute(command, session))
+            return permitted(ledger, version, coordinator.execute(command, session, may_batch))
         case Range():
             return permitted(ledger, version, coordinator.read(command))
         case LeaseGrant():

@@ -40,6 +40,7 @@ from ostraka.sharding.groups.lease_spans import spans_by_lease
 from ostraka.sharding.groups.overlay import DELETED_KEY_BYTES
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.recovery import propose
+from ostraka.sharding.returning_callers import MAX_CALLER_WAIT, ReturningCallers
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Ask, Pause, Propose, Signal, Start, Wait, Work
 from ostraka.sharding.tickets import Ticket
@@ -52,11 +53,6 @@ MIN_TICKETS_TO_WAIT: Final = 8
 """The next batch waits for earlier ones only while they have at least this many transactions."""
 MAX_BATCH_WAIT: Final[Duration] = 1000 * MILLISECOND
 """The maximum length of this wait. A shorter one would split the batches of an overloaded node, and slow it further."""
-
-MAX_CALLER_WAIT: Final[Duration] = 40 * MILLISECOND
-"""The maximum wait for the next requests of a batch's callers. It is below `RESOLVE_TIMEOUT`."""
-MAX_BATCHES_WITHOUT_WAIT: Final = 32
-"""If callers don't return in time, the number of batches until the next such wait doubles, up to this limit."""
 
 GROUP_TIMEOUT: Final[Duration] = 500 * MILLISECOND
 """The time after which a batch goes on without the groups that have not answered. It is below `HOLDER_TIMEOUT`."""
@@ -99,10 +95,8 @@ class Batches:
         self._next: _Batch | None = None  # The batch that takes new tickets.
         self._under_way = 0  # The number of tickets in batches that have begun.
         self._silent: Final[set[GroupId]] = set()  # Groups whose answer is overdue. They must not delay other groups.
-        self._expected = 0  # The number of further tickets at which `_returned` is given.
+        self._callers: Final = ReturningCallers()
         self._returned = Signal()
-        self._backoff = 0  # The number of batches that don't wait if the next wait for callers fails.
-        self._without_wait = 0  # The number of the next batches that don't wait for their callers.
 
     @property
     def is_busy(self) -> bool:
@@ -116,28 +110,38 @@ class Batches:
         """
         if ticket is None or not ticket.is_small:
             return ABORTED
-        batch = self._next or _Batch()
-        place = len(batch.tickets)
-        batch.tickets.append(ticket)
-        batch.size += ticket.size
-        if place == 0:
-            self._next = batch
-            yield Start(self._run(batch))
-        elif place + 1 >= MAX_BATCH_TICKETS or batch.size >= MAX_BATCH_BYTES:
-            self._next = None
-            batch.due.give()
-        self._expected -= 1
-        if self._expected == 0:
-            self._returned.give()
         try:
-            yield Wait(batch.decided, ticket)
+            yield from self.join([ticket])
         except TimedOut as error:
-            batch.skipped.add(place)
             if not ticket.is_in_doubt:
                 raise error
         if ticket.is_in_doubt:
             raise OutcomeUnknown(UNDECIDED)
         return ticket.timestamp
+
+    def join(self, tickets: list[Ticket]) -> Work[None]:
+        """Add small tickets to the next batch, and wait for it. Then each tells its outcome, also after TimedOut.
+
+        `permissions.permitted` sees only the first ticket. Further ones must have their version of users and roles.
+        """
+        batch = self._next or _Batch()
+        first = len(batch.tickets)
+        for ticket in tickets:
+            batch.tickets.append(ticket)
+            batch.size += ticket.size
+        if first == 0:
+            self._next = batch
+            yield Start(self._run(batch))
+        elif len(batch.tickets) >= MAX_BATCH_TICKETS or batch.size >= MAX_BATCH_BYTES:
+            self._next = None
+            batch.due.give()
+        if self._callers.count(len(tickets)) and not self._returned.happened:
+            self._returned.give()
+        try:
+            yield Wait(batch.decided, tickets[0])
+        except TimedOut as error:
+            batch.skipped.update(range(first, first + len(tickets)))
+            raise error
 
     def _run(self, batch: _Batch) -> Work[None]:
         count = 0
@@ -163,22 +167,17 @@ class Batches:
     def _await_callers(self, batch: _Batch, duration: Duration) -> Work[None]:
         """Answer the callers, and wait for most of their next requests, at most as long as the batch took.
 
-        Otherwise the callers would form two halves that take turns, with twice as many log entries. The locks stay
-        meanwhile, so that their release needs no entry of its own. Callers that read first would wait for these locks.
+        The locks stay meanwhile, so that their release needs no entry of its own. Callers that read first would wait
+        for these locks.
         """
         callers = len([each for each in batch.tickets if not each.reads])
         if callers < MIN_TICKETS_TO_WAIT or self._under_way - len(batch.tickets) >= MIN_TICKETS_TO_WAIT:
             return
-        if self._without_wait:
-            self._without_wait -= 1
-            return
-        self._expected, self._returned = 5 * callers // 6, Signal()
-        batch.decided.give()
-        yield from _wait(self._returned, min(duration, MAX_CALLER_WAIT))
-        if self._expected <= 0:
-            self._backoff = 0
-        else:
-            self._without_wait, self._backoff = self._backoff, min(2 * self._backoff + 1, MAX_BATCHES_WITHOUT_WAIT)
+        if self._callers.begin_wait(callers):
+            self._returned = Signal()
+            batch.decided.give()
+            yield from _wait(self._returned, min(duration, MAX_CALLER_WAIT))
+            self._callers.end_wait()
 
     def _collect(self, batch: _Batch) -> Work[None]:
         """Take tickets until the earlier batches have ended, and then until the end of the turn."""

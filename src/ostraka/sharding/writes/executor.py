@@ -93,18 +93,20 @@ class Executor:
         self._memory: Final = memory
         self._rivals: Final = KeyQueues()  # The commands that lock first, by the range in which they had a conflict.
 
-    def execute(self, command: Put | DeleteRange | Txn, session: SessionRequest | None) -> Work[Response | Failure]:
+    def execute(
+        self, command: Put | DeleteRange | Txn, session: SessionRequest | None, may_batch: bool
+    ) -> Work[Response | Failure]:
         """See `Coordinator.execute`."""
         if session is None and isinstance(command, Txn) and (query := _read_of_own_queue(command)):
             return self._write_then_read(command, query)
-        return self._write(command, session)
+        return self._write(command, session, may_batch and session is None)
 
     def _write_then_read(self, command: Txn, query: Range) -> Work[Response | Failure]:
         """Commit a transaction without its last operation, and answer that read at the commit's timestamp.
 
         The answer is the same, but the read needs no lock. So the callers of etcd's `Mutex` have no conflicts.
         """
-        done = yield from self._write(replace(command, success=command.success[:-1]), None, prefers_batch=True)
+        done = yield from self._write(replace(command, success=command.success[:-1]), None, True, prefers_batch=True)
         if not (isinstance(done, TxnDone) and done.succeeded):
             return done
         try:
@@ -116,16 +118,18 @@ class Executor:
         return TxnDone(done.revision, True, (*done.responses, replace(found, revision=done.revision)))
 
     def _write(
-        self, command: Put | DeleteRange | Txn, session: SessionRequest | None, prefers_batch: bool = False
+        self,
+        command: Put | DeleteRange | Txn,
+        session: SessionRequest | None,
+        may_batch: bool,
+        prefers_batch: bool = False,
     ) -> Work[Response | Failure]:
-        key = _contended_key(command)
+        key = contended_key(command)
         result: Response | Failure | None = None
         if key:
             yield from self._attempts.queues.enter(key)
         try:
-            if session is None and (
-                self._attempts.has_company(1) or (prefers_batch and self._attempts.knows(VERSION_12))
-            ):
+            if may_batch and (self._attempts.has_company(1) or (prefers_batch and self._attempts.knows(VERSION_12))):
                 result = yield from self._execute_in_batch(command)
             if result is None:
                 result = yield from self._execute_alone(command, session, key)
@@ -310,7 +314,7 @@ def _needs_snapshot(command: Put | DeleteRange | Txn) -> bool:
     return isinstance(command, Txn) and is_read_only(command)
 
 
-def _contended_key(command: Put | DeleteRange | Txn) -> bytes:
+def contended_key(command: Put | DeleteRange | Txn) -> bytes:
     """The key for which a command queues on this node; empty: for none. One key is enough, since this is for speed."""
     if not isinstance(command, Txn):
         return command.key

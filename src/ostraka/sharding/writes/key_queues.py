@@ -47,11 +47,9 @@ class KeyQueues:
 
         Returns the timestamp of the last change by the writers before; 0: there was no change.
         """
-        queue = self._queues.get(key)
-        if queue is None:
-            self._queues[key] = _Queue()
+        if self.enter_if_empty(key):
             return 0
-        signal = Signal()
+        queue, signal = self._queues[key], Signal()
         queue.waiting.append(signal)
         try:
             yield Wait(signal)
@@ -65,6 +63,13 @@ class KeyQueues:
                 queue.waiting.remove(signal)
             raise error
         return queue.written
+
+    def enter_if_empty(self, key: bytes) -> bool:
+        """The same as `enter`, without a wait. False: another writer works on the key."""
+        if key in self._queues:
+            return False
+        self._queues[key] = _Queue()
+        return True
 
     def has_waiters(self, key: bytes) -> bool:
         """True if another writer waits for this key."""

@@ -1,0 +1,102 @@
+"""Small writes at a busy node. Those of one turn share a work, which takes their tickets into one of the `batches`.
+
+As with point reads, only the expected case is answered here. Each other write gets a work of its own.
+
+Evidence: tests/server/test_small_writes.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from ostraka.database.commands import DeleteRange, Put, Txn
+from ostraka.errors import OstrakaError, OutcomeUnknown
+from ostraka.server.kv.keyspace import response_of
+from ostraka.server.rpc.calls import PendingCall, Rpc
+from ostraka.server.rpc.runner import answer, refuse_sharded
+from ostraka.server.rpc.steps import Result, Steps
+from ostraka.sharding.leases import leases_of
+from ostraka.sharding.tickets import MAX_TICKET_BYTES, Ticket, expected_response, ticket_of_command
+from ostraka.sharding.writes.batches import UNDECIDED
+from ostraka.sharding.writes.executor import contended_key
+
+MAX_WRITES_PER_WORK: Final = 32
+"""A work begins at once with this many writes, or with `MAX_TICKET_BYTES`, since all of them join the same batch."""
+
+
+class _SmallWrite(PendingCall):
+    __slots__ = ("command", "key", "ticket")
+
+    def __init__(self, rpc: Rpc, command: Put | DeleteRange | Txn, ticket: Ticket, key: bytes) -> None:
+        super().__init__(rpc)
+        self.command = command
+        self.ticket = ticket
+        self.key = key  # The write is the first in this key's queue.
+
+
+class SmallWrites:
+    """The small writes of one keyspace."""
+
+    def __init__(self, retry: Callable[[Rpc, Put | DeleteRange | Txn, bool], Steps[Result]]) -> None:
+        """`retry` gets a write that its batch has skipped, and whether another batch is worth trying."""
+        self._retry: Final = retry
+        self._waiting: list[_SmallWrite] = []
+        self._size = 0
+
+    def add(self, rpc: Rpc, command: Put | DeleteRange | Txn) -> bool:
+        """Take over a call. False: it needs a work of its own."""
+        attempts, access, clock = rpc.sharded.coordinator.attempts, rpc.member.access, rpc.member.host.clock
+        ticket = ticket_of_command(command) if attempts.has_company(0) else None
+        if ticket is None or not ticket.is_small:
+            return False
+        # A user also needs permissions for the other keys of a lease, which only the groups know.
+        if access.enabled and (leases_of(command) or access.command_refusal(rpc.call, command, rpc.keyspace.name)):
+            return False
+        key = contended_key(command)
+        if not (key and attempts.queues.enter_if_empty(key)):
+            return False
+        ticket.permissions = access.state.version
+        write = _SmallWrite(rpc, command, ticket, key)
+        write.start_timeout(clock.now())
+        self._waiting.append(write)
+        self._size += ticket.size
+        if len(self._waiting) >= MAX_WRITES_PER_WORK or self._size >= MAX_TICKET_BYTES:
+            self._commit()
+        elif len(self._waiting) == 1:
+            clock.call_soon(self._commit)
+        return True
+
+    def _commit(self) -> None:
+        writes, self._waiting, self._size = self._waiting, [], 0
+        if writes:
+            keyspace = writes[0].rpc.sharded
+            work = keyspace.coordinator.attempts.batches.join([each.ticket for each in writes])
+            keyspace.run(work, partial(self._decided, writes), partial(_abort, writes))
+
+    def _decided(self, writes: list[_SmallWrite], result: None, error: OstrakaError | None) -> None:
+        keyspace = writes[0].rpc.keyspace
+        queues, packer = keyspace.sharded.coordinator.attempts.queues, keyspace.packer
+        for write in writes:
+            rpc, command, ticket = write.rpc, write.command, write.ticket
+            queues.leave(write.key, ticket.timestamp if isinstance(command, Put) else 0)
+            if not write.stop_timeout():
+                continue
+            try:
+                if ticket.timestamp:
+                    rpc.reply(response_of(packer, expected_response(command, ticket.timestamp)))
+                elif ticket.is_in_doubt:
+                    refuse_sharded(rpc, OutcomeUnknown(UNDECIDED))
+                elif error is not None:
+                    refuse_sharded(rpc, error)
+                else:
+                    answer(rpc, self._retry(rpc, command, not ticket.compares))
+            except Exception as unexpected:  # noqa: BLE001  It must end only this call.
+                rpc.call.abort(unexpected)
+
+
+def _abort(writes: list[_SmallWrite], error: Exception) -> None:
+    for write in writes:
+        write.stop_timeout()
+        write.rpc.call.abort(error)

@@ -185,6 +185,10 @@ class Copier:
     async def _require_same_keyspace(self) -> None:
         status = self.target.status
         if (await self.source.read_status()).keyspace_id != status.source_keyspace and status.epoch:
+            if self.parent is not None and status.phase in CLOSED:
+                raise Refused(
+                    "the source has deleted it, and has a new one with its name: delete it at the standby, too"
+                )
             raise Refused(
                 "this is the mirror of another keyspace, or of an earlier one with this name: check --from-keyspace"
             )

@@ -16,9 +16,10 @@ from ostraka.database.mirror import actions as a
 from ostraka.database.mirror import steps
 from ostraka.errors import Refused
 from ostraka.sharding import mirroring
-from ostraka.sharding.commands import Write
+from ostraka.sharding.commands import ALL_KEYS, ReadChanges, Write
 from ostraka.sharding.groups import deletions
 from ostraka.sharding.groups.mirror import TOO_HIGH
+from ostraka.sharding.steps import ask
 from ostraka.sharding.tears import find_tear
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
@@ -130,6 +131,15 @@ def test_a_fenced_source_keeps_its_revision_and_tells_each_writer_the_truth(seed
     assert all((key in keys) == (done != steps.FENCED) for key, done in ends.items() if done is not None)
     source.begin(a.Fence(1, False))
     assert source.do(lambda each: each.execute(c.Put(b"c"))).revision == revision + 1
+
+
+def test_the_previous_value_of_a_key_that_changes_twice_in_a_revision_is_that_before_it():
+    mirror, old = Mirror(1, splits=(), faults=NO_FAULTS), created(b"a", 2)
+    mirror.begin(a.ClaimSharded(99, 1))
+    puts = [c.KeyValue(b"a", 2, 3, 2, b"new"), created(b"b", 3)]
+    mirror.send(a.Load([old, *puts, *[c.KeyValue(each.key, 0, 3, 0, b"") for each in puts]], 0))
+    page = mirror.do(lambda _: ask(LEDGER, ReadChanges(ALL_KEYS, 3, 3, True, 9999), is_current=True))
+    assert [previous for _, previous, _ in page.changes] == [old, None, old, None]
 
 
 def test_refusals_leases_and_a_failover_whose_node_dies():

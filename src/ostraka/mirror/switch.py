@@ -37,6 +37,7 @@ class Switchover:
         self._max_pause: Final = max_pause
         self._force: Final = force
         self._claimed: Final[list[Copier]] = []  # The copiers of the keyspaces to open, the default one first.
+        self._stopped: Final[list[Copier]] = []  # The first of them, which may have stopped their sources.
         self._awaited: list[str] = []  # The names of the source's nodes for which the switch waits.
         self._stopped_at: float | None = None  # When the alarm was sent.
 
@@ -99,9 +100,10 @@ class Switchover:
             self._stopped_at = time.monotonic()
             async with asyncio.timeout(self._max_pause):
                 for each in claimed:
+                    self._stopped.append(each)
                     await each.stop_source()
-                if stops_cluster:
-                    await self._wait_for_nodes(lambda health: f"{copier.alarm:x}" in health.fenced_by)
+                    if stops_cluster and each is copier:  # First, since a fence at a silent node could not be cleared.
+                        await self._wait_for_nodes(lambda health: f"{copier.alarm:x}" in health.fenced_by)
                 switches = [
                     (each.target, Switch(await _named(each, comparisons[each].of_stopped()))) for each in claimed
                 ]
@@ -139,18 +141,21 @@ class Switchover:
         for fence in sorted({*fences} ^ {*self._target.status.fences}):
             await self._target.set_fence(fence, fence in fences)
 
+    async def _resume(self, copier: Copier) -> None:
+        status = await copier.target.read_status()
+        if status.phase not in OPEN and self._target.status.phase not in OPEN:
+            if status.epoch == copier.epoch:
+                await copier.begin_epoch(status.epoch + 1)  # A `Switch` may still be on its way.
+            await copier.resume_source(copier.alarm)
+
     async def _undo(self, cause: BaseException) -> bool:
         """Let the source accept writes again. False: the mirror was opened after all."""
         try:
-            for copier in self._claimed:
-                status = await copier.target.read_status()
-                if status.phase in OPEN:
-                    continue
-                if self._target.status.phase in OPEN:
-                    break
-                if status.epoch == copier.epoch:
-                    await copier.begin_epoch(status.epoch + 1)  # A `Switch` may still be on its way.
-                await copier.resume_source(copier.alarm)
+            first, *others = self._stopped
+            await self._resume(first)
+            for failure in await asyncio.gather(*map(self._resume, others), return_exceptions=True):
+                if failure is not None:
+                    raise failure
         except OstrakaError as error:
             raise OutcomeUnknown(
                 f"the switch was interrupted, and the source may still refuse writes: {error}. When both clusters "

@@ -88,9 +88,10 @@ def test_a_skipped_write_does_not_pass_an_alarm():
 def test_a_lost_decision_is_reported_as_unknown():
     cluster = Placed()
     port = Port(cluster, SPARE)
-    port.member.request_timeout *= 2  # The work times out before its calls.
     port.ask(PUT, key=b"a")
     calls = begin_puts(port, b"n", b"a", b"b")
+    for each in port.member.pending_calls:  # The work times out before its calls.
+        port.member.pending_calls[each] += port.member.request_timeout
     cluster.cuts |= {(each, SPARE) for each in HOLDERS}
     port.until(lambda: all(calls))
     assert Port(cluster, 4).ask(RANGE, key=b"b").kvs[0].value == b"new"

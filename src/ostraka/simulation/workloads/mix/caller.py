@@ -67,9 +67,10 @@ class Caller:
         self._world: Final = world
         self._clients: Final = clients
 
-    def client(self, keyspace: str = "") -> AsyncClient:
-        """The client of a keyspace."""
-        return self._clients.get(keyspace, (self.node,) if self.node else tuple(self._world.all_nodes))
+    def client(self, keyspace: str = "", node: NodeId = 0) -> AsyncClient:
+        """The client of a keyspace. `node`: its only endpoint, unless the caller has one."""
+        node = self.node or node
+        return self._clients.get(keyspace, (node,) if node else tuple(self._world.all_nodes))
 
     @contextmanager
     def calling(self, kind: str, details: str, effect: str = "") -> Iterator[None]:

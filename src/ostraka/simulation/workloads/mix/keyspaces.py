@@ -255,7 +255,18 @@ class ShardedCalls(KeyspaceCalls):
 
     def draw_actions(self, dice: Dice) -> list[Action]:
         own = draw_weights(dice, (self.transact, self.transact_blindly, self.change_ranges))
-        return [*super().draw_actions(dice), *own, self.read_in_crowd, *[self.create_again] * (roll(dice, 3) == 0)]
+        own += (self.read_in_crowd, self.put_in_crowd)
+        return [*super().draw_actions(dice), *own, *[self.create_again] * (roll(dice, 3) == 0)]
+
+    async def put_in_crowd(self, caller: Caller) -> None:
+        """Put all keys at the same time at one node, which commits them together."""
+        client = caller.client(self.name, pick(caller.dice, self._world.all_nodes))
+
+        async def put(number: int) -> None:
+            with suppress(OstrakaError), self._calling(caller, f"put {number} of a crowd", KEYS[number]) as call:
+                call.revision, call.puts = (await client.put(KEYS[number], call.name)).revision, [KEYS[number]]
+
+        await asyncio.gather(*map(put, range(len(KEYS))))
 
     async def read_in_crowd(self, caller: Caller) -> None:
         """Many tasks read single keys. They fill a node's rounds, or teach their client the keys of all its nodes."""

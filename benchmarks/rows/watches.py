@@ -15,7 +15,7 @@ from statistics import median
 
 from benchmarks.harness.cluster import NODES, Cluster
 from benchmarks.harness.driver import POSTPONED_WITHIN, Driver, build, equal_splits
-from benchmarks.harness.options import new_parser, positive_int
+from benchmarks.harness.options import new_parser, positive_int, progress
 from benchmarks.harness.systems import find_etcd, find_ostraka
 from benchmarks.harness.usage import await_idle, node_cpu_us
 
@@ -64,6 +64,7 @@ def measure(cluster: Cluster, driver: Driver, updates: int, callers: int) -> dic
     before = list(map(node_cpu_us, nodes))
     report = json.loads(driver.ask(nodes, "watch", *data, f"-updates={updates}", f"-callers={callers * len(nodes)}"))
     await_idle(nodes, POSTPONED_WITHIN)
+    progress(f"{cluster.system.name}, {len(nodes)} nodes: {report}")
     used = [(node_cpu_us(node) - began) / updates for node, began in zip(nodes, before, strict=True)]
     return {
         "updates a second": updates / report["seconds"],

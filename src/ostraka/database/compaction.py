@@ -14,7 +14,6 @@ by a bounded step, the same on all replicas.
 
 from __future__ import annotations
 
-from itertools import islice
 from typing import Final
 from zlib import crc32
 
@@ -22,9 +21,9 @@ import msgspec
 
 from ostraka.database.commands import LastCompaction
 from ostraka.database.digest import TrackedTable
-from ostraka.database.mvcc import change_id_of, encode_change_id, key_of, linked_change, revision_of, version_of
+from ostraka.database.mvcc import encode_change_id, key_of, linked_change, version_of
 from ostraka.model.ids import MILLISECOND
-from ostraka.model.machine import Table, TableView
+from ostraka.model.machine import TableView
 
 MAX_SWEEP_BYTES: Final = 2 << 20
 """Maximum size of the changes that one step reads, in bytes. Large changes take longer."""
@@ -34,9 +33,6 @@ BUSY_SWEEP_INTERVAL: Final = 40 * MILLISECOND
 
 IDLE_SWEEPS: Final = 8
 """Number of sweeps that are proposed together while no client writes. A round of the log costs more than a sweep."""
-
-MIN_SCANNED_DELETIONS: Final = 150
-"""This many deletions of one revision are probably those of a range. A scan finds their rows faster than lookups."""
 
 CHECKSUM_MODULUS: Final = 1 << 32
 
@@ -74,7 +70,6 @@ def sweep(table: TrackedTable, start: bytes, revision: int, max_changes: int) ->
     first_summed = b"" if last is None else encode_change_id(last.previous_revision + 1, 0)
     size = checksum = 0
     rest: bytes | None = None
-    deletions: list[bytes] = []
     for number, (row_key, row) in enumerate(table.scan(b"h" + start, b"h" + encode_change_id(revision + 1, 0))):
         change_id = row_key[1:]
         if number == max_changes or size >= MAX_SWEEP_BYTES:
@@ -88,20 +83,9 @@ def sweep(table: TrackedTable, start: bytes, revision: int, max_changes: int) ->
         if version != 1 and linked_change(row) < bound:
             table.delete(b"h" + linked_change(row))
         if version == 0 and change_id < bound:
-            deletions.append(row)
-    for name in _copies_of(table.table, deletions):
-        table.table.delete(name)
-    for row in deletions:
-        table.delete(b"h" + change_id_of(row))
+            table.delete(row_key)
+            if table.table.peek(deleted := b"d" + key_of(row)) == row:  # The key has not been created again.
+                table.table.delete(deleted)
     if last is not None:
         record(table, LastCompaction(last.previous_revision, (last.checksum + checksum) % CHECKSUM_MODULUS))
     return rest
-
-
-def _copies_of(table: Table, deletions: list[bytes]) -> list[bytes]:
-    """The names of the rows `d` that still have these deletions, since their keys have not been created again."""
-    names = [b"d" + key_of(row) for row in deletions]
-    scanned: dict[bytes, bytes] = {}
-    if len(names) >= MIN_SCANNED_DELETIONS and revision_of(deletions[0]) == revision_of(deletions[-1]):
-        scanned = dict(islice(table.scan(min(names), max(names) + b"\0"), len(names)))
-    return [name for place, name in enumerate(names) if (scanned.get(name) or table.peek(name)) == deletions[place]]

@@ -100,7 +100,8 @@ def test_a_sharded_keyspace_waits_for_each_of_its_groups():
         outcomes, watch = world.call(RANGE, GET, **ORDERS), world.stream(WATCH, CREATE, **ORDERS)
         assert world.finish(world.call(RANGE, GET, **ORDERS, **{CONSISTENCY: "eventual"})).status == 0
         wait(world)
-        assert not outcomes and not watch.heard
+        # A watch needs only the ledger's revision to begin. Its feed then waits for the groups of its own keys.
+        assert not outcomes and bool(watch.heard) == (group.id != min(world.local.groups))
         group.read_waiters.is_behind = False
         wait(world)
         assert world.finish(outcomes).status == 0 and watch.heard[0].created

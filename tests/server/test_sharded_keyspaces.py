@@ -249,7 +249,7 @@ def test_every_method_is_sharded_or_refused_or_for_the_whole_cluster(world):
             assert "sharded" in text and "PBFT" in text, text
         kinds["refused" if refused else "cluster"].append(path)
     assert {PUT, RANGE, DELETE, TXN, COMPACT, COMMIT, RESERVE, SNAPSHOT, GRANT, REVOKE} < {*kinds["sharded"]}
-    assert len(kinds["sharded"]) == 28
+    assert len(kinds["sharded"]) == 30 and sum(".Mirror/" in path for path in kinds["sharded"]) == 2
     assert {path.split("/")[1] for path in kinds["refused"]} == {"ostraka.v1.Signed"}
     assert STATUS in kinds["cluster"] and MEMBERS in kinds["cluster"]
 

@@ -103,7 +103,7 @@ class Cursor:
         self.ranges: Final = ranges
         self.changes: list[Change] = []
         self.upto = upto  # The changes are complete up to this revision.
-        self.rest: tuple[int, int] | None = None  # Where the next revision continues, if a part of it was read.
+        self.rest: tuple[int, int] | None = None  # The position in the next revision, if a part of it was read.
         self.needed_at = upto  # It reads again when the merge has reached this revision. That bounds its memory.
         self.has_more = True  # False if the last page has reached the end of its query.
         self.idle_at: Index = -1  # The group has no later change while snapshots need this entry of it.

@@ -28,6 +28,9 @@ LEAVE_DELAY: Final[Duration] = 3 * SECOND
 LEAVE_CHECK_INTERVAL: Final[Duration] = SECOND // 4
 """Time between two checks that groups of keyspaces still need a removed member."""
 
+REMOVAL_GRACE: Final[Duration] = 10 * SECOND
+"""Maximum time for which an open link to a removed data node is kept, so that it can finish its clients' calls."""
+
 _FROM_PROVEN_MEMBERS: Final = wire.AskChunk, wire.CheckDisk, wire.DiskChecked, wire.Probe, wire.Report, wire.Witnessed
 
 
@@ -42,6 +45,7 @@ class Links:
         self.handlers: Final[dict[type, Callable[[NodeId, Any], None]]] = {}  # For frames of other parts, by class.
         self.on_link_up: Final[list[Callable[[NodeId], None]]] = []
         self.is_passive = False  # True while this node accepts calls, but makes none: see `NodeRegistration`.
+        self.finish_calls: Callable[[], None] | None = None  # A removed data node calls this. It must lead to `leave`.
         self._host: Final = host
         self._identity: Final = identity
         self._groups: Final = groups
@@ -49,6 +53,7 @@ class Links:
         self._addresses: dict[NodeId, str] = {}  # The members that the network was last told to connect.
         self._needed: Final[set[NodeId]] = set()
         self._is_leaving = False
+        self._grace_ends: Final[dict[NodeId, Instant]] = {}  # See `REMOVAL_GRACE`.
         self._distrusts = False  # True if members may lie.
 
     def start(self, directory: Directory | None) -> None:
@@ -84,10 +89,20 @@ class Links:
             known[node] = directory.address_of(node) or self._addresses.get(node) or known.get(node, "")
         for node in sorted(data_nodes):
             known.setdefault(node, "")
+        for node in sorted(directory.removed.intersection(directory.data_nodes, self._addresses, self._host.connected)):
+            if self._has_grace(node):
+                known[node] = self._addresses[node]
         self._addresses = known
         self._report_forks()
         default = next(iter(self._groups.values()))  # The configurations of the other groups follow this one.
         self._host.network.connect(dict.fromkeys(known, "") if self.is_passive else known, default.status().configured)
+
+    def _has_grace(self, removed: NodeId) -> bool:
+        clock = self._host.clock
+        if removed not in self._grace_ends:
+            self._grace_ends[removed] = clock.now() + REMOVAL_GRACE
+            clock.call_at(self._grace_ends[removed], self.connect)
+        return clock.now() < self._grace_ends[removed]
 
     def link_up(self, peer: NodeId) -> None:
         self._host.connected.add(peer)
@@ -103,6 +118,8 @@ class Links:
         self._host.connected.discard(peer)
         self._add_event_to_all(partial(events.LinkDown, peer, refused))
         self.calls.link_down(peer)
+        if self._grace_ends.pop(peer, None) is not None:
+            self._host.clock.call_soon(self.connect)
 
     def _add_event_to_all(self, make: Callable[[], events.Event]) -> None:
         if not self._host.stopped:
@@ -219,11 +236,8 @@ class Links:
         """
         if self._host.stopped or self._is_leaving:
             return
-        if self._keyspace_groups():
-            self._is_leaving = True
-            self._leave_unless_needed(self._host.clock.now())
-        else:
-            self._leave()
+        self._is_leaving = True
+        self._leave_unless_needed(self._host.clock.now())
 
     def _leave_unless_needed(self, last_needed: Instant) -> None:
         """Stop if no group of a keyspace has needed this member for `LEAVE_DELAY`; else check again later.
@@ -239,13 +253,16 @@ class Links:
             last_needed = now
         if groups and now < last_needed + LEAVE_DELAY:
             self._host.clock.call_at(now + LEAVE_CHECK_INTERVAL, partial(self._leave_unless_needed, last_needed))
+        elif self.finish_calls is not None:
+            self.finish_calls()
         else:
-            self._leave()
+            self.leave()
 
     def _keyspace_groups(self) -> list[Group]:
         """The groups of keyspaces that still have this member."""
         own = self._identity.member
         return [group for group in list(self._groups.values())[1:] if own in group.status().everyone]
 
-    def _leave(self) -> None:
+    def leave(self) -> None:
+        """Stop this removed node at once."""
         self._host.fail(Removed(f"member {self._identity.member:x} was removed from the cluster"))

@@ -36,9 +36,16 @@ def with_groups(nodes, splits, data_nodes=()):
 def test_groups_end_while_keys_history_and_watches_stay(seed):
     places = ((4, 2, 3), (1, 5, 6), (2, 3, 1), (5, 6, 4), (3, 4, 5), (6, 1, 2))
     cluster, dice = with_groups(places, KEYS[1:], (4, 5, 6)), Random(seed)
-    catalog, caller = cluster.nodes[1].default, Caller(cluster.nodes[1].server)
-    request = etcd.WatchRequest(create_request={"key": b"a", "range_end": b"z", "start_revision": 1})
-    watch = caller.stream("/etcdserverpb.Watch/Watch", request, **{"ostraka-keyspace": "orders"})
+    catalog, watches = cluster.nodes[1].default, []
+
+    def watch(node, first_key):
+        caller = Caller(cluster.nodes[node].server)
+        create = {"key": first_key, "range_end": b"z", "start_revision": 1, "prev_kv": True}
+        request, keyspace = etcd.WatchRequest(create_request=create), {"ostraka-keyspace": "orders"}
+        watches.append((caller, first_key, caller.stream("/etcdserverpb.Watch/Watch", request, **keyspace)))
+
+    for first_key in (b"a", b"e"):  # The second one has only keys of the groups that end.
+        watch(1, first_key)
     written = [(key, cluster.put(1, key, b"first").revision) for key in KEYS]
     assert cluster.run(1, propose(2, RetireGroup(7))) == RANGE_CHANGED
 
@@ -50,6 +57,7 @@ def test_groups_end_while_keys_history_and_watches_stay(seed):
         assert cluster.do(c.SetNodeState(node, c.NodeState.REMOVED)) == c.Done()
     while len(catalog.query(c.ListKeyspaces())[0].groups) > 4:
         assert len(written) < 60, "the groups are still there"
+        watch(1, KEYS[len(written) % 6])
         cluster.restart(dice.choice((2, 3, 4)))
         cluster.wait(dice.randint(8, 14))
         written.append((key := dice.choice(KEYS), cluster.put(1, key, b"later").revision))
@@ -58,15 +66,20 @@ def test_groups_end_while_keys_history_and_watches_stay(seed):
     for number in (2, 3, 4):
         cluster.restart(number)
     cluster.wait(8)
+    watch(4, b"a")
     old = c.Range(b"a", b"z", revision=written[5][1])
     assert [
         each.value for each in cluster.run(2, cluster.nodes[2].keyspaces.get("orders").coordinator.execute(old)).kvs
     ] == [b"first"] * 6
     written += [(key, cluster.put(1, key, b"last").revision) for key in KEYS]
     cluster.wait(2)
-    caller.deliver()
-    events = [(event.kv.key, event.kv.mod_revision) for reply in watch.heard for event in reply.events]
-    assert events == written
+    for caller, first_key, stream in watches:
+        caller.deliver()
+        events = [event for reply in stream.heard for event in reply.events]
+        assert [(each.kv.key, each.kv.mod_revision) for each in events] == [
+            each for each in written if each[0] >= first_key
+        ]
+        assert all(each.prev_kv.version == each.kv.version - 1 for each in events)
     assert cluster.do(c.AddDataGroup(1, 4, (1, 2, 3))) == c.Done()
     assert cluster.leader(1).default.query(c.ListKeyspaces())[0].groups[-1] == 8, "an id is never used again"
 

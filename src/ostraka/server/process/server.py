@@ -86,6 +86,7 @@ class Server:
         self.outcome: Final[asyncio.Future[str]] = loop.create_future()  # The reason to stop; "" for an orderly stop.
         self.serves_clients: Final = asyncio.Event()  # Set once the cluster has accepted this member.
         self.systemd: Final = SystemdNotifier(environment)
+        self._removal: Final[asyncio.Future[str]] = loop.create_future()  # Done when a removed data node may stop.
         self._closers: Final[list[Callable[[], object]]] = []
         self._make_dashboard: Final = make_dashboard
         self._processes: Processes | None = None
@@ -124,6 +125,7 @@ class Server:
         node.on_ready.append(self._announce_ready)
         node.on_failure.append(self.stop)
         if config.is_data_node:
+            node.host.links.finish_calls = partial(self._removal.set_result, "")
             (config.data_dir / JOINING_FILE).unlink(missing_ok=True)
 
         make_http1 = partial(self._make_http1, Activity(node.member, config.extensive_metrics))
@@ -173,6 +175,10 @@ class Server:
             self._processes.start()
         self.systemd.start_watchdog(lambda: not (self._processes and self._processes.hung))
         self.loop.call_later(UNREADY_LOG_INTERVAL, self._log_why_unready)
+        await asyncio.wait((self.outcome, self._removal), return_when=asyncio.FIRST_COMPLETED)
+        if self._removal.done():
+            await self.listener.stop()
+            self.host.links.leave()
         reason = await self.outcome
         self.node.monitor.report_stop(reason)
         others = [] if self._processes is None else [self._processes.stop()]

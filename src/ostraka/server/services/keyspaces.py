@@ -73,6 +73,10 @@ NOT_SHARDED: Final[Refusal] = (
     "ostraka: only sharded keyspaces can be created: set the field sharded; the only other one is the default "
     "keyspace, which each cluster has; nothing was done",
 )
+TWO_VOTERS: Final = refusal(
+    "until all members are upgraded, two voters can't create a keyspace, since a simultaneous removal of one would "
+    "leave it without a quorum: finish the upgrade, or add a member"
+)
 SPLIT_KEY_TOO_LONG: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
     f"ostraka: a split key may have at most {MAX_SPLIT_KEY_BYTES} bytes: give its beginning; nothing was done",
@@ -128,6 +132,8 @@ class Keyspaces:
     def _creation(self, ask: Any) -> CreateKeyspace | CreatePlacedKeyspace:
         member, groups, replicas = self.member, ask.data_groups or DEFAULT_DATA_GROUPS, ask.replicas or DEFAULT_REPLICAS
         if not ask.replicas and member.read(ReadStatus()).cluster_version < VERSION_12:
+            if len(member.group.meta.members.voters) == 2:
+                raise CallRefused(TWO_VOTERS)
             return CreateKeyspace(ask.name, groups, tuple(ask.splits), member.group.meta.members.voters)
         require_placement(member)
         if refused := replicas_error(replicas):

@@ -152,6 +152,8 @@ def test_refusals_leases_and_a_failover_whose_node_dies():
     assert mirror.read(4) == COMPACTED
     for revision in (5, 7):
         assert mirror.send(a.Append([created(b"a", revision)])) == steps.OTHER_HISTORY
+    for pair in (created(b"c", 6), c.KeyValue(b"c", 4, 6, 3, b""), c.KeyValue(b"a", 0, 6, 0, b"")):
+        assert mirror.send(a.Append([pair])) == steps.OTHER_HISTORY
     for action in (b"\xc1", a.Restored(9), a.WithDeletions(a.Append([created(b"a", 6)]), [(b"z", b"b", 0)])):
         assert mirror.send(action) == UNKNOWN_COMMAND
     assert mirror.send(a.Loaded(1 << 62, 0)) == mirror.send(a.Load([created(b"a", 1 << 62)], 0)) == TOO_HIGH
@@ -159,6 +161,6 @@ def test_refusals_leases_and_a_failover_whose_node_dies():
     assert mirror.do(lambda each: each.leases.all()).ids == (7,)
     assert mirror.begin(a.ClaimSharded(99, 2, False, 3)) == steps.OTHER_SOURCE
     mirror.append(LEDGER, c.MirrorStep(1, 0, c.encode(a.FailOver(100))))
-    assert mirror.do(lambda _: mirroring.current_state(LEDGER)).phase is a.Phase.FAILED_OVER
+    assert mirror.do(lambda _: mirroring.current_progress(LEDGER)).state.phase is a.Phase.FAILED_OVER
     mirror.finish()
     assert (mirror.read(99), mirror.read().kvs) == (COMPACTED, (created(b"c", 4, 7),))

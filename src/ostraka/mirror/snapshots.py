@@ -112,7 +112,7 @@ async def load(snapshot: SourceSnapshot, target: Target) -> None:
     """Bring the mirror to the snapshot's state."""
     present = target.revision
     deleted = await _deleted_keys(snapshot, target) if present > 1 else []
-    if target.keyspace:  # Its nodes check the phase before a read, so the phase must change before the keys.
+    if target.keyspace:
         await target.send(Load([], 0))
     else:
         await target.send(snapshot.whole_users())  # First, since they protect the keys.

@@ -789,6 +789,7 @@ class MirrorProgress(msgspec.Struct, frozen=True):
     source_keyspace: int
     compact_revision: Timestamp
     must_compact: bool  # True if some groups may not have this compaction yet.
+    loaded: Timestamp  # The revision at the end of the last load. Earlier ones may lack keys.
 
 
 class ReadActionPart(msgspec.Struct, frozen=True, gc=False):

@@ -14,10 +14,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ostraka.database.commands import Failure, KeyValue, LeaseId, MirrorStep
-from ostraka.database.error_messages import UNKNOWN_COMMAND
+from ostraka.database.commands import Failure, KeyValue, LeaseId, MirrorStep, Range
+from ostraka.database.error_messages import COMPACTED, UNKNOWN_COMMAND
 from ostraka.database.mirror import steps
-from ostraka.database.mirror.actions import OPEN, Append, Load, MirrorState, Phase, SetLeases, WithDeletions
+from ostraka.database.mirror.actions import OPEN, Append, Load, Phase, SetLeases, WithDeletions
 from ostraka.model.ids import GroupId
 from ostraka.sharding.cleanup import compact
 from ostraka.sharding.commands import (
@@ -31,7 +31,9 @@ from ostraka.sharding.commands import (
     MirrorProgress,
     Outcome,
     ReadActionPart,
+    ReadKeys,
     ReadMirrorProgress,
+    Timestamp,
     Write,
     encode,
 )
@@ -39,9 +41,10 @@ from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.footprints import Footprint
 from ostraka.sharding.groups.mirror import TOO_HIGH
 from ostraka.sharding.permissions import permitted
-from ostraka.sharding.reads import fresh_snapshot
+from ostraka.sharding.reads import fresh_snapshot, read_keys, snapshot_since
 from ostraka.sharding.recovery import RETRY_PAUSE, propose
-from ostraka.sharding.steps import Ask, Pause, Work, ask
+from ostraka.sharding.routing import owner_of
+from ostraka.sharding.steps import Ask, Pause, ReadIndex, Work, ask
 
 LEASE_KEYS_BYTES: Final = 64 << 10  # Size of the keys that one search for the leases with keys reads in a group.
 
@@ -61,10 +64,16 @@ def read_progress(ledger: GroupId, is_current: bool = True) -> Work[MirrorProgre
     return progress
 
 
-def current_state(ledger: GroupId) -> Work[MirrorState]:
-    """A state with the present phase, or an earlier open one. An open mirror needs no quorum for this."""
+def current_progress(ledger: GroupId) -> Work[MirrorProgress]:
+    """The progress with the present phase, or an earlier open one. An open mirror needs no quorum for this."""
     known = yield from read_progress(ledger, is_current=False)
-    return known.state if known.state.phase in OPEN else (yield from read_progress(ledger)).state
+    return known if known.state.phase in OPEN else (yield from read_progress(ledger))
+
+
+def catch_up(ledger: GroupId) -> Work[None]:
+    """Let this node's reads find the compaction after a load. A lagging replica would show the gaps below it."""
+    for group in (yield from fresh_snapshot(ledger)).needed:
+        yield ReadIndex(group)
 
 
 def execute(
@@ -100,7 +109,10 @@ def _next_step(coordinator: Coordinator, step: MirrorStep, alarm: Failure | None
     if isinstance(action, Append | Load) and action.pairs:
         action = WithDeletions(action, [])
     if isinstance(action, WithDeletions):
-        return _refusal(action, progress) or (yield from _commit(coordinator, step, action, version))
+        refused = _refusal(action, progress)
+        if refused is None and isinstance(action.action, Append):
+            refused = yield from _versions_refusal(coordinator, action.action.pairs, progress.revision)
+        return refused or (yield from _commit(coordinator, step, action, version))
     if isinstance(action, SetLeases):
         action = replace(action, ended=(yield from _without_keys(coordinator, action.ended)))
     return (yield from _propose(ledger, replace(step, action=encode(action))))
@@ -115,10 +127,30 @@ def _refusal(changes: WithDeletions, progress: MirrorProgress) -> Failure | None
         return UNKNOWN_COMMAND
     if not is_load and progress.state.phase is Phase.LOADING:
         return steps.INCOMPLETE
-    has_gaps = max(revisions) - progress.revision != len(revisions)
+    has_gaps = steps.skips_revisions(pairs, progress.revision)
     if not steps.is_in_order(pairs, progress.revision) or (has_gaps and not (is_load or progress.source_keyspace)):
         return steps.OTHER_HISTORY
     return TOO_HIGH if max(revisions) > MAX_RAISED_CLOCK else None
+
+
+def _versions_refusal(coordinator: Coordinator, pairs: list[KeyValue], revision: Timestamp) -> Work[Failure | None]:
+    """Refuse changes that don't continue the keys at this revision, as those of a restored source."""
+    snapshot = yield from snapshot_since(coordinator.ledger, revision)
+    present: dict[bytes, KeyValue] = {}
+    owned: dict[GroupId, list[bytes]] = {}
+    for key in sorted({pair.key for pair in pairs}):
+        owned.setdefault(owner_of(snapshot.ranges, key, revision), []).append(key)
+    for group, keys in owned.items():
+        answers = yield from read_keys(group, ReadKeys(keys, [revision] * len(keys), snapshot.needed.get(group, 0)))
+        for key, found in zip(keys, answers, strict=True):
+            if found is None:
+                done = yield from coordinator.read(Range(key, keys_only=True), revision)
+                if isinstance(done, Failure):  # Only a later step can have compacted this revision.
+                    return steps.SUPERSEDED if done == COMPACTED else done
+                found = done.kvs
+            if found:
+                present[key] = found[0]
+    return None if steps.continues_versions(pairs, present.get) else steps.OTHER_HISTORY
 
 
 def _commit(coordinator: Coordinator, step: MirrorStep, changes: WithDeletions, version: int) -> Work[Failure | None]:

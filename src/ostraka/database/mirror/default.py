@@ -7,6 +7,7 @@ Evidence: tests/mirror/test_steps.py.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -26,7 +27,16 @@ from ostraka.database.deletions.steps import Deletions
 from ostraka.database.digest import TrackedTable
 from ostraka.database.mirror import actions
 from ostraka.database.mirror.actions import Action, Phase
-from ostraka.database.mirror.steps import INCOMPLETE, NOT_NEW, OTHER_HISTORY, Executed, MirrorSteps, is_in_order
+from ostraka.database.mirror.steps import (
+    INCOMPLETE,
+    NOT_NEW,
+    OTHER_HISTORY,
+    Executed,
+    MirrorSteps,
+    continues_versions,
+    is_in_order,
+    skips_revisions,
+)
 from ostraka.database.state import DatabaseState
 from ostraka.model.ids import ClusterTime
 from ostraka.model.machine import Change
@@ -124,16 +134,8 @@ class DefaultMirror(MirrorSteps):
 
     def _continues(self, pairs: list[KeyValue]) -> bool:
         """True if these changes skip no revision, and no version of a key."""
-        revision = self._database.revision
-        latest: dict[bytes, KeyValue | None] = {}
-        for pair in pairs:
-            old = latest[pair.key] if pair.key in latest else mvcc.current(self._deletions.table, pair.key)
-            expected = (pair.mod_revision, 1) if old is None else (old.create_revision, old.version + 1)
-            fits = (pair.create_revision, pair.version) == expected if pair.version else old is not None
-            if not fits or pair.mod_revision > revision + 1:
-                return False
-            revision, latest[pair.key] = pair.mod_revision, pair if pair.version else None
-        return True
+        present = partial(mvcc.current, self._deletions.table)
+        return not skips_revisions(pairs, self.revision) and continues_versions(pairs, present)
 
     def _append(self, pairs: list[KeyValue]) -> list[Change]:
         table, database = self._deletions.table, self._database

@@ -64,6 +64,7 @@ class OpenKeyspace:
         self.first_revision: Final = max(first_revision, 0)  # Lower ones belong to deleted keyspaces with this name.
         # The last known state of a closed mirror. Once this is None, it stays so.
         self.mirror: MirrorState | None = MirrorState(Phase.LOADING) if first_revision == MIRRORED else None
+        self.mirror_loaded = 0  # The last known `MirrorProgress.loaded`.
         life = host.dice.getrandbits(62)
         self.coordinator: Final = Coordinator(
             keyspace.ledger, keyspace.data, host.identity.member, life, version, host.read_memory, host.clock.now
@@ -119,7 +120,13 @@ class OpenKeyspace:
 
     def read_mirror(self) -> Work[MirrorState | None]:
         """Update and return `mirror`."""
-        state = yield from mirroring.current_state(self.keyspace.ledger)
+        progress = yield from mirroring.current_progress(self.keyspace.ledger)
+        state = progress.state
+        if state.phase is not Phase.LOADING and progress.loaded > self.mirror_loaded:
+            # A node that starts with an open mirror serves it without a quorum.
+            if state.phase not in OPEN or (self.mirror is not None and self.mirror.epoch):
+                yield from mirroring.catch_up(self.keyspace.ledger)
+            self.mirror_loaded = max(self.mirror_loaded, progress.loaded)
         if self.mirror is not None:
             self.mirror = None if state.phase in OPEN else state
         return self.mirror

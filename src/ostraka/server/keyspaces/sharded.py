@@ -214,6 +214,8 @@ class ShardedKeyspace(ServedKeyspace):
         at = int(text[:20]) if text.isdecimal() else 0
         if not 0 < at <= snapshot.timestamp:
             raise CallRefused(FUTURE_REVISION)
+        if at < self._opened.mirror_loaded:  # A hold may have kept this revision, although it lacks keys.
+            raise CallRefused(COMPACTED)
         if self._opened.holds(snapshot):
             return partial(start, keyspace=(self._ledger, at, snapshot.timestamp))
         return partial(KeyspaceBackup, self._opened, at)

@@ -100,7 +100,7 @@ class ShardedKV(KeyspaceKV):
     def read(self, rpc: Rpc, read: Read) -> Steps[Result] | None:
         keyspace = rpc.sharded
         keyspace.load.count_read(read.key)
-        if read.query is not None or rpc.level is not None or keyspace.is_deleted:
+        if read.query is not None or rpc.level is not None or keyspace.is_deleted or rpc.mirror_loaded:
             return self._read_snapshot(rpc, read)
         ledger = keyspace.ledger.local()
         if ledger is None or len(keyspace.groups) < len(keyspace.keyspace.data):

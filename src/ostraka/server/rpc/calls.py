@@ -85,7 +85,7 @@ class Tally:
 class Rpc:
     """A call, with what the router has found out about it."""
 
-    __slots__ = ("call", "keyspace", "level", "member", "size", "tally", "writes")
+    __slots__ = ("call", "keyspace", "level", "member", "mirror_loaded", "size", "tally", "writes")
 
     def __init__(self, member: Member, tally: Tally, call: ServerCall, size: int) -> None:
         self.member = member
@@ -94,6 +94,7 @@ class Rpc:
         self.size = size  # Bytes of the request.
         self.keyspace: ServedKeyspace = member.served.default
         self.level: ReadLevel | None = None  # None: the call names none.
+        self.mirror_loaded = 0  # For a read of a closed mirror: the `MirrorProgress.loaded` that it relies on.
         self.writes = False  # True if it may have changed something. Then no error may say that nothing was done.
         tally.started += 1
 

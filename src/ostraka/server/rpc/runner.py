@@ -12,6 +12,7 @@ from ostraka.errors import Conflict, FutureRevision, OstrakaError, Refused
 from ostraka.model.requests import Request
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.rpc.calls import PendingCall, Rpc
+from ostraka.server.rpc.closed_mirrors import unless_reloaded
 from ostraka.server.rpc.steps import (
     CallRefused,
     CallTimedOut,
@@ -102,7 +103,7 @@ class _RunningHandler(PendingCall):
             self.start_timeout(clock.now())
 
         if type(step) is Coordinate:  # Faster than `match`.
-            rpc.sharded.run(step.work, done, self._abort)
+            rpc.sharded.run(unless_reloaded(rpc, step.work) if rpc.mirror_loaded else step.work, done, self._abort)
         elif type(step) is ReadIndex:
             member.group.read_index(done)
         elif type(step) is Wait:

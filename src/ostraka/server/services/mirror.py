@@ -122,12 +122,12 @@ def _sharded_step(rpc: Rpc, step: MirrorStep) -> Steps[Result]:
     def begin(version: int) -> Work[MirrorProgress | Failure]:
         return permitted_before(coordinator.ledger, version, mirroring.execute(coordinator, step, alarm, version))
 
-    before = yield Coordinate(mirroring.current_state(coordinator.ledger))
+    before = yield Coordinate(mirroring.current_progress(coordinator.ledger))
     rpc.writes = True
     done = yield from reply_of(rpc, step, begin)
     if isinstance(done, Failure):
         return done
-    if (state := done.state).phase != before.phase:
+    if (state := done.state).phase != before.state.phase:
         text = _EVENTS[state.phase].format(f"the keyspace {rpc.keyspace.name}", state.source)
         member.host.timeline.record("mirror", text)
     return _pack_sharded(rpc, done, state.last_key)

@@ -31,6 +31,7 @@ class _Source(msgspec.Struct, array_like=True):
     keyspace: int = 0
     compacted: Timestamp = 0
     copied_compaction: Timestamp = 0  # All groups of the mirror are compacted at this revision.
+    loaded: Timestamp = 0
 
 
 class LedgerMirror(steps.MirrorSteps):
@@ -61,14 +62,18 @@ class LedgerMirror(steps.MirrorSteps):
         source = self._source
         must_compact = source.copied_compaction < source.compacted and self.state.phase is not Phase.LOADING
         return MirrorProgress(
-            copy(self.state), self.revision, self.fences, source.keyspace, source.compacted, must_compact
+            copy(self.state), self.revision, self.fences, source.keyspace, source.compacted, must_compact, source.loaded
         )
 
     def step(self, step: MirrorStep, now: ClusterTime) -> Reply:
         """Execute a step that changes no key."""
+        was_loading = self.state.phase is Phase.LOADING
         done = self.execute(step, now, None)
         if isinstance(done, Failure):
             return steps.NO_MIRROR_KEYSPACE if done == steps.NO_MIRROR else done
+        if was_loading and self.state.phase is Phase.FOLLOWING:
+            self._source.loaded = self.revision
+            self._table.put(_SOURCE, encode(self._source))
         self._compact(done.compact_revision)
         return Done()
 

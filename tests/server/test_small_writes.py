@@ -5,7 +5,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.sharding.commands import DecideBatch
 from ostraka.sharding.permissions import require
-from ostraka.sharding.writes.batches import Batches
+from ostraka.sharding.writes.batches import MIN_TICKETS_TO_WAIT, Batches
 from tests.node.remote.test_torn_keyspaces import no_moves  # noqa: F401
 from tests.sharding.local_keyspace import LEDGER
 
@@ -96,3 +96,16 @@ def test_a_lost_decision_is_reported_as_unknown():
     port.until(lambda: all(calls))
     assert Port(cluster, 4).ask(RANGE, key=b"b").kvs[0].value == b"new"
     assert all("request timed out" in each.message for [each] in calls[1:]), calls
+
+
+def test_an_internal_error_in_a_batch_delays_no_later_write(monkeypatch):
+    errors, keys = [], [b"n", *[b"a%d" % each for each in range(MIN_TICKETS_TO_WAIT)]]
+    monkeypatch.setattr("tests.server.scripted._fail_the_test", lambda _path, error: errors.append(error))
+    world = ShardedWorld()
+    with monkeypatch.context() as patch:
+        patch.setattr(Batches, "_prepare", lambda *_: 1 // 0)
+        statuses = [world.finish(each).status for each in begin_puts(world, *keys)]
+    attempts = world.open["orders"].coordinator.attempts
+    assert errors and all(statuses[1:])
+    assert not attempts.batches.is_busy and not attempts.queues
+    assert not any(world.finish(each).status for each in begin_puts(world, *keys))

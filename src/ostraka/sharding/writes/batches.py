@@ -157,6 +157,12 @@ class Batches:
                 yield from self._await_callers(batch, self._now() - began)
         except (NotExecuted, OutcomeUnknown):
             pass  # Each ticket tells whether it may have been executed.
+        except Exception as unexpected:  # Not `finally`, which the garbage collector would run, too.
+            self._end(batch, count)
+            raise unexpected
+        self._end(batch, count)
+
+    def _end(self, batch: _Batch, count: int) -> None:
         self._under_way -= count
         # In this order, a group gets the `Resolve` first, and the commands of the next writers in the same entry.
         if self._next is not None and not self.is_busy:

@@ -6,11 +6,16 @@ keys at random, so most requests need other nodes. In the rows "to the owner", t
 if the nodes advise that to the Python client. Three nodes also get the puts and gets in the default keyspace.
 
 One machine can't show a speed-up. So the figure is the *capacity*: operations per second of CPU time of the busiest
-process. Shared cores distort it in two ways. The load program could get too little CPU time to keep the nodes busy, so
-they have a lower priority, and don't interrupt each other. And timers end the waits for batches after less work, so
-each row is measured again with clocks that are as much slower as the nodes are: see harness/slow_clock.py.
+process. Shared cores distort it in three ways:
+- The load program could get too little CPU time to keep the nodes busy. So they have a lower priority, and don't
+  interrupt each other.
+- Timers end the waits for batches after less work. So each row is measured again with clocks that are as much slower as
+  the nodes are: see harness/slow_clock.py.
+- More processes evict more of each other's data from the CPU's caches. So a control has as many nodes as the largest
+  cluster, in separate clusters of three. It shows the result of perfect scaling on this machine.
 
-At the end, each cluster gets the same large values, and the data directories are measured.
+The clusters take turns, and each figure is the median of the rounds. At the end, each size gets the same large values,
+and the data directories are measured.
 """
 
 from __future__ import annotations
@@ -22,93 +27,141 @@ import subprocess
 import sys
 import time
 from bisect import bisect_right
-from dataclasses import replace
+from collections.abc import Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field, replace
+from itertools import product
 from math import ceil, nan
 from pathlib import Path
+from statistics import median
 
 from benchmarks.harness import slow_clock
-from benchmarks.harness.cluster import NODES, Cluster, System
-from benchmarks.harness.driver import Driver, build, equal_splits
-from benchmarks.harness.options import new_parser, positive, positive_int
+from benchmarks.harness.cluster import NODES, Cluster
+from benchmarks.harness.driver import VALUE_BYTES, Driver, Lead, build, equal_splits
+from benchmarks.harness.options import new_parser, positive, positive_int, progress
 from benchmarks.harness.report import Row
 from benchmarks.harness.systems import find_ostraka
 from ostraka.api import etcd
 from ostraka.api.services import LOCAL_KEYS
 from ostraka.client import Client, Put, Txn
+from ostraka.harness.cluster import MemberProcess
 from ostraka.storage.table.table import TABLE_DIRECTORY
 
 # The operation of the load program, and its keys. Their number divides the callers, so equally many keys are in use.
 # Gets come first, or they would pay for the flushes of the puts.
 ROWS = {"gets": ("get", 1), "puts": ("put", 1), "transactions of two keys": ("transact", 2)}
+TO_OWNER = " to the owner"
 GROUP_KEYS = 5000
 NICENESS = "10"
 ZONES = ("a", "b", "c")
 SETTLING_SECONDS = 3  # For the preferred leaders to take over, and for a flush.
 
 
+class SeparateClustersDriver(Driver):
+    """Loads the nodes of several clusters, which have no common leader."""
+
+    def lead(self, nodes: Sequence[MemberProcess]) -> Lead | None:
+        return super().lead(nodes[:NODES])
+
+
+@dataclass(frozen=True)
+class Column:
+    """Clusters that are loaded together, and their figures from all rounds."""
+
+    name: str
+    clusters: list[Cluster]
+    drivers: dict[str, Driver]  # By the end of their rows' names.
+    figures: dict[str, list[float]] = field(default_factory=dict)
+
+    @property
+    def nodes(self) -> list[MemberProcess]:
+        return [node for cluster in self.clusters for node in cluster.all_nodes]
+
+    def median(self, figure: str) -> float:
+        return median(self.figures.get(figure, [nan]))
+
+
 def main() -> None:
     parser = new_parser(__doc__)
     parser.add_argument("--nodes", type=int, nargs="+", default=[3, 12], choices=range(NODES, 25), metavar="N")
     parser.add_argument("--callers", type=positive_int, default=256, help="for each node; half for transactions")
-    parser.add_argument("--seconds", type=positive, default=2.0, help="of load in each row, for each three nodes")
+    parser.add_argument("--seconds", type=positive, default=3.0, help="of load in each row and round")
+    parser.add_argument("--rounds", type=positive_int, default=3)
     parser.add_argument("--megabytes", type=int, default=2048, help="of data for the directories; 0: omit this row")
     options = parser.parse_args()
-    system = find_ostraka()
-    columns = [measure(system, size, options) for size in options.nodes]
-    print("| |", " | ".join(f"{size} nodes" for size in options.nodes), "| last ÷ first |")
+    with ExitStack() as stack:
+        sizes = [start_column(stack, 1, size, options) for size in options.nodes]
+        count = max(options.nodes) // NODES
+        columns = [*sizes, start_column(stack, count, NODES, options)] if count > 1 else sizes
+        for name, clocks in product(ROWS, ("", ", slow clocks")):
+            for column in columns * options.rounds:
+                measure_capacity(column, name, clocks, options.callers)
+            for column in columns:
+                for node in column.nodes:
+                    node.process.send_signal(signal.SIGUSR2)
+        if options.megabytes > 0:
+            for column in sizes:
+                measure_directories(column, options.megabytes)
+    first, last = sizes[0], sizes[-1]
+    print("| |", " | ".join(column.name for column in columns), f"| {last.name} ÷ {first.name} |")
     print("|---|" + "---:|" * (len(columns) + 1))
-    for name, first in columns[0].items():
-        figures = " | ".join(f"{column.get(name, nan):,.0f}" for column in columns)
-        print(f"| {name} | {figures} | {columns[-1].get(name, nan) / first:.2f} |")
+    for name in dict.fromkeys(name for column in columns for name in column.figures):
+        figures = " | ".join(f"{column.median(name):,.0f}" for column in columns)
+        print(f"| {name} | {figures} | {last.median(name) / first.median(name.replace(TO_OWNER, '')):.2f} |")
 
 
-def measure(system: System, size: int, options: argparse.Namespace) -> dict[str, float]:
-    """All figures of one cluster."""
-    driver = Driver(
-        build(),
-        options.seconds * size / NODES,
-        0.2,
-        most_keys=size * GROUP_KEYS,
-        most_bytes=1 << 40,
-        options=("-keyspace=sharded",),
-    )
-    slowdown = ceil((size + 1) / len(os.sched_getaffinity(0)))  # The load program needs a core, too.
+def start_column(stack: ExitStack, count: int, size: int, options: argparse.Namespace) -> Column:
+    """Start `count` clusters of `size` nodes, and fill their keyspaces and caches."""
+    slowdown = ceil((count * size + 1) / len(os.sched_getaffinity(0)))  # The load program needs a core, too.
+    clusters = [start_cluster(stack, size, slowdown) for _ in range(count)]
+    kind = Driver if count == 1 else SeparateClustersDriver
+    default = kind(build(), options.seconds, 0.2, most_keys=size * GROUP_KEYS, most_bytes=1 << 40)
+    drivers = {"": replace(default, options=("-keyspace=sharded",))}
+    if endpoints := owners(clusters[0]):
+        drivers[TO_OWNER] = replace(default, options=("-keyspace=sharded", f"-owners={endpoints}"))
+    column = Column(f"{size} nodes" if count == 1 else f"{count} clusters of {size}", clusters, drivers)
+    if len(column.nodes) == NODES:
+        drivers[" in the default keyspace"] = default
+        default.fill(column.nodes)
+    for each in drivers.values():
+        each.measure("", Row("links and caches", "get", options.callers * count * size), 0, column.nodes)
+    return column
+
+
+def start_cluster(stack: ExitStack, size: int, slowdown: int) -> Cluster:
     patient = ("nice", "-n", NICENESS, "chrt", "--batch", "0")
     command = (*patient, sys.executable, "-P", slow_clock.__file__, str(slowdown), "serve")
-    with Cluster(replace(system, command=command), zones=ZONES) as cluster:
-        cluster.add_data_nodes(size - NODES)
-        lower_priority_of_sessions(cluster)
-        time.sleep(SETTLING_SECONDS)
-        cluster.create_sharded("sharded", size, equal_splits(GROUP_KEYS * size, size))
-        time.sleep(SETTLING_SECONDS)
-        fill(cluster, GROUP_KEYS * size, driver.value, 100)
-        figures = capacities(driver, cluster, options.callers)
-        if options.megabytes > 0:
-            fill(cluster, options.megabytes * 8, 128 << 10, 4)
-            time.sleep(SETTLING_SECONDS)
-            figures["largest data directory, MiB"] = max(megabytes(each.data) for each in cluster.all_nodes)
-            tables = [each.data / TABLE_DIRECTORY for each in cluster.all_nodes]
-            figures["largest table, without log and reserve, MiB"] = max(map(megabytes, tables))
-    return figures
+    cluster = stack.enter_context(Cluster(replace(find_ostraka(), command=command), zones=ZONES))
+    cluster.add_data_nodes(size - NODES)
+    lower_priority_of_sessions(cluster)
+    time.sleep(SETTLING_SECONDS)
+    cluster.create_sharded("sharded", size, equal_splits(GROUP_KEYS * size, size))
+    time.sleep(SETTLING_SECONDS)
+    fill(cluster, GROUP_KEYS * size, VALUE_BYTES, 100)
+    return cluster
 
 
-def capacities(driver: Driver, cluster: Cluster, callers: int) -> dict[str, float]:
-    """The figures of all rows, with both speeds of the clocks."""
-    size, figures = len(cluster.all_nodes), dict[str, float]()
-    drivers = {"": driver, " to the owner": replace(driver, options=(*driver.options, f"-owners={owners(cluster)}"))}
-    if size == NODES:
-        drivers[" in the default keyspace"] = default = replace(driver, options=())
-        default.fill(cluster.all_nodes)
-    for each in drivers.values():
-        each.measure("", Row("links and caches", "get", callers * size), 0, cluster.all_nodes)
-    for name, (do, keys) in ROWS.items():
-        for clocks in ("", ", slow clocks"):
-            for way in drivers if keys == 1 else [""]:
-                row = Row(name + way + clocks, do, max(callers // keys, 1) * size)
-                figures |= figures_of(drivers[way], row, cluster)
-            for node in cluster.all_nodes:
-                node.process.send_signal(signal.SIGUSR2)
-    return figures
+def measure_capacity(column: Column, name: str, clocks: str, callers: int) -> None:
+    """Run one round of the rows of one operation."""
+    do, keys = ROWS[name]
+    for way in column.drivers if keys == 1 else [""]:
+        row = Row(name + way + clocks, do, max(callers // keys, 1) * len(column.nodes))
+        sample = column.drivers[way].measure("", row, 0, column.nodes)
+        if sample.void:
+            print(f"{row.name} on {column.name} is void: {sample.void}")
+            continue
+        capacity = 1e6 / sample.per_operation(max(sample.node_cpu_us))
+        progress(f"{column.name}, {row.name}: {capacity:,.0f} ({sample.cpu:.0f} µs)")
+        column.figures.setdefault(f"{row.name}: capacity", []).append(capacity)
+        column.figures.setdefault(f"{row.name}: CPU µs of all nodes", []).append(sample.cpu)
+
+
+def measure_directories(column: Column, data_megabytes: int) -> None:
+    fill(column.clusters[0], data_megabytes * 8, 128 << 10, 4)
+    time.sleep(SETTLING_SECONDS)
+    column.figures["largest data directory, MiB"] = [max(megabytes(each.data) for each in column.nodes)]
+    tables = [each.data / TABLE_DIRECTORY for each in column.nodes]
+    column.figures["largest table, without log and reserve, MiB"] = [max(map(megabytes, tables))]
 
 
 def owners(cluster: Cluster) -> str:
@@ -130,16 +183,6 @@ def lower_priority_of_sessions(cluster: Cluster) -> None:
         if (session := Path(f"/proc/{node.process.pid}/autogroup")).exists():
             time.sleep(0.11)  # It allows ten changes a second.
             session.write_text(NICENESS)
-
-
-def figures_of(driver: Driver, row: Row, cluster: Cluster) -> dict[str, float]:
-    sample = driver.measure("", row, 0, cluster.all_nodes)
-    if sample.void:
-        print(f"{row.name} on {len(cluster.all_nodes)} nodes is void: {sample.void}")
-        return {}
-    capacity = 1e6 / sample.per_operation(max(sample.node_cpu_us))
-    print(f"{len(cluster.all_nodes)} nodes, {row.name}: {capacity:,.0f} ({sample.cpu:.0f} µs)", file=sys.stderr)
-    return {f"{row.name}: capacity": capacity, f"{row.name}: CPU µs of all nodes": sample.cpu}
 
 
 def fill(cluster: Cluster, keys: int, size: int, together: int) -> None:

@@ -46,7 +46,7 @@ async def die(send, action):
     raise NotExecuted("killed")
 
 
-async def test_etcd_and_the_default_keyspace_move_into_sharded_keyspaces(tmp_path):
+async def test_etcd_and_the_default_keyspace_move_into_sharded_keyspaces(tmp_path, capsys):
     page = (Path(__file__).parents[2] / "docs/operate/mirror.md").read_text()
     async with Site(tmp_path) as site:
         page = page.replace("etcd1:2379", *site.source.endpoints).replace("--endpoints new1:2379", WAIT)
@@ -86,7 +86,9 @@ async def test_etcd_and_the_default_keyspace_move_into_sharded_keyspaces(tmp_pat
         with pytest.raises(Refused, match="has stopped this keyspace"):
             await site.new.delete("k")
         await orders.put("z", "other keyspaces go on")
-        assert await run(site.mirror, "mirror unfence --mirror-is-separate") == 0
+        for result in ("is lifted", "has no fence"):
+            assert await run(site.mirror, "mirror unfence --mirror-is-separate") == 0
+            assert f"the keyspace default {result}" in capsys.readouterr().err
         await site.new.delete("k")
 
 

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import pytest
+
 from ostraka.api import etcd
 from ostraka.backup import bbolt
+from ostraka.client.connections.outcomes import error_of, is_temporary
 from ostraka.database import commands as c
 from ostraka.model.buckets import ValueType
 from ostraka.server.services.cluster import snapshot
 from ostraka.transport.http2.errors import Status
+from tests.server.machines import Machines
+from tests.server.test_listener import in_loop
 
 from .scripted import ME, URLS, Listening, World
 
@@ -124,13 +129,26 @@ def test_a_backup_ends_with_its_call_or_with_the_member():
     assert other.outcome is not None and other.outcome.message == "etcdserver: server stopped"
 
 
-def test_the_reason_of_a_failure_is_sent():
+@pytest.mark.parametrize(("reason", "passes"), [("the disk is gone", False), ("it was compacted: try again", True)])
+def test_the_reason_of_a_failure_is_sent(reason, passes):
     world = Backups()
     listening = world.ask()
-    world.sources[0].end("the disk is gone")
+    world.sources[0].end(reason)
     world.deliver()
     assert listening.outcome is not None
-    assert listening.outcome.message == "ostraka: the backup failed: the disk is gone"
+    assert listening.outcome.message == f"ostraka: the backup failed: {reason}"
+    assert is_temporary(error_of("", listening.outcome, writes=False)) == passes
+
+
+@in_loop
+async def test_a_keyspace_is_saved_although_one_of_its_groups_has_no_entry_yet(tmp_path):
+    """Unlike Raft, Multi-Paxos needs no entry after an election."""
+    async with Machines(tmp_path, "--consensus=multipaxos") as machines:
+        [member] = await machines.found(1)
+        await member.command("keyspace", "create", "orders", "--sharded", "--split=m")
+        await member.put("a key", keyspace="orders")
+        await member.command("snapshot", "save", tmp_path / "backup", "--keyspace=orders")
+        assert b"a key" in (tmp_path / "backup").read_bytes()
 
 
 def test_the_number_of_backups_at_a_time_is_limited():

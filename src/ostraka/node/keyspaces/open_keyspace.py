@@ -151,6 +151,8 @@ class OpenKeyspace:
 
     def holds(self, snapshot: Snapshot) -> bool:
         """True if the local replicas have all that works have seen of the groups of a snapshot."""
+        if not all(group.applied for group in self.groups.values()):  # A table has no rows before its first entry.
+            return False
         return all(self.routes.to(group).ask_now(ListPrepared()) is not MUST_WAIT for group in snapshot.needed)
 
     def snapshot_now(self) -> Snapshot | None:

@@ -121,9 +121,11 @@ def unfence(arguments: Sequence[str]) -> int:
     )
 
     async def clear(side: Target) -> None:
-        for fence in (await side.read_status()).fences or [0]:  # Even without one, the rights are checked.
+        fences = list((await side.read_status()).fences)
+        for fence in fences or [0]:  # Even without one, the rights are checked.
             await side.set_fence(fence, False)
-        await side.read_status()
+        name = (await side.read_status()).keyspace or "default"
+        _report(f"the fence of the keyspace {name} is lifted" if fences else f"the keyspace {name} has no fence")
 
     return _run(parser.parse_args(arguments), clear)
 

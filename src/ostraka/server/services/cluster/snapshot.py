@@ -217,7 +217,8 @@ class _Stream:
             member.host.timeline.record("backup", f"{member.host.timeline.name(member.id)} {text}", bool(failure))
         if self._unsent and not failure:
             self._send()
-        self.end((Status.INTERNAL, f"ostraka: the backup failed: {failure}") if failure else None)
+        status = Status.UNAVAILABLE if failure.endswith("try again") else Status.INTERNAL  # A copier then goes on.
+        self.end((status, f"ostraka: the backup failed: {failure}") if failure else None)
 
     def _check_progress(self) -> None:
         """End the call if the client takes no more data."""

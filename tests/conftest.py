@@ -42,6 +42,8 @@ hypothesis.settings.load_profile("tests")
 
 sys.dont_write_bytecode = False  # Otherwise pytest would compile all test modules again in each run.
 
+gc.set_threshold(20_000, 5, 5)  # As in `ostraka simulate`. The default costs a tenth of a simulation's time.
+
 if sys.platform == "linux":
     cluster.Popen = PreloadedProcess  # type: ignore[misc]
 

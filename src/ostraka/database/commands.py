@@ -1089,7 +1089,7 @@ class HistoryPage(msgspec.Struct, frozen=True, gc=False):
     compact_revision: int  # Older changes are compacted; -1: no compaction yet.
 
 
-class RevisionInParts(HistoryPage, frozen=True):
+class RevisionInParts(HistoryPage, frozen=True, gc=True):
     """A page with only the revision `upto`. Its changes are in `parts`, as of the page's creation."""
 
     parts: Iterator[list[Change]]

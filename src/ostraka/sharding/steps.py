@@ -117,20 +117,21 @@ class Signal:
             listener()
 
 
-class Wait(msgspec.Struct, frozen=True, gc=False):
+# The next steps refer to works, and so to their node. With `gc=False`, such a cycle would never be freed.
+class Wait(msgspec.Struct, frozen=True):
     """Wait until another work has given the signal. Result: None."""
 
     signal: Signal
     subject: object = None  # For a work that wraps this one: see `permissions.permitted`.
 
 
-class Together(msgspec.Struct, frozen=True, gc=False):
+class Together(msgspec.Struct, frozen=True):
     """Run several works at the same time. Result: their results in order, with an exception in place of a result."""
 
     works: tuple[Work[Any], ...]
 
 
-class Start(msgspec.Struct, frozen=True, gc=False):
+class Start(msgspec.Struct, frozen=True):
     """Run another work up to its first wait, and then independently of this one. Result: None, at once.
 
     The other work has its own time limit. Its result and its errors are ignored.

@@ -165,6 +165,19 @@ def test_a_move_to_a_silent_node_is_canceled():
     assert sorted(each.id for each in catalog.groups[0].replicas) == [1, 2, 3]
 
 
+@pytest.mark.parametrize(("zones", "planned"), [("a", []), ("aa", [[2, 3, 5]])])
+def test_a_canceled_move_leaves_a_group_that_survives_a_loss(zones, planned):
+    """With only n2 and n3, the group would stop for good if one of them had just died."""
+    catalog = Catalog("abc").create(1)
+    for zone in zones:
+        catalog.join(zone)
+    [group] = catalog.groups
+    placement.begin(catalog.table, c.BeginPlacement(group.group, group.version, (2, 3, 4), "a test"))
+    catalog.contact = dict.fromkeys((1, 4), Contact.SILENT)
+    assert [sorted(each.nodes) for each in catalog.plan()] == planned
+    assert catalog.plan() == []
+
+
 def test_a_stuck_move_delays_no_repair_and_ends_if_its_target_drains():
     catalog = Catalog("abc").create(2)
     catalog.join("a")

@@ -177,7 +177,20 @@ class _Plan:
             kept += [each for each in alive if each not in target]
             # A leader carries out any change. Without a living majority of the new replicas, the group would stop.
             if 2 * len(self._overview.alive(kept)) > len(kept) and tuple(kept) != target:
-                self._begin(placement, kept, "the last change is canceled")
+                self._cancel(placement, kept)
+
+    def _cancel(self, placement: Placement, kept: Sequence[NodeId]) -> None:
+        """Give a silent replica up only if the group stays complete.
+
+        Reports are old, so a kept node may have died. A smaller group would then have no quorum for good, although the
+        silent replica returns.
+        """
+        missing = min(len(placement.target), self._wanted[self._keyspace_of[placement.group]]) - len(kept)
+        dropped = [view for node, view in self._nodes.items() if node in placement.nodes and node not in kept]
+        if missing <= 0 or not any(view.contact is Contact.SILENT for view in dropped):
+            self._begin(placement, kept, "the last change is canceled")
+        elif missing == 1:
+            self._move(placement, kept, self._best_targets(placement, kept, FULL_SHARE), "the last change is stuck")
 
     def _repair(self, placement: Placement) -> None:
         """Remove, add or replace one replica, if their number is wrong, or a node can't keep its replica."""

@@ -16,6 +16,7 @@ from ostraka.node.placement.planner import plan
 from ostraka.simulation.cluster.base import BaseCluster
 
 SETTLING_TIMEOUT: Final[Duration] = 15 * SECOND
+AVOIDING_TIMEOUT: Final[Duration] = 60 * SECOND  # The further time in which `reports.AVOIDED_REPORTS` pass.
 
 
 class PlacementJudge:
@@ -56,10 +57,18 @@ class PlacementJudge:
     def wait_until_settled(self) -> None:
         """Check that all replicas are restored, and that all movement ends."""
         if self.newest.groups:
+            wait = partial(self._world.wait_until, lambda: not self._unrest(), "replicas are in place")
             try:
-                self._world.wait_until(lambda: not self._unrest(), "replicas are in place", timeout=SETTLING_TIMEOUT)
+                wait(self._avoided_node, SETTLING_TIMEOUT)
+                wait(timeout=AVOIDING_TIMEOUT)
             except AssertionError as error:
                 raise AssertionError(f"{error}\n  {self._unrest()}") from error
+
+    def _avoided_node(self) -> str:
+        """An excuse for as long as balancing avoids a node that was full."""
+        running = [self._world.members[node].keyspaces for node in self._world.nodes]
+        views = [view for each in running if each is not None for view in each.placer.overview().nodes.values()]
+        return "a node was full" if any(view.was_full for view in views) else ""
 
     def _unrest(self) -> str:
         """The first thing that is not settled, or ""."""

@@ -39,15 +39,15 @@ demo: $(RUNNABLE)
 		else echo "After 'make compiled', the nodes of this demo need less CPU time."; $(BIN)/ostraka demo; fi
 
 # The tests start hundreds of processes. Each would compile all modules itself if Python may not write bytecode.
-# Many tests wait for elections and timeouts, so two cores have time for a third test.
-PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/pytest -n 3 --dist worksteal
+# Many tests wait for elections and timeouts, so two cores have time for three quick tests, or four slow ones.
+PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/pytest --dist worksteal
 
 test: install
-	$(PYTEST) @tests/quick.txt
+	$(PYTEST) -n 3 @tests/quick.txt
 
-# All tests that `make test` leaves out.
+# All tests that `make test` leaves out, or not all: WITHOUT=tests/process
 test-slow: install
-	$(PYTEST) $$(sed 's/^/--ignore=/' tests/quick.txt)
+	$(PYTEST) -n 4 $(addprefix --ignore=,$(WITHOUT)) $$(sed 's/^/--ignore=/' tests/quick.txt)
 
 # The tests nearest to the dependencies, with the lowest versions that pyproject.toml allows.
 LOWEST := build/lowest
@@ -141,7 +141,7 @@ $(COMPILED)/.installed: pyproject.toml hatch_build.py $(shell find src -type f !
 	@touch $@
 
 test-compiled: install compiled
-	$(COMPILED)/bin/pytest -n 2 --dist worksteal $(TESTS)
+	$(COMPILED)/bin/pytest -n 4 --dist worksteal $(TESTS)
 
 version:
 	@sed -n 's/^__version__ = "\(.*\)"/\1/p' src/ostraka/__init__.py

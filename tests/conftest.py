@@ -17,6 +17,7 @@ import signal
 import socket
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 from types import ModuleType
 from typing import Any
 
@@ -105,6 +106,16 @@ def pytest_runtest_makereport():
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tables", action="store_true", help="show the statistics that tests have recorded")
+    parser.addoption("--list-source-only", type=Path, help="write the tests that the compiled build skips to this file")
+
+
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    """List the tests that need the source, so that CI runs only these a second time."""
+    file = session.config.getoption("list_source_only", None)
+    if file is not None and not hasattr(session.config, "workerinput"):
+        skipped = session.config.pluginmanager.get_plugin("terminalreporter").stats.get("skipped", ())
+        tests = {report.nodeid.partition("[")[0] for report in skipped if "compiled" in report.longrepr[2]}
+        file.write_text("".join(f"{test}\n" for test in sorted(tests)))
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
@@ -119,7 +130,12 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
                     terminalreporter.write_line(text)
 
 
+def pytest_collectstart() -> None:
+    gc.disable()  # Nearly all that imports create stays.
+
+
 def pytest_collection_finish() -> None:
     """Exclude the collected tests from garbage collection, which would otherwise search them repeatedly."""
     gc.collect()
     gc.freeze()
+    gc.enable()

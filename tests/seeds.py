@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 
 import pytest
 
@@ -13,9 +13,14 @@ IS_SOAK = "OSTRAKA_SEEDS" in os.environ
 long_search = pytest.mark.skipif(not IS_SOAK, reason="part of `make soak`: it searches many seeds")
 
 
-def until_seen(seeds: range, counts: Counter[str], wanted: Collection[str] = ()) -> Iterator[int]:
-    """The seeds to run. CI runs the first third, and further ones until `counts` has all wanted events."""
+def until_enough(seeds: range, is_enough: Callable[[], bool] = lambda: True) -> Iterator[int]:
+    """The seeds to run. CI runs the first third, and further ones until enough has happened."""
     for done, seed in enumerate(seeds):
-        if not IS_SOAK and 3 * done >= len(seeds) and all(counts[what] for what in wanted):
+        if not IS_SOAK and 3 * done >= len(seeds) and is_enough():
             return
         yield seed
+
+
+def until_seen(seeds: range, counts: Counter[str], wanted: Collection[str] = (), times: int = 1) -> Iterator[int]:
+    """As `until_enough`, until `counts` has each wanted event this many times."""
+    return until_enough(seeds, lambda: all(counts[what] >= times for what in wanted))

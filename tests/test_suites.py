@@ -19,6 +19,17 @@ def test_the_quick_suite_has_tests_of_every_part():
     assert {file.parent.name for file in files if file.parent not in covered} <= TEST_THE_TESTS
 
 
+def test_the_tests_that_the_compiled_build_skips_are_listed(tmp_path):
+    (tmp_path / "test_skips.py").write_text(
+        "import pytest\n"
+        "def test_patch(): pytest.skip('replaces a part of what is compiled')\n"
+        "def test_shell(): pytest.skip('fish is not installed')\n"
+    )
+    command = [sys.executable, "-m", "pytest", "-p", "tests.conftest", "-n", "1", "--list-source-only=list"]
+    subprocess.run(command, cwd=tmp_path, env={**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": ""}, check=True)
+    assert (tmp_path / "list").read_text() == "test_skips.py::test_patch\n"
+
+
 @pytest.mark.parametrize(("ci", "summary"), [("", "3 skipped"), ("true", "1 failed, 1 skipped, 1 error")])
 def test_a_missing_program_is_a_failure_only_in_ci(tmp_path, ci, summary):
     (tmp_path / "test_skips.py").write_text(

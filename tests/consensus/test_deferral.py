@@ -15,6 +15,7 @@ from ostraka.model.effects import Effect, Send
 from ostraka.model.engine import Consensus
 from ostraka.model.events import Event, Receive, Saved
 from ostraka.testing.engine_cluster import EngineCluster
+from tests.seeds import IS_SOAK
 
 
 class Watched:
@@ -42,7 +43,7 @@ class Watched:
         return effects
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(12 if IS_SOAK else 6))  # Six seeds have each size, with and without spares.
 @pytest.mark.parametrize("engine", [RAFT, MULTIPAXOS], ids=lambda engine: engine.name)
 def test_an_event_that_can_wait_has_no_effect(engine: Consensus, seed: int) -> None:
     seen: Counter[str] = Counter()

@@ -16,17 +16,22 @@ from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Crashes, Partitions
 from ostraka.simulation.judges.replay import Replay
 from ostraka.simulation.workloads.histories import HISTORIES
+from tests.seeds import until_enough
 
 
 @pytest.mark.parametrize("workload", HISTORIES)
 def test_the_history_passes_its_checker(workload: str) -> None:
     counts: Counter[str] = Counter()
-    for seed in range(14):
+
+    def is_enough() -> bool:
+        done = [count for what, count in counts.items() if what.endswith(": ok")]
+        return len(done) == (1 if workload == "list-append" else 2) and min(done) > 50
+
+    for seed in until_enough(range(14), is_enough):
         world = World(seed, workload=workload)
         world.run()
         counts += world.counts
-    done = {what: count for what, count in counts.items() if what.endswith(": ok")}
-    assert len(done) == (1 if workload == "list-append" else 2) and min(done.values()) > 50, counts
+    assert is_enough(), counts
 
 
 def reads_the_local_state(patch: pytest.MonkeyPatch) -> None:

@@ -34,6 +34,7 @@ from ostraka.simulation.faults.faults import (
     Pauses,
 )
 from ostraka.simulation.judges.raft import RaftJudge
+from tests.seeds import until_enough, until_seen
 
 from .test_the_world_finds_bugs import Patch, rewrite
 
@@ -96,7 +97,13 @@ class ExcessiveClockDrift(ClockDrift):
 def test_no_read_is_stale(consensus: Consensus, monkeypatch: Patch) -> None:
     set_lease_duration(monkeypatch, 600)
     counts: Counter[str] = Counter()
-    for seed in range(12):
+    wanted = (
+        "a follower's read by a lease",
+        "a wait for a lease to end",
+        "a leadership transfer",
+        "an election under load",
+    )
+    for seed in until_seen(range(12), counts, wanted, times=5):
         kinds = (
             (Drift, Partitions, Pauses, Delays, LeadershipTransfers, ForgottenLeaders),
             (Drift, Partitions),
@@ -105,12 +112,7 @@ def test_no_read_is_stale(consensus: Consensus, monkeypatch: Patch) -> None:
         world = World(seed, consensus=consensus, faults=kinds[seed % 3])
         world.run()
         counts += world.counts
-    for what in (
-        "a follower's read by a lease",
-        "a wait for a lease to end",
-        "a leadership transfer",
-        "an election under load",
-    ):
+    for what in wanted:
         assert counts[what] > 4, f"{what}: only {counts[what]} times in {counts}"
 
 
@@ -202,6 +204,6 @@ def test_excessive_clock_drift_is_found(monkeypatch: Patch) -> None:
     """Leases are safe up to the configured clock drift, but not beyond it."""
     set_lease_duration(monkeypatch, 600)
     assert (1_000_000 + MAX_DRIFT) / (1_000_000 - MAX_DRIFT) <= 1 + MAX_RELATIVE_DRIFT / 1_000_000
-    for seed in range(6):
+    for seed in until_enough(range(6)):
         World(seed, faults=[ClockDrift]).run()
     assert "may read under its lease" in first_failure(40, ExcessiveClockDrift)

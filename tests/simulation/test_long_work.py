@@ -14,6 +14,7 @@ from ostraka.model.engine import Consensus
 from ostraka.model.ids import MILLISECOND, roll
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Fault
+from tests.seeds import until_enough
 
 WORK_START = 1500 * MILLISECOND
 WORK_DURATION = 1000 * MILLISECOND  # Duration of the work: several election timeouts, which are at most 200 ms here.
@@ -46,7 +47,7 @@ class LongWork(Fault):
 
 @pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS, PBFT], ids=lambda each: each.name)
 def test_busy_members_start_no_election(consensus: Consensus) -> None:
-    for seed in range(2):
+    for seed in until_enough(range(2)):
         nodes = 4 if consensus is PBFT else 3
         world = World(seed, consensus=consensus, nodes=nodes, clients=2, faults=[LongWork])
         world.run(WORK_START + WORK_DURATION + 1000 * MILLISECOND + 1)

@@ -31,7 +31,7 @@ from ostraka.simulation.faults.faults import (
     Relapses,
     TornWrites,
 )
-from tests.seeds import long_search
+from tests.seeds import long_search, until_enough, until_seen
 
 from .test_the_world_finds_bugs import rewrite
 
@@ -63,23 +63,28 @@ Patch = pytest.MonkeyPatch
 
 def test_members_come_and_go_and_nothing_acknowledged_is_lost(record_property: Callable[[str, object], None]) -> None:
     counts: Counter[str] = Counter()
-    for seed in range(SEEDS):
+
+    def is_enough() -> bool:
+        return all(counts[what] >= (seed + 1) * least for what, least in MUST_SEE.items())
+
+    for seed in until_enough(range(SEEDS), is_enough):
         world = World(seed, faults=FAULTS if seed % 2 else (MemberChanges, LeadershipTransfers, Crashes, Relapses))
         world.run()
         counts += world.counts
     seen = ", ".join(f"{counts[what]} × {what}" for what in MUST_SEE)
-    record_property("table", f"{SEEDS} simulated clusters with membership changes saw {seen}")
-    assert all(counts[what] >= SEEDS * least for what, least in MUST_SEE.items()), f"too few events: {seen}"
+    record_property("table", f"{seed + 1} simulated clusters with membership changes saw {seen}")
+    assert is_enough(), f"too few events: {seen}"
 
 
 def test_membership_changes_with_pbft() -> None:
     """With PBFT, each change is requested from more members than may be faulty."""
     counts: Counter[str] = Counter()
-    for seed in range(SEEDS // 16) if SEEDS > 100 else (0, 3):
+    wanted = "a member added", "a member removed", "a learner promoted"
+    for seed in until_seen(range(SEEDS // 16) if SEEDS > 100 else range(0, 4, 3), counts, wanted):
         world = World(seed, consensus=PBFT, nodes=4, faults=(MemberChanges, Crashes))
         world.run()
         counts += world.counts
-    assert all(counts[what] for what in ("a member added", "a member removed", "a learner promoted")), counts
+    assert all(counts[what] for what in wanted), counts
 
 
 def changes_two_voters_in_one_step(patch: Patch) -> None:

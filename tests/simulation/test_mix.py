@@ -17,6 +17,7 @@ from ostraka.simulation.faults.faults import LowSpace, Restarts
 from ostraka.simulation.tools.trace import Digest
 from ostraka.simulation.workloads.mix import liveness
 from ostraka.simulation.workloads.programs import Programs
+from tests.seeds import until_seen
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 20
 FEATURES = ("put: ok", "create keyspace: ok", "an event received", "bucket add: ok")
@@ -27,11 +28,11 @@ RARE = ("transaction: ok", "move: ok", "compact: ok", "delete keyspace: ok", "lo
 @pytest.mark.parametrize(("engine", "seeds"), [("raft", SEEDS), ("multipaxos", SEEDS // 2), ("pbft", SEEDS // 7)])
 def test_all_features_keep_their_promises_together(engine, seeds):
     counts = Counter()
-    for seed in range(seeds):
+    wanted = ["put: ok"] if engine != "raft" else FEATURES if seeds < 100 else FEATURES + RARE
+    for seed in until_seen(range(seeds), counts, wanted):
         world = World(seed, consensus=ENGINES[engine], workload="mix")
         world.run()
         counts += world.counts
-    wanted = ["put: ok"] if engine != "raft" else FEATURES if seeds < 100 else FEATURES + RARE
     assert not [what for what in wanted if not counts[what]], counts
 
 

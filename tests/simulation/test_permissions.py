@@ -19,7 +19,7 @@ from ostraka.model.ids import SECOND
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Crashes
 from ostraka.simulation.faults.upgrades import Upgrades
-from tests.seeds import long_search
+from tests.seeds import long_search, until_seen
 
 from .test_the_world_finds_bugs import rewrite
 
@@ -37,12 +37,12 @@ Patch = pytest.MonkeyPatch
 
 def test_permissions_hold_while_they_change(record_property: Callable[[str, object], None]) -> None:
     counts: Counter[str] = Counter()
-    for seed in range(SEEDS):
+    for seed in until_seen(range(SEEDS), counts, MUST_SEE):
         world = World(seed, consensus=ENGINES["multipaxos" if seed % 3 == 0 else "raft"], workload="permissions")
         world.run(FAULT_DURATION)
         counts += world.counts
     seen = ", ".join(f"{counts[what]} × {what}" for what in MUST_SEE)
-    record_property("table", f"{SEEDS} simulated clusters with users saw {seen}")
+    record_property("table", f"{seed + 1} simulated clusters with users saw {seen}")
     assert all(counts[what] for what in MUST_SEE), seen
 
 

@@ -21,7 +21,7 @@ from ostraka.database.watches.watch_index import WatchedRange
 from ostraka.server.services.watch.service import Watch, WatchStream
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Crashes, Fault, Partitions
-from tests.seeds import long_search
+from tests.seeds import long_search, until_seen
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 10
 MUST_SEE = (
@@ -39,13 +39,13 @@ Kinds = tuple[type[Fault], ...] | None
 def test_watches_receive_all_events(record_property: Callable[[str, object], None]) -> None:
     """Run the workload `Watches` with many seeds. Enough notable events must happen."""
     counts: Counter[str] = Counter()
-    for seed in range(SEEDS):
+    for seed in until_seen(range(SEEDS), counts, MUST_SEE):
         world = World(seed, workload="watches")
         world.run()
         counts += world.counts
     seen = ", ".join(f"{counts[what]} × {what}" for what in MUST_SEE)
     judged = f"{counts['a watch checked']} watches, {counts['an event received']} events"
-    record_property("table", f"{SEEDS} simulated clusters with watchers ({judged}) saw {seen}")
+    record_property("table", f"{seed + 1} simulated clusters with watchers ({judged}) saw {seen}")
     assert all(counts[what] for what in MUST_SEE), f"{seen}; {counts}"
 
 

@@ -5,6 +5,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.database import commands as c
+from ostraka.model.requests import Members
 from ostraka.transport.http2.errors import Status
 
 from .scripted import ME, OTHER, URLS, World
@@ -112,8 +113,8 @@ def test_impossible_numbers_are_refused(method, fields, status):
 
 
 def test_a_keyspace_is_on_every_member_until_all_are_upgraded():
-    world = World()
-    for command in (c.InitialMembers(((ME, ("a",)), (OTHER, ("b",)))), c.ClusterVersion(c.VERSION_11)):
+    world = World(Members((ME, OTHER, 3)))
+    for command in (c.InitialMembers(((ME, ("a",)), (OTHER, ("b",)), (3, ("c",)))), c.ClusterVersion(c.VERSION_11)):
         world.execute(command)
     for name, replicas in (("refused", 3), ("old", 0)):
         world.call(KEYSPACES + "Create", etcd.KeyspaceCreateRequest(name=name, sharded=True, replicas=replicas))

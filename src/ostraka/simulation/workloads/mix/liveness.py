@@ -77,9 +77,9 @@ class Liveness:
         member, calls = self._world.members[node], self._calls
         if not member.is_member and member.buckets is not None and member.buckets.known().buckets:
             return True  # Buckets need no leader.
-        reads = [
+        reads = [  # One in each range.
             ("", MARKER),
-            *[(name, key) for name in self.keyspaces if name and not member.is_member for key in KEYS],
+            *[(name, key) for name in self.keyspaces if name and not member.is_member for key in (b"\0", *KEYS)],
         ]
         return bool(
             calls.finish([calls.begin(node, "KV/Range", etcd.RangeRequest(key=key), name) for name, key in reads])

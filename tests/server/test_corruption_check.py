@@ -7,6 +7,7 @@ from msgspec import msgpack
 
 from ostraka.database import commands as c
 from ostraka.errors import Corruption
+from ostraka.model.engine import Settings
 from ostraka.model.ids import SECOND
 from ostraka.server.process.config import CorruptionChecks
 from ostraka.server.tasks.corruption_check import CorruptionCheck
@@ -72,6 +73,33 @@ def test_no_table_is_given_up_without_a_majority_for_each_of_its_groups(groups, 
     start_checks(cluster, interval=SECOND)
     assert cluster.until(lambda: alarms(cluster)) == [alarm] and not failed(cluster)
     assert any("of the keyspace orders" in each.what for each in cluster.nodes[5].host.problems.values())
+
+
+def with_a_copy_of_node_4(before=lambda cluster: None):
+    """The second group moves from node 6 to the spare one, which gets a snapshot."""
+    cluster = Placed(settings=Settings(tail=1, compact_every=1), flush_interval=SECOND // 10)
+    before(cluster)
+    cluster.wait(2)
+    group = cluster.orders.data[1]
+    version = cluster.nodes[1].default.query(c.ListPlacements()).groups[group].version
+    cluster.do(c.BeginPlacement(group, version, (4, 5, SPARE), "a test"))
+    cluster.until(lambda: group not in cluster.nodes[6].host.groups)
+    return cluster
+
+
+def test_a_wrong_replica_and_its_copy_do_not_outvote_the_right_one():
+    cluster = with_a_copy_of_node_4(lambda cluster: change_value(cluster, 4))
+    cluster.restart(SPARE)
+    start_checks(cluster, interval=SECOND)
+    assert cluster.until(lambda: alarms(cluster) or failed(cluster)) == [0] and not failed(cluster)
+
+
+def test_a_copy_counts_once_it_has_agreed_with_all_replicas():
+    cluster = with_a_copy_of_node_4()
+    start_checks(cluster, interval=SECOND)
+    cluster.wait(2)
+    change_value(cluster, 5)
+    assert cluster.until(lambda: failed(cluster), 3) == [5] and not alarms(cluster)
 
 
 def test_rows_in_the_format_of_an_earlier_release_are_no_corruption():

@@ -566,6 +566,10 @@ class ReportHash(Command, frozen=True, tag=42):
     hash: Unsigned
 
 
+class ReportHashOfCopy(ReportHash, frozen=True, tag=163):
+    """The same for a state from a snapshot, which may repeat the damage of its source. Since version 13."""
+
+
 class CreateKeyspace(Command, frozen=True, tag=50):
     """Create a sharded keyspace with this number of data groups. `splits`: see `Keyspace`.
 
@@ -1141,7 +1145,7 @@ class DueLeaseList(msgspec.Struct, frozen=True, gc=False):
 _KeyCommand = Put | Range | DeleteRange | Txn | Compact | Sweep | RaiseRevision | CommitTransaction | ReserveKeys
 _LeaseCommand = LeaseGrant | LeaseRevoke | LeaseRenew | LeaseExpire | LeasesOver | LeaseTimeToLive
 _MemberCommand = Publish | InitialMembers | AddMember | UpdateMember | MemberVersion | Alarm
-_CheckCommand = SetAlarm | CompareStates | ReportHash | MarkTime
+_CheckCommand = SetAlarm | CompareStates | ReportHash | ReportHashOfCopy | MarkTime
 _NodeCommand = AddNode | UpdateNode | SetNodeState | SetForked | SetKeyspaceUrls
 _BucketCommand = CreateBucket | DeleteBucket | ChangeRing | SetSessionKey
 _TokenCommand = TokenCreate | TokenRenew | TokenExpire

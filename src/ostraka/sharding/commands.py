@@ -33,6 +33,7 @@ from ostraka.database.commands import (
     Range,
     Reply,
     ReportHash,
+    ReportHashOfCopy,
     ReserveKeys,
     Response,
     SessionBegun,
@@ -1059,7 +1060,7 @@ _LockCommand = (
     Prepare | LockFirst | PrepareBatch | Execute | ExecuteIfSmall | ExecuteWithinLimits | Reserve | ReserveKeys
 )
 _DataCommand = _LockCommand | Resolve | Floor | CompactHistory | CloseHistory | BeginCopy | Freeze | Load | Adopt | Drop
-_CheckCommand = RequestComparison | CompareStates | ReportHash
+_CheckCommand = RequestComparison | CompareStates | ReportHash | ReportHashOfCopy
 _RegistryReply = Answered | EntryTime | LeaseRenewed | SessionBegun
 _LedgerReply = _RegistryReply | Outcome | BatchOutcome | Forgotten | ExecutedBefore | Swept | RangeChanged | TimeFound
 _LockReply = Prepared | LockedFirst | TooManyKeys | BatchPrepared | Executed | Reserved

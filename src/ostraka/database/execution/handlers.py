@@ -84,6 +84,7 @@ def choose(context: Context) -> None:
     if context.state.cluster_version < VERSION_13:
         context.handlers[commands.MarkTime] = context.handlers[commands.CreateMirrorKeyspace] = _refuse_unknown
         context.handlers[commands.SetForked] = context.handlers[commands.SetKeyspaceUrls] = _refuse_unknown
+        context.handlers[commands.ReportHashOfCopy] = _refuse_unknown
     if context.byzantine:
         byzantine.restrict(context)
 
@@ -130,7 +131,7 @@ def _member_handlers() -> dict[type[Command], Handler]:
         commands.LeasesOver: _refuse_unknown,
         commands.Alarm: partial(_then_choose, cluster.alarm),
         commands.SetAlarm: partial(_then_choose, cluster.set_alarm),
-        **dict.fromkeys((commands.CompareStates, commands.ReportHash), Context.notify),
+        **dict.fromkeys((commands.CompareStates, commands.ReportHash, commands.ReportHashOfCopy), Context.notify),
         commands.TokenCreate: users.create_token,
         commands.TokenRenew: users.renew_tokens,
         commands.TokenExpire: users.expire_tokens,

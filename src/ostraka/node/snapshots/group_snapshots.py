@@ -49,6 +49,11 @@ class GroupSnapshots:
         """Prefix of the store's keys with the group's present state."""
         return self._descriptor.prefix(self._group.id)
 
+    @property
+    def generation(self) -> int:
+        """The number of snapshots that were installed."""
+        return self._descriptor.generation
+
     def drop_leftovers(self) -> None:
         """Delete the rows of a snapshot that was not installed, and those of a state that a snapshot has replaced.
 

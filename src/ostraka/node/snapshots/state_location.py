@@ -78,6 +78,20 @@ def _since_key(group: GroupId) -> bytes:
     return group.to_bytes(8, "big") + b"since"
 
 
+def checked_generation(descriptors: TableView, group: GroupId) -> int:
+    """The last generation that has agreed with all other replicas. The first one is no copy, and needs no check."""
+    return int(descriptors.get(_checked_key(group)) or 0)
+
+
+def note_checked(descriptors: Table, group: GroupId, generation: int) -> None:
+    descriptors.put(_checked_key(group), b"%d" % generation)
+    descriptors.commit()
+
+
+def _checked_key(group: GroupId) -> bytes:
+    return group.to_bytes(8, "big") + b"checked"
+
+
 def members_stored(store: Store, group: GroupId, descriptor: Descriptor) -> Members | None:
     """The configuration in the group's durable state; None without a state."""
     applied = store.table(descriptor.prefix(group)).get(APPLIED)

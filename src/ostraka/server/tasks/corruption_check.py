@@ -137,6 +137,9 @@ class CorruptionCheck:
             self._passed(group)
         elif verdict is Verdict.NO_MAJORITY:
             self._raise_alarm(comparison, 0, f"{state} differs between its replicas, and no majority agrees")
+        elif verdict is Verdict.NO_WITNESSES:
+            reason = f"{state} differs from that of a majority, which may be copies of one damaged replica"
+            self._raise_alarm(comparison, 0, reason)
         elif self._can_refill():
             reason = (
                 f"{state} after log entry {comparison.index} differs from that of {comparison.agreeing} other members"

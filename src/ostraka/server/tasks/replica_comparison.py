@@ -2,6 +2,9 @@
 
 The command `CompareStates` makes each replica hash its rows, in their state after this log entry. Each then reports its
 hash in the log, so all replicas see all hashes. A state whose hash differs from that of a majority is wrong.
+
+A snapshot copies damage, too. So a wrong replica and its copy could outvote the only right one, which would then give
+up its table. A copy is therefore no witness until it has once agreed with all voters, and a repair needs two witnesses.
 """
 
 from __future__ import annotations
@@ -13,13 +16,22 @@ from functools import partial
 from typing import Final
 from zlib import crc32
 
-from ostraka.database.commands import Command, CompareStates, ReportHash, encode
+from ostraka.database.commands import (
+    VERSION_13,
+    Command,
+    CompareStates,
+    ReadStatus,
+    ReportHash,
+    ReportHashOfCopy,
+    encode,
+)
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND, Duration, Index, Instant, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.snapshots.state_location import checked_generation, note_checked
 from ostraka.sharding.commands import RequestComparison
 from ostraka.storage.table.backing import Pair, Pinned
 
@@ -43,6 +55,7 @@ class Verdict(Enum):
     RIGHT = auto()
     WRONG = auto()
     NO_MAJORITY = auto()
+    NO_WITNESSES = auto()  # It differs from a majority, which may be copies of one replica.
 
 
 class ReplicaComparison:
@@ -66,6 +79,8 @@ class ReplicaComparison:
         self._hashing: Final = hashing
         self._judged: Final = judged
         self._hashes: dict[NodeId, int] = {}  # By the ids of replicas.
+        self._copies: set[NodeId] = set()  # The replicas that are no witnesses.
+        self._generation = 0  # That of the hashed state. A snapshot may replace it meanwhile.
         self._began: Instant = 0
         self._waits_until: Instant = 0
         self._compact_revision = 0  # The compacted revision at the last comparison.
@@ -100,11 +115,16 @@ class ReplicaComparison:
             elif isinstance(notice, CompareStates) and self.is_possible and entry.index != self.index:
                 self.index, self._hashes, self._compact_revision = entry.index, {}, self._compacted()
                 self.is_replayed, self._began = self.group.read_waiters.is_behind, self._host.clock.now()
+                self._generation = self.group.snapshots.generation
+                is_checked = self._generation == checked_generation(self._host.descriptors, self.group.id)
+                self._copies = set() if is_checked else {self.group.ids.own}
                 self._hashing.add(self)
                 pinned = self.group.pin()
                 rows = pinned.scan(b"\x01", None) if self.group.id == DEFAULT_GROUP else pinned.scan(*SHARDED_ROWS)
                 self._hash(entry.index, pinned, rows, 0)
             elif isinstance(notice, ReportHash) and notice.index == self.index and notice.member != self.group.ids.own:
+                if isinstance(notice, ReportHashOfCopy):
+                    self._copies.add(notice.member)
                 self._note(notice.member, notice.hash)
 
     def _hash(self, index: Index, pinned: Pinned, rows: Iterator[Pair], crc: int) -> None:
@@ -126,7 +146,9 @@ class ReplicaComparison:
             self._hashing.remove(self)
             now = host.clock.now()
             self._waits_until = now + REPORT_TIMEOUT + MAX_SLOWDOWN * (now - self._began)
-            propose_while(host, self.group, ReportHash(own, index, crc), lambda: index == self.index)
+            knows_copies = host.groups[DEFAULT_GROUP].query(ReadStatus()).cluster_version >= VERSION_13
+            report = ReportHashOfCopy if own in self._copies and knows_copies else ReportHash
+            propose_while(host, self.group, report(own, index, crc), lambda: index == self.index)
             self._note(own, crc)
         except StorageError as failure:
             pinned.release()
@@ -143,10 +165,16 @@ class ReplicaComparison:
             return
         votes = Counter([self._hashes[each] for each in voters if each in self._hashes])
         [(right, self.agreeing)] = votes.most_common(1) or [(own, 0)]
-        if 2 * self.agreeing > len(voters):
-            self._judged(self, Verdict.RIGHT if own == right else Verdict.WRONG)
-        elif votes.total() == len(voters):
-            self._judged(self, Verdict.NO_MAJORITY)
+        if 2 * self.agreeing <= len(voters):
+            if votes.total() == len(voters):
+                self._judged(self, Verdict.NO_MAJORITY)
+        elif own != right:
+            witnesses = [each for each in voters if self._hashes.get(each) == right and each not in self._copies]
+            self._judged(self, Verdict.WRONG if len(witnesses) > 1 else Verdict.NO_WITNESSES)
+        else:
+            if self.agreeing == len(voters) and self.group.ids.own in self._copies:
+                self._host.attempt(partial(note_checked, self._host.descriptors, self.group.id, self._generation))
+            self._judged(self, Verdict.RIGHT)
 
 
 def propose_while(host: Host, group: Group, command: Command, is_needed: Callable[[], bool]) -> None:

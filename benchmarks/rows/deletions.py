@@ -2,6 +2,7 @@
 
 The waits are measured as in the row `pauses`: 200 puts/s of other keys in the same keyspace, until the last step
 of the deletion. A mirror gets reads instead. During a restore, the puts go to the default keyspace.
+A row's elections are those of all groups, and include transfers of leadership.
 """
 
 from __future__ import annotations
@@ -9,17 +10,42 @@ from __future__ import annotations
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
 
 from benchmarks.harness.cluster import Cluster, until
 from benchmarks.harness.options import new_parser
 from benchmarks.harness.systems import find_ostraka
 from benchmarks.harness.usage import metric
-from benchmarks.rows.pauses import HEADER, get, put, row
-from ostraka.client import Client, Put, Txn
+from benchmarks.rows.pauses import HEADER, Call, put, row
+from ostraka.client import AsyncClient, Client, Put, Txn
 from ostraka.errors import OstrakaError
 
 KEYS, KEYS_PER_TXN = 100_000, 100
 PREFIX = "key/"
+SPLITS = (f"{PREFIX}033", f"{PREFIX}066")
+
+
+async def get(client: AsyncClient) -> None:
+    await client.get("other")
+
+
+def counters(cluster: Cluster, name: str) -> list[int]:
+    """A metric of each member."""
+    values = [metric(node.fetch("/metrics", 5.0)[1], name) for node in cluster.nodes]
+    assert None not in values, f"a member lacks {name}"
+    return [each or 0 for each in values]
+
+
+@contextmanager
+def measured(name: str, cluster: Cluster, call: Call, keyspace: str = "") -> Iterator[None]:
+    """Print the waits and the elections during a block."""
+    leaders = partial(counters, cluster, "etcd_server_leader_changes_seen_total")
+    before = leaders()
+    with row(name, cluster.endpoints, call, keyspace) as notes:
+        yield
+        notes.append(f"{max(now - then for now, then in zip(leaders(), before, strict=True))} elections")
 
 
 def fill(client: Client) -> None:
@@ -31,7 +57,7 @@ def delete(cluster: Cluster, keyspace: str, prev_kv: bool) -> None:
     name = f"a deletion{' with prev_kv' * prev_kv}, {'sharded' if keyspace else 'default'}"
     with (
         Client(cluster.endpoints, keyspace=keyspace, timeout=120) as client,
-        row(name, cluster.endpoints, put, keyspace),
+        measured(name, cluster, put, keyspace),
     ):
         assert client.delete(prefix=PREFIX, prev_kv=prev_kv).deleted == KEYS
         assert client.range(prefix=PREFIX, count_only=True).count == 0  # In a sharded keyspace, it waits for the steps.
@@ -47,17 +73,17 @@ def default(cluster: Cluster) -> None:
 def sharded(cluster: Cluster) -> None:
     file = str(cluster.directory / "backup.db")
     for name in ("first", "restored"):
-        cluster.create_sharded(name, 3, [f"{PREFIX}033", f"{PREFIX}066"])
+        cluster.create_sharded(name, 3, SPLITS)
     with Client(cluster.endpoints, keyspace="first") as client:
         fill(client)
     cluster.ostraka("snapshot", "save", file, "--keyspace", "first")
     delete(cluster, "first", False)
-    with row("a restore", cluster.endpoints, put):
+    with measured("a restore", cluster, put):
         cluster.ostraka("keyspace", "restore", "restored", file)
     delete(cluster, "restored", True)
 
 
-def mirror(cluster: Cluster) -> None:
+def mirror(cluster: Cluster, keyspace: str = "") -> None:
     def await_count(wanted: int) -> None:
         def has_count() -> bool | None:
             try:
@@ -67,31 +93,34 @@ def mirror(cluster: Cluster) -> None:
 
         until(has_count, 0.2)
 
+    if keyspace:
+        cluster.ostraka("keyspace", "create", keyspace, "--sharded", "--mirror", "--groups", "3", "--split", *SPLITS)
     with (
         Cluster(cluster.system, 1) as source,
         Client(source.endpoints, timeout=120) as client,
-        Client(cluster.endpoints, timeout=120) as copy,
+        Client(cluster.endpoints, keyspace=keyspace, timeout=120) as copy,
     ):
         fill(client)
         sides = ("--from", source.endpoints[0], "--endpoints", cluster.endpoints[0])
         command = [sys.executable, "-P", "-m", "ostraka.cli", "mirror", "follow", *sides]
+        command += ["--keyspace", keyspace] if keyspace else []
         with subprocess.Popen(command, stdout=sys.stderr) as follower:
             try:
                 await_count(KEYS)
-                with row("a deletion, at a mirror", cluster.endpoints, get):
+                with measured(f"a deletion at a mirror, {'sharded' if keyspace else 'default'}", cluster, get, keyspace):
                     client.delete(prefix=PREFIX)
                     await_count(0)
-                    until(lambda: removed_keys(cluster) >= KEYS or None, 0.5)
+                    until(lambda: min(counters(cluster, "etcd_mvcc_delete_total")) >= KEYS or None, 0.5)
             finally:
                 follower.kill()
 
 
-def removed_keys(cluster: Cluster) -> int:
-    return metric(cluster.nodes[0].fetch("/metrics", 5.0)[1], "etcd_mvcc_delete_total") or 0
+def sharded_mirror(cluster: Cluster) -> None:
+    mirror(cluster, "copy")
 
 
 def main() -> None:
-    parts = {each.__name__: each for each in (default, sharded, mirror)}
+    parts = {each.__name__.replace("_", "-"): each for each in (default, sharded, mirror, sharded_mirror)}
     parser = new_parser(__doc__)
     parser.add_argument("--only", nargs="+", choices=parts, default=parts)
     parser.add_argument("--members", type=int, default=1, help="each needs a core, or the waits are for one")
@@ -99,6 +128,6 @@ def main() -> None:
     print(HEADER)
     for name in options.only:
         with Cluster(find_ostraka(), options.members) as cluster:
-            with row("no work", cluster.endpoints, get):
+            with measured("no work", cluster, get):
                 time.sleep(2)
             parts[name](cluster)

@@ -63,11 +63,15 @@ class DeletedRows:
 
 def has_many_deleted(family: Any, start: bytes, end: bytes | None) -> bool:
     """True if `MIN_DELETED_ROWS` follow `start`. It reads no more than these. Raises RocksDB's errors."""
+    return next_key(family, start, end or b"\xff") is None  # No key begins with this byte.
+
+
+def next_key(family: Any, start: bytes, end: bytes) -> bytes | None:
+    """The first key after `start`, or else `end`. None: `MIN_DELETED_ROWS` come first. Raises RocksDB's errors."""
     options = rocksdict.ReadOptions()
     options.set_max_skippable_internal_keys(MIN_DELETED_ROWS)
     options.set_background_purge_on_iterator_cleanup(True)
-    if end is not None:
-        options.set_iterate_upper_bound(end)
+    options.set_iterate_upper_bound(end)
     rows = family.iter(options)
     rows.seek(start + b"\0")
     try:
@@ -75,5 +79,6 @@ def has_many_deleted(family: Any, start: bytes, end: bytes | None) -> bool:
     except Exception as error:
         if "incomplete" not in str(error):
             raise
-        return True
-    return False
+        return None
+    key: bytes | None = rows.key()
+    return key or end

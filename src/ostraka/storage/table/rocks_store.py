@@ -18,7 +18,8 @@ from ostraka.storage.disk import Observe, Post, make_directories
 from ostraka.storage.index.key_index import encode_settings
 from ostraka.storage.table.backing import MARK_BYTES, Batch, Pair, Pinned, View, successor
 from ostraka.storage.table.damage import opening_error, require_undamaged, storage_error
-from ostraka.storage.table.deleted_rows import DeletedRows
+from ostraka.storage.table.deleted_rows import DeletedRows, next_key
+from ostraka.storage.table.empty_ranges import EmptyRanges, section_end
 from ostraka.storage.table.families import Families
 from ostraka.storage.table.prefetch import RocksPrefetcher
 from ostraka.storage.table.rocks import MEMTABLE_BYTES, Compactor, new_cache, require_known_format, tuned
@@ -53,6 +54,7 @@ class RocksReader:
         self._path: Final = path
         self._families: Final = families
         self._deleted: Final = DeletedRows()
+        self._empty: Final = EmptyRanges()
         self.min_referred_bytes: Final = MIN_REFERRED_BYTES
         self.misses_before_index: Final = MISSES_BEFORE_INDEX
         self._mark = os.urandom(MARK_BYTES)  # The first bytes of each reference.
@@ -61,8 +63,9 @@ class RocksReader:
         self._mark = stored or self._mark
 
     def read(self, key: bytes) -> bytes | None:
+        family = self._families.family_of(key)
         try:
-            value: bytes | None = self._families.family_of(key).get(key)
+            value: bytes | None = self._read_common(key) if family is self._families.common else family.get(key)
         except Exception as error:
             raise self._failure(error) from error
         if value is None or not value.startswith(self._mark):
@@ -73,11 +76,23 @@ class RocksReader:
             raise self._failure(_missing(original))
         return value
 
+    def _read_common(self, key: bytes) -> bytes | None:
+        """A row of the common family. Raises RocksDB's errors."""
+        if self._empty.end_at(key) is not None:
+            return None
+        value: bytes | None = self._families.common.get(key)
+        if value is None and self._empty.note_miss(key) and key < (end := section_end(key)):
+            self._empty.add(key, next_key(self._families.common, key, end) or key)
+        return value
+
+    def _cursor(self, family: Any, end: bytes | None) -> _Cursor:
+        return _Cursor(family, self._deleted, end, self._empty if family is self._families.common else None)
+
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
         families = self._families.between(start, stop)
         # With a lower bound, rocksdict finds no rows. So only forward scans have an end.
         end = None if reverse else stop
-        scans = [_Cursor(family, self._deleted, end).scan(start, stop, reverse) for family in families]
+        scans = [self._cursor(family, end).scan(start, stop, reverse) for family in families]
         stored = scans[0] if len(scans) == 1 else merge(*scans, reverse=reverse)
         return self.rows(stored, _View(self._families, self._deleted) if self._has_references else None)
 
@@ -87,7 +102,7 @@ class RocksReader:
     def keys(self, start: bytes, stop: bytes, most: int) -> Iterator[bytes]:
         families = self._families.between(start, stop)
         try:
-            yield from islice(merge(*[_Cursor(family, self._deleted, stop).keys(start) for family in families]), most)
+            yield from islice(merge(*[self._cursor(family, stop).keys(start) for family in families]), most)
         except Exception as error:
             raise self._failure(error) from error
 
@@ -227,6 +242,7 @@ class RocksStore(RocksReader):
 
     def drop(self, prefix: bytes) -> None:
         writes, stop = rocksdict.WriteBatch(raw_mode=True), successor(prefix)
+        self._empty.note_write([])
         try:
             for family in self._families.all():
                 # RocksDB rewrites files for each deleted range, so ranges without rows are not deleted. A deleted range
@@ -280,7 +296,9 @@ class RocksStore(RocksReader):
     def write(self, batch: Batch) -> None:
         writes, families = rocksdict.WriteBatch(raw_mode=True), self._families
         put, delete = writes.put, writes.delete
-        for key in sorted(batch):  # RocksDB inserts a key faster directly after its neighbour.
+        keys = sorted(batch)  # RocksDB inserts a key faster directly after its neighbour.
+        self._empty.note_write(keys)
+        for key in keys:
             if (value := batch[key]) is None:
                 delete(key, families.handle_of(key))
             else:
@@ -333,10 +351,14 @@ class RocksStore(RocksReader):
 class _Cursor:
     """An iterator of RocksDB. It shows the rows as of its creation, and several scans can take turns with it."""
 
-    def __init__(self, family: Any, deleted: DeletedRows, end: bytes | None = None) -> None:
+    def __init__(
+        self, family: Any, deleted: DeletedRows, end: bytes | None = None, empty: EmptyRanges | None = None
+    ) -> None:
         """`end`: the key at which all scans end. Without it, a scan also skips all deleted rows that follow its end."""
         self._family: Final = family
         self._deleted: Final = deleted
+        self._empty: Final = empty
+        self._version: Final = 0 if empty is None else empty.version
         self._end: Final = end  # RocksDB points into these bytes, and rocksdict does not keep them alive.
         options = rocksdict.ReadOptions()
         # Otherwise the event loop deletes the files that a compaction has replaced during the scan: 0.2 s for 300 MB.
@@ -356,9 +378,7 @@ class _Cursor:
         """The keys from this one to the end, as the cursor's only scan. Raises RocksDB's errors."""
         key_of, move = self._iterator.key, self._iterator.next
         is_timed = self._deleted.times_next_scan()
-        began = perf_counter()
-        self._iterator.seek(start)
-        self._stepped(start, False, began)
+        self._seek(start)
         while (key := key_of()) is not None:
             yield key
             self._step(move, key, False, is_timed)
@@ -379,14 +399,14 @@ class _Cursor:
         key_of, value_of, move = iterator.key, iterator.value, iterator.prev if reverse else iterator.next
         is_timed = self._deleted.times_next_scan()
         self._placed_by = scan
-        began = perf_counter()
         if reverse:
+            began = perf_counter()
             iterator.seek_for_prev(stop)
             if key_of() == stop:
                 iterator.prev()
+            self._stepped(stop, True, began)
         else:
-            iterator.seek(start)
-        self._stepped(stop if reverse else start, reverse, began)
+            self._seek(start)
         has_end = self._end is not None
         while (key := key_of()) is not None and (has_end or (start <= key if reverse else key < stop)):
             yield key, value_of()
@@ -396,6 +416,15 @@ class _Cursor:
             self._step(move, key, reverse, is_timed)
         iterator.status()  # Raises an error if the iterator stopped because a block is damaged or can't be read.
 
+    def _seek(self, start: bytes) -> None:
+        """Move to the first row from this key on. If that is slow, later scans won't repeat it."""
+        empty = self._empty if self._empty is not None and self._empty.version == self._version else None
+        began = perf_counter()
+        self._iterator.seek(start if empty is None else empty.end_at(start) or start)
+        if self._stepped(start, False, began) and empty is not None:
+            self._iterator.status()  # A damaged block must not count as empty.
+            empty.add(start, self._iterator.key() or self._end or start)
+
     def _step(self, move: Callable[[], object], origin: bytes, reverse: bool, is_timed: bool) -> None:
         """Move a scan from this key to its next row."""
         began = perf_counter() if is_timed else 0.0
@@ -403,16 +432,17 @@ class _Cursor:
         if is_timed:
             self._stepped(origin, reverse, began)
 
-    def _stepped(self, origin: bytes, reverse: bool, began: float) -> None:
-        """Report the step from this key to the present place, if it was slow."""
+    def _stepped(self, origin: bytes, reverse: bool, began: float) -> bool:
+        """Report the step from this key to the present place if it was slow, and return True then."""
         seconds: float = perf_counter() - began
         if seconds < self._deleted.slow_step:
-            return
+            return False
         reached: bytes | None = self._iterator.key() if self._iterator.valid() else None
         if reverse:
             self._deleted.note(self._family, reached or b"", origin, seconds)
         else:
             self._deleted.note(self._family, origin, reached or self._end, seconds)
+        return True
 
 
 class _View:

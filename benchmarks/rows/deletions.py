@@ -107,7 +107,9 @@ def mirror(cluster: Cluster, keyspace: str = "") -> None:
         with subprocess.Popen(command, stdout=sys.stderr) as follower:
             try:
                 await_count(KEYS)
-                with measured(f"a deletion at a mirror, {'sharded' if keyspace else 'default'}", cluster, get, keyspace):
+                with measured(
+                    f"a deletion at a mirror, {'sharded' if keyspace else 'default'}", cluster, get, keyspace
+                ):
                     client.delete(prefix=PREFIX)
                     await_count(0)
                     until(lambda: min(counters(cluster, "etcd_mvcc_delete_total")) >= KEYS or None, 0.5)

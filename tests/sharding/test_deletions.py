@@ -27,12 +27,13 @@ from ostraka.sharding.commands import (
     encode,
 )
 from ostraka.sharding.groups import deletions, overlay
-from ostraka.sharding.recovery import propose
+from ostraka.sharding.recovery import REMOVAL_TIMEOUT, propose, resolve
 
 from .local_group import txn
 from .local_keyspace import LEDGER, RIGHT, LocalKeyspace
 from .test_coordinator import values
 from .test_limits import do, group_with
+from .test_step_runner import pause
 
 NAMES = [b"%c%02d" % (letter, number) for letter in b"bx" for number in range(60)]
 BOTH = DeleteRange(b"b", b"y")
@@ -106,6 +107,19 @@ def test_the_clean_up_completes_the_deletion_of_a_dead_node(keyspace):
     locked = keyspace.run(propose(RIGHT, LockFirst(txn(3), 3, (), (), (DeletedRange(KeyRange(b"x", b"y")),))))
     done = keyspace.run(propose(LEDGER, Decide(txn(3), ((RIGHT, locked.index),))))
     keyspace.run(keyspace.coordinator.tidy())
+    assert deleted_in_steps(keyspace, done.timestamp) == NAMES[60:]
+
+
+def test_a_waiting_request_continues_a_deletion_only_if_it_stands_still(keyspace):
+    locked = keyspace.run(propose(RIGHT, LockFirst(txn(3), 3, (), (), (DeletedRange(KeyRange(b"x", b"y")),))))
+    done = keyspace.run(propose(LEDGER, Decide(txn(3), ((RIGHT, locked.index),))))
+    step = Resolve(((txn(3), done.timestamp),))
+    waiting = keyspace.start(resolve(RIGHT, step))
+    for steps in (1, 2, 3):
+        keyspace.run(pause(REMOVAL_TIMEOUT // 2))
+        assert keyspace.proposed.count(step) == steps and not waiting
+        keyspace.run(propose(RIGHT, step))
+    keyspace.finish(waiting)
     assert deleted_in_steps(keyspace, done.timestamp) == NAMES[60:]
 
 

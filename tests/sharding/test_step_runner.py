@@ -7,6 +7,7 @@ import pytest
 from ostraka.database.commands import Put
 from ostraka.errors import NotExecuted, TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND
+from ostraka.node.keyspaces.long_proposals import MAX_GROUP_WAIT
 from ostraka.sharding.commands import ABORTED, Execute, ListPrepared, ReadClock, Resolve, TxnId
 from ostraka.sharding.steps import (
     Applied,
@@ -20,7 +21,7 @@ from ostraka.sharding.steps import (
     Together,
     Wait,
 )
-from tests.sharding.local_keyspace import LEDGER, LEFT, LocalKeyspace
+from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
 
 HOLDER = TxnId(1, 9, 9, 1)
 
@@ -52,6 +53,25 @@ def test_a_work_gets_the_results_of_its_steps(keyspace):
         return (yield Ask(LEFT, ListPrepared()))
 
     assert keyspace.run(work()) == (HOLDER,)
+
+
+def long_proposal(group, key):
+    yield Propose(group, lock(key), is_long=True)
+
+
+def test_groups_take_turns_with_long_proposals(keyspace):
+    first, second = keyspace.start(long_proposal(LEFT, b"a")), keyspace.start(long_proposal(RIGHT, b"x"))
+    keyspace.finish(first)
+    assert keyspace.proposed == [lock(b"a")]
+    keyspace.finish(second)
+    assert keyspace.proposed == [lock(b"a"), lock(b"x")]
+
+
+def test_a_group_without_an_answer_delays_long_proposals_of_others_only_briefly(keyspace):
+    unreachable, began = RIGHT + 1, keyspace.clock.time
+    stuck = keyspace.start(long_proposal(unreachable, b"a"))
+    keyspace.run(long_proposal(RIGHT, b"x"))
+    assert not stuck and keyspace.clock.time == began + MAX_GROUP_WAIT
 
 
 def test_works_run_together_and_each_has_its_result_or_error(keyspace):

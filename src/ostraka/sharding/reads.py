@@ -62,6 +62,9 @@ MAX_MOVE_PAUSE: Final[Duration] = 64 * MILLISECOND
 ROWS_PER_TURN: Final = 2_000
 """The number of rows after which a request lets other requests run."""
 
+PAGE_PAUSE: Final[Duration] = 2 * MILLISECOND
+"""The pause after decoding a full page. Another client's write needs many turns, and would wait for a page in each."""
+
 RANGE_TOO_LARGE: Final = Failure(
     Code.RESOURCE_EXHAUSTED,
     f"ostraka: this range has more than {MAX_READ_BYTES >> 20} MiB of keys and values: ask with a limit and without an "
@@ -156,7 +159,8 @@ class PageFetcher:
             share.rows += 1 + page.count + (listing.size - size) // BYTES_PER_ROW_COST
             if self._was_full or share.rows > ROWS_PER_TURN:
                 share.rows = 0
-                yield Pause(0)  # Let other requests run.
+                is_long = self._was_full and not (listing.packs or listing.unread.limit or listing.unread.count_only)
+                yield Pause(PAGE_PAUSE if is_long else 0)  # Let other requests run.
         return None
 
     def add_page(self, listing: Listing) -> Work[Page | Failure]:

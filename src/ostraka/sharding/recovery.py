@@ -20,6 +20,7 @@ from ostraka.sharding.commands import (
     ListPrepared,
     Outcome,
     ReadOutcomes,
+    ReadRemoval,
     Resolve,
     StillPrepared,
     Timestamp,
@@ -32,6 +33,9 @@ HOLDER_GRACE: Final[Duration] = 5 * MILLISECOND
 
 RESOLVE_TIMEOUT: Final[Duration] = 50 * MILLISECOND
 """The time that the coordinator of a decided transaction has to release its locks. After it, waiting ones do so."""
+
+REMOVAL_TIMEOUT: Final[Duration] = 250 * MILLISECOND
+"""The time without a step of a large deletion after which a waiting request continues it."""
 
 HOLDER_TIMEOUT: Final[Duration] = SECOND
 """The time after which any node may abort a transaction that blocks others."""
@@ -62,11 +66,26 @@ def propose(group: GroupId, command: Command, persistent: bool = False, is_long:
 
 
 def resolve(group: GroupId, command: Resolve, persistent: bool = False) -> Work[None]:
-    """Release the locks of decided transactions. A large deletion needs many entries, with other commands between."""
-    is_long = False
-    while isinstance((yield from propose(group, command, persistent, is_long)), StillPrepared):
-        is_long = True
+    """Release the locks of decided transactions. A large deletion needs many entries, with other commands between.
+
+    `persistent`: the caller is their coordinator. Any other one takes over only a deletion that stands still.
+    Otherwise, each node with a waiting request would add its own steps, and delay all other requests by them.
+    """
+    reply = yield from propose(group, command, persistent)
+    if isinstance(reply, StillPrepared) and not persistent:
+        yield from _wait_while_removed(group, reply.holders[0])
+    while isinstance(reply, StillPrepared):
         yield Pause(0)
+        reply = yield from propose(group, command, persistent, is_long=True)
+
+
+def _wait_while_removed(group: GroupId, holder: TxnId) -> Work[None]:
+    """Wait until a large deletion ends, or makes no progress."""
+    rest = yield Ask(group, ReadRemoval(holder))
+    while not (yield Released(group, holder, REMOVAL_TIMEOUT)):
+        before, rest = rest, (yield Ask(group, ReadRemoval(holder)))
+        if rest == before:
+            return
 
 
 def wait_for_holder(ledger: GroupId, group: GroupId, busy: Busy, age: tuple[Timestamp, TxnId] | None) -> Work[None]:

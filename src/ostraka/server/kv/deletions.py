@@ -37,6 +37,7 @@ from ostraka.model.machine import TableView
 from ostraka.server.rpc.calls import CANCELLED, Rpc
 from ostraka.server.rpc.steps import CallRefused, Pause, ReadIndex, Steps, StopTimeout
 from ostraka.sharding.read_memory import Share
+from ostraka.sharding.reads import PAGE_PAUSE
 from ostraka.sharding.writes.evaluation import separate_deletions
 from ostraka.translation.operations import response_in_steps
 from ostraka.translation.refusals import TIMED_OUT
@@ -66,7 +67,7 @@ def when_counted(rpc: Rpc, reply: Deleting) -> Steps[Any]:
 
 def packed(packer: Packer, done: DeleteDone | TxnDone) -> Steps[bytes]:
     """The response to a command with any number of previous keys, in either kind of keyspace."""
-    return response_in_steps(packer, done, Pause(0))
+    return response_in_steps(packer, done, Pause(PAGE_PAUSE))
 
 
 def wants_previous_ranges(command: object) -> bool:

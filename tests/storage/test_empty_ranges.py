@@ -65,6 +65,11 @@ def test_only_the_first_new_keys_in_ascending_order_are_looked_up(store, searche
     assert all(map(store.read, KEYS))
 
 
+def test_lookups_in_any_order_find_out_that_a_section_is_empty(store, searched):
+    assert not any(map(store.read, Random(0).choices(KEYS, k=10_000)))
+    assert len(searched) < 2_500
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_reads_agree_with_a_dictionary_also_if_scans_begin_after_later_writes(store, monkeypatch, seed):
     monkeypatch.setattr(empty_ranges, "ASCENDING_MISSES", 2)

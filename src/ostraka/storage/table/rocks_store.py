@@ -19,7 +19,7 @@ from ostraka.storage.index.key_index import encode_settings
 from ostraka.storage.table.backing import MARK_BYTES, Batch, Pair, Pinned, View, successor
 from ostraka.storage.table.damage import opening_error, require_undamaged, storage_error
 from ostraka.storage.table.deleted_rows import DeletedRows, next_key
-from ostraka.storage.table.empty_ranges import EmptyRanges, section_end
+from ostraka.storage.table.empty_ranges import EmptyRanges
 from ostraka.storage.table.families import Families
 from ostraka.storage.table.prefetch import RocksPrefetcher
 from ostraka.storage.table.rocks import MEMTABLE_BYTES, Compactor, new_cache, require_known_format, tuned
@@ -78,11 +78,12 @@ class RocksReader:
 
     def _read_common(self, key: bytes) -> bytes | None:
         """A row of the common family. Raises RocksDB's errors."""
-        if self._empty.end_at(key) is not None:
+        section = self._empty.section_of(key)
+        if section.lacks(key):
             return None
         value: bytes | None = self._families.common.get(key)
-        if value is None and self._empty.note_miss(key) and key < (end := section_end(key)):
-            self._empty.add(key, next_key(self._families.common, key, end) or key)
+        if value is None and section.note_miss(key):
+            section.note_empty(key, next_key(self._families.common, key, section.limit) or key)
         return value
 
     def _cursor(self, family: Any, end: bytes | None) -> _Cursor:
@@ -418,12 +419,13 @@ class _Cursor:
 
     def _seek(self, start: bytes) -> None:
         """Move to the first row from this key on. If that is slow, later scans won't repeat it."""
-        empty = self._empty if self._empty is not None and self._empty.version == self._version else None
+        empty = self._empty
+        section = empty.section_of(start) if empty is not None and empty.version == self._version else None
         began = perf_counter()
-        self._iterator.seek(start if empty is None else empty.end_at(start) or start)
-        if self._stepped(start, False, began) and empty is not None:
+        self._iterator.seek(section.end if section is not None and section.lacks(start) else start)
+        if self._stepped(start, False, began) and section is not None:
             self._iterator.status()  # A damaged block must not count as empty.
-            empty.add(start, self._iterator.key() or self._end or start)
+            section.note_empty(start, self._iterator.key() or self._end or start)
 
     def _step(self, move: Callable[[], object], origin: bytes, reverse: bool, is_timed: bool) -> None:
         """Move a scan from this key to its next row."""

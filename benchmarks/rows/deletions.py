@@ -63,7 +63,13 @@ def delete(cluster: Cluster, keyspace: str, prev_kv: bool) -> None:
         assert client.range(prefix=PREFIX, count_only=True).count == 0  # In a sharded keyspace, it waits for the steps.
 
 
+def no_work(cluster: Cluster, keyspace: str) -> None:
+    with measured(f"no work, {'sharded' if keyspace else 'default'}", cluster, put, keyspace):
+        time.sleep(3)
+
+
 def default(cluster: Cluster) -> None:
+    no_work(cluster, "")
     for prev_kv in (False, True):
         with Client(cluster.endpoints) as client:
             fill(client)
@@ -74,6 +80,7 @@ def sharded(cluster: Cluster) -> None:
     file = str(cluster.directory / "backup.db")
     for name in ("first", "restored"):
         cluster.create_sharded(name, 3, SPLITS)
+    no_work(cluster, "first")
     with Client(cluster.endpoints, keyspace="first") as client:
         fill(client)
     cluster.ostraka("snapshot", "save", file, "--keyspace", "first")
@@ -130,6 +137,4 @@ def main() -> None:
     print(HEADER)
     for name in options.only:
         with Cluster(find_ostraka(), options.members) as cluster:
-            with measured("no work", cluster, get):
-                time.sleep(2)
             parts[name](cluster)

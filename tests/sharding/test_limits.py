@@ -227,7 +227,7 @@ def test_the_samples_of_long_keys_are_short():
 
 
 def test_a_range_of_the_past_is_read_in_parts(monkeypatch):
-    monkeypatch.setattr(shard, "MAX_ROWS_TO_READ", 50)
+    monkeypatch.setattr(shard, "MAX_ROWS_TO_READ", 100)
     group = group_with([(b"a%d" % number, LARGE) for number in range(9)])
     group.submit(Execute(txn(2), 2, DeleteRange(b"a", b"b")), Resolve(((txn(2), 3),)))
     found = group.read(ReadAt(Range(b"a", b"b"), 2))

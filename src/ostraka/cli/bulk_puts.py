@@ -12,6 +12,7 @@ from ostraka.client import AsyncTransaction, Client, Transaction
 from ostraka.errors import LeaseExists, LeaseNotFound, TooLarge
 
 BATCH_BYTES: Final = 256 << 10  # Maximum size of the pairs in one transaction, unless it has only one pair.
+BATCH_KEYS: Final = 400  # Maximum number of keys in one transaction. Other clients wait while it is applied.
 PAIR_OVERHEAD_BYTES: Final = 100  # Approximate size of a pair in a request, without its key and value.
 
 
@@ -46,7 +47,7 @@ def _batches(pairs: Iterator[Any]) -> Iterator[list[Any]]:
     size = 0
     for pair in pairs:
         added = len(pair.key) + len(pair.value) + PAIR_OVERHEAD_BYTES
-        if batch and size + added > BATCH_BYTES:
+        if len(batch) == BATCH_KEYS or (batch and size + added > BATCH_BYTES):
             yield batch
             batch, size = [], 0
         batch.append(pair)

@@ -1,7 +1,8 @@
 """Proposals that take long to apply, for one group at a time.
 
 A node applies the entries of all its groups in one thread. If each group of a large deletion took a step in each turn,
-other requests would wait for all these steps, in each of their rounds.
+other requests would wait for all these steps, in each of their rounds. After each step, the others also get half of
+its time for themselves.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import MILLISECOND, Duration, GroupId
+from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
 from ostraka.node.keyspaces.routes import Done, Routes
 
 MAX_GROUP_WAIT: Final[Duration] = 100 * MILLISECOND
@@ -41,11 +42,14 @@ class LongProposals:
             return
         self._round, self._is_busy = number + 1, bool(self._waiting)
         if self._waiting:
-            group = next(iter(self._waiting))
-            host.clock.call_at(host.clock.now() + MAX_GROUP_WAIT, partial(self._end_round, number + 1))
+            group, now = next(iter(self._waiting)), host.clock.now()
+            host.clock.call_at(now + MAX_GROUP_WAIT, partial(self._end_round, number + 1))
             for command, done in self._waiting.pop(group):
-                self._routes.to(group).propose(command, partial(self._answered, number + 1, done))
+                self._routes.to(group).propose(command, partial(self._answered, number + 1, now, done))
 
-    def _answered(self, number: int, done: Done, reply: bytes | None, error: OstrakaError | None) -> None:
-        self._routes.host.clock.call_soon(partial(self._end_round, number))
+    def _answered(
+        self, number: int, began: Instant, done: Done, reply: bytes | None, error: OstrakaError | None
+    ) -> None:
+        clock = self._routes.host.clock
+        clock.call_at(clock.now() + (clock.now() - began) // 2, partial(self._end_round, number))
         done(reply, error)

@@ -307,7 +307,8 @@ class Shard(GroupMachine):
         if needs_indexes(query, timestamp, self._newest):
             self._indexes = self._indexes or RangeIndexes(self._newest)
             self._indexes.note_compaction(self._state.compacted)
-        reader = PageReader(self._table, self._newest, self._indexes, MAX_ROWS_TO_READ)
+        max_rows = MAX_ROWS_TO_READ if ask.packs else MAX_ROWS_TO_READ // 2 + 1  # Decoded keys take longer.
+        reader = PageReader(self._table, self._newest, self._indexes, max_rows)
         page = reader.read(query, timestamp, ask.backwards, ask.packs, ask.item_depth)
         if page.bound:
             keys = KeyRange(page.bound, keys.end) if ask.backwards else KeyRange(keys.start, page.bound)

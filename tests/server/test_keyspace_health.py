@@ -16,7 +16,7 @@ from ostraka.server.process.metrics import metrics_registry
 from ostraka.server.rpc import large_requests
 from ostraka.server.services.watch import service
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor, Reserves
-from ostraka.sharding.commands import Decide, Prepare, TxnId, Write
+from ostraka.sharding.commands import BeginMove, Decide, Prepare, TxnId, Write
 from ostraka.sharding.steps import Propose
 from tests.node.remote.spread import step
 from tests.node.remote.test_torn_keyspaces import no_moves  # noqa: F401
@@ -53,6 +53,16 @@ def test_watches_and_readiness_follow_the_keyspaces_side_of_a_partition():
     cluster.cuts.clear()
     cluster.wait(3)
     assert ports[SPARE].watch_keys().outcome is None and patient.heard[-1].events
+
+
+def test_a_ledger_without_keys_is_not_enough_to_be_ready():
+    cluster = Placed(((4,), (5,)))
+    ledger, other = cluster.orders.data
+    cluster.run(4, step(Propose(ledger, BeginMove(b"", 1, other))))
+    cluster.wait(5)
+    assert not unready(cluster, SPARE)
+    cluster.cut((5,), (SPARE,))
+    assert f"no leader of group {other}" in unready(cluster, SPARE)
 
 
 def test_a_silent_data_group_ends_only_the_watches_that_wait_for_it():

@@ -39,14 +39,20 @@ class Contacts:
             self._probe(group)
         return now - self._silent_since.get(group, now)
 
-    def survey(self, groups: Sequence[GroupId], limit: Duration, done: Callable[[dict[GroupId, int]], None]) -> None:
-        """Call `done` with the size in bytes of each group whose leader answers within this time."""
+    def survey(
+        self,
+        groups: Sequence[GroupId],
+        limit: Duration,
+        done: Callable[[dict[GroupId, int]], None],
+        needs_all: bool = True,
+    ) -> None:
+        """Call `done` with the size in bytes of each group whose leader answers within this time, or of the first."""
         sizes: dict[GroupId, int] = {}
         awaited = set(groups)
 
         def answered(some: Sequence[GroupId], size: int | None, error: OstrakaError | None) -> None:
             if awaited:
-                awaited.difference_update(some)
+                awaited.difference_update(some if needs_all or size is None else groups)
                 sizes.update({} if size is None else dict.fromkeys(some, size))
                 if not awaited:
                     done(sizes)

@@ -275,11 +275,25 @@ class ShardedKeyspace(ServedKeyspace):
             if refusal is not None or silent:
                 done(silent[0] if refusal is None else refusal[1])
             elif self.knows_permissions():
-                done("")
+                self._confirm_any_owner(done)
             else:
-                self.member.group.read_index(lambda _: done("" if self.knows_permissions() else _OLD_PERMISSIONS))
+                self.member.group.read_index(
+                    lambda _: self._confirm_any_owner(done) if self.knows_permissions() else done(_OLD_PERMISSIONS)
+                )
 
         self._opened.contacts.survey(groups, self.member.leader_timeout // 2, answered)
+
+    def _confirm_any_owner(self, done: Callable[[str], None]) -> None:
+        """The ledger has answered, but all its keys may have moved to other groups."""
+        owners = tuple(sorted({each.owners[-1][1] for each in self._opened.ledger.last_snapshot().ranges}))
+
+        def answered(sizes: dict[GroupId, int]) -> None:
+            done("" if sizes else self._silent(owners, sizes)[0])
+
+        if owners and self._ledger not in owners:
+            self._opened.contacts.survey(owners, self.member.leader_timeout // 2, answered, needs_all=False)
+        else:
+            done("")
 
     def _silent(self, groups: tuple[GroupId, ...], sizes: dict[GroupId, int]) -> list[str]:
         silent = ", ".join([str(group) for group in groups if group not in sizes])

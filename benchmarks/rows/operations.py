@@ -18,7 +18,7 @@ from benchmarks.harness.usage import await_idle, node_cpu_us
 
 WRITING_ROWS = {
     "objects": "20,000 new objects of 3 kB, as Kubernetes writes them",
-    "txn-puts": "1,000 transactions of 100 puts",
+    "txn-puts": "1,000 transactions of 100 puts, of new keys in ascending order",
     "updates": "10,000 updates of the objects",
 }
 ROWS = WRITING_ROWS | {

@@ -11,7 +11,7 @@ process. Shared cores distort it in three ways:
   interrupt each other.
 - Timers end the waits for batches after less work. So each row is measured again with clocks that are as much slower as
   the nodes are: see harness/slow_clock.py.
-- More processes evict more of each other's data from the CPU's caches. So a control has as many nodes as the largest
+- The same request costs more when more processes share the cores. So a control has as many nodes as the largest
   cluster, in separate clusters of three. It shows the result of perfect scaling on this machine.
 
 The clusters take turns, and each figure is the median of the rounds. At the end, each size gets the same large values,

@@ -102,6 +102,13 @@ def test_a_copy_counts_once_it_has_agreed_with_all_replicas():
     assert cluster.until(lambda: failed(cluster), 3) == [5] and not alarms(cluster)
 
 
+def test_no_table_is_given_up_while_copies_cannot_name_themselves():
+    cluster = Placed(version=c.VERSION_12)
+    cluster.nodes[2].default.table.put(b"\xfe", b"damage")
+    start_checks(cluster, interval=SECOND)
+    assert cluster.until(lambda: alarms(cluster) or failed(cluster)) == [0] and not failed(cluster)
+
+
 def test_rows_in_the_format_of_an_earlier_release_are_no_corruption():
     cluster = Placed()
     table = cluster.nodes[5].host.groups[cluster.orders.ledger].table

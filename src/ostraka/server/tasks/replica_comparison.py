@@ -80,6 +80,7 @@ class ReplicaComparison:
         self._judged: Final = judged
         self._hashes: dict[NodeId, int] = {}  # By the ids of replicas.
         self._copies: set[NodeId] = set()  # The replicas that are no witnesses.
+        self._knows_copies = True  # False below version 13, where any replica may be one.
         self._generation = 0  # That of the hashed state. A snapshot may replace it meanwhile.
         self._began: Instant = 0
         self._waits_until: Instant = 0
@@ -118,6 +119,8 @@ class ReplicaComparison:
                 self._generation = self.group.snapshots.generation
                 is_checked = self._generation == checked_generation(self._host.descriptors, self.group.id)
                 self._copies = set() if is_checked else {self.group.ids.own}
+                if self.group.id == DEFAULT_GROUP:  # Other groups are not compared before version 13.
+                    self._knows_copies = self.group.query(ReadStatus()).cluster_version >= VERSION_13
                 self._hashing.add(self)
                 pinned = self.group.pin()
                 rows = pinned.scan(b"\x01", None) if self.group.id == DEFAULT_GROUP else pinned.scan(*SHARDED_ROWS)
@@ -146,8 +149,7 @@ class ReplicaComparison:
             self._hashing.remove(self)
             now = host.clock.now()
             self._waits_until = now + REPORT_TIMEOUT + MAX_SLOWDOWN * (now - self._began)
-            knows_copies = host.groups[DEFAULT_GROUP].query(ReadStatus()).cluster_version >= VERSION_13
-            report = ReportHashOfCopy if own in self._copies and knows_copies else ReportHash
+            report = ReportHashOfCopy if own in self._copies and self._knows_copies else ReportHash
             propose_while(host, self.group, report(own, index, crc), lambda: index == self.index)
             self._note(own, crc)
         except StorageError as failure:
@@ -170,7 +172,7 @@ class ReplicaComparison:
                 self._judged(self, Verdict.NO_MAJORITY)
         elif own != right:
             witnesses = [each for each in voters if self._hashes.get(each) == right and each not in self._copies]
-            self._judged(self, Verdict.WRONG if len(witnesses) > 1 else Verdict.NO_WITNESSES)
+            self._judged(self, Verdict.WRONG if self._knows_copies and len(witnesses) > 1 else Verdict.NO_WITNESSES)
         else:
             if self.agreeing == len(voters) and self.group.ids.own in self._copies:
                 self._host.attempt(partial(note_checked, self._host.descriptors, self.group.id, self._generation))

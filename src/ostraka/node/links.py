@@ -52,7 +52,7 @@ class Links:
         self._rollbacks: Final = rollbacks
         self._addresses: dict[NodeId, str] = {}  # The members that the network was last told to connect.
         self._needed: Final[set[NodeId]] = set()
-        self._is_leaving = False
+        self._is_leaving = self._is_expelled = False
         self._grace_ends: Final[dict[NodeId, Instant]] = {}  # See `REMOVAL_GRACE`.
         self._distrusts = False  # True if members may lie.
 
@@ -230,10 +230,12 @@ class Links:
     # Removal.
 
     def expelled(self) -> None:
-        """Stop this member, since it was removed from the cluster.
+        """Stop this node, since it was removed from the cluster, and from the placements of all groups."""
+        self._is_expelled = True
+        self.leave_when_unneeded()
 
-        Groups of keyspaces may still need its vote. Then it stops later.
-        """
+    def leave_when_unneeded(self) -> None:
+        """Stop this removed node. Groups of keyspaces may still need its vote. Then it stops later."""
         if self._host.stopped or self._is_leaving:
             return
         self._is_leaving = True
@@ -249,6 +251,9 @@ class Links:
             return
         groups, peers, now = self._keyspace_groups(), self._host.connected, self._host.clock.now()
         voting = [group for group in groups if self._identity.member not in group.status().members.learners]
+        if voting and self._is_expelled:  # Its own placements may be outdated, even those of a deleted keyspace.
+            placed = self.directory.placed_groups()
+            voting = [group for group in voting if group.id not in placed]
         if peers and any(group.leader in peers or group.role == "leader" for group in voting):
             last_needed = now
         if groups and now < last_needed + LEAVE_DELAY:

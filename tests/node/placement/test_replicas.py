@@ -244,6 +244,21 @@ def test_a_removed_member_does_not_stay_for_a_replica_that_never_became_a_voter(
     assert "was removed" in str(node.failures[0])
 
 
+def test_members_that_missed_the_end_of_their_group_do_not_keep_each_other_running(by_hand):
+    cluster = Five().place(4, 5, 3)
+    for number in (1, 2, 3):  # These refuse the others, after a deletion of the keyspace and two removals.
+        cluster.kill(number)
+    nodes = list(cluster.nodes.values())
+    for node in nodes:
+        node.host.links.leave_when_unneeded()
+    cluster.wait(2 * LEAVE_DELAY / SECOND)
+    for node in nodes:
+        assert not node.failures
+        node.host.links.expelled()
+        node.host.links._leave_unless_needed(node.host.clock.now() - LEAVE_DELAY)
+        assert "was removed" in str(node.failures[0])
+
+
 def test_a_removed_member_hands_its_group_to_the_last_one(cluster):
     change_default_group(cluster, Members((1, 2)))
     for number in (3, 4, 5):

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from ostraka.database.commands import ListMembers, ListNodes, Node, NodeState
+from ostraka.database.commands import ListMembers, ListNodes, ListPlacements, Node, NodeState
 from ostraka.errors import StorageError
-from ostraka.model.ids import NodeId
+from ostraka.model.ids import GroupId, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.group import Group
@@ -30,6 +30,10 @@ class Directory:
         """A node's peer URL, if it is known."""
         return self._addresses.get(node)
 
+    def placed_groups(self) -> set[GroupId]:
+        """The groups that have a placement. All others follow the members."""
+        return set()
+
     def check_disk(self, member: NodeId, disk: int, answer: Callable[[str], None]) -> None:
         """Answer with the reason why this member may not use this disk, or with "". Only members answer."""
 
@@ -46,6 +50,9 @@ class CatalogDirectory(Directory):
         self._read()
         group.notice_observers.append(self._applied)
         group.on_installed.append(self._read)
+
+    def placed_groups(self) -> set[GroupId]:
+        return set(self._group.query(ListPlacements()).groups)
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         if outcome.members_changed:

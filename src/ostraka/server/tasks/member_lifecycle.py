@@ -339,7 +339,7 @@ class MemberLifecycle:
         self._is_registered = True
         self.group.read_waiters.is_behind = False  # All entries from before this start precede the registration.
         if reply == error_messages.REMOVED:
-            self.host.clock.call_soon(self.host.links.expelled)
+            self.host.clock.call_soon(self.host.links.leave_when_unneeded)
         else:
             self.on_registered(reply if isinstance(reply, Failure) else None)
 

@@ -18,7 +18,10 @@ MAINTENANCE = "/etcdserverpb.Maintenance/"
 
 
 def member(directory: Path, quota: int) -> Cluster:
-    return Cluster(directory, 1, command=SERVE, flags=("--quota-backend-bytes", str(quota)))
+    """Like etcd, it keeps its history. An early compaction could make room at any moment."""
+    return Cluster(
+        directory, 1, command=SERVE, flags=(f"--quota-backend-bytes={quota}", "--auto-compaction-retention=0")
+    )
 
 
 def test_compressible_data_fills_the_quota_and_compaction_makes_room(tmp_path):

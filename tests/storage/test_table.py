@@ -288,8 +288,28 @@ def test_rows_count_once_after_a_compaction_also_while_old_files_are_pinned(stor
     assert compact(store) is None
     filled(store)
     assert store.unflushed_size() < 1000
-    assert 100_000 < store.uncompressed_size(store.live_size(P)) < 110_000
+    assert 100_000 < store.uncompressed_size(lambda: store.live_size(P)) < 110_000
     pinned.release()
+
+
+def test_compressed_rows_count_in_full_beside_other_files(store: Store) -> None:
+    """The file with the format is larger than theirs. So is that of a flush during the measurement."""
+    table = store.table(P)
+    table.put(b"a", bytes(100_000))
+    table.commit()
+    assert compact(store) is None
+    assert 100_000 < store.uncompressed_size(lambda: store.live_size(P)) < 101_000
+    table.put(b"b", os.urandom(100_000))
+    table.commit()
+    sizes = []
+
+    def measure_and_flush() -> int:
+        sizes.append(store.live_size(P))
+        if len(sizes) == 1:
+            flush(store)
+        return sizes[-1]
+
+    assert 200_000 < store.uncompressed_size(measure_and_flush) < 201_000
 
 
 def live_size(store: Store, prefix: bytes) -> int:

@@ -45,7 +45,7 @@ class Reports:
         self.repair_after = REPAIR_AFTER
         self.space: Callable[[], tuple[int, int]] = lambda: (0, UNKNOWN_ROOM)  # Size and room: see `wire.Usage`.
         self.shares_room = False
-        self.counted_size: Callable[[int], int] = lambda size: size  # The room that files of this size take.
+        self.counted_size: Callable[[Callable[[], int]], int] = lambda size: size()  # The room that these files take.
         self.bucket_size: Callable[[], int] = lambda: 0
         self._host: Final = host
         self._catalog: Final = catalog
@@ -73,7 +73,7 @@ class Reports:
         for group in groups:
             entries = group.applied - self._applied.get(group.id, group.applied)
             if (group.id, group.flushed) not in self._sizes:
-                self._sizes[group.id, group.flushed] = self.counted_size(group.live_size())
+                self._sizes[group.id, group.flushed] = self.counted_size(group.live_size)
             size = self._sizes[group.id, group.flushed] + group.unflushed_bytes
             led[group.id] = size, entries * SECOND // max(now - self._sent_at, self._interval)
         self._applied, self._sent_at = {group.id: group.applied for group in groups}, now
@@ -82,7 +82,7 @@ class Reports:
             for each in host.groups.values()
             if each.id in placements.groups and host.identity.member not in placements.groups[each.id].source
         }
-        bucket_size = self.counted_size(self.bucket_size())
+        bucket_size = self.counted_size(self.bucket_size)
         damaged = [each.id for each in host.groups.values() if each.log_damage and not each.leader]
         usage = wire.Usage(DEFAULT_GROUP, *self.space(), led, progress, tuple(damaged), bucket_size, self.shares_room)
         self._received(host.identity.member, usage)

@@ -182,12 +182,13 @@ class Member:
 
     def size_in_use(self) -> int:
         """Bytes of the files that hold live data. With a quota: of all live data, without compression."""
+        if not self.quota:
+            return min(self.state_size(), self._live_size())
         # A flush can end at any moment. If the files were measured first, its rows would count in neither place.
-        unflushed = self.host.store.unflushed_size() if self.quota else 0
-        keyspaces = self.keyspaces.live_size()
-        buckets = self.buckets.live_size()
-        live, store = self.group.live_size() + keyspaces + buckets, self.host.store
-        return store.uncompressed_size(live) + unflushed if self.quota else min(self.state_size(), live)
+        return self.host.store.unflushed_size() + self.host.store.uncompressed_size(self._live_size)
+
+    def _live_size(self) -> int:
+        return self.keyspaces.live_size() + self.buckets.live_size() + self.group.live_size()
 
     def reported_size(self) -> int:
         """etcd's size of the database in bytes, which tools compare with the quota."""

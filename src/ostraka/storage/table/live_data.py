@@ -23,6 +23,8 @@ MAX_READ_FILES: Final = 8
 DELETIONS_PER_COUNT: Final = 0.2
 """New deletions before the rows are read again, as a fraction of all rows."""
 
+_MAX_MEASUREMENTS: Final = 4  # One is repeated if the files have changed during it.
+_GROUPS: Final = b"g"  # The first key of the groups. Files before it have only a few tiny rows, such as the format.
 _BYTES_AT_A_TIME: Final = 256 << 10  # Then other threads run, because rocksdict holds the interpreter lock.
 _PAUSE: Final = 0.0005  # Seconds.
 
@@ -50,7 +52,7 @@ class LiveData:
         self._run: Final = run
         self._ranges: Final[dict[bytes, _Range]] = {}  # By the start of each range.
         self._has_deleted_range = False
-        self._totals = -1, 0, 0  # The version of the files, and their `_sizes` in all families.
+        self._totals = -1, 0, 0  # The version of the files, the size of the groups' files, and that of the rows.
         self.closing = False
 
     def range_deleted(self) -> None:
@@ -70,11 +72,16 @@ class LiveData:
             self._measure(found, start, stop)
         return max(found.file_bytes - found.dead_bytes, 0)
 
-    def uncompressed(self, size: int) -> int:
-        """The size without compression of the rows that take this size in the files."""
-        if self._totals[0] != (version := self._version()):
-            sizes = [_sizes(family) for family in self._families.all()]
-            self._totals = version, sum([files for files, _ in sizes]), sum([rows for _, rows in sizes])
+    def uncompressed(self, measure: Callable[[], int]) -> int:
+        """The size without compression of the rows whose size in the files `measure` returns."""
+        for _ in range(_MAX_MEASUREMENTS):
+            version = self._version()
+            if self._totals[0] != version:
+                files = sum([each["size"] for each in self._families.common.live_files() if each["end_key"] >= _GROUPS])
+                self._totals = version, files, sum([_sizes(family)[1] for family in self._families.all()])
+            size = measure()
+            if self._version() == version:
+                break
         _, files, rows = self._totals
         return rows * min(size, files) // max(files, 1)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Final
@@ -75,8 +75,8 @@ class MemoryStore:
     def live_size(self, prefix: bytes) -> int:
         return sum(len(key) + len(value) for key, value in self.items(prefix, successor(prefix), False))
 
-    def uncompressed_size(self, live_size: int) -> int:
-        return live_size
+    def uncompressed_size(self, live_size: Callable[[], int]) -> int:
+        return live_size()
 
     def unflushed_size(self) -> int:
         return 0  # `live_size` includes them.

@@ -258,7 +258,7 @@ class RocksStore(RocksReader):
     def live_size(self, prefix: bytes) -> int:
         return self._rewriting.live_data.size(prefix, successor(prefix))
 
-    def uncompressed_size(self, live_size: int) -> int:
+    def uncompressed_size(self, live_size: Callable[[], int]) -> int:
         return self._rewriting.live_data.uncompressed(live_size)
 
     def unflushed_size(self) -> int:

@@ -80,8 +80,8 @@ class Store(Backing, Protocol):
     def live_size(self, prefix: bytes) -> int:
         """Approximate size in bytes of the files with the prefix's rows."""
 
-    def uncompressed_size(self, live_size: int) -> int:
-        """Approximate size in bytes of the rows that take this `live_size` in the files, without compression."""
+    def uncompressed_size(self, live_size: Callable[[], int]) -> int:
+        """Approximate size in bytes of the rows that `live_size` measures in the files, without compression."""
 
     def unflushed_size(self) -> int:
         """Approximate size in bytes of the commits that are in no file yet."""

@@ -18,8 +18,17 @@ from ostraka.cli.__main__ import main
 from ostraka.client import diagnosis
 from ostraka.errors import NotSupported
 from ostraka.harness.cluster import HOST, SERVE, Cluster, free_ports
+from tests.conftest import size
 from tests.process.conftest import FAST, Start
 from tests.process.recorder import until
+
+
+@pytest.fixture(scope="module")
+def three(tmp_path_factory):
+    """With the short timeouts of other tests, a busy machine causes elections, which the doctor reports."""
+    with Cluster(tmp_path_factory.mktemp("three"), size(3), flags=["--election-timeout=3000"]) as cluster:
+        cluster.start()
+        yield cluster
 
 
 def said(capsys: pytest.CaptureFixture[str], *endpoints: str) -> tuple[int, str]:

@@ -182,3 +182,15 @@ def test_sharded_keyspaces_are_saved_with_whole_transactions(
         if len(survivors) == 2:  # A majority: no acknowledged transaction is missing.
             assert done <= pairs[b"zoe"] <= done + 1
             assert "missing" not in capsys.readouterr().out.partition("bank.db")[2]
+
+
+def test_a_group_without_entries_is_not_lost(start: Start, tmp_path: Path) -> None:
+    """Unlike in Raft, a new leader of Multi-Paxos adds no entry."""
+    cluster = start(1, "multipaxos")
+    assert main(["keyspace", "create", "new", "--sharded", "--split=m", "--endpoints", *cluster.endpoints]) == 0
+    with Client(cluster.endpoints, keyspace="new", timeout=DURING_FAULTS) as client:
+        client.put("a", "1")
+        assert client.get("z") is None
+    cluster.stop()
+    assert main(["recover", str(cluster.nodes[0].data), "--save-keyspaces", str(tmp_path / "saved")]) == 0
+    assert [pair.key for pair in newest_pairs(open_backup(tmp_path / "saved/new.db"))] == [b"a"]

@@ -112,8 +112,6 @@ class SurvivingKeyspace:
         runs = [run for each, replica in replicas for run in each.runs_of(log_id(group, replica.since))]
         log = CONTINUE[survivors[0].engine](applied, runs)
         self.has_gaps = self.has_gaps or bool(log.lost)
-        if known is None and not log.entries and self._keyspace.number in self._recovered.placements.keyspaces:
-            self.lost_groups.append(group)
         # A node that has given its replica away can't tell what the group has committed since.
         intact = {
             replica.id
@@ -123,7 +121,12 @@ class SurvivingKeyspace:
         members = log.members
         if placement is not None and not placement.is_changing and self._recovered.has_all_commits:
             members = [Members(tuple([each.id for each in placement.replicas]))]  # Earlier ones have handed over.
-        self.has_all_commits &= have_all_commits(survivors[0].birth.consensus, members, intact)
+        has_all_commits = have_all_commits(survivors[0].birth.consensus, members, intact)
+        self.has_all_commits &= has_all_commits
+        # A group of Multi-Paxos has only promises until its first write.
+        has_survived = known is not None or log.entries or (has_all_commits and any(runs) and not log.lost)
+        if not has_survived and self._keyspace.number in self._recovered.placements.keyspaces:
+            self.lost_groups.append(group)
         self._tables[group], self._machines[group] = table, self._make_machine(group, table)
         self._last[group] = Entry(applied.index, applied.epoch, applied.stamp)
         if group == self._ledger:

@@ -119,6 +119,11 @@ async def test_a_standby_switches_all_keyspaces_or_none(tmp_path, monkeypatch):
         await copied(site, follower, old, "orders")
         await stop(follower)
 
+        moved = site.copier().source.in_keyspace("orders")
+        await moved.set_fence(1, True)
+        with pytest.raises(NotExecuted, match=r"keyspace orders: .* delete it in both clusters"):
+            await Switchover(site.copier(), PAUSE).run()
+        await moved.set_fence(1, False)
         fail_to_open("")
         with pytest.raises(NotExecuted, match="not made"):
             await Switchover(site.copier(), PAUSE).run()

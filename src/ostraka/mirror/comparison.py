@@ -80,9 +80,14 @@ class Comparison:
         """Returns True if this switch's own alarm is raised."""
         alarms = await self._copier.stops()
         if alarms - {self._copier.alarm}:
+            if self._copier.parent is not None:
+                raise Refused(
+                    "another switch has stopped its writes: once its clients have moved to that mirror, delete it in "
+                    "both clusters"
+                )
             raise Refused(
                 "the source already has an alarm CORRUPT or a fence, so it is damaged, or was switched to another "
-                "mirror: see `etcdctl alarm list` and `ostraka mirror status` there"
+                "mirror: see `etcdctl alarm list` and `ostraka mirror status` there, with --keyspace for a sharded one"
             )
         return bool(alarms)
 

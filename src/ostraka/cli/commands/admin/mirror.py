@@ -274,7 +274,8 @@ def _line(reply: Any) -> str:
     facts = _facts(reply)
     kind, lag = "keyspace" if reply.keyspace else "cluster", facts["lag_seconds"]
     option = f" --keyspace {reply.keyspace}" if reply.keyspace else ""
-    last_step = f"{'' if reply.keyspace else 'shut the source down, '}and run `ostraka mirror finish{option}`"
+    condition = " if it is etcd" if reply.keyspace else ""
+    last_step = f"shut the source down{condition}, and run `ostraka mirror finish{option}`"
     line = _PHASES[reply.phase].format(kind=kind, last_step=last_step, **facts)
     if reply.keyspace:
         line = f"keyspace {reply.keyspace}: {line}"

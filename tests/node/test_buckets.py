@@ -7,7 +7,7 @@ import pytest
 from ostraka.buckets.operations import Add
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change, Changed, Get
-from ostraka.buckets.ring_changes import drop, join
+from ostraka.buckets.ring_changes import drop, join, leave
 from ostraka.consensus.raft import RAFT
 from ostraka.database import commands as c
 from ostraka.errors import NotExecuted, Overloaded, Refused, TooFewReplicas
@@ -124,6 +124,38 @@ def test_the_ring_follows_the_members(cluster):
     change_members(cluster, 1, 3, 4)
     cluster.kill(2)
     assert [ask(cluster, 4, Get(1, b"%d" % key)).value for key in range(20)] == [1] * 20
+
+
+@pytest.mark.parametrize(("quorum", "leaving"), [(2, [3]), (1, [2, 3])])
+def test_a_member_that_is_lost_during_a_handover_is_dropped_although_too_few_remain(quorum, leaving):
+    """No other member can join before the handover ends, and the handover waits for the lost one."""
+    cluster = with_bucket(Cluster(), quorum)
+    for key in range(20):
+        add(cluster, 2, b"%d" % key)
+    for member in leaving:
+        cluster.until(lambda: not ring(cluster).before)
+        if member == leaving[-1]:
+            cluster.kill(1)
+            cluster.until(lambda: cluster.leader(DEFAULT_GROUP))
+        assert cluster.do(c.ChangeRing(leave(ring(cluster), member))) == c.Done()
+    assert cluster.do(c.ChangeRing(drop(ring(cluster), 1))) == c.Done()
+    cluster.until(lambda: not ring(cluster).before)
+    assert isinstance(ask(cluster, 2, Change(1, b"k", Add(1), write=2)), NotExecuted)
+    cluster.do(c.ChangeRing(join(ring(cluster), RingMember(leaving[0]))))
+    cluster.until(lambda: not ring(cluster).before)
+    assert [add(cluster, 3, b"%d" % key) for key in range(20)] == [2] * 20
+
+
+def test_a_spare_member_takes_over_if_all_owners_are_lost_during_a_handover():
+    cluster = with_bucket(Cluster(), 1)
+    cluster.do(c.ChangeRing(leave(ring(cluster), 3)))
+    cluster.until(lambda: not ring(cluster).before)
+    cluster.kill(1)
+    cluster.until(lambda: cluster.leader(DEFAULT_GROUP))
+    for lost in (2, 1):
+        assert cluster.do(c.ChangeRing(drop(ring(cluster), lost, [RingMember(2), RingMember(3)]))) == c.Done()
+    cluster.until(lambda: not ring(cluster).before)
+    assert add(cluster, 3, b"k") == 1
 
 
 def test_a_member_whose_removal_was_allowed_does_not_join_the_ring(cluster):

@@ -34,12 +34,17 @@ def exclude(ring: Ring, member: NodeId) -> Ring:
     return msgspec.structs.replace(ring, epoch=ring.epoch + 1, left=(*ring.left, member))
 
 
-def drop(ring: Ring, member: NodeId) -> Ring:
-    """Remove a member whose disk is lost. The others don't wait for its data. Raises Refused."""
+def drop(ring: Ring, member: NodeId, candidates: Sequence[RingMember] = ()) -> Ring:
+    """Remove a member whose disk is lost. The others don't wait for its data. Raises Refused.
+
+    No node can join during a handover. If it loses its last member, the earlier ones take over, or else `candidates`.
+    """
     members = tuple([each for each in ring.members if each.member != member])
-    left, lost = (tuple(sorted({*part, member})) for part in (ring.left, ring.lost))
-    before = ring.before or ring.members
-    return _checked(Ring(ring.epoch + 1, members, before, left, lost))
+    lost = tuple(sorted({*ring.lost, member}))
+    for others in (ring.before, candidates) if ring.before else ():
+        members = members or tuple([each for each in others if each.member not in lost])
+    left = tuple(sorted({*ring.left, member} - {each.member for each in members}))
+    return _checked(Ring(ring.epoch + 1, members, ring.before or ring.members, left, lost))
 
 
 def followed(

@@ -103,7 +103,7 @@ def delete(table: TrackedTable, command: DeleteBucket) -> Done | Failure:
     return not_found(command.name)
 
 
-def change_ring(table: TrackedTable, command: ChangeRing) -> Done | Failure:
+def change_ring(table: TrackedTable, command: ChangeRing, checks_size: bool = True) -> Done | Failure:
     """Replace the ring, unless another change came first."""
     stored = _ring_row(table.table)
     if stored is None:
@@ -115,7 +115,7 @@ def change_ring(table: TrackedTable, command: ChangeRing) -> Done | Failure:
     ids = [each.member for each in command.ring.members]
     if not ids or len({*ids}) < len(ids):
         return _refusal("a ring has at least one member, and each one only once")
-    if reason := size_error(known(table.table).buckets, stored.ring, command.ring):
+    if checks_size and (reason := size_error(known(table.table).buckets, stored.ring, command.ring)):
         return _refusal(reason, Code.FAILED_PRECONDITION)
     table.put(_RING, _encode(_RingRow(command.ring, stored.last_number)))
     return Done()
@@ -131,7 +131,8 @@ def change_ring_of_active_nodes(table: TrackedTable, command: ChangeRing) -> Don
                 f"node {member:x} is leaving the cluster: to keep it, run `ostraka node drain {member:x} --cancel`",
                 Code.FAILED_PRECONDITION,
             )
-    return change_ring(table, command)
+    # Only a drop shrinks the ring during a handover. That waits for the lost member, and lets no other one join.
+    return change_ring(table, command, checks_size=stored is None or not stored.ring.before)
 
 
 def size_error(buckets: tuple[Bucket, ...], before: Ring, after: Ring) -> str:

@@ -168,7 +168,8 @@ class Buckets:
         if ask.action == etcd.BucketChangeRingRequest.LEAVE and present:
             return ChangeRing(leave(ring, ask.member))
         if ask.action == etcd.BucketChangeRingRequest.DROP and present:
-            return ChangeRing(drop(ring, ask.member))
+            others = candidates(self.member.read(ListNodes()), self.member.group.meta.members.voters)
+            return ChangeRing(drop(ring, ask.member, others))
         what = "member of the cluster" if ask.action == etcd.BucketChangeRingRequest.JOIN else "member of the ring"
         raise Refused(f"{ask.member:x} is no {what}: see `ostraka bucket ring`; nothing was done")
 

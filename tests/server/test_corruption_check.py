@@ -5,6 +5,7 @@ from functools import partial
 import pytest
 from msgspec import msgpack
 
+from ostraka.consensus.multipaxos import MULTIPAXOS
 from ostraka.database import commands as c
 from ostraka.errors import Corruption
 from ostraka.model.engine import Settings
@@ -73,6 +74,21 @@ def test_no_table_is_given_up_without_a_majority_for_each_of_its_groups(groups, 
     start_checks(cluster, interval=SECOND)
     assert cluster.until(lambda: alarms(cluster)) == [alarm] and not failed(cluster)
     assert any("of the keyspace orders" in each.what for each in cluster.nodes[5].host.problems.values())
+
+
+def test_no_table_is_given_up_if_an_election_needs_all_replicas():
+    cluster = Placed(consensus=MULTIPAXOS, settings=Settings(phase2_quorum=1))
+    change_value(cluster, 5)
+    start_checks(cluster, interval=SECOND)
+    assert cluster.until(lambda: alarms(cluster) or failed(cluster)) == [5] and not failed(cluster)
+
+
+def test_no_table_is_given_up_while_another_of_its_groups_lacks_a_replica():
+    cluster = Placed(((4, 5, SPARE), HOLDERS))
+    cluster.kill(SPARE)
+    change_value(cluster, 5)
+    start_checks(cluster, interval=SECOND)
+    assert cluster.until(lambda: alarms(cluster) or failed(cluster)) == [5] and not failed(cluster)
 
 
 def with_a_copy_of_node_4(before=lambda cluster: None):

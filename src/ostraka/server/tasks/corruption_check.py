@@ -153,8 +153,16 @@ class CorruptionCheck:
         """True if the other nodes can do without this node's table, which all of its replicas share."""
         buckets = self._member.buckets.known().buckets
         return all(each.replicas > 1 for each in buckets) and all(
-            has_quorum_without(group.meta.members, group.ids.own) for group in self._host.groups.values()
+            map(self._others_can_elect, self._host.groups.values())
         )
+
+    def _others_can_elect(self, group: Group) -> bool:
+        """A replica without a link does not count, since it may never return."""
+        members, phase2 = group.meta.members, group.engine.settings.phase2_quorum
+        missing = {each for each in members.everyone() if group.ids.node_of(each) not in self._host.connected}
+        missing.add(group.ids.own)
+        could_choose = 0 < phase2 <= len(missing.intersection(members.voters))  # Then an election needs one of them.
+        return not could_choose and has_quorum_without(members, *missing)
 
     def _raise_alarm(self, comparison: ReplicaComparison, node: int, reason: str) -> None:
         """A restart must not raise a cleared alarm again. The default group knows that only of its own comparisons."""

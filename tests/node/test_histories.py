@@ -256,3 +256,14 @@ def test_a_second_process_is_a_clone_only_if_the_first_one_answers(monkeypatch):
     assert gate.objection(4, 104, replace(first, life=3, age=0)) is Objection.PROBING
     site.wait(3)
     assert not gate.objection(4, 104, replace(first, life=3, age=3 * SECOND)) and not site.problems(1)
+
+
+def test_a_clone_with_changes_of_its_own_is_stopped_and_suspends_nothing():
+    """A clone of the only member leads itself. As a mere stranger, it would go on serving the default keyspace."""
+    site = Site()
+    gate, first = site.networks[4].gate, site.networks[1].gate.greeting()
+    clone = replace(first, life=2, age=0, is_at_url=False, lineage=replace(first.lineage, hash=1))
+    for objection in (Objection.PROBING, Objection.CLONE):
+        assert gate.objection(1, site.nodes[1].host.identity.disk, clone) is objection
+        site.wait(1)
+    assert not site.nodes[4].host.suspension

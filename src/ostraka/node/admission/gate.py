@@ -55,6 +55,8 @@ class PeerGate:
         if self._host.stopped:
             return Objection.NONE
         try:
+            if disk == self._disk_of(peer):  # A clone must stop, even if it has begun a history of its own.
+                return self._clones.objection(peer, greeting) or self._compare(peer, disk, greeting)
             return self._compare(peer, disk, greeting) or self._clones.objection(peer, greeting)
         except StorageError as failure:
             self._host.fail(failure)

@@ -401,6 +401,8 @@ class Endpoint:
         if self.gate is None or other.gate is None:
             return True
         sides = (self, self.gate, other, other.gate), (other, other.gate, self, self.gate)
+        if not other.calls(self):  # As with TCP, the called process checks first.
+            sides = sides[1], sides[0]
         with self._computer.without_crash(), other._computer.without_crash():
             for own, gate, peer, peer_gate in sides:
                 if objection := gate.objection(peer.id, peer.disk, peer_gate.greeting()):

@@ -119,11 +119,6 @@ async def test_a_standby_switches_all_keyspaces_or_none(tmp_path, monkeypatch):
         await copied(site, follower, old, "orders")
         await stop(follower)
 
-        moved = site.copier().source.in_keyspace("orders")
-        await moved.set_fence(1, True)
-        with pytest.raises(NotExecuted, match=r"keyspace orders: .* delete it in both clusters"):
-            await Switchover(site.copier(), PAUSE).run()
-        await moved.set_fence(1, False)
         fail_to_open("")
         with pytest.raises(NotExecuted, match="not made"):
             await Switchover(site.copier(), PAUSE).run()
@@ -138,3 +133,22 @@ async def test_a_standby_switches_all_keyspaces_or_none(tmp_path, monkeypatch):
         address.redirect(site.mirror.endpoints[0])
         await client(site, site.mirror.endpoints, "orders", "ann").put("z", "3", lease=7)
         assert [(await anext(watch)).value for _ in range(3)] == [b"1", b"2", b"3"]
+
+
+async def test_a_standby_is_switched_after_a_keyspace_has_moved_within_its_source(tmp_path):
+    async with Site(tmp_path, SERVE) as site:
+        await site.equal(follower := site.follow())
+        assert await run(site.source, "keyspace create old --sharded --groups 1") == 0
+        old = client(site, site.source.endpoints, "old")
+        await old.put("k", "v")
+        await copied(site, follower, old, "old")
+        await stop(follower)
+        source = site.copier().source
+        move = Copier(source.in_keyspace("old"), Target(source.calls).in_keyspace("new"), site.lines.append)
+        await Switchover(move, PAUSE).run()
+        with pytest.raises(NotExecuted, match=r"keyspace old: .* delete it in both clusters"):
+            await Switchover(site.copier(), PAUSE).run()
+        for cluster in (site.source, site.mirror):
+            assert await run(cluster, "keyspace delete old --yes") == 0
+        await Switchover(site.copier(), PAUSE).run()
+        assert (await client(site, site.mirror.endpoints, "new").get("k")).value == b"v"

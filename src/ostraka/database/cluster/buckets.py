@@ -131,7 +131,7 @@ def change_ring_of_active_nodes(table: TrackedTable, command: ChangeRing) -> Don
                 f"node {member:x} is leaving the cluster: to keep it, run `ostraka node drain {member:x} --cancel`",
                 Code.FAILED_PRECONDITION,
             )
-    # Only a drop shrinks the ring during a handover. That waits for the lost member, and lets no other one join.
+    # A handover waits for a lost member, and lets no other one join. So a drop must be possible at any size.
     return change_ring(table, command, checks_size=stored is None or not stored.ring.before)
 
 

@@ -103,6 +103,7 @@ NAMES: Final[dict[str, dict[str, str]]] = {
         "Claim": "PriorityClaim", "HardState.refilling": "recovering_log", "Refilling": "AnnounceLogRecovery",
     },
     "ostraka.errors": {"Refilling": "RecoveringLog"},
+    "ostraka.recipes.saga": {name: f"ostraka.recipes.saga_records.{name}" for name in ("RUNNING", "UNDOING")},
     "ostraka.model.effects": {
         "Refilled": "LogRecovered", "Stranded.refilling": "recovering", "Why.REFILLING": "RECOVERING_LOG",
     },

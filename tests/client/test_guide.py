@@ -13,7 +13,7 @@ import pytest
 
 from ostraka.cli.__main__ import main
 from tests.conftest import CONSENSUS
-from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, read, released_path
+from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, read
 
 PAGES = (
     "README.md",
@@ -33,7 +33,7 @@ def examples():
     found = {}
     for version in ("present", *reversed(RELEASES if HAS_HISTORY else ())):
         for path in (*PAGES, "examples/bank.py"):
-            text = (ROOT / path).read_text() if version == "present" else read(version, released_path(path))
+            text = (ROOT / path).read_text() if version == "present" else read(version, path)
             for number, program in enumerate(BLOCK.findall(text) if path in PAGES else [text], 1):
                 if program and "ostraka.Node" not in program:  # tests/embed/example_runs.py runs that one.
                     found.setdefault(program, f"{version}-{path}-{number}")

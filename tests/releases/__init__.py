@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-RELEASES = ("5ef2a39", "76601742", "77ad1288")
+RELEASES = ("5ef2a39", "76601742", "77ad1288", "8eb561a8")
 BLOCK = re.compile(r"```python\n(.*?)```", re.DOTALL)
 
 
@@ -44,13 +44,14 @@ HAS_HISTORY = _expects_history()
 needs_history = pytest.mark.skipif(not HAS_HISTORY, reason="an archive or a shallow clone lacks the earlier releases")
 
 
-def released_path(path):
-    """The path of a page in the releases, whose manual has no folders."""
-    return re.sub(r"^docs/\w+/", "docs/", path)
+def released_path(release, path):
+    """The path of a present page in a release. The manual of the early releases has no folders."""
+    return path if release in since("8eb561a8") else re.sub(r"^docs/\w+/", "docs/", path)
 
 
 def read(release, path):
-    """The text of a file in a release; empty if the release does not have it."""
+    """The text of a file in a release; empty if the release does not have it. `path`: its present one."""
+    path = released_path(release, path)
     return git("show", f"{release}:{path}").decode() if git("ls-tree", release, path) else ""
 
 

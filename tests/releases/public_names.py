@@ -3,66 +3,68 @@
     PYTHONPATH=CHECKOUT/src python tests/releases/public_names.py > tests/releases/COMMIT.txt
 
 Each line has a module, a name in it, and the parameters if it can be called. `*` comes before those that can only be
-given by keyword. docs/use/api.md says which modules are public.
+given by keyword. Only what this file names is public, so a new module is internal. The lists of earlier releases have
+more names, and stay as they are.
 """
 
 import ast
 import functools
-import importlib
 import inspect
-import pkgutil
-import re
 import textwrap
 from enum import EnumType
+from importlib import import_module
 from typing import TypeVar
 
-import ostraka
+EXPORTING_MODULES = ("ostraka", "ostraka.client", "ostraka.recipes", "ostraka.embed")
+"""Modules whose `__all__` is public."""
 
-PUBLIC_MODULES = re.compile(
-    r"""ostraka( | \.errors | \.(checkers|client|embed|model|recipes|testing)(\..+)?
-    | \.consensus\.(callers|pending_requests|raft|raft\.messages|multipaxos|pbft)
-    | \.simulation\.(plugin|misfortunes|own|small_world|explore|world)
-    | \.simulation\.(faults\.faults|workloads\.own_machine|workloads\.programs|tools\.small_world|tools\.explore)
-    | \.simulation\.cluster\.world )""",
-    re.VERBOSE,
-)
-INNER_MODULES = re.compile(
-    r"""ostraka\.(
-      checkers\.(documents|general_search|html_report|linearization|model_search|orders|picture|witness|written_once)
-    | client\.(backup|bft.*|calls|channel|credentials|diagnosis|endpoints|login|outcomes|threads|tls)
-    | client\.(gateway|hearing|recipes|witnesses) | embed\.(calls|definition|objects) | model\.machine
-    | checkers\.(formats\.documents|search\.(?!cycles).*) | embed\.(order|signals|state)
-    | client\.(collections\.(indexes|keys|row_types)|connections.*|environment|topology|typed_json)
-    | model\.(decimal_text|placement|renamed_fields|shapes|tagged) | recipes\.(clients|queue_.*|saga_.*)
-    | testing\.(program|server) )""",
-    re.VERBOSE,
-)
-"""Parts of the public packages that no example uses, and whose objects no public function returns."""
+WHOLE_MODULES = """
+    errors client.buckets client.blocking_buckets embed.blocking
+    checkers.buckets checkers.domain checkers.formats.edn checkers.formats.values checkers.history checkers.isolation
+    checkers.linearizability checkers.lists checkers.models checkers.registers checkers.search.cycles checkers.sessions
+    checkers.staleness checkers.watch
+    consensus.multipaxos consensus.pbft consensus.pending_requests consensus.raft consensus.raft.messages
+    model.effects model.engine model.events model.ids model.requests
+    simulation.cluster.world simulation.faults.faults simulation.plugin simulation.tools.explore
+    simulation.tools.small_world simulation.workloads.own_machine simulation.workloads.programs
+    testing.cluster testing.plugin
+"""
+"""Modules in `ostraka` whose own names are public, unless they begin with an underscore."""
 
 INNER_NAMES = {"MachineOperation", "Order", "Outcome", "Registers", "State", "WITNESS_STEPS"}
-"""The same for single names in the checkers and the simulator: the working data of their searches."""
+"""The exceptions in these modules: the working data of the searches of checkers and simulator."""
 
-INNER_CLIENT_NAMES = {
-    *("CommitSessions", "MAX_HOT_KEYS", "MAX_RESERVING", "Ownership", "ReservationSlots", "SLOT_TIMEOUT"),
-    *("FAILED_PAGE", "FAILURE_ROOM", "MAX_FAILURE_BYTES", "READ_ROWS", "RESTART_PAUSE"),
-    *("await_user", "backoff", "error_text", "seconds_until", "through_outages", "time_after"),
+SINGLE_NAMES = {
+    "ostraka.client.collections.asynchronous": ["AsyncRowWatch"],
+    "ostraka.client.kv": ["AsyncScan"],
+    "ostraka.client.locks": ["AsyncObservation"],
+    "ostraka.client.operations": ["BoundTxn"],
+    "ostraka.harness.cluster": ["MemberProcess"],
+    "ostraka.model.engine": ["Dice"],
+    "ostraka.testing.engine_contract": ["pytest_generate_tests"],
 }
-"""The same for the client and the recipes."""
+"""Further names that the manual mentions."""
 
 
-def defined_names(module):
+def own_names(module):
     """The names that a module exports or defines, without those that it only imports."""
     names = list(getattr(module, "__all__", ()))
     for node in ast.parse(inspect.getsource(module)).body:
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
             names.append(node.name)
-        elif isinstance(node, ast.Assign):
-            names += [target.id for target in node.targets if isinstance(target, ast.Name)]
-        elif isinstance(node, ast.AnnAssign):
-            names.append(node.target.id)
-    is_tool = module.__name__.startswith(("ostraka.checkers.", "ostraka.simulation."))
-    inner = INNER_NAMES if is_tool else INNER_CLIENT_NAMES
-    return sorted({name for name in names if not name.startswith("_")} - inner)
+        elif isinstance(node, ast.Assign | ast.AnnAssign):
+            found = [each for each in ast.walk(node) if isinstance(each, ast.Name)]
+            names += [each.id for each in found if isinstance(each.ctx, ast.Store) and hasattr(module, each.id)]
+    return sorted({name for name in names if not name.startswith("_")} - INNER_NAMES)
+
+
+def public_names():
+    """Each public module, with its public names."""
+    exported = {name: sorted(import_module(name).__all__) for name in EXPORTING_MODULES}
+    found = exported | {
+        f"ostraka.{name}": own_names(import_module(f"ostraka.{name}")) for name in WHOLE_MODULES.split()
+    }
+    return found | {module: [*found.get(module, ()), *names] for module, names in SINGLE_NAMES.items()}
 
 
 @functools.cache
@@ -108,19 +110,16 @@ def line(module, name, value):
 
 
 def lines():
-    every = ["ostraka", *[each.name for each in pkgutil.walk_packages(ostraka.__path__, "ostraka.")]]
-    public = [name for name in every if PUBLIC_MODULES.fullmatch(name) and not INNER_MODULES.fullmatch(name)]
-    for module in map(importlib.import_module, public):
-        if hasattr(module, "FORMER_MEMBERS"):  # It has only aliases, which the list of an earlier release covers.
-            continue
-        for name in defined_names(module):
-            value = getattr(module, name)
+    listed = set()  # The members of a class are listed only under its first name.
+    for module, names in public_names().items():
+        for name in names:
+            value = getattr(import_module(module), name)
             if not isinstance(value, TypeVar):
-                yield line(module.__name__, name, value)
-            # The members of an exported class are listed only once.
-            if inspect.isclass(value) and value.__module__ not in set(public) - {module.__name__}:
+                yield line(module, name, value)
+            if inspect.isclass(value) and value not in listed:
+                listed.add(value)
                 for member in sorted(members(value)):
-                    yield line(module.__name__, f"{name}.{member}", getattr(value, member, None))
+                    yield line(module, f"{name}.{member}", getattr(value, member, None))
 
 
 if __name__ == "__main__":

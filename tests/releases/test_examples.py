@@ -19,7 +19,7 @@ from tests.client.test_guide import PAGES
 from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, check_out, git, needs_history, read, released_path, since
 
 pytestmark = [pytest.mark.process, needs_history]
-PAGES_HERE = ("docs/buckets.md", "docs/embedding.md", "docs/testing.md")
+PAGES_HERE = ("docs/use/buckets.md", "docs/use/embedding.md", "docs/use/testing.md")
 EXIT_CODES = {"sequencer": 0, "tickets": 0, "forgetful": 1}
 
 
@@ -39,13 +39,13 @@ def python(directory, *arguments):
 @pytest.mark.parametrize("release", RELEASES)
 def test_no_page_with_a_program_is_forgotten(release):
     pages = git("grep", "-l", "```python", release, "--", "*.md").decode().replace(f"{release}:", "").split()
-    assert pages and set(pages) <= {*map(released_path, PAGES), *PAGES_HERE}
+    assert pages and set(pages) <= {released_path(release, page) for page in (*PAGES, *PAGES_HERE)}
 
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_tests_among_the_examples_and_in_the_manual_pass(release, tmp_path):
     examples = check_out(release, tmp_path, "examples") / "examples"
-    for number, block in enumerate(BLOCK.findall(read(release, "docs/testing.md"))):
+    for number, block in enumerate(BLOCK.findall(read(release, "docs/use/testing.md"))):
         (examples / f"test_manual_{number}.py").write_text(block)
     done = python(tmp_path, "-m", "pytest", "-o", "pythonpath=examples", "--ostraka-seeds", "2", "--basetemp", "runs")
     assert done.returncode == 0, done.stdout + done.stderr
@@ -63,7 +63,7 @@ def test_the_command_of_an_example_runs(release, example, exit_code, tmp_path):
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_program_that_explores_a_small_world_runs(release, tmp_path):
-    [program] = re.findall(r"^    from ostraka.*?explore\(.*?\n", read(release, "docs/exploring.md"), re.M | re.S)
+    [program] = re.findall(r"^    from ostraka.*?explore\(.*?\n", read(release, "docs/use/exploring.md"), re.M | re.S)
     done = python(tmp_path, "-c", textwrap.dedent(program).replace("1_000_000", "1_000"))
     assert done.returncode == 0 and "states" in done.stdout, done.stdout + done.stderr
 
@@ -81,7 +81,7 @@ def test_the_programs_with_buckets_run(release, tmp_path, capsys):
         [endpoint] = cluster.endpoints
         for name, kind in (("cart", "set"), ("hits", "counter"), ("titles", "register"), ("users", "map")):
             assert main(["bucket", "create", name, "--type", kind, "--endpoints", endpoint]) == 0
-        example, session = BLOCK.findall(read(release, "docs/buckets.md"))
+        example, session = BLOCK.findall(read(release, "docs/use/buckets.md"))
         names = {}
         exec(example.replace("127.0.0.1:2379", endpoint), names)
         assert capsys.readouterr().out.endswith("{b'tags': frozenset({b'new'}), b'visits': 1}\n")

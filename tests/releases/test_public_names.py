@@ -10,10 +10,11 @@ import pytest
 
 from ostraka.consensus.callers import FORMER_MEMBERS, Callers
 from ostraka.consensus.pending_requests import PendingRequests
-from tests.releases import RELEASES
-from tests.releases.public_names import members, parameters
+from tests.releases import RELEASES, ROOT
+from tests.releases.public_names import members, parameters, public_names
 
 LINE = re.compile(r"(\S+) ([\w.]+)(?:\((.*)\))?")
+IMPORT = re.compile(r"^ *from (ostraka\S*) import (\w.*)", re.MULTILINE)
 COMPARED_POSITIONS = 15  # The releases disagree about the later positions of `Settings`.
 
 
@@ -73,6 +74,15 @@ def test_the_public_names_of_a_release_work(release):
     lines = Path(__file__).with_name(f"{release}.txt").read_text().splitlines()
     assert len(lines) > 1000
     assert not (broken := list(objections(lines))), "\n".join(broken)
+
+
+def test_the_manual_and_the_examples_import_only_public_names():
+    public = public_names()
+    files = [ROOT / "README.md", *ROOT.glob("docs/*/*.md"), *ROOT.glob("examples/**/*.py")]
+    found = {each for file in files for each in IMPORT.findall(file.read_text())}
+    imported = {(module, name.split()[0]) for module, names in found for name in names.split(",")}
+    assert len(imported) > 50
+    assert not {(at, name) for at, name in imported if name not in public.get(at, ()) and f"{at}.{name}" not in public}
 
 
 @pytest.mark.parametrize(

@@ -236,10 +236,12 @@ def test_wrong_keys_are_refused(tmp_path):
         read_keys(keyed(tmp_path, public="others"))
 
 
-def test_a_new_member_trusts_an_answer_signed_by_f_plus_1_members(tmp_path, monkeypatch):
-    """One of the four others lies about the initial members, and is asked first."""
+@pytest.mark.parametrize("is_added", [True, False])
+def test_a_new_member_trusts_an_answer_signed_by_f_plus_1_members(tmp_path, monkeypatch, is_added):
+    """One of the others lies about the initial members, and is asked first. A replacement has only three others."""
     config = msgspec.structs.replace(keyed(tmp_path), existing=True)
-    add_key(tmp_path / "keys", "n5")
+    if is_added:
+        add_key(tmp_path / "keys", "n5")
     keys = read_cluster_keys(tmp_path / "keys" / "cluster.pub")
     first = tuple((number, keys[f"n{number}"]) for number in range(1, 5))
     listed = tuple(RosterMember(number, f"n{number}", (f"http://127.0.0.1:{number}",)) for number in range(2, 5))

@@ -14,6 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from ostraka.api.monitoring import MAX_FSYNC_DURATION, Finding, NodeStatus
+from ostraka.model.faults import faulty
 
 KINDS: Final = {
     "leader": "members have no leader",
@@ -123,7 +124,7 @@ def _lacks_leader(node: NodeStatus) -> bool:
 
 def _why_writes_wait(voters: int, left: Sequence[NodeStatus]) -> str:
     faults = max([each.health.tolerated_faults for each in left if each.health], default=0)
-    faults = min(faults, (voters - 1) // 3)  # A faulty member may report any number.
+    faults = min(faults, faulty(voters))  # A faulty member may report any number.
     quorum, is_led = (voters + faults) // 2 + 1, not all(map(_lacks_leader, left))
     if not voters or (is_led and not faults):  # Only with PBFT, a leader stays without a quorum.
         return ""

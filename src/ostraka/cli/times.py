@@ -15,6 +15,7 @@ from ostraka.cli.connection import open_client
 from ostraka.cli.request import call_when_ready, integer
 from ostraka.errors import NotExecuted, OstrakaError, Refused
 from ostraka.model.durations import parse_duration
+from ostraka.model.faults import faulty
 from ostraka.model.ids import SECOND
 from ostraka.transport.keys import read_cluster_keys
 
@@ -84,14 +85,14 @@ def _record(options: argparse.Namespace, endpoints: Sequence[str] = ()) -> Any:
 
 def _median_record(options: argparse.Namespace) -> Any:
     """With PBFT, each member has its own records. The median of 2f + 1 lies between those of correct members."""
-    faulty = max(len(read_cluster_keys(Path(options.cluster_keys))) - 1, 0) // 3
+    tolerated = faulty(len(read_cluster_keys(Path(options.cluster_keys))))
     records, failures = [], []
     for endpoint in dict.fromkeys(options.endpoints):
         try:
             records.append(_record(options, [endpoint]))
         except OstrakaError as error:
             failures.append(str(error))
-        if len(records) > 2 * faulty:
-            return sorted(records, key=lambda each: each.revision)[faulty]
-    advice = f"{2 * faulty + 1} members must look up a time: give the endpoints of all, or --rev"
+        if len(records) > 2 * tolerated:
+            return sorted(records, key=lambda each: each.revision)[tolerated]
+    advice = f"{2 * tolerated + 1} members must look up a time: give the endpoints of all, or --rev"
     raise NotExecuted("; ".join([*failures, advice]))

@@ -13,6 +13,7 @@ from collections.abc import Set as AbstractSet
 from operator import itemgetter
 from typing import Final
 
+from ostraka.model.faults import faulty as faulty
 from ostraka.model.ids import NodeId
 from ostraka.model.requests import Members
 
@@ -74,11 +75,6 @@ def reached(quorum: Quorum, values: Mapping[NodeId, int]) -> int:
         if quorum(ids):
             return value
     return 0
-
-
-def faulty(count: int) -> int:
-    """The maximum number f of faulty members among `count` voters: n ≥ 3f + 1. (Castro and Liskov, OSDI '99, §3)"""
-    return (count - 1) // 3 if count else 0
 
 
 def byzantine(voters: Iterable[NodeId]) -> Quorum:

@@ -28,6 +28,7 @@ from ostraka.consensus.pbft.certificates import Kind, digest_of, statement
 from ostraka.consensus.pbft.membership import VIEWS_PER_CONFIGURATION
 from ostraka.consensus.pbft.messages import Certified
 from ostraka.errors import NotExecuted
+from ostraka.model.faults import faulty
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.signing import domain, members_to_sign
 from ostraka.transport.http2.client import Outcome
@@ -51,7 +52,7 @@ class Voters(NamedTuple):
 
     @property
     def faulty(self) -> int:
-        return (len(self.keys) - 1) // 3
+        return faulty(len(self.keys))
 
     def signer_of(self, data: bytes, signature: bytes, likely: bytes | None = None) -> bytes | None:
         """The key that has signed these bytes, if any."""

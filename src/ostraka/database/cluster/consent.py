@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 
 from ostraka.database.digest import TrackedTable
+from ostraka.model.faults import faulty
 from ostraka.model.ids import SECOND, ClusterTime, Duration, NodeId
 from ostraka.model.requests import Members
 
@@ -45,7 +46,7 @@ class Consent:
             self._table.put(_MEMBERS_KEY, _encode(self.members))
 
     def max_faulty(self) -> int:
-        return max(0, len(self.members.voters) - 1) // 3
+        return faulty(len(self.members.voters))
 
     def is_enough(self, members: Iterable[NodeId]) -> bool:
         """True if f + 1 of these members are voters."""

@@ -37,6 +37,7 @@ from ostraka.database.commands import (
     UpdateMember,
 )
 from ostraka.database.digest import TrackedTable
+from ostraka.model.faults import faulty
 from ostraka.model.machine import Table
 from ostraka.model.requests import Members as Configuration
 
@@ -96,9 +97,7 @@ def known_members(table: Table) -> KnownMembers:
 
 def max_faulty(table: Table) -> int:
     """The number of faulty members that PBFT tolerates: f of 3f + 1."""
-    return (
-        max(0, sum(address.status is MembershipStatus.MEMBER for _, address in known_members(table).addresses) - 1) // 3
-    )
+    return faulty(sum(address.status is MembershipStatus.MEMBER for _, address in known_members(table).addresses))
 
 
 def former_members(table: Table) -> frozenset[int]:

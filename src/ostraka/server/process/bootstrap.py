@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from ostraka.consensus.quorum import faulty
 from ostraka.database.commands import Node
 from ostraka.errors import ConfigurationError, Corruption, Removed, Unavailable, WrongIdentity
+from ostraka.model.faults import faulty
 from ostraka.model.ids import DEFAULT_GROUP, Dice, NodeId
 from ostraka.model.signing import domain
 from ostraka.server.connections.sockets import ALL_ADDRESSES
@@ -95,7 +95,7 @@ class Inquiry:
         self.failures: Final[dict[str, str]] = {}  # The reason why the last request to each URL has failed.
         self._hello: Final = hello
         self._credentials: Final = credentials
-        self._keys: Final = _keys_of_others(config)
+        self._keys: Final = _cluster_keys(config)
         self._signed: Final[dict[JoinInfo, set[str]]] = {}  # Each answer, with the members that signed it.
 
     async def ask(self) -> JoinInfo | None:
@@ -138,13 +138,13 @@ def load_client_credentials(config: ServerConfig) -> Credentials | None:
     return load_credentials(config, config.client_tls, (*listened, *config.advertise_client_urls))
 
 
-def _keys_of_others(config: ServerConfig) -> Mapping[str, bytes]:
-    """The other members' public keys by name; empty if nothing is signed."""
+def _cluster_keys(config: ServerConfig) -> Mapping[str, bytes]:
+    """The public keys by name, with this member's own, which counts for f; empty if nothing is signed."""
     if config.cluster_keys is None:
         return {}
     from ostraka.transport.keys import read_cluster_keys
 
-    return {name: key for name, key in read_cluster_keys(config.cluster_keys).items() if name != config.name}
+    return read_cluster_keys(config.cluster_keys)
 
 
 def _signers(cluster: int, roster: wire.Roster, keys: Mapping[str, bytes]) -> list[str]:

@@ -10,6 +10,7 @@ import msgspec
 
 from ostraka.consensus.raft import RAFT
 from ostraka.model.engine import Consensus, Settings
+from ostraka.model.faults import faulty
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Instant, NodeId, roll
 from ostraka.node.group import Group
 from ostraka.node.host import Host
@@ -127,7 +128,7 @@ class World(Simulation):
         is_placed = self.scenario.data_nodes or getattr(self.workload, "places_replicas", False)
         if self.consensus.signs:  # A damaged member counts among the f faulty ones.
             has_traitors = min_nodes([type(each) for each in self.faults], self.consensus) > 1
-            copies = 0 if has_traitors or nodes < 4 else 2 * ((nodes - 1) // 3) + 1
+            copies = 0 if has_traitors or nodes < 4 else 2 * faulty(nodes) + 1
         copies = copies if self.consensus.can_recover_log and not changes else 0
         return DamageLimits(min(copies, 3) if is_placed else copies, copies)  # A placed group has three replicas.
 

@@ -19,6 +19,7 @@ from typing import Any, ClassVar, Final
 import google_crc32c
 import msgspec
 
+from ostraka.model.faults import faulty
 from ostraka.model.ids import MILLISECOND, Dice, NodeId, roll
 from ostraka.simulation.cluster.member import Image
 from ostraka.simulation.cluster.network import Link
@@ -39,7 +40,7 @@ def traitors_of(world: Simulation) -> list[NodeId]:
     Their number is the maximum that PBFT tolerates, and at least 1.
     """
     if not world.traitors:
-        count = max(1, (len(world.nodes) - 1) // 3)
+        count = max(1, faulty(len(world.nodes)))
         dice = world.dice("traitors")
         for _ in range(count):
             world.make_traitor(world.nodes[roll(dice, len(world.nodes))])

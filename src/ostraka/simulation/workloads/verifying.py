@@ -28,6 +28,7 @@ from ostraka.database.access.users import stored_key
 from ostraka.database.commands import Command, Permission
 from ostraka.database.etcd_enums import PermissionKind
 from ostraka.errors import NotExecuted, OstrakaError
+from ostraka.model.faults import faulty
 from ostraka.model.ids import Dice, NodeId, roll
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request, unpack
@@ -115,7 +116,7 @@ class Verifying(Programs):
         toggle = pick(self.dice, (commands.UserGrantRole, commands.UserRevokeRole))(pick(self.dice, USERS), GUEST)
         changes = self._plan[:-1] or self._plan or [toggle]  # Users are enabled when all other steps are done.
         self.judge.agreed.update(changes)
-        await asyncio.gather(*[self._sign(voter, changes) for voter in voters[: (len(voters) - 1) // 3 + 1]])
+        await asyncio.gather(*[self._sign(voter, changes) for voter in voters[: faulty(len(voters)) + 1]])
         if self.judge.is_enabled and len(voters) > 3 and not self.world.faults_ended:
             self.world.members[self._intruder()].post(partial(self._intrude, self._intruder()))
             alone = [commands.AuthDisable(), commands.UserGrantRole(USERS[0], ROOT), commands.Put(b"a", b"forged")]

@@ -10,6 +10,7 @@ from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE, Subcommand
 from ostraka.errors import ConfigurationError
+from ostraka.model.faults import faulty
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, add_key, make_keys, new_key
 
 
@@ -39,12 +40,11 @@ def init(arguments: Sequence[str]) -> int:
     parser.add_argument("names", nargs="+", metavar="NAME", help="names of the members, as in --initial-cluster")
     options = parser.parse_args(arguments)
     make_keys(options.directory, options.names)
-    members, faulty = len(options.names), (len(options.names) - 1) // 3
+    members, tolerated = len(options.names), faulty(len(options.names))
     public = options.directory / CLUSTER_KEYS_FILE
     print(f"Give each member its own NAME.key and {public}. NAME.key is private: keep no other copy of it.")
-    print(
-        f"The cluster tolerates {faulty} faulty of {members} members{'' if faulty else '; for 1, it needs 4 members'}."
-    )
+    advice = "" if tolerated else "; for 1, it needs 4 members"
+    print(f"The cluster tolerates {tolerated} faulty of {members} members{advice}.")
     return DONE
 
 

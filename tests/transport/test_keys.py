@@ -80,7 +80,10 @@ def test_the_cache_of_signatures_is_bounded(made, monkeypatch):
 def test_a_private_key_that_other_users_can_read_is_refused(made):
     path = made / "n1.key"
     assert path.stat().st_mode & 0o777 == 0o600
-    path.chmod(0o640)
+    for mode in (0o400, 0o440, 0o640):
+        path.chmod(mode)
+        read_node_key(path)
+    path.chmod(0o444)
     with pytest.raises(ConfigurationError, match="chmod 600"):
         read_node_key(path)
 

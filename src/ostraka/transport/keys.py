@@ -176,9 +176,9 @@ def read_node_key(path: Path, option: str = "--node-key") -> NodeKey:
         ) from error
     if not isinstance(private, Ed25519PrivateKey):
         raise ConfigurationError(f"{option}: {path} must contain an Ed25519 key; {_MADE_BY}")
-    if mode & 0o077 and os.name == "posix":
+    if mode & 0o027 and os.name == "posix":  # Kubernetes and systemd let the file's group read a secret.
         raise ConfigurationError(
-            f"{option}: other users of this machine can read {path}, and could send messages in its owner's name: "
+            f"{option}: other users of this machine can read or change {path}, and could sign in its owner's name: "
             f"run chmod 600 {path}, or make new keys if someone may have read it"
         )
     return NodeKey(private)

@@ -227,6 +227,20 @@ def test_a_member_cannot_change_its_signing_key(tmp_path):
         load_or_create_identity(config, disk, Random(2), None, {**keys, config.member_id: bytes(32)})
 
 
+@pytest.mark.parametrize("kept", [("n1", "n2", "n3"), ("n2", "n3", "n4"), ()])
+def test_a_member_restarts_with_its_old_flags_after_the_file_of_keys_has_changed(tmp_path, kept):
+    config = keyed(tmp_path)
+    disk = MemoryDisk()
+    identity, birth = load_or_create_identity(config, disk, Random(1), None, read_keys(config)[1])
+    write_identity(disk, identity)
+    (tmp_path / "identity").write_text("")
+    keys = read_cluster_keys(config.cluster_keys)
+    config.cluster_keys.write_text("".join(f"{name} {keys[name].hex()}\n" for name in kept))
+    assert load_or_create_identity(config, disk, Random(2), None, read_keys(config)[1]) == (identity, birth)
+    with pytest.raises(WrongIdentity, match="keeps its key for life"):
+        load_or_create_identity(config, disk, Random(2), None, read_keys(keyed(tmp_path, "n2"))[1])
+
+
 def test_wrong_keys_are_refused(tmp_path):
     with pytest.raises(ConfigurationError, match=r"n2\.key is n2's, and this member is n1"):
         read_keys(keyed(tmp_path, "n2"))

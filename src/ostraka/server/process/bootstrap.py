@@ -156,12 +156,18 @@ def _signers(cluster: int, roster: wire.Roster, keys: Mapping[str, bytes]) -> li
 
 
 def read_keys(config: ServerConfig) -> tuple[NodeKey | None, Mapping[NodeId, bytes]]:
-    """This member's private key, and all public keys; nothing if nothing is signed. Raises ConfigurationError."""
+    """This member's private key, and the public keys; nothing if nothing is signed. Raises ConfigurationError.
+
+    A member with data knows the others from its log. It ignores the file of public keys, which may have changed.
+    """
     if config.node_key is None or config.cluster_keys is None:
         return None, {}
     from ostraka.transport.keys import read_cluster_keys, read_node_key  # Only signatures need that library.
 
-    mine, keys = read_node_key(config.node_key), read_cluster_keys(config.cluster_keys)
+    mine = read_node_key(config.node_key)
+    if not is_new(config):
+        return mine, {config.member_id: mine.public}
+    keys = read_cluster_keys(config.cluster_keys)
     if unknown := [name for name in config.initial_cluster if name not in keys]:
         raise ConfigurationError(
             f"--cluster-keys: {config.cluster_keys} has no key for {', '.join(unknown)} (but for {', '.join(keys)}): "

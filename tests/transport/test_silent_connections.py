@@ -15,7 +15,7 @@ from tests import virtual_time
 from tests.client.proxy import Proxy
 from tests.client.scripted import Server, put_done
 from tests.timeouts import NEVER_REACHED
-from tests.transport.test_tcp import RecordingReceiver, hello, listening
+from tests.transport.pairs import RecordingReceiver, hello, listening
 
 from ostraka.client import AsyncClient
 from ostraka.errors import OutcomeUnknown

@@ -15,7 +15,7 @@ import pytest
 import uvloop
 from msgspec.structs import replace
 from tests.certificates import Authority
-from tests.transport.test_tcp import TIMEOUT, RecordingReceiver, hello, listening
+from tests.transport.pairs import TIMEOUT, RecordingReceiver, hello, listening
 
 from ostraka.server.connections.sockets import bind
 from ostraka.transport.join_query import ask_roster

@@ -313,8 +313,13 @@ class TcpNetwork:
 
     async def _open_connection(self, member: NodeId, channel: Channel, url: str) -> _Connection:
         self._check_scheme(url)
+        connection = _Connection(self, channel, expected=member)
         async with asyncio.timeout(PEER_TIMEOUT):
-            _, connection = await dial(url, self.credentials, partial(_Connection, self, channel, expected=member))
+            try:
+                await dial(url, self.credentials, lambda: connection)
+            except asyncio.CancelledError:
+                connection.abandon()
+                raise
         return connection
 
     def _upgraded(self, url: str) -> str:
@@ -519,6 +524,17 @@ class _Connection(asyncio.Protocol):
         if self._transport is not None and not self._transport.is_closing():  # asyncio's TLS can't be closed twice.
             self._transport.close()
 
+    def abandon(self) -> None:
+        """End a connection whose transport may be closed without notice.
+
+        uvloop closes that of a cancelled dial so, even after `connection_made`: it never calls `connection_lost`,
+        `is_closing` stays false, and each write raises RuntimeError.
+        """
+        transport, self._transport, self.is_closed_here = self._transport, None, True
+        if transport is not None:
+            transport.abort()
+        self.connection_lost(None)
+
     def _abort_as_silent(self) -> None:
         """End the connection as if the network had reset it. `close` would wait for the unsent bytes."""
         self.network.log_problem(self.name, "a connection is silent although the member answers, so it is opened again")
@@ -548,9 +564,18 @@ class _Connection(asyncio.Protocol):
         if self._queued_bytes < SMALL_PIECE_BYTES * len(queue):
             queue = [b"".join(queue)]
         self._queued_bytes = 0
-        if self._transport is not None and not self._transport.is_closing():
-            self.network.traffic[self.peer].sent_bytes += sum(map(len, queue))
-            self._transport.writelines(queue)  # uvloop passes them to the kernel without joining them first.
+        self.network.traffic[self.peer].sent_bytes += sum(map(len, queue))
+        self._write_pieces(queue)
+
+    def _write_pieces(self, pieces: list[bytes]) -> None:
+        """Write to the transport. A failure ends this connection, and never the node."""
+        if self._transport is None or self._transport.is_closing():
+            return
+        try:
+            self._transport.writelines(pieces)  # uvloop passes them to the kernel without joining them first.
+        except (RuntimeError, OSError) as error:
+            self.network.log_problem(self.name, f"the connection is lost: {error}")
+            self.network.loop.call_soon(self.abandon)  # No method of the network may call the receiver.
 
     def data_received(self, data: bytes) -> None:
         if self.network.receiver is None or self._refused:  # Without a receiver, the network is closed.
@@ -792,5 +817,4 @@ class _Connection(asyncio.Protocol):
         self._write(wire.encode(hello))
 
     def _write(self, frame: bytes) -> None:
-        if self._transport is not None and not self._transport.is_closing():
-            self._transport.write(len(frame).to_bytes(wire.LENGTH_BYTES, "big") + frame)
+        self._write_pieces([len(frame).to_bytes(wire.LENGTH_BYTES, "big") + frame])

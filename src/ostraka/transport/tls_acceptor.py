@@ -119,7 +119,9 @@ class TlsAcceptor:
                         self._secured, sock, ssl=context, ssl_shutdown_timeout=SHUTDOWN_TIMEOUT
                     )
                 elif first:
-                    await self._loop.connect_accepted_socket(self._plain, sock)
+                    # If it were cancelled, uvloop would close the transport without telling its protocol.
+                    accepted = socket.socket(fileno=sock.detach())
+                    await asyncio.shield(self._loop.connect_accepted_socket(self._plain, accepted))
                 else:
                     sock.close()
         except TimeoutError:

@@ -113,15 +113,22 @@ class Channel(asyncio.Protocol):
         self.http2.shutdown()
         self._flush()
 
-    async def close(self, reason: str) -> None:
-        """End all calls and the connection. This takes at most `CLOSE_TIMEOUT`, even if the server does not read."""
+    async def close(self, reason: str, is_open: bool = True) -> None:
+        """End all calls and the connection. This takes at most `CLOSE_TIMEOUT`, even if the server does not read.
+
+        `is_open`: False after a failed or cancelled dial. The loop has closed its transport, uvloop without notice.
+        """
+        transport = self._transport
+        if not is_open:
+            self._transport = None
         self.http2.close(reason=reason)
         self._flush()
-        if self._transport is not None:
+        if transport is not None:
             await asyncio.wait([self.gone], timeout=CLOSE_TIMEOUT)
             if not self.gone.done():
-                self._transport.abort()
-                await self.gone
+                transport.abort()
+                if is_open:
+                    await self.gone
 
     # Methods that the event loop calls.
 

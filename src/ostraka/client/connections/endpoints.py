@@ -121,12 +121,12 @@ class Endpoint:
                 # A suspended process or another program may accept connections without answering.
                 await asyncio.shield(channel.ready)
         except (OSError, UnicodeError) as error:  # UnicodeError: an invalid host name.
-            await channel.close("the server did not answer")
+            await channel.close("the server did not answer", is_open=connected)
             fault = tls_fault(error, in_handshake=tls is not None and not connected)
             self.failure = reason_of(fault or error) if isinstance(error, OSError) else str(error)
             self.tls_failed = fault is not None
         except asyncio.CancelledError:
-            await channel.close("the client is closed")  # The TLS handshake may still be in progress.
+            await channel.close("the client is closed", is_open=connected)
             raise
         else:
             self.channel = channel

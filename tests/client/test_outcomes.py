@@ -6,7 +6,7 @@ import pytest
 
 from ostraka import errors
 from ostraka.client.connections.outcomes import error_of, is_retryable
-from ostraka.database.error_messages import NO_KEYSPACES_YET
+from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, NotLeader, OutcomeUnknown, Overloaded, Refused
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.errors import TOO_MUCH_INCOMPLETE, Status
@@ -111,5 +111,5 @@ def test_a_write_whose_reply_is_too_large_for_a_proxy_has_an_unknown_outcome(siz
 
 def test_a_refusal_that_says_so_was_not_executed_whatever_its_status():
     """Such as a new keyspace during an upgrade."""
-    outcome = answered(Status.UNAVAILABLE, NO_KEYSPACES_YET.message)
+    outcome = answered(Status.UNAVAILABLE, Feature.SHARDED_KEYSPACES.too_early().message)
     assert type(error_of("n1", outcome, writes=True)) is Refused

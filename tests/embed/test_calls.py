@@ -10,6 +10,7 @@ import pytest
 
 from ostraka.database.commands import SessionBegun, encode
 from ostraka.database.error_messages import EMPTY_KEY, SESSION_UNKNOWN
+from ostraka.database.features import Feature
 from ostraka.embed import calls
 from ostraka.embed.definition import Definition
 from ostraka.embed.objects import ReplicatedObjects
@@ -38,7 +39,7 @@ class Program(World):
 
 @pytest.fixture
 def program(monkeypatch):
-    monkeypatch.setattr(calls, "VERSION_11", 0)
+    monkeypatch.setattr(Feature.REPLICATED_OBJECTS, "version", 0)
     with closing(new_event_loop()) as loop:
         yield Program(loop)
 

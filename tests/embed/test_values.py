@@ -9,7 +9,7 @@ from decimal import Decimal
 import pytest
 
 import ostraka
-from ostraka.embed import calls
+from ostraka.database.features import Feature
 from tests.client.test_codec import TWICE, Price
 from tests.embed.addresses import free_addresses
 
@@ -72,7 +72,7 @@ def test_values_arrive_as_they_were_at_leader_and_follower(tmp_path):
 
 def test_older_members_get_no_corrections(tmp_path, monkeypatch):
     async def main():
-        monkeypatch.setattr(calls, "VERSION_13", 1000)
+        monkeypatch.setattr(Feature.TYPED_CALLS, "version", 1000)
         echo = ostraka.replicate(Echo)
         async with ostraka.Node(echo, data_dir=tmp_path):
             for value in (TWICE, (Decimal(1),)):

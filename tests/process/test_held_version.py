@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.database.commands import COMMAND_VERSION
 from tests.process.conftest import FAST
@@ -17,7 +18,7 @@ RAISED = f"the cluster uses version {COMMAND_VERSION} of the commands"
 
 
 @pytest.mark.process
-def test_the_version_rises_only_after_a_start_without_the_flag(tmp_path, monkeypatch):
+def test_the_version_rises_only_after_a_start_without_the_flag(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     with MovableCluster(
         Path("cluster"), 1, consensus="raft", flags=(*FAST, "--log-level", "info"), zones=ZONES
@@ -30,6 +31,9 @@ def test_the_version_rises_only_after_a_start_without_the_flag(tmp_path, monkeyp
             client.put("clock", "", ttl=2)  # The leader compares the versions several times until this key expires.
             until(lambda: client.get("clock") is None, "the key has expired")
         assert RAISED not in member.output()
+        for command, text in (("status", "(holds command version"), ("doctor", "--hold-command-version keeps")):
+            main([command, "--endpoints", cluster.endpoints[0]])
+            assert text in " ".join(capsys.readouterr().out.split())
         member.kill()
         cluster.launch(member)
         until(lambda: RAISED in member.output(), RAISED, cluster)

@@ -9,6 +9,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.database.commands import Done, InitialMembers, MemberInfo, Publish, encode
+from ostraka.database.features import Feature
 from ostraka.errors import (
     MembersChanged,
     NotCaughtUp,
@@ -29,7 +30,6 @@ from ostraka.server.services.cluster.member_changes import (
     NO_KEY,
     TOO_FEW_VOTERS,
 )
-from ostraka.server.tasks import member_lifecycle
 from ostraka.server.tasks.member_lifecycle import MemberLifecycle, was_removed
 from ostraka.storage.birth_record import Birth
 from ostraka.transport.http2.errors import Status
@@ -407,7 +407,7 @@ def test_a_failed_change_of_the_table_format_is_repeated_and_logged_once(caplog,
         attempts.append(None)
         raise StorageError("no space")
 
-    monkeypatch.setattr(member_lifecycle, "VERSION_11", 0)
+    monkeypatch.setattr(Feature.NEWEST_TABLE, "version", 0)
     monkeypatch.setattr(world.host.store, "use_newest_format", fail)
     lifecycle = roster(world, ME)
     lifecycle.start()

@@ -16,6 +16,7 @@ from ostraka.cli.serve.settings import read_settings
 from ostraka.client import AsyncClient
 from ostraka.client.connections import calls
 from ostraka.database import commands as c
+from ostraka.database.features import Feature
 from ostraka.harness.cluster import free_ports
 from ostraka.model.requests import Request
 from ostraka.server.data_nodes import forwarding
@@ -188,9 +189,9 @@ async def test_a_node_that_could_not_take_part_is_not_added(tmp_path, monkeypatc
         assert "the same --consensus" in caplog.text
         with pytest.raises(errors.Refused, match="printable"):
             await client.call(joining.JOIN, etcd.JoinRequest(name="a\x1b", disk=1))
-        monkeypatch.setattr(joining, "VERSION_12", c.COMMAND_VERSION + 1)
+        monkeypatch.setattr(Feature.DATA_NODES, "version", c.COMMAND_VERSION + 1)
         monkeypatch.setattr(commands, "MAX_VERSION_CHECKS", 0)
-        assert "first upgrade" in await refusal(own)
+        assert "start all members with the newest version" in await refusal(own)
         assert len(member.group.query(c.ListNodes())) == 1
 
 

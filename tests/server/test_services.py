@@ -128,7 +128,7 @@ def test_an_error_of_the_group_has_etcds_code_and_text(path, request_, error, co
         (RANGE, b"\xff\xff\xff", Status.INTERNAL, "grpc: error unmarshalling request: "),
         (LIST, b"\xff\xff\xff", Status.INTERNAL, "grpc: error unmarshalling request: "),
         (STATUS, b"\xff\xff\xff", Status.INTERNAL, "grpc: error unmarshalling request: "),
-        (ALARM, CORRUPT, Status.FAILED_PRECONDITION, "ostraka: clients can raise alarms as soon as all members run"),
+        (ALARM, CORRUPT, Status.FAILED_PRECONDITION, "ostraka: alarms that clients raise need a newer command"),
         (DOWNGRADE, etcd.DowngradeRequest(version="3.4"), Status.INVALID_ARGUMENT, "etcdserver: invalid downgrade"),
         (CHECK, etcd.HealthCheckRequest(service="x"), Status.NOT_FOUND, "unknown service"),
     ],

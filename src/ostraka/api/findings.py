@@ -24,7 +24,7 @@ KINDS: Final = {
     "slow_disk": "a disk is slow",
     "overload": "a node is overloaded",
     "lag": "a node lags behind",
-    "version": "the nodes run different releases",
+    "version": "an upgrade is not finished",
     "settings": "the nodes have different settings",
     "clock": "the clocks differ",
     "space": "a disk or quota is nearly full",

@@ -17,7 +17,7 @@ OBJECT_ROWS: Final = b"\0w", b"\0x"
 JOURNAL: Final = b"\0wj"
 """This and the index of a log entry are the key of a row with the entry's calls."""
 EXACT: Final = b"\xc1"
-"""Begins the lists of calls since `VERSION_12`, so that each call of a journal is repeated by its own rules."""
+"""Begins the lists of calls with `Feature.EXACT_OBJECTS`, so that each call is repeated by its own rules."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 

@@ -16,23 +16,22 @@ import msgspec
 
 if TYPE_CHECKING:
     from ostraka.database.cluster.members import MemberAddress
+    from ostraka.database.features import Feature
 
 from ostraka.database.etcd_enums import CompareResult, CompareTarget, PermissionKind, SortOrder, SortTarget
 from ostraka.model.buckets import Bucket, Ring, ValueType
 from ostraka.model.ids import ClusterTime, GroupId, NodeId
 from ostraka.model.machine import Change
 
-VERSION_11: Final = 11
-"""Adds users, corruption checks, sharded keyspaces, buckets, replicated objects, and the newest format of the table."""
-VERSION_12: Final = 12
-"""Adds limits of results, revisions after a restore, and more: see docs/operate/upgrades.md."""
-VERSION_13: Final = 13
-"""The version of this release. docs/operate/upgrades.md lists what it adds."""
-COMMAND_VERSION: Final = VERSION_13
+VERSION_11: Final = 11  # Release 76601742. `features.Feature` lists what each version adds.
+VERSION_12: Final = 12  # Release 77ad1288.
+VERSION_13: Final = 13  # Release 0.4.0.
+VERSION_14: Final = 14
+COMMAND_VERSION: Final = VERSION_14
 """The version of the replicated formats: commands, replies and rows. Older members can't execute a new kind of these,
 so it is proposed once all members know it. (docs/decisions/0012-versions-side-by-side.md)
 """
-RELEASED_VERSIONS: Final = (1, VERSION_11, VERSION_12, VERSION_13)
+RELEASED_VERSIONS: Final = (1, VERSION_11, VERSION_12, VERSION_13, VERSION_14)
 
 MAX_RAISED_REVISION: Final = 1 << 62
 """The highest revision to which a restore may raise a keyspace. Revisions must stay below 2^63."""
@@ -1125,6 +1124,10 @@ class DatabaseStatus(msgspec.Struct, frozen=True, gc=False):
     full_members: tuple[int, ...] = ()  # The members that have reported that they have no disk space left.
     puts_refused: bool = False  # Enough members are full that puts are refused.
     alarms: tuple[tuple[int, int], ...] = ()  # (kind, member) of all alarms, including those of full members.
+
+    def knows(self, feature: Feature) -> bool:
+        """True if all nodes know the feature."""
+        return feature.is_in(self.cluster_version)
 
 
 class LeaseList(msgspec.Struct, frozen=True, gc=False):

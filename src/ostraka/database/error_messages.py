@@ -6,6 +6,7 @@ Replies are stored and compared between members, so a text must not change.
 from __future__ import annotations
 
 from ostraka.database.commands import Code, Failure
+from ostraka.database.features import Feature
 
 EMPTY_KEY = Failure(Code.INVALID_ARGUMENT, "etcdserver: key is not provided")
 KEY_NOT_FOUND = Failure(Code.INVALID_ARGUMENT, "etcdserver: key not found")
@@ -146,41 +147,8 @@ KEY_OF_ANOTHER_USER = Failure(
 USER_CHANGE_TOO_LARGE = Failure(
     Code.INVALID_ARGUMENT, "ostraka: with PBFT, a change of users or roles may have at most 8 KiB; nothing was done"
 )
-NO_KEYSPACE_CHANGES_YET = Failure(
-    Code.UNAVAILABLE,
-    "ostraka: permissions for sharded keyspaces, and their deletion, need a newer command version than a member of "
-    "this cluster has announced; start all members with the newest version of Ostraka, and try again; nothing was done",
-)
-NO_USERS_YET = Failure(
-    Code.UNAVAILABLE,
-    "ostraka: users and roles need a newer command version than a member of this cluster has announced; start all "
-    "members with the newest version of Ostraka, and try again; nothing was done",
-)
-NO_KEYSPACES_WITH_PBFT = Failure(
-    Code.UNIMPLEMENTED,
-    "ostraka: PBFT clusters have no sharded keyspaces, since a group can't prove to the others yet what it has "
-    "prepared; use Raft or Multi-Paxos; nothing was done",
-)
-NO_KEYSPACES_YET = Failure(
-    Code.UNAVAILABLE,
-    "ostraka: sharded keyspaces need a newer command version than a member of this cluster has announced; start all "
-    "members with the newest version of Ostraka, and try again; nothing was done",
-)
-NO_BUCKETS_WITH_PBFT = Failure(
-    Code.UNIMPLEMENTED,
-    "ostraka: PBFT clusters have no buckets: a bucket's replicas trust each other, so one faulty member could change "
-    "all values; use Raft or Multi-Paxos; nothing was done",
-)
-NO_BUCKETS_YET = Failure(
-    Code.UNAVAILABLE,
-    "ostraka: buckets need a newer command version than a member of this cluster has announced; start all members with "
-    "the newest version of Ostraka, and try again; nothing was done",
-)
-NO_TRANSACTIONS_YET = Failure(
-    Code.UNAVAILABLE,
-    "ostraka: transactions in the default keyspace need a newer command version than a member of this cluster has "
-    "announced; start all members with the newest version of Ostraka, and try again; nothing was done",
-)
+NO_USERS_YET = Feature.USERS.too_early()
+NO_TRANSACTIONS_YET = Feature.TRANSACTIONS.too_early()
 SNAPSHOT_COMPACTED = Failure(
     Code.ABORTED,
     "ostraka: the transaction's revision was compacted or precedes a restore, so it was not executed: run it again",

@@ -19,8 +19,6 @@ from ostraka.database import error_messages, mvcc
 from ostraka.database.cluster import lineage, members
 from ostraka.database.commands import (
     COMMAND_VERSION,
-    VERSION_12,
-    VERSION_13,
     Failure,
     ForUser,
     RegisterSession,
@@ -31,6 +29,7 @@ from ostraka.database.commands import (
 from ostraka.database.execution import cluster, handlers, queries, revisions, signed
 from ostraka.database.execution.context import Context
 from ostraka.database.execution.context import MakeApplication as MakeApplication
+from ostraka.database.features import Feature
 from ostraka.database.results import ResultBudget
 from ostraka.database.sessions import reply_and_user
 from ostraka.database.state import STATE_KEY
@@ -87,7 +86,7 @@ class Database:
         before = encode(context.state)
         context.index, context.position, context.changes, context.now = entry.index, 0, [], entry.stamp
         context.notices = []
-        context.budget = budget = ResultBudget(context.state.cluster_version >= VERSION_12)
+        context.budget = budget = ResultBudget(context.state.knows(Feature.RESULT_LIMITS))
         replies: list[list[bytes]] = []
         for batch in entry.batches:
             try:
@@ -128,7 +127,7 @@ class Database:
             members.apply_configuration(context.tracked, present)
             context.members_changed = True
             cluster.remove_alarms_of_former_members(context, present.everyone())
-            if context.state.cluster_version >= VERSION_13:  # Older members store this only with the next change.
+            if context.state.knows(Feature.PROMPT_ALARM_ENDS):  # Older members store this only with the next change.
                 context.tracked.put(STATE_KEY, encode(context.state))
             handlers.choose(context)
 

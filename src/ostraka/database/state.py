@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from ostraka.database.features import Feature
 from ostraka.model.ids import NodeId
 
 STATE_KEY: Final = b"z"
@@ -32,6 +33,10 @@ class DatabaseState(msgspec.Struct, array_like=True):
     cluster_version: int = 0
     sweep_from: bytes | None = None  # The change id at which the sweep continues; None: no sweep in progress.
     full_members: tuple[NodeId, ...] = ()  # The members that have no disk space left, in ascending order.
+
+    def knows(self, feature: Feature) -> bool:
+        """True if all nodes know the feature."""
+        return feature.is_in(self.cluster_version)
 
 
 decode_state: Final[Callable[[bytes], DatabaseState]] = msgspec.msgpack.Decoder(DatabaseState).decode

@@ -19,9 +19,6 @@ from typing import Any, Final, Protocol
 
 from ostraka.database import error_messages
 from ostraka.database.commands import (
-    VERSION_11,
-    VERSION_12,
-    VERSION_13,
     Calls,
     CallsDone,
     DatabaseStatus,
@@ -32,6 +29,7 @@ from ostraka.database.commands import (
     SessionBegun,
     decode_reply,
 )
+from ostraka.database.features import Feature
 from ostraka.embed.definition import CorrectedCall, Definition, Method, encode, error_of, failure_of, fits_future
 from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
 from ostraka.embed.results import LocalResults, copy_of, unfitting
@@ -159,7 +157,7 @@ class CallQueue:
     def is_supported(self) -> bool:
         """True if all members know the command `Calls`. In a new cluster, each of them must first start once."""
         status: DatabaseStatus = self._group.query(ReadStatus())
-        return self._group.byzantine or status.cluster_version >= VERSION_11
+        return self._group.byzantine or status.knows(Feature.REPLICATED_OBJECTS)
 
     @property
     def application(self) -> ReplicatedObjects:
@@ -231,11 +229,11 @@ class CallQueue:
         if not request.session:
             self._register()
             return
-        if self._version < VERSION_13 and not self._group.byzantine:
+        if not Feature.TYPED_CALLS.is_in(self._version) and not self._group.byzantine:
             self._version = self._group.query(ReadStatus()).cluster_version
-        if self._version < VERSION_13 and CorrectedCall in map(type, map(_ENCODED, request.calls)):
+        if not Feature.TYPED_CALLS.is_in(self._version) and CorrectedCall in map(type, map(_ENCODED, request.calls)):
             request.calls = [*_for_older_members(request.calls)]
-        head = EXACT + ARRAY if self._version >= VERSION_12 else ARRAY
+        head = EXACT + ARRAY if Feature.EXACT_OBJECTS.is_in(self._version) else ARRAY
         calls = b"".join((head, len(request.calls).to_bytes(4, "big"), *map(_ENCODED, request.calls)))
         if request.results is None or request.results.calls != calls:
             request.results = LocalResults(calls)

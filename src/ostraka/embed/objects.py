@@ -29,8 +29,8 @@ from zlib import crc32
 import msgspec
 
 from ostraka.database.call_journal import EXACT as EXACT
-from ostraka.database.commands import VERSION_11, VERSION_12
 from ostraka.database.digest import TrackedTable
+from ostraka.database.features import Feature
 from ostraka.embed.definition import Definition, Failed, Replies, encode, failure_of
 from ostraka.embed.results import LocalResults
 from ostraka.embed.signals import is_from_signal
@@ -244,13 +244,13 @@ class ReplicatedObjects:
         self._compared.put(_CHECKSUM, self.checksum.to_bytes(4, "big"))
         self._journal_size += len(row)
         if self._is_checkpoint_due(version):
-            self._write_checkpoint(version >= VERSION_12)
+            self._write_checkpoint(Feature.EXACT_OBJECTS.is_in(version))
             self._limit_journal()
         elif self.refusal:  # A call that was on its way may have removed the cause.
             self._limit_journal()
         elif self._trial_bytes < TRIAL_BYTES:  # Small programs write no checkpoint, and must see their mistakes, too.
             for each in self.objects.values():
-                stored = each.stored(version >= VERSION_12)
+                stored = each.stored(Feature.EXACT_OBJECTS.is_in(version))
                 self._trial_bytes += max(len(row), len(stored[0].state) if stored else 0, MIN_TRIAL_BYTES)
 
     def _limit_journal(self) -> None:
@@ -265,7 +265,7 @@ class ReplicatedObjects:
 
     def _is_checkpoint_due(self, version: int) -> bool:
         full = max(self._checkpoint_bytes, self._journal_ratio * self._checkpoint_size)
-        if version >= VERSION_11 and len(self._journal_keys) < LONG_JOURNAL_ENTRIES:
+        if Feature.LONG_JOURNALS.is_in(version) and len(self._journal_keys) < LONG_JOURNAL_ENTRIES:
             full = max(full, min(LONG_JOURNAL_RATIO * self._checkpoint_size, LONG_JOURNAL_BYTES))
         return self._journal_size >= max(full, self._postponed)
 

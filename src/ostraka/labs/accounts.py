@@ -6,7 +6,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from ostraka.database.commands import VERSION_11, CreateKeyspace, Put, Range, ReadStatus, encode
+from ostraka.database.commands import CreateKeyspace, Put, Range, ReadStatus, encode
+from ostraka.database.features import Feature
 from ostraka.errors import Conflict, OstrakaError
 from ostraka.labs.clients import LEARNER, Clients
 from ostraka.labs.picture.scenes import Actor, Label, SceneRecorder
@@ -67,7 +68,7 @@ class Accounts(Clients):
     def create(self, node: NodeId) -> None:
         """Create the keyspace, as `ostraka keyspace create` does."""
         group = self._world.members[node].group
-        assert group is not None and group.query(ReadStatus()).cluster_version >= VERSION_11
+        assert group is not None and group.query(ReadStatus()).knows(Feature.SHARDED_KEYSPACES)
         command = CreateKeyspace(KEYSPACE, 1 + len(ACCOUNTS), SPLIT_KEYS, group.meta.members.voters)
         self._world.members[node].post(lambda: group.propose(Request(encode(command)), lambda reply, error: None))
 

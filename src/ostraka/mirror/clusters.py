@@ -17,7 +17,8 @@ from ostraka.client.connections.login import Tokens
 from ostraka.client.connections.outcomes import error_of
 from ostraka.client.kv import RANGE
 from ostraka.client.watch import WATCH, EventKind, ResponseStream
-from ostraka.database.commands import VERSION_13, KeyValue, encode
+from ostraka.database.commands import KeyValue, encode
+from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import OPEN, Action, Fence, Phase
 from ostraka.database.mvcc import OPEN_END
 from ostraka.errors import Compacted, NotExecuted, NotSupported, OstrakaError, OutcomeUnknown, Refused, TooLarge
@@ -143,7 +144,7 @@ class Source(Side):
     async def has_fences(self) -> bool:
         """True if a switch can stop one keyspace. False: there are no others, so it can stop the cluster."""
         await self.keyspaces()
-        if not self._is_etcd and (await self.read_status()).command_version < VERSION_13:
+        if not self._is_etcd and not Feature.MIRROR_FENCES.is_in((await self.read_status()).command_version):
             raise Refused("the source is too old for a mirror in a sharded keyspace: upgrade all its nodes")
         return not self._is_etcd
 
@@ -309,7 +310,7 @@ class Target(Side):
     async def standby_keyspaces(self) -> tuple[list[Target], dict[str, OstrakaError]]:
         """The sharded mirrors that belong to this mirror of a cluster, and the errors of keyspaces that may do so."""
         status = self.status
-        if self.keyspace or not status.source or status.command_version < VERSION_13:
+        if self.keyspace or not status.source or not Feature.SHARDED_MIRRORS.is_in(status.command_version):
             return [], {}
         sides, errors = [self.in_keyspace(name) for name in await self.keyspaces()], {}
         for side in sides:

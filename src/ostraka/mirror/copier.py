@@ -20,7 +20,8 @@ from ostraka.api import etcd
 from ostraka.backup.revisions import DEFAULT_BUMP
 from ostraka.client.connections.outcomes import is_temporary
 from ostraka.client.watch import ResponseStream
-from ostraka.database.commands import VERSION_13, KeyValue
+from ostraka.database.commands import KeyValue
+from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import (
     CLOSED,
     OPEN,
@@ -132,9 +133,13 @@ class Copier:
 
     async def source_keyspaces(self) -> dict[str, int]:
         """The sharded keyspaces that belong into this mirror, as far as both clusters can copy them."""
-        if self.target.keyspace or self.target.status.command_version < VERSION_13:
+        if self.target.keyspace or not Feature.SHARDED_MIRRORS.is_in(self.target.status.command_version):
             return {}
-        return await self.source.keyspaces() if (await self.source.read_status()).command_version >= VERSION_13 else {}
+        return (
+            await self.source.keyspaces()
+            if Feature.SHARDED_MIRRORS.is_in((await self.source.read_status()).command_version)
+            else {}
+        )
 
     def child(self, name: str) -> Copier:
         """A copier of a sharded keyspace between the same clusters."""
@@ -287,7 +292,7 @@ class Copier:
         if parts and parts != self._not_copied:
             self.report(f"warning: this data is not copied: {', '.join(parts)}")
         self._not_copied = parts
-        if parts != status.not_copied and status.command_version >= VERSION_13:
+        if parts != status.not_copied and Feature.MIRROR_COVERAGE.is_in(status.command_version):
             await self.target.send(ReportNotCopied(parts))
 
     async def copy_during(self, work: Callable[[], Coroutine[Any, Any, Any]]) -> None:

@@ -11,7 +11,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ostraka.database.commands import VERSION_13, KeyValue
+from ostraka.database.commands import KeyValue
+from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import MAX_DELETED_RANGES, Append, Load, WithDeletions
 from ostraka.mirror.clusters import Target
 
@@ -26,7 +27,7 @@ async def send_changes(target: Target, action: Append | Load) -> None:
     changes = Counter(pair.key for pair in pairs)
     # The first change always stays, since a revision needs one.
     deleted = {pair.key for pair in pairs[1:] if not pair.version and changes[pair.key] == 1}
-    if len(deleted) <= MAX_LISTED_DELETIONS or target.status.command_version < VERSION_13:
+    if len(deleted) <= MAX_LISTED_DELETIONS or not Feature.MIRROR_DELETIONS.is_in(target.status.command_version):
         await target.send(action)
         return
     if earlier := action.pairs[: -len(pairs)]:

@@ -103,7 +103,7 @@ def saved_compaction(compacted: Timestamp, retained: int, timestamp: Timestamp) 
     return max(min(compacted, timestamp), compacted - retained)
 
 
-def compact(ledger: GroupId, revision: int, is_upgraded: bool) -> Work[CompactDone | Failure]:
+def compact(ledger: GroupId, revision: int, may_delay: bool) -> Work[CompactDone | Failure]:
     """Compact the history below a revision in all groups: see `Coordinator.compact`."""
     snapshot = yield from fresh_snapshot(ledger)
     owners = sorted({owned.owners[-1][1] for owned in snapshot.ranges})  # A new group may never have been compacted.
@@ -111,7 +111,7 @@ def compact(ledger: GroupId, revision: int, is_upgraded: bool) -> Work[CompactDo
     compacted = min([each.compacted for each in held])  # An earlier call may have reached only some of them.
     if refused := revision_error(revision, snapshot.timestamp, compacted + 1):
         return refused
-    command = CloseHistory(revision) if is_upgraded else CompactHistory(revision)
+    command = CloseHistory(revision) if may_delay else CompactHistory(revision)
     try:
         yield from all_of([_compact_group(ledger, group, command) for group in snapshot.needed])
     except NotExecuted as error:

@@ -12,7 +12,6 @@ from typing import Final
 
 from ostraka.database.commands import (
     COMMAND_VERSION,
-    VERSION_12,
     CompactDone,
     DeleteRange,
     Failure,
@@ -22,6 +21,7 @@ from ostraka.database.commands import (
     Response,
     Txn,
 )
+from ostraka.database.features import Feature
 from ostraka.database.ranges.listing import Counting
 from ostraka.errors import (
     Refused,
@@ -85,9 +85,9 @@ class Coordinator:
         self._moves: Final = Moves(ledger)
         self._balancer: Final = Balancer(ledger)
 
-    def is_upgraded(self) -> bool:
-        """True if all nodes know command version 12. Batches, leases and sessions need it."""
-        return self.attempts.knows(VERSION_12)
+    def knows(self, feature: Feature) -> bool:
+        """True if all nodes know the feature."""
+        return self.attempts.knows(feature)
 
     # ---- Reads -------------------------------------------------------------------------------------------------------
 
@@ -159,7 +159,7 @@ class Coordinator:
 
         Transactions that began below it have to be run again.
         """
-        return compact(self.ledger, revision, self.is_upgraded())
+        return compact(self.ledger, revision, self.knows(Feature.DELAYED_COMPACTION))
 
     def tidy(self, has_room: bool = True, surplus: Sequence[GroupId] = (), kept: Timestamp = 0) -> Work[None]:
         """Release old locks, forget old transactions, balance the groups, and move ranges between them.

@@ -19,7 +19,6 @@ from typing import Any, Final
 
 from ostraka.database import results
 from ostraka.database.commands import (
-    VERSION_13,
     Failure,
     LeaseGrant,
     LeaseGranted,
@@ -34,6 +33,7 @@ from ostraka.database.commands import (
     Response,
 )
 from ostraka.database.error_messages import RESULTS_TOO_LARGE
+from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId
 from ostraka.sharding.commands import (
@@ -91,7 +91,7 @@ class _EndQueue:
 class Leases:
     """The works of one coordinator on leases. `version` is that of users and roles: see `permissions`."""
 
-    def __init__(self, ledger: GroupId, attempt: Attempt, knows: Callable[[int], bool]) -> None:
+    def __init__(self, ledger: GroupId, attempt: Attempt, knows: Callable[[Feature], bool]) -> None:
         """`knows`: tells whether all nodes know a command version."""
         self._knows: Final = knows
         self._ledger: Final = ledger
@@ -196,7 +196,9 @@ class Leases:
         for write in writes:
             if isinstance(write.value, Leased) and write.value.lease in sizes:
                 sizes[write.value.lease] += overlay.DELETED_KEY_BYTES + len(write.key)
-        spans = spans_by_lease([(each.key, each.value) for each in writes]) if self._knows(VERSION_13) else None
+        spans = (
+            spans_by_lease([(each.key, each.value) for each in writes]) if self._knows(Feature.LEASE_SPANS) else None
+        )
         return Terms(leases, sizes=tuple(sizes.items()), spans=spans)
 
     def find_room(self, terms: Terms) -> Work[bool]:
@@ -329,7 +331,7 @@ class Leases:
 
     def _deletion_of(self, leases: tuple[LeaseId, ...]) -> Work[Footprint | None]:
         """The writes that delete the keys of ending leases. None: together, they have too many."""
-        max_bytes = MAX_BYTES_TOGETHER if len(leases) > 1 or self._knows(VERSION_13) else sys.maxsize
+        max_bytes = MAX_BYTES_TOGETHER if len(leases) > 1 or self._knows(Feature.RANGE_LOCKS) else sys.maxsize
         keys = yield from self.keys(leases, ALL_KEYS, max_bytes)
         if _size(keys) <= max_bytes:
             return Footprint((), [Write(key, Leased(None, lease), sub) for sub, (key, lease) in enumerate(keys)])

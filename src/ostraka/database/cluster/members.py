@@ -21,8 +21,6 @@ import msgspec
 
 from ostraka.database import error_messages
 from ostraka.database.commands import (
-    VERSION_12,
-    VERSION_13,
     AddMember,
     Alarm,
     Command,
@@ -37,6 +35,7 @@ from ostraka.database.commands import (
     UpdateMember,
 )
 from ostraka.database.digest import TrackedTable
+from ostraka.database.features import Feature
 from ostraka.model.faults import faulty
 from ostraka.model.machine import Table
 from ostraka.model.requests import Members as Configuration
@@ -137,8 +136,8 @@ def with_version(info: MemberInfo, version: int) -> MemberInfo:
     Older members refuse `MemberVersion` there, and all states must stay equal. But they store two fields that they
     don't use. An older program also overwrites them at its start, which withdraws the announcement.
     """
-    urls = (*info.peer_urls, f"version:{version}") if version >= VERSION_13 else info.peer_urls
-    return msgspec.structs.replace(info, peer_urls=urls, learner=version >= VERSION_12)
+    urls = (*info.peer_urls, f"version:{version}") if Feature.CONSENT.is_in(version) else info.peer_urls
+    return msgspec.structs.replace(info, peer_urls=urls, learner=Feature.TRANSACTIONS.is_in(version))
 
 
 def all_know_version_12(table: Table) -> bool:

@@ -22,9 +22,10 @@ from typing import Any, Final
 from ostraka.database import commands, error_messages
 from ostraka.database.cluster import members
 from ostraka.database.cluster.alarms import AlarmKind
-from ostraka.database.commands import VERSION_13, Command, Compact, Done, RaiseRevision, Reply, encode
+from ostraka.database.commands import Command, Compact, Done, RaiseRevision, Reply, encode
 from ostraka.database.execution import cluster, leases
 from ostraka.database.execution.context import Context, Handler
+from ostraka.database.features import Feature
 from ostraka.database.state import RESTORED_KEY
 from ostraka.model.ids import NodeId
 
@@ -84,7 +85,7 @@ def _raise_version(execute: Handler, context: Context, command: commands.Cluster
     """Raise the version only as far as all voters have announced, since a higher one would stop some of them."""
     announced = dict(members.known_members(context.table).versions)
     common = min([announced.get(voter, 1) for voter in context.consent.members.voters], default=1)
-    if not context.submitter or not VERSION_13 <= command.version <= common:
+    if not context.submitter or not Feature.CONSENT.is_in(command.version) or command.version > common:
         return error_messages.NOT_THE_MEMBER_ITSELF
     context.members_changed = True  # Links without a proof of their key end now.
     return execute(context, command)

@@ -8,9 +8,10 @@ from typing import Any
 from ostraka.database import commands, error_messages
 from ostraka.database.cluster import keyspaces, lineage, members
 from ostraka.database.cluster.alarms import AlarmKind
-from ostraka.database.commands import VERSION_13, Alarm, Command, Done, Failure, Reply
+from ostraka.database.commands import Alarm, Command, Done, Failure, Reply
 from ostraka.database.digest import TrackedTable
 from ostraka.database.execution.context import Context
+from ostraka.database.features import Feature
 from ostraka.database.mirror.steps import READ_ONLY
 from ostraka.model.ids import NodeId
 
@@ -24,7 +25,7 @@ def publish(context: Context, command: commands.Publish) -> Reply:
 
 
 def _begin_lineage(context: Context) -> bool:
-    return context.state.cluster_version >= VERSION_13 and lineage.begin(context.tracked)
+    return context.state.knows(Feature.LINEAGE) and lineage.begin(context.tracked)
 
 
 def change_members(change: Callable[[TrackedTable, Any], Reply], context: Context, command: Command) -> Reply:

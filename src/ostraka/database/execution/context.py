@@ -15,8 +15,6 @@ from ostraka.database.cluster.witnesses import Witnesses
 from ostraka.database.commands import (
     COMMAND_VERSION,
     RELEASED_VERSIONS,
-    VERSION_12,
-    VERSION_13,
     Command,
     Done,
     Failure,
@@ -24,6 +22,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.deletions.steps import Deletions
 from ostraka.database.digest import StateDigest, TrackedTable
+from ostraka.database.features import Feature
 from ostraka.database.mirror.default import DefaultMirror
 from ostraka.database.ranges.indexes import RangeIndexes
 from ostraka.database.results import ResultBudget
@@ -79,7 +78,7 @@ class Context:
 
     def needs_consent(self) -> bool:
         """True if members may lie, and all of them know the rules of `cluster.consent` and `cluster.witnesses`."""
-        return self.byzantine and self.state.cluster_version >= VERSION_13
+        return self.byzantine and self.state.knows(Feature.CONSENT)
 
     def is_full(self) -> bool:
         """True if commands that need disk space are refused: members lack space, or a client has raised NOSPACE."""
@@ -103,13 +102,13 @@ class Context:
         return self.state.sweep_from is not None or bool(self.deletions.pending)
 
     def may_hide_keys(self) -> bool:
-        """Older members remove all keys at once."""
-        return self.state.cluster_version >= VERSION_12
+        """True if a large deletion may run in steps. Older members would remove all keys at once."""
+        return self.state.knows(Feature.DELETION_IN_STEPS)
 
     def has_transactions(self) -> bool:
-        if self.byzantine and self.state.cluster_version < VERSION_12:  # Release 77ad1288 has them at version 1.
+        if self.byzantine and not self.state.knows(Feature.TRANSACTIONS):  # Release 77ad1288 has them at version 1.
             return self.table.get(USES_TRANSACTIONS_KEY) is not None or members.all_know_version_12(self.table)
-        return self.state.cluster_version >= VERSION_12
+        return self.state.knows(Feature.TRANSACTIONS)
 
     def require_supported(self, version: int) -> None:
         if version > self.version:

@@ -9,24 +9,35 @@ from ostraka.database import commands, error_messages, txn
 from ostraka.database.access.users import NOBODY
 from ostraka.database.cluster import buckets, keyspaces, lineage, members, nodes, placement
 from ostraka.database.cluster.alarms import AlarmKind
-from ostraka.database.commands import VERSION_11, VERSION_12, VERSION_13, Command, Failure, Reply
+from ostraka.database.commands import Command, Failure, Reply
 from ostraka.database.execution import byzantine, cluster, keys, leases, revisions, users
 from ostraka.database.execution.context import Context, Handler
+from ostraka.database.features import Feature
 from ostraka.database.mirror.steps import FENCED, is_write
 from ostraka.database.state import USES_TRANSACTIONS_KEY
 from ostraka.errors import NewerFormat
 
-_SINCE_VERSION_11: Final[tuple[type[Command], ...]] = (
-    *get_args(commands.AuthCommand),
-    *(commands.TokenCreate, commands.TokenRenew, commands.TokenExpire, commands.ForUser, commands.ForServer),
-    *(commands.SetAlarm, commands.CompareStates, commands.ReportHash, commands.CreateKeyspace, commands.DeleteKeyspace),
-    *(commands.CreateBucket, commands.DeleteBucket, commands.ChangeRing, commands.SetSessionKey),
-)
-_SINCE_VERSION_12: Final[tuple[type[Command], ...]] = (
-    *get_args(commands.PlacementCommand),
-    *(commands.DeleteClosedKeyspace, commands.MirrorStep, commands.RaiseRevision),
-    *(commands.AddNode, commands.UpdateNode, commands.SetNodeState),
-)
+_COMMANDS_OF: Final[dict[Feature, tuple[type[Command], ...]]] = {
+    Feature.USERS: (
+        *get_args(commands.AuthCommand),
+        *(commands.TokenCreate, commands.TokenRenew, commands.TokenExpire, commands.ForUser, commands.ForServer),
+    ),
+    Feature.CLIENT_ALARMS: (commands.SetAlarm,),
+    Feature.CORRUPTION_CHECKS: (commands.CompareStates, commands.ReportHash),
+    Feature.SHARDED_KEYSPACES: (commands.CreateKeyspace, commands.DeleteKeyspace),
+    Feature.BUCKETS: (commands.CreateBucket, commands.DeleteBucket, commands.ChangeRing, commands.SetSessionKey),
+    Feature.PLACEMENT: get_args(commands.PlacementCommand),
+    Feature.KEYSPACE_CLOSING: (commands.DeleteClosedKeyspace,),
+    Feature.MIRRORS: (commands.MirrorStep,),
+    Feature.RAISED_REVISIONS: (commands.RaiseRevision,),
+    Feature.DATA_NODES: (commands.AddNode, commands.UpdateNode, commands.SetNodeState),
+    Feature.TIME_MARKS: (commands.MarkTime,),
+    Feature.SHARDED_MIRRORS: (commands.CreateMirrorKeyspace,),
+    Feature.LINEAGE: (commands.SetForked,),
+    Feature.KEYSPACE_URLS: (commands.SetKeyspaceUrls,),
+    Feature.REPAIRS: (commands.ReportHashOfCopy,),
+}
+"""The commands that each feature adds. Until all members know it, they are refused as older members refuse them."""
 _REFUSED_BY_MIRRORS: Final[tuple[type[Command], ...]] = (
     commands.ForUser,
     commands.ForServer,
@@ -44,9 +55,9 @@ def choose(context: Context) -> None:
     """Choose the handler of each command by alarms, auth and version, so that a put need not check these."""
     full = context.is_full()  # Deletions and compactions are executed even if this is true.
     clients = context.client_handlers = _client_handlers(full)
-    is_first_version = context.state.cluster_version < VERSION_11
-    clients[commands.InKeyspace] = _refuse_unknown if is_first_version else users.change_permissions_in_keyspace
-    if context.state.cluster_version < VERSION_12 and context.table.get(USES_TRANSACTIONS_KEY) is None:
+    has_users = context.state.knows(Feature.USERS)
+    clients[commands.InKeyspace] = users.change_permissions_in_keyspace if has_users else _refuse_unknown
+    if not context.state.knows(Feature.TRANSACTIONS) and context.table.get(USES_TRANSACTIONS_KEY) is None:
         clients |= dict.fromkeys((commands.CommitTransaction, commands.ReserveKeys), _first_transaction)
     if context.alarms.has(AlarmKind.CORRUPT):
         clients |= dict.fromkeys(
@@ -56,11 +67,11 @@ def choose(context: Context) -> None:
         clients[commands.Txn] = _refuse_txn_as_corrupt
     for kind in _REFUSED_BY_FENCES if context.mirror.fences else ():
         clients[kind] = partial(_execute_unless_write, FENCED, clients[kind])
-    is_fenced = context.alarms.has(AlarmKind.CORRUPT) and context.state.cluster_version >= VERSION_13
+    is_fenced = context.alarms.has(AlarmKind.CORRUPT) and context.state.knows(Feature.WIDE_CORRUPT_ALARM)
     if is_fenced:
         clients |= dict.fromkeys((*get_args(commands.AuthCommand), commands.InKeyspace), _refuse_as_corrupt)
     context.handlers = _member_handlers() | clients
-    if context.state.cluster_version >= VERSION_13:
+    if context.state.knows(Feature.ACTIVE_RINGS):
         context.handlers[commands.ChangeRing] = partial(cluster.notify_if_done, buckets.change_ring_of_active_nodes)
     if is_fenced:
         context.handlers |= dict.fromkeys((commands.DeleteBucket, commands.SetReplicas), _refuse_as_corrupt)
@@ -73,18 +84,12 @@ def choose(context: Context) -> None:
             context.handlers[kind] = partial(
                 _execute_unless_write, context.mirror.write_refusal, context.handlers[kind]
             )
-    context.auth.unavailable = None
-    if is_first_version:  # Older members may not know the newer commands.
-        context.handlers |= dict.fromkeys(_SINCE_VERSION_11, _refuse_unknown)
-        context.auth.unavailable = error_messages.NO_USERS_YET
-        if not context.byzantine:  # Earlier releases have replicated objects with PBFT at version 1.
-            context.handlers[commands.Calls] = _refuse_unknown
-    if context.state.cluster_version < VERSION_12:
-        context.handlers |= dict.fromkeys(_SINCE_VERSION_12, _refuse_unknown)
-    if context.state.cluster_version < VERSION_13:
-        context.handlers[commands.MarkTime] = context.handlers[commands.CreateMirrorKeyspace] = _refuse_unknown
-        context.handlers[commands.SetForked] = context.handlers[commands.SetKeyspaceUrls] = _refuse_unknown
-        context.handlers[commands.ReportHashOfCopy] = _refuse_unknown
+    context.auth.unavailable = None if has_users else error_messages.NO_USERS_YET
+    for feature, kinds in _COMMANDS_OF.items():
+        if not context.state.knows(feature):
+            context.handlers |= dict.fromkeys(kinds, _refuse_unknown)
+    if not context.state.knows(Feature.REPLICATED_OBJECTS) and not context.byzantine:  # PBFT has them at version 1.
+        context.handlers[commands.Calls] = _refuse_unknown
     if context.byzantine:
         byzantine.restrict(context)
 

@@ -11,6 +11,7 @@ from ostraka.database.access.users import Caller
 from ostraka.database.commands import DeleteRange, Deleting, Failure, Put, Range, Reply, Txn, TxnDone
 from ostraka.database.deletions.events import MIN_KEYS_FOR_EVENT, KeysDeleted
 from ostraka.database.execution.context import Context
+from ostraka.database.features import Feature
 from ostraka.database.results import Cost, ResultBudget
 from ostraka.model.machine import Change
 
@@ -83,7 +84,7 @@ def execute_txn(context: Context, command: Txn, budget: ResultBudget) -> Reply:
 
 def commit(context: Context, command: commands.CommitTransaction) -> Reply:
     oldest = max(context.state.compact_revision, context.first_revision)
-    uses_history = context.state.cluster_version >= commands.VERSION_13 and not context.deletions.pending
+    uses_history = context.state.knows(Feature.HISTORY_VALIDATION) and not context.deletions.pending
     writes = commits.validate(context.deletions.table, command, context.state.revision, oldest, uses_history)
     # The handler of `Txn` knows the alarms.
     done = writes if isinstance(writes, Failure) else context.client_handlers[Txn](context, writes)

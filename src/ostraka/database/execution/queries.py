@@ -10,10 +10,11 @@ from ostraka.database.cluster import buckets, keyspaces, members, nodes, placeme
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.cluster.catalog import TakeWrittenKeys
 from ostraka.database.cluster.witnesses import ReadWitnesses
-from ostraka.database.commands import VERSION_12, CheckSize, Failure, Range, ReadCurrent, ReadHistory, ReadStatus, Txn
+from ostraka.database.commands import CheckSize, Failure, Range, ReadCurrent, ReadHistory, ReadStatus, Txn
 from ostraka.database.deletions.events import KeysDeleted
 from ostraka.database.execution import keys, revisions
 from ostraka.database.execution.context import Context
+from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import ReadCoverage, ReadMirror
 from ostraka.database.ranges.indexes import RangeIndexes
 from ostraka.database.ranges.listing import read_range
@@ -117,7 +118,7 @@ def _indexes_for(context: Context, query: Range, revision: int) -> RangeIndexes 
 
 def _size_error(context: Context, query: CheckSize) -> Failure | None:
     state = context.state
-    if state.cluster_version >= VERSION_12:
+    if state.knows(Feature.RESULT_LIMITS):
         return None
     if query.client and not context.sessions.is_new(query.client, query.number):
         return None

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from ostraka.database import commands, compaction, error_messages, mvcc, results, time_map
-from ostraka.database.commands import VERSION_12, Compact, Done, Failure, LastCompaction, MirrorStep, Reply, Sweep
+from ostraka.database.commands import Compact, Done, Failure, LastCompaction, MirrorStep, Reply, Sweep
 from ostraka.database.execution.context import Context
+from ostraka.database.features import Feature
 from ostraka.database.state import FIRST_REVISION_KEY, RESTORED_KEY, WITHOUT_HISTORY
 from ostraka.model.machine import Change
 
@@ -23,7 +24,7 @@ def compact(context: Context, command: Compact) -> Reply:
     _read_previous_values(context)
     start = compaction.sweep_start(state.compact_revision)
     state.sweep_from = start if state.sweep_from is None else min(state.sweep_from, start)
-    if state.cluster_version >= VERSION_12:
+    if state.knows(Feature.STABLE_HASHES):
         compaction.record(context.tracked, LastCompaction(state.compact_revision))
     state.compact_revision = command.revision
     return commands.CompactDone(state.revision)

@@ -17,7 +17,6 @@ from ostraka.database.access.auth import ROOT, AuthState
 from ostraka.database.call_journal import OBJECT_ROWS
 from ostraka.database.cluster import buckets, keyspaces
 from ostraka.database.commands import (
-    VERSION_13,
     Deletion,
     Failure,
     KeyValue,
@@ -25,6 +24,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.deletions.steps import Deletions
 from ostraka.database.digest import TrackedTable
+from ostraka.database.features import Feature
 from ostraka.database.mirror import actions
 from ostraka.database.mirror.actions import Action, Phase
 from ostraka.database.mirror.steps import (
@@ -68,7 +68,7 @@ class DefaultMirror(MirrorSteps):
         self._database.revision = max(self._database.revision, revision)
 
     def _has_fences(self) -> bool:
-        return self._database.cluster_version >= VERSION_13
+        return self._database.knows(Feature.MIRROR_FENCES)
 
     def coverage(self) -> actions.Coverage:
         row = self._table.get(_NOT_COPIED)
@@ -85,7 +85,7 @@ class DefaultMirror(MirrorSteps):
     def _is_new(self, restores: bool) -> bool:
         table, auth = self._table.table, self._auth
         has_users = auth.version != 0
-        if restores and self._database.cluster_version >= VERSION_13:  # `--require-users` creates root at the start.
+        if restores and self._database.knows(Feature.RESTORED_USERS):  # `--require-users` creates root at the start.
             has_users = any(each.name != ROOT or each.password for each in auth.users())
             has_users = has_users or any(each.name != ROOT for each in auth.roles())
         has_others = len(self._leases) or has_users or keyspaces.known(table) or buckets.known(table).buckets
@@ -103,15 +103,15 @@ class DefaultMirror(MirrorSteps):
                 return Executed(self._append(action.pairs), action.compact_revision, True)
             case actions.Append() | actions.Load():
                 return OTHER_HISTORY
-            case actions.WithDeletions() if action.action.pairs and database.cluster_version >= VERSION_13:
+            case actions.WithDeletions() if action.action.pairs and database.knows(Feature.MIRROR_DELETIONS):
                 return self._act_and_delete(action, now)
             case actions.SetLeases():
                 self._set_leases(action)
             case actions.SetUsers():
                 theirs, ours = (action.revision, action.enabled), (self._auth.revision, self._auth.enabled)
-                if theirs > ours or (theirs == ours and action.roles and database.cluster_version >= VERSION_13):
+                if theirs > ours or (theirs == ours and action.roles and database.knows(Feature.RESTORED_USERS)):
                     self._auth.restore(action.users, action.roles, action.enabled, action.revision)
-            case actions.ReportNotCopied() if database.cluster_version >= VERSION_13:
+            case actions.ReportNotCopied() if database.knows(Feature.MIRROR_COVERAGE):
                 self._table.put(_NOT_COPIED, encode(action.parts))
             case actions.LoadObjects() if all(key.startswith(OBJECT_ROWS[0]) for key, _ in action.rows):
                 for key, row in action.rows:

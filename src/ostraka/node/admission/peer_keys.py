@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ostraka.database.commands import VERSION_13, ReadStatus
+from ostraka.database.commands import ReadStatus
+from ostraka.database.features import Feature
 from ostraka.model.ids import NodeId
 from ostraka.node.group import Group
 
@@ -27,4 +28,4 @@ class MemberKeys:
         return answers == [True]
 
     def are_required(self) -> bool:
-        return bool(self._group.query(ReadStatus()).cluster_version >= VERSION_13)
+        return bool(self._group.query(ReadStatus()).knows(Feature.CONSENT))

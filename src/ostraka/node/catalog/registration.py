@@ -16,8 +16,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from ostraka.database.commands import (
-    VERSION_12,
-    VERSION_13,
     Failure,
     FindNode,
     KeyspaceUrls,
@@ -29,6 +27,7 @@ from ostraka.database.commands import (
     decode_reply,
     encode,
 )
+from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError, WrongIdentity
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
@@ -77,7 +76,7 @@ class NodeRegistration:
         if recorded.zone == node.zone and (node.is_member or recorded == replace(node, state=recorded.state)):
             return
         self._is_busy = True
-        if group.query(ReadStatus()).cluster_version < VERSION_12:
+        if not group.query(ReadStatus()).knows(Feature.DATA_NODES):
             self._answered(None, None)
         elif node.is_member or is_current:
             group.propose(Request(encode(UpdateNode(node))), self._answered)
@@ -126,7 +125,7 @@ def publish_keyspace_urls(host: Host, group: Group, urls: KeyspaceUrls) -> None:
     def check(error: OstrakaError | None) -> None:
         if error is None and group.query(ReadKeyspaceUrls(own)) == urls:
             return
-        if error is None and group.query(ReadStatus()).cluster_version >= VERSION_13:
+        if error is None and group.query(ReadStatus()).knows(Feature.KEYSPACE_URLS):
             group.propose(Request(encode(SetKeyspaceUrls(own, urls))), again)
         else:
             again()

@@ -23,8 +23,6 @@ from ostraka.buckets.requests import Announce, Answer, Ask, BucketReply, BucketR
 from ostraka.buckets.ring_changes import completed, drop, exclude, leave
 from ostraka.database.cluster.buckets import candidates, size_error
 from ostraka.database.commands import (
-    VERSION_11,
-    VERSION_12,
     ChangeRing,
     CreateBucket,
     DeleteBucket,
@@ -37,6 +35,7 @@ from ostraka.database.commands import (
     SetSessionKey,
     encode,
 )
+from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Overloaded, Refused, StorageError
 from ostraka.model import effects, events
 from ostraka.model.buckets import Bucket, Ring
@@ -344,7 +343,7 @@ class Buckets:
             self._host.links.need(node)
         version = self._group.query(ReadStatus()).cluster_version
         # Older members can't read the stored deltas of large values.
-        settings = Configure(known.ring, known.buckets, tuple(present), version >= VERSION_12)
+        settings = Configure(known.ring, known.buckets, tuple(present), Feature.BUCKET_DELTAS.is_in(version))
         if settings != self._configured:
             self._configured = settings
             self._by_name = {each.name: each for each in known.buckets}
@@ -353,7 +352,7 @@ class Buckets:
     def with_session_key(self, then: Callable[[], None]) -> None:
         """Call `then` once there is a key that signs sessions, or if there can't be one yet."""
         version = self._group.query(ReadStatus()).cluster_version
-        if self.session_key or self._make_session_key is None or version < VERSION_11:
+        if self.session_key or self._make_session_key is None or not Feature.BUCKETS.is_in(version):
             then()
         else:
             command = SetSessionKey(self._make_session_key())

@@ -14,7 +14,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ostraka.database.commands import VERSION_13, Keyspace
+from ostraka.database.commands import Keyspace
+from ostraka.database.features import Feature
 from ostraka.errors import NotLeader, OstrakaError, Refused
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, NodeId
 from ostraka.node.host import Host
@@ -106,14 +107,14 @@ class GroupChecks:
 
     def note_version(self) -> None:
         """Make up for the skipped checks once the cluster is upgraded."""
-        if self._skipped and self._version() >= VERSION_13:
+        if self._skipped and Feature.TEAR_CHECKS.is_in(self._version()):
             for group in sorted(self._skipped):
                 self.doubt(group)
             self._skipped.clear()
 
     def _check(self, group: GroupId) -> None:
         self._outdated.discard(group)
-        if self._version() < VERSION_13:
+        if not Feature.TEAR_CHECKS.is_in(self._version()):
             self._skipped.add(group)
             self._checked(group, None, None)
         else:

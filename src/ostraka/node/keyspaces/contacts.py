@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from ostraka.database.commands import VERSION_13
+from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
 from ostraka.node.keyspaces.routes import Done, Routes
@@ -64,7 +64,7 @@ class Contacts:
 
     def _measure(self, group: GroupId) -> Work[int]:
         yield ReadIndex(group)
-        if self._routes.version() < VERSION_13 and self._routes.to(group).local() is None:
+        if not Feature.REMOTE_COUNTS.is_in(self._routes.version()) and self._routes.to(group).local() is None:
             return 0
         size: int = yield Ask(group, ReadSize())
         return size

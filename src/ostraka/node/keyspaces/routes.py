@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from ostraka.database.commands import VERSION_12
+from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, NotLeader, OstrakaError, OutcomeUnknown, Overloaded, Refused
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Epoch, GroupId, Index, Instant, NodeId
 from ostraka.node.group import Group
@@ -136,7 +136,7 @@ class GroupRoute:
             return None
         nodes = routes.nodes_of(self._group)
         serves = self._host.identity.member in nodes and replica.is_voter and not self._has_detour
-        if not nodes or serves or routes.version() < VERSION_12:
+        if not nodes or serves or not Feature.PLACEMENT.is_in(routes.version()):
             return replica
         self._note_local(replica)
         return None
@@ -161,7 +161,7 @@ class GroupRoute:
 
         if not is_cut_off():
             take(False)
-        elif not self._seeks_detour and self._routes.version() >= VERSION_12:
+        elif not self._seeks_detour and Feature.PLACEMENT.is_in(self._routes.version()):
             step = _OpenStep(
                 Action.READ_INDEX, READ_CLOCK, 0, self._host.clock.now() + self._routes.timeout // 2, answered
             )
@@ -256,7 +256,11 @@ class GroupRoute:
             self._checks.wait(self._group, partial(self._on_checked, step))
         elif replica is None:
             self._call(step)
-        elif type(step.subject) is ReadLoad and replica.group.role != "leader" and self._routes.version() >= VERSION_12:
+        elif (
+            type(step.subject) is ReadLoad
+            and replica.group.role != "leader"
+            and Feature.PLACEMENT.is_in(self._routes.version())
+        ):
             self._leader = replica.group.leader  # Clients that call the owner read only there.
             self._call(step)
         elif step.action is Action.PROPOSE:

@@ -26,7 +26,6 @@ from ostraka.database.access.users import ReadAuth
 from ostraka.database.cluster.alarms import corrupt_members
 from ostraka.database.cluster.keyspaces import MIRRORED, unknown
 from ostraka.database.commands import (
-    VERSION_13,
     AddNode,
     CreateKeyspace,
     DeleteClosedKeyspace,
@@ -42,6 +41,7 @@ from ostraka.database.commands import (
     decode_reply,
     encode,
 )
+from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError, OutcomeUnknown, Overloaded, StorageError
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId, Instant, NodeId
@@ -341,7 +341,7 @@ class Keyspaces:
             if not keyspace.is_closed:
                 has_room = not self.placer.lacks_space(keyspace.keyspace, ())
                 is_sound = not corrupt_members(self._group.query(ReadStatus()))
-                may_shrink = is_sound and self._version() >= VERSION_13
+                may_shrink = is_sound and Feature.GROUP_REMOVAL.is_in(self._version())
                 keyspace.tidy(auth, has_room, is_sound, self.placer.surplus(keyspace.keyspace) if may_shrink else ())
                 while keyspace.retired:
                     self.placer.remove_group(keyspace.keyspace, keyspace.retired.pop())

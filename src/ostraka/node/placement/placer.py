@@ -7,7 +7,6 @@ from functools import partial
 from typing import Final
 
 from ostraka.database.commands import (
-    VERSION_12,
     AddDataGroup,
     BeginPlacement,
     Command,
@@ -22,6 +21,7 @@ from ostraka.database.commands import (
     decode_reply,
     encode,
 )
+from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import Duration, GroupId, NodeId
 from ostraka.model.placement import Placement, Placements, ReplicaState
@@ -162,7 +162,7 @@ class Placer:
         if catalog.byzantine or node is None or node.state is not NodeState.ACTIVE or member not in members.voters:
             return ""
         others = Members(tuple([each for each in members.everyone() if each != member]))
-        if catalog.query(ReadStatus()).cluster_version < VERSION_12 or self._member_change_refusal(others):
+        if not catalog.query(ReadStatus()).knows(Feature.PLACEMENT) or self._member_change_refusal(others):
             return ""  # Older members know no draining, and a removal that will be refused must change nothing.
         catalog.propose(Request(encode(SetNodeState(member, NodeState.DRAINING))), lambda reply, error: None)
         return f"member {member:x} may still get new data; nothing was removed; try again"

@@ -11,7 +11,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from ostraka.database.commands import VERSION_13, ReadStatus
+from ostraka.database.commands import ReadStatus
+from ostraka.database.features import Feature
 from ostraka.model.ids import DEFAULT_GROUP, NodeId
 from ostraka.node.group import Group
 from ostraka.node.host import Host
@@ -44,5 +45,5 @@ class Announcements:
 
     def _tell(self, peer: NodeId) -> None:
         version = max(self.heard, self._access.state.version if self._access.enabled else 0)
-        if version and not self._host.stopped and self._group.query(ReadStatus()).cluster_version >= VERSION_13:
+        if version and not self._host.stopped and self._group.query(ReadStatus()).knows(Feature.AUTH_ANNOUNCEMENTS):
             self._host.network.send(peer, wire.encode(wire.AuthVersion(DEFAULT_GROUP, version)))

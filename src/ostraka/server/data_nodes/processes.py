@@ -25,7 +25,6 @@ from msgspec.structs import replace
 
 from ostraka import __version__
 from ostraka.database.commands import (
-    VERSION_12,
     AddNode,
     Command,
     Failure,
@@ -35,6 +34,7 @@ from ostraka.database.commands import (
     decode_reply,
     encode,
 )
+from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError, OstrakaError, Refused, Unavailable
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
@@ -166,9 +166,9 @@ class Processes:
         """Add the node of a new process to the cluster. Raises OstrakaError, OSError."""
         member, group = self._member, self._member.group
         deadline = member.host.clock.now() + member.request_timeout
-        while not member.ready or group.query(ReadStatus()).cluster_version < VERSION_12:
+        while not member.ready or not group.query(ReadStatus()).knows(Feature.DATA_NODES):
             if member.host.clock.now() > deadline:
-                raise Unavailable(f"it needs command version {VERSION_12}, so all members must be upgraded and running")
+                raise Unavailable("it needs a newer command version, so all members must be upgraded and running")
             await asyncio.sleep(MIN_RESTART_DELAY)
         node = new_node(config, member.id)
         await self._execute(AddNode(node))

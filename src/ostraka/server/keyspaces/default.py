@@ -12,8 +12,6 @@ from ostraka.api import etcd
 from ostraka.api.packing import Packer
 from ostraka.database import time_map
 from ostraka.database.commands import (
-    VERSION_11,
-    VERSION_13,
     Command,
     CommitDone,
     Compact,
@@ -35,6 +33,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.commits import needs_space
 from ostraka.database.error_messages import NO_TRANSACTIONS_YET
+from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import CLOSED, ReadMirror
 from ostraka.database.mirror.steps import RESTORING
 from ostraka.database.mvcc import decode_pair
@@ -170,7 +169,7 @@ class DefaultKeyspace(ServedKeyspace):
 
     def _needs_consent(self) -> bool:
         status = self.member.query(ReadStatus()) if self.member.group.byzantine else None
-        return status is not None and status.cluster_version >= VERSION_13
+        return status is not None and status.knows(Feature.CONSENT)
 
     def auto_compact(self, revision: int, done: Done) -> None:
         wrap = ForServer if self._needs_consent() else self.member.access.for_server
@@ -184,8 +183,8 @@ class DefaultKeyspace(ServedKeyspace):
         return [] if isinstance(self.member.group.engine, CatalogFollower) else [self.member.group]
 
     def can_compare(self) -> bool:
-        group = self.member.group  # PBFT compares the states at each checkpoint.
-        return not group.byzantine and group.query(ReadStatus()).cluster_version >= VERSION_11
+        group = self.member.group
+        return Feature.CORRUPTION_CHECKS.refusal(group.query(ReadStatus()).cluster_version, group.byzantine) is None
 
     def compacted(self, replica: Group) -> int:
         overview: DatabaseStatus = replica.query(ReadStatus())

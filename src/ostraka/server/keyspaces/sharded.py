@@ -9,7 +9,6 @@ from typing import Any, Final
 from ostraka.api.packing import Packer
 from ostraka.api.services import AT_REVISION
 from ostraka.database.commands import (
-    VERSION_13,
     Command,
     Compact,
     Failure,
@@ -31,6 +30,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.error_messages import COMPACTED, CORRUPT, FUTURE_REVISION
 from ostraka.database.etcd_enums import PermissionKind
+from ostraka.database.features import Feature
 from ostraka.database.mirror.steps import is_write
 from ostraka.database.txn import has_puts
 from ostraka.errors import NotExecuted
@@ -182,7 +182,7 @@ class ShardedKeyspace(ServedKeyspace):
         return list(self._opened.groups.values())
 
     def can_compare(self) -> bool:
-        return self._opened.version() >= VERSION_13
+        return Feature.SHARDED_CORRUPTION_CHECKS.is_in(self._opened.version())
 
     def request_comparisons(self, after_compaction: bool) -> None:
         for group in self._opened.keyspace.groups if self.can_compare() else ():
@@ -204,7 +204,7 @@ class ShardedKeyspace(ServedKeyspace):
     def hold_history(self, rpc: Rpc, hold: int, revision: int | None) -> Steps[int]:
         snapshot: Snapshot = yield from self._permitted(rpc, _AS_ROOT, self._opened.coordinator.snapshot)
         held = 0 if revision is None else revision or snapshot.timestamp
-        if self._opened.version() >= VERSION_13:
+        if Feature.HISTORY_HOLDS.is_in(self._opened.version()):
             yield Coordinate(propose(self._ledger, HoldHistory(hold, held)))
         return held
 
@@ -321,7 +321,9 @@ class ShardedKeyspace(ServedKeyspace):
             urls: KeyspaceUrls = member.read(ReadKeyspaceUrls(node))
             return urls.get(self.name, ())
 
-        yield from wait_for_version(rpc, lambda: self._opened.version() >= VERSION_13 and not urls_of(member.id))
+        yield from wait_for_version(
+            rpc, lambda: Feature.KEYSPACE_URLS.is_in(self._opened.version()) and not urls_of(member.id)
+        )
         nodes = [each for each in member.read(ListNodes()) if each.state is not NodeState.REMOVED]
         learners, leaders = (
             member.group.meta.members.learners,

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from ostraka.api.packing import Packer
 from ostraka.database import mvcc, results
 from ostraka.database.commands import (
-    VERSION_13,
     DeleteDone,
     DeleteRange,
     Deleting,
@@ -28,6 +27,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.deletions.view import without_hidden
 from ostraka.database.error_messages import RESULTS_OMITTED, RESULTS_TOO_LARGE
+from ostraka.database.features import Feature
 from ostraka.database.ranges.listing import size_of
 from ostraka.database.ranges.pages import PageReader
 from ostraka.database.watches.history import PinnedHistory
@@ -35,6 +35,7 @@ from ostraka.errors import Overloaded
 from ostraka.model.ids import MILLISECOND
 from ostraka.model.machine import TableView
 from ostraka.server.rpc.calls import CANCELLED, Rpc
+from ostraka.server.rpc.commands import feature_refusal
 from ostraka.server.rpc.steps import CallRefused, Pause, ReadIndex, Steps, StopTimeout
 from ostraka.sharding.read_memory import Share
 from ostraka.sharding.reads import PAGE_PAUSE
@@ -81,7 +82,7 @@ def without_large_results(rpc: Rpc, command: DeleteRange | Txn) -> Steps[Any]:
     """The command to propose. If its results may exceed their limit, it is refused here or in the log."""
     member, deletions = rpc.member, [each for each in separate_deletions(command) if each.prev_kv]
     is_permitted = not member.access.enabled or member.access.command_refusal(rpc.call, command) is None
-    if not is_permitted or member.group.byzantine or member.read(ReadStatus()).cluster_version < VERSION_13:
+    if not is_permitted or feature_refusal(member, Feature.MEASURED_DELETIONS):
         return command
     size, is_large = yield from _measure(rpc, deletions)
     if size <= results.MAX_RESULT_BYTES:

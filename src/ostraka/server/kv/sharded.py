@@ -8,7 +8,6 @@ from typing import Any, Final, TypeVar
 
 from ostraka.api.packing import Packer, pack_stream_part
 from ostraka.database.commands import (
-    VERSION_13,
     Command,
     Compact,
     CompactDone,
@@ -22,6 +21,7 @@ from ostraka.database.commands import (
     TxnDone,
 )
 from ostraka.database.error_messages import PERMISSION_DENIED, SESSION_UNKNOWN
+from ostraka.database.features import Feature
 from ostraka.database.ranges.listing import Counting
 from ostraka.errors import OstrakaError
 from ostraka.model.consistency import Consistency
@@ -177,7 +177,7 @@ class ShardedKV(KeyspaceKV):
     def _read_snapshot(self, rpc: Rpc, read: Read) -> Steps[Result]:
         def packed(at: Timestamp) -> Work[bytes | Failure]:
             coordinator = rpc.sharded.coordinator
-            counting = counting_of(rpc, Counting.LAST, coordinator.attempts.knows(VERSION_13))
+            counting = counting_of(rpc, Counting.LAST, coordinator.attempts.knows(Feature.REMOTE_COUNTS))
             return coordinator.read_packed(read.as_range(), at, counting, header)
 
         def header(revision: int) -> bytes:
@@ -258,7 +258,11 @@ def _deny_in_session(rpc: Rpc) -> Steps[Any]:
         refusing = coordinator.leases.refuse_in_session(_session_request(rpc), PERMISSION_DENIED)
         return permitted(coordinator.ledger, version, refusing)
 
-    return (yield from reply_of(rpc, Txn((), ()), begin)) if coordinator.is_upgraded() else PERMISSION_DENIED
+    return (
+        (yield from reply_of(rpc, Txn((), ()), begin))
+        if coordinator.knows(Feature.SHARDED_SESSIONS)
+        else PERMISSION_DENIED
+    )
 
 
 def _session_request(rpc: Rpc) -> SessionRequest:

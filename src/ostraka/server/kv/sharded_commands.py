@@ -26,6 +26,7 @@ from ostraka.database.commands import (
 from ostraka.database.deletions.events import MIN_KEYS_FOR_EVENT, event_text
 from ostraka.database.error_messages import PERMISSION_DENIED
 from ostraka.database.etcd_enums import PermissionKind
+from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.server.rpc.calls import Rpc
@@ -61,7 +62,7 @@ def work_of(
     work = _work_of(rpc.sharded, command, version, session, may_batch)
     if isinstance(command, DeleteRange | Txn):
         work = recording_deletions(rpc, caller, work)
-    if caller is None and rpc.sharded.coordinator.is_upgraded():
+    if caller is None and rpc.sharded.coordinator.knows(Feature.SHARDED_SESSIONS):
         return work
     if isinstance(command, LeaseTimeToLive):
         return using_leases(rpc, caller, (command.id,) if command.keys else (), work, PermissionKind.READ)
@@ -118,7 +119,7 @@ def using_leases(
 ) -> Work[Any]:
     """Run a work, if any, that needs command version 12. As in etcd, all keys of its leases must be permitted."""
     coordinator, users = rpc.sharded.coordinator, rpc.member.access.state
-    if not coordinator.is_upgraded():
+    if not coordinator.knows(Feature.SHARDED_SESSIONS):
         return NOT_UPGRADED
     version = users.version
     forbidden = users.forbidden_ranges(caller, kind, rpc.sharded.keyspace.name) if caller and leases else []

@@ -14,8 +14,9 @@ from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
 from ostraka.api.packing import Packer, varint
-from ostraka.database.commands import VERSION_12, DeleteRange, Failure, Range, ReserveKeys, Txn
+from ostraka.database.commands import DeleteRange, Failure, Range, ReserveKeys, Txn
 from ostraka.database.error_messages import EMPTY_KEY, LEASE_NOT_FOUND, NO_TRANSACTIONS_YET
+from ostraka.database.features import Feature
 from ostraka.errors import LeaseNotFound, OutcomeUnknown
 from ostraka.server.kv.sharded import coordinate
 from ostraka.server.kv.sharded_commands import caller_of, recording_deletions, using_leases
@@ -114,7 +115,7 @@ def commit_sharded(rpc: Rpc, message: bytes) -> Result | Steps[Result]:
     ask = parse_commit(message) or _fields(etcd.CommitRequest.FromString(message))
     check_commit(ask)
     _check_keys(ask.reads, ask.writes)
-    if ask.reservation == WITHOUT_LOCKS and rpc.sharded.version() < VERSION_12:
+    if ask.reservation == WITHOUT_LOCKS and not Feature.RESERVATIONS_WITHOUT_LOCKS.is_in(rpc.sharded.version()):
         return NO_TRANSACTIONS_YET
     if 0 < ask.revision < rpc.sharded.first_revision:
         return EARLIER_KEYSPACE
@@ -130,7 +131,7 @@ def commit_sharded(rpc: Rpc, message: bytes) -> Result | Steps[Result]:
 
 def reserve_sharded(rpc: Rpc, ask: Any, command: ReserveKeys) -> Result | Steps[Result]:
     reads, writes = _reserved(ask)
-    if ask.without_locks and rpc.sharded.version() < VERSION_12:
+    if ask.without_locks and not Feature.RESERVATIONS_WITHOUT_LOCKS.is_in(rpc.sharded.version()):
         return reserve_response(rpc.keyspace.packer, reservation=0)
     rpc.begin_write()
     coordinator = rpc.sharded.coordinator

@@ -6,9 +6,11 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ostraka.api.packing import Packer
-from ostraka.database.commands import Command, Failure
+from ostraka.database.commands import Command, Failure, ReadStatus
+from ostraka.database.features import Feature
 from ostraka.model.ids import MILLISECOND, Duration
 from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.steps import CallRefused, Pause, Propose, ReadIndex, Result, Steps
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
@@ -75,3 +77,14 @@ def wait_for_version(rpc: Rpc, is_too_early: Callable[[], bool]) -> Steps[None]:
         if rpc.call.over or not is_too_early():
             return
         yield Pause(VERSION_CHECK_INTERVAL)
+
+
+def feature_refusal(member: Member, feature: Feature) -> Failure | None:
+    """The refusal if this cluster lacks a feature now."""
+    return feature.refusal(member.read(ReadStatus()).cluster_version, member.group.byzantine)
+
+
+def wait_for_feature(rpc: Rpc, feature: Feature) -> Steps[Failure | None]:
+    """The refusal if this cluster lacks a feature, after a new cluster has had time to raise its command version."""
+    yield from wait_for_version(rpc, lambda: feature_refusal(rpc.member, feature) == feature.too_early())
+    return feature_refusal(rpc.member, feature)

@@ -12,7 +12,7 @@ from typing import Final
 
 from ostraka.api.services import COPIER, KEYSPACE, KEYSPACE_PORT, METHODS
 from ostraka.database.commands import ListKeyspaces
-from ostraka.database.error_messages import NO_KEYSPACES_WITH_PBFT
+from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import ReadMirror
 from ostraka.database.mirror.steps import RESTORING
 from ostraka.model.consistency import (
@@ -102,8 +102,8 @@ def find_keyspace(member: Member, name: str) -> ServedKeyspace | Refusal:
     found = member.served.get(name)
     if found is not None:
         return found
-    if member.group.byzantine:
-        return Status.UNIMPLEMENTED, NO_KEYSPACES_WITH_PBFT.message
+    if refused := Feature.SHARDED_KEYSPACES.engine_refusal(member.group.byzantine):
+        return Status.UNIMPLEMENTED, refused.message
     known = member.query(ListKeyspaces())
     if known is None:
         return SERVER_STOPPED

@@ -21,12 +21,10 @@ from ostraka.buckets.ring_changes import drop, join, leave
 from ostraka.database.access.users import Caller
 from ostraka.database.cluster.buckets import candidates, not_found, quorum_error
 from ostraka.database.commands import (
-    VERSION_11,
     BucketCreated,
     ChangeRing,
     Command,
     CreateBucket,
-    DatabaseStatus,
     DeleteBucket,
     Failure,
     FindNode,
@@ -35,16 +33,15 @@ from ostraka.database.commands import (
     ListNodes,
     NodeState,
     Put,
-    ReadStatus,
 )
-from ostraka.database.error_messages import NO_BUCKETS_WITH_PBFT, NO_BUCKETS_YET
+from ostraka.database.features import Feature
 from ostraka.errors import Conflict, NoSpace, NotExecuted, OstrakaError, Overloaded, Refused, StorageError
 from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.auth.announcements import Announcements
 from ostraka.server.rpc.calls import CANCELLED, NOT_EXECUTED, Rpc
-from ostraka.server.rpc.commands import read_index_for_root, wait_for_version
+from ostraka.server.rpc.commands import read_index_for_root, wait_for_feature
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, CallTimedOut, Pause, Propose, ReadIndex, Result, Steps, Wait
@@ -113,19 +110,11 @@ class Buckets:
 
     # The buckets and their ring.
 
-    def _is_too_early(self) -> bool:
-        """True if a member of this cluster may not know buckets yet."""
-        overview: DatabaseStatus | None = self.member.query(ReadStatus())
-        return overview is not None and overview.cluster_version < VERSION_11 and not self.member.group.byzantine
-
     def _execute(self, command_of: Callable[[Any], Command], rpc: Rpc, ask: Any) -> Steps[Result]:
         """Change the buckets or the ring. `command_of` sees the newest state, and may raise Refused."""
         member, buckets = self.member, self.member.buckets
-        yield from wait_for_version(rpc, self._is_too_early)
-        if member.group.byzantine:
-            return NO_BUCKETS_WITH_PBFT
-        if self._is_too_early():
-            return NO_BUCKETS_YET
+        if refused := (yield from wait_for_feature(rpc, Feature.BUCKETS)):
+            return refused
         yield from read_index_for_root(rpc)
         try:
             command = command_of(ask)
@@ -212,8 +201,8 @@ class Buckets:
     def _serve_values(self, method: str, make: MakeRequest, pack: PackReply, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Pass a request about the values of one bucket to the replica."""
         member, most = self.member, self.member.max_request_bytes
-        if member.group.byzantine:
-            return NO_BUCKETS_WITH_PBFT
+        if refused := Feature.BUCKETS.engine_refusal(member.group.byzantine):
+            return refused
         if self._announced.is_outdated:
             yield from self._update_permissions()
         if member.access.enabled and _permission_error(member, method, rpc.call, ask) is not None:

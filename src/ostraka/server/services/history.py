@@ -6,7 +6,8 @@ from typing import Any
 
 from ostraka.api import etcd
 from ostraka.api.services import HOLD_HISTORY
-from ostraka.database.commands import VERSION_13, ReadStatus, TimeFound
+from ostraka.database.commands import ReadStatus, TimeFound
+from ostraka.database.features import Feature
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import Result, Steps
@@ -21,7 +22,7 @@ class History:
 
     def find(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         found = TimeFound(0, 0)
-        if rpc.member.read(ReadStatus()).cluster_version >= VERSION_13:
+        if rpc.member.read(ReadStatus()).knows(Feature.TIME_MARKS):
             found = yield from rpc.keyspace.find_time(rpc, ask.time)
         return bytes(etcd.HistoryFindResponse(revision=found.revision, time=found.time).SerializeToString())
 

@@ -9,8 +9,6 @@ from typing import Any, Final
 from ostraka.api import etcd
 from ostraka.database.cluster.keyspaces import replicas_error
 from ostraka.database.commands import (
-    VERSION_11,
-    VERSION_12,
     CreateKeyspace,
     CreateMirrorKeyspace,
     CreatePlacedKeyspace,
@@ -23,20 +21,21 @@ from ostraka.database.commands import (
     ReadStatus,
     SetReplicas,
 )
-from ostraka.database.error_messages import CORRUPT, NO_KEYSPACE_CHANGES_YET, NO_KEYSPACES_WITH_PBFT, NO_KEYSPACES_YET
+from ostraka.database.error_messages import CORRUPT
+from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, OutcomeUnknown, Refused
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import GroupId
 from ostraka.model.placement import DEFAULT_REPLICAS, MAX_GROUPS
 from ostraka.node.placement.planner import first_nodes
 from ostraka.server.rpc.calls import Rpc
-from ostraka.server.rpc.commands import read_index_for_root, wait_for_version
+from ostraka.server.rpc.commands import feature_refusal, read_index_for_root, wait_for_feature
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.options import OPENING, OPENING_CHECK_INTERVAL, find_keyspace
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, Coordinate, Pause, Propose, Result, Steps, Wait
 from ostraka.server.services.cluster.nodes import overview_of, refusal, require_placement
-from ostraka.server.services.mirror import require_sharded_mirrors
+from ostraka.server.services.mirror import require_mirrors
 from ostraka.sharding import steps
 from ostraka.sharding.commands import (
     MAX_RAISED_CLOCK,
@@ -105,22 +104,14 @@ class Keyspaces:
         ):
             methods.unary(f"{_SERVICE}/{name}", partial(self._coordinate, work_of, pack))
 
-    def _is_too_early(self) -> bool:
-        """True if a member of this cluster may not know sharded keyspaces yet."""
-        overview: DatabaseStatus | None = self.member.query(ReadStatus())
-        return overview is not None and overview.cluster_version < VERSION_11
-
     def create(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Create a sharded keyspace."""
         if not ask.sharded:
             return NOT_SHARDED
-        if self.member.group.byzantine:
-            return NO_KEYSPACES_WITH_PBFT
-        yield from wait_for_version(rpc, self._is_too_early)
-        if self._is_too_early():
-            return NO_KEYSPACES_YET
+        if refused := (yield from wait_for_feature(rpc, Feature.SHARDED_KEYSPACES)):
+            return refused
         if ask.mirror:
-            yield from require_sharded_mirrors(rpc)
+            yield from require_mirrors(rpc, Feature.SHARDED_MIRRORS)
         _check_split_keys(ask.splits)
         yield from read_index_for_root(rpc)
         done = yield Propose(self._creation(ask))
@@ -131,7 +122,7 @@ class Keyspaces:
 
     def _creation(self, ask: Any) -> CreateKeyspace | CreatePlacedKeyspace:
         member, groups, replicas = self.member, ask.data_groups or DEFAULT_DATA_GROUPS, ask.replicas or DEFAULT_REPLICAS
-        if not ask.replicas and member.read(ReadStatus()).cluster_version < VERSION_12:
+        if not ask.replicas and not member.read(ReadStatus()).knows(Feature.PLACEMENT):
             if len(member.group.meta.members.voters) == 2:
                 raise CallRefused(TWO_VOTERS)
             return CreateKeyspace(ask.name, groups, tuple(ask.splits), member.group.meta.members.voters)
@@ -163,12 +154,10 @@ class Keyspaces:
     def delete(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Delete a sharded keyspace."""
         member = self.member
-        if member.group.byzantine:
-            return NO_KEYSPACES_WITH_PBFT
-        if self._is_too_early():
-            return NO_KEYSPACE_CHANGES_YET
+        if refused := feature_refusal(member, Feature.SHARDED_KEYSPACES):
+            return refused
         yield from read_index_for_root(rpc)
-        if member.read(ReadStatus()).cluster_version < VERSION_12:
+        if not member.read(ReadStatus()).knows(Feature.KEYSPACE_CLOSING):
             done = yield Propose(DeleteKeyspace(ask.name))
             return done if isinstance(done, Failure) else member.packer.header(0)
         while (found := find_keyspace(member, ask.name)) == OPENING:
@@ -201,7 +190,7 @@ class Keyspaces:
     def _raise(self, coordinator: Coordinator, ask: Any) -> Work[Timestamp]:
         """Raise the revision of a keyspace, and compact its history. Returns the new revision."""
         overview: DatabaseStatus | None = self.member.query(ReadStatus())
-        if overview is None or overview.cluster_version < VERSION_12:
+        if overview is None or not overview.knows(Feature.RAISED_REVISIONS):
             raise Refused("a revision can be raised only when all members are upgraded; nothing was done")
         if not 0 <= ask.revision <= MAX_RAISED_CLOCK:
             raise Refused(f"the revision must be between 0 and {MAX_RAISED_CLOCK}; nothing was done")

@@ -9,12 +9,13 @@ import msgspec
 
 from ostraka.api import etcd
 from ostraka.api.services import MIRROR_STATUS, MIRROR_STEP
-from ostraka.database.commands import VERSION_12, VERSION_13, Failure, MirrorStep, ReadStatus, Txn
+from ostraka.database.commands import Failure, MirrorStep, ReadStatus, Txn
 from ostraka.database.error_messages import CORRUPT
+from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import MirrorState, Phase, ReadCoverage, ReadMirror
 from ostraka.server.kv.sharded import reply_of
 from ostraka.server.rpc.calls import Rpc
-from ostraka.server.rpc.commands import execute, wait_for_version
+from ostraka.server.rpc.commands import execute, wait_for_feature
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, Coordinate, ReadIndex, Result, Steps
@@ -22,14 +23,8 @@ from ostraka.sharding import mirroring
 from ostraka.sharding.commands import MirrorProgress
 from ostraka.sharding.permissions import permitted, permitted_before
 from ostraka.sharding.steps import Work
-from ostraka.translation.refusals import NO_SPACE, Refusal
+from ostraka.translation.refusals import NO_SPACE
 from ostraka.transport.http2.errors import Status
-
-NO_MIRRORS: Final[Refusal] = (
-    Status.FAILED_PRECONDITION,
-    "ostraka: a mirror or a restore needs Raft or Multi-Paxos, and all members must have started with this version; "
-    "nothing was done",
-)
 
 _EVENTS: Final = {
     Phase.LOADING: "{0} loads a snapshot of the cluster {1:x}, as its mirror",
@@ -66,10 +61,7 @@ class Mirror:
         step = MirrorStep(ask.copier, ask.number, ask.action, ask.more)
         if rpc.keyspace.name:
             return (yield from _sharded_step(rpc, step))
-        if not member.group.byzantine:
-            yield from wait_for_version(rpc, self._is_too_early)
-        if member.group.byzantine or self._is_too_early():
-            return NO_MIRRORS
+        yield from require_mirrors(rpc, Feature.MIRRORS)
         before = copy(member.read(ReadMirror()))
         done = yield from execute(rpc, step)
         if isinstance(done, Failure):
@@ -79,9 +71,6 @@ class Mirror:
         elif state.phase != before.phase:
             member.host.timeline.record("mirror", _EVENTS[state.phase].format("the cluster", state.source))
         return self._pack(state.last_key)
-
-    def _is_too_early(self) -> bool:
-        return bool(self.member.read(ReadStatus()).cluster_version < VERSION_12)
 
     def _pack(self, last_key: bytes, hides_names: bool = False) -> bytes:
         overview = self.member.read(ReadStatus())
@@ -95,19 +84,14 @@ class Mirror:
         return self.member.packer.header(overview.revision) + bytes(status.SerializeToString())
 
 
-def require_sharded_mirrors(rpc: Rpc) -> Steps[None]:
-    """Raise CallRefused unless all nodes know sharded keyspaces as mirrors and sources."""
-
-    def is_too_early() -> bool:
-        return bool(rpc.member.read(ReadStatus()).cluster_version < VERSION_13)
-
-    yield from wait_for_version(rpc, is_too_early)
-    if is_too_early():
-        raise CallRefused(NO_MIRRORS)
+def require_mirrors(rpc: Rpc, feature: Feature) -> Steps[None]:
+    """Raise CallRefused if this cluster lacks a feature of mirrors. The status tells copiers not to try again."""
+    if refused := (yield from wait_for_feature(rpc, feature)):
+        raise CallRefused((Status.FAILED_PRECONDITION, refused.message))
 
 
 def _sharded_status(rpc: Rpc) -> Steps[Result]:
-    yield from require_sharded_mirrors(rpc)
+    yield from require_mirrors(rpc, Feature.SHARDED_MIRRORS)
     ledger = rpc.sharded.keyspace.ledger
     found = yield from reply_of(rpc, Txn(), lambda version: permitted(ledger, version, mirroring.read_progress(ledger)))
     return found if isinstance(found, Failure) else _pack_sharded(rpc, found, b"")
@@ -115,7 +99,7 @@ def _sharded_status(rpc: Rpc) -> Steps[Result]:
 
 def _sharded_step(rpc: Rpc, step: MirrorStep) -> Steps[Result]:
     rpc.check_size()
-    yield from require_sharded_mirrors(rpc)
+    yield from require_mirrors(rpc, Feature.SHARDED_MIRRORS)
     member, coordinator = rpc.member, rpc.sharded.coordinator
     alarm = CORRUPT if member.fence.alarms else Failure(*NO_SPACE) if rpc.keyspace.lacks_space(rpc, rpc.size) else None
 

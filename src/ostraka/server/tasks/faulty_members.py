@@ -8,7 +8,8 @@ from typing import Final
 
 import msgspec
 
-from ostraka.database.commands import VERSION_13, ListMembers, ReadStatus
+from ostraka.database.commands import ListMembers, ReadStatus
+from ostraka.database.features import Feature
 from ostraka.model.ids import SECOND, Duration, NodeId
 from ostraka.node.group import Group
 from ostraka.node.host import Host
@@ -59,11 +60,12 @@ class FaultyMembers:
 
     def _version_problem(self) -> Problem | None:
         group = self._group
-        if group.query(ReadStatus()).cluster_version >= VERSION_13:
+        if group.query(ReadStatus()).knows(Feature.CONSENT):
             return None
         versions = dict(group.query(ListMembers()).versions)
         older = ", ".join(
-            [self._name(each) for each in group.meta.members.voters if versions.get(each, 1) < VERSION_13]
+            [self._name(each) for each in group.meta.members.voters if not Feature.CONSENT.is_in(versions.get(each, 1))]
         )
-        what = f"leases and handshakes trust single members until command version {VERSION_13} is announced by {older}"
+        version = Feature.CONSENT.version
+        what = f"leases and handshakes trust single members until command version {version} is announced by {older}"
         return Problem(what, "finish the upgrade (docs/operate/upgrades.md)") if older else None

@@ -8,7 +8,7 @@ from typing import Final
 
 from ostraka.api.services import HOLD_INTERVAL
 from ostraka.backup.pages import REQUEST, framed
-from ostraka.database.commands import VERSION_13
+from ostraka.database.features import Feature
 from ostraka.database.mvcc import encode_change_id
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, GroupId
@@ -106,7 +106,7 @@ class KeyspaceBackup(BackupProcess):
     def _hold(self, command: HoldHistory) -> None:
         """Keep the history until all pages are read."""
         keyspace, host = self._keyspace, self._keyspace.routes.host
-        if host.stopped or keyspace.version() < VERSION_13:
+        if host.stopped or not Feature.HISTORY_HOLDS.is_in(keyspace.version()):
             return
         if self._stopped or self._has_sent_all:
             command = HoldHistory(command.id, 0)

@@ -20,9 +20,6 @@ from ostraka.database import error_messages
 from ostraka.database.cluster.members import MemberAddress, MembershipStatus, with_version
 from ostraka.database.commands import (
     COMMAND_VERSION,
-    VERSION_11,
-    VERSION_12,
-    VERSION_13,
     AwaitsRevision,
     ClusterVersion,
     DatabaseStatus,
@@ -45,6 +42,7 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.database.commands import KnownMembers as Known
+from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import Duration, NodeId
@@ -53,11 +51,14 @@ from ostraka.model.requests import Entry, Members, Request
 from ostraka.node.catalog.directory import CatalogDirectory
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.host_core import Problem
 from ostraka.node.recovery.probation import Probation
 from ostraka.storage.birth_record import Birth
 from ostraka.transport.urls import with_tls
 
 log = logging.getLogger("ostraka.server")
+
+HOLDS_VERSION: Final = "version held"  # The key of this problem in `Host.problems`.
 
 
 class MembershipView(msgspec.Struct, frozen=True):
@@ -256,7 +257,7 @@ class MemberLifecycle:
             return self._supported_version
         status: DatabaseStatus = self.group.query(ReadStatus())
         # PBFT stays at version 1 while a member announces 12, and its transactions need that announcement.
-        return max(status.cluster_version, VERSION_12 if self.group.byzantine else 1)
+        return max(status.cluster_version, Feature.TRANSACTIONS.version if self.group.byzantine else 1)
 
     def start(self) -> None:
         """Check the members now, and then in each interval."""
@@ -291,8 +292,9 @@ class MemberLifecycle:
         view = membership_view(self.host, self.group)
         if view is None or self._leave_if_removed(view) or self._request_pending:
             return
-        if self.group.query(ReadStatus()).cluster_version >= VERSION_11:
+        if self.group.query(ReadStatus()).knows(Feature.NEWEST_TABLE):
             self._use_newest_format()
+        self._report_held_version()
         speaks_for = (self.host.identity.member,) if self.group.byzantine else self._birth.voters
         if any(node in self._birth.voters and node not in view.addresses for node in speaks_for):
             peers = tuple((node, self._birth.peer_urls[node]) for node in speaks_for)
@@ -311,6 +313,13 @@ class MemberLifecycle:
         elif self.group.role == "leader" and not self._raise_cluster_version(view):
             self._promote(view)
 
+    def _report_held_version(self) -> None:
+        if self._version < self._supported_version:
+            version = max(self.group.query(ReadStatus()).cluster_version, 1)
+            what = f"--hold-command-version keeps the cluster at command version {version}, so newer features are off"
+            advice = "once you trust this release, restart the members one by one without the flag"
+            self.host.report(HOLDS_VERSION, Problem(what, advice))
+
     def _registration(self) -> Publish:
         info = with_version(self._info, self._version) if self.group.byzantine else self._info
         return Publish(info, self.host.identity.disk)
@@ -318,7 +327,7 @@ class MemberLifecycle:
     def _announce_version(self) -> None:
         if not self.group.byzantine:
             self._propose(encode(MemberVersion(self.host.identity.member, self._version)), self._look_if_done)
-        elif self._version >= VERSION_13:  # PBFT skips the versions between.
+        elif Feature.CONSENT.is_in(self._version):  # PBFT skips the versions between.
             self._propose(encode(self._registration()), self._look_if_done)
 
     def _may_record_tls(self, view: MembershipView) -> bool:

@@ -17,7 +17,6 @@ from typing import Final
 from zlib import crc32
 
 from ostraka.database.commands import (
-    VERSION_13,
     Command,
     CompareStates,
     ReadStatus,
@@ -25,6 +24,7 @@ from ostraka.database.commands import (
     ReportHashOfCopy,
     encode,
 )
+from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND, Duration, Index, Instant, NodeId
 from ostraka.model.machine import Outcome
@@ -120,7 +120,7 @@ class ReplicaComparison:
                 is_checked = self._generation == checked_generation(self._host.descriptors, self.group.id)
                 self._copies = set() if is_checked else {self.group.ids.own}
                 if self.group.id == DEFAULT_GROUP:  # Other groups are not compared before version 13.
-                    self._knows_copies = self.group.query(ReadStatus()).cluster_version >= VERSION_13
+                    self._knows_copies = self.group.query(ReadStatus()).knows(Feature.REPAIRS)
                 self._hashing.add(self)
                 pinned = self.group.pin()
                 rows = pinned.scan(b"\x01", None) if self.group.id == DEFAULT_GROUP else pinned.scan(*SHARDED_ROWS)

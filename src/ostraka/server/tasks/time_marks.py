@@ -6,7 +6,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ostraka.database.commands import VERSION_13, MarkTime, ReadStatus, encode
+from ostraka.database.commands import MarkTime, ReadStatus, encode
+from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Duration
 from ostraka.model.requests import Request
@@ -36,7 +37,7 @@ class TimeMarks:
         if status is None:
             return
         before, self._marked = self._marked, {}
-        for keyspace in member.served.all() if status.cluster_version >= VERSION_13 else ():
+        for keyspace in member.served.all() if status.knows(Feature.TIME_MARKS) else ():
             history = keyspace.history()
             if history is not None and history.led is not None:
                 self._marked[keyspace] = history.revision

@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, TypeVar
 
 from ostraka.database.commands import (
-    VERSION_12,
     Reply,
 )
+from ostraka.database.features import Feature
 from ostraka.errors import (
     NotExecuted,
     OutcomeUnknown,
@@ -86,15 +86,15 @@ class Attempts:
         self.ending_reservations: Final[dict[bytes, Resolve]] = {}  # The ledger's, by the request that commits.
         self._ended: Final[dict[GroupId, list[tuple[TxnId, Timestamp]]]] = {}  # Outcomes to be sent after this turn.
 
-    def knows(self, version: int) -> bool:
-        """True if all nodes know this command version."""
-        if self._known_version < version:
+    def knows(self, feature: Feature) -> bool:
+        """True if all nodes know the feature."""
+        if not feature.is_in(self._known_version):
             self._known_version = self._version()
-        return self._known_version >= version
+        return feature.is_in(self._known_version)
 
     def has_company(self, own_keys: int) -> bool:
         """True if a request should try a batch, because this node is writing other keys than the request's own."""
-        return self.batches.is_busy or (len(self.queues) > own_keys and self.knows(VERSION_12))
+        return self.batches.is_busy or (len(self.queues) > own_keys and self.knows(Feature.BATCHES))
 
     def note_refusal(self) -> None:
         """Let the next attempts ask before they lock."""

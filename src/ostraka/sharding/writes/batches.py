@@ -14,7 +14,8 @@ from typing import Final
 
 from msgspec.structs import asdict
 
-from ostraka.database.commands import VERSION_13, LeaseId
+from ostraka.database.commands import LeaseId
+from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, OutcomeUnknown, TimedOut
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
 from ostraka.sharding.commands import (
@@ -86,7 +87,7 @@ class Batches:
         ledger: GroupId,
         new_txn: Callable[[Timestamp], TxnId],
         now: Callable[[], Instant],
-        knows: Callable[[int], bool],
+        knows: Callable[[Feature], bool],
     ) -> None:
         self._ledger: Final = ledger
         self._new_txn: Final = new_txn
@@ -237,7 +238,7 @@ class Batches:
             {place: each.request for place, each in tickets.items() if each.request[0]},
             _places_by_lease(tickets),
         )
-        if command.leases and self._knows(VERSION_13):
+        if command.leases and self._knows(Feature.LEASE_SPANS):
             values = [pair for each in tickets.values() for pair in each.values.items()]
             command = DecideBatchWithSpans(**asdict(command), spans=spans_by_lease(values))
         batch.outcome = None

@@ -14,8 +14,6 @@ from msgspec.structs import replace
 
 from ostraka.database import results
 from ostraka.database.commands import (
-    VERSION_12,
-    VERSION_13,
     DeleteRange,
     Failure,
     Put,
@@ -27,6 +25,7 @@ from ostraka.database.commands import (
     TxnDone,
 )
 from ostraka.database.error_messages import COMPACTED, LEASE_NOT_FOUND, TOO_MANY_REQUESTS
+from ostraka.database.features import Feature
 from ostraka.database.txn import is_read_only, txn_error
 from ostraka.errors import (
     NotExecuted,
@@ -129,7 +128,9 @@ class Executor:
         if key:
             yield from self._attempts.queues.enter(key)
         try:
-            if may_batch and (self._attempts.has_company(1) or (prefers_batch and self._attempts.knows(VERSION_12))):
+            if may_batch and (
+                self._attempts.has_company(1) or (prefers_batch and self._attempts.knows(Feature.BATCHES))
+            ):
                 result = yield from self._execute_in_batch(command)
             if result is None:
                 result = yield from self._execute_alone(command, session, key)
@@ -189,7 +190,7 @@ class Executor:
         """Run an attempt that locks first. Only one command of each node competes for the locks of a range."""
         yield from self._rivals.enter(conflict)
         try:
-            locks_first = self._attempts.knows(VERSION_13)
+            locks_first = self._attempts.knows(Feature.RANGE_LOCKS)
             return (
                 yield from self._memory.run(
                     partial(self._execute_at_snapshot, command, first_start, session, locks_first)
@@ -208,9 +209,9 @@ class Executor:
                 return _result(
                     PutDone(UNDECIDED_REVISION), (yield from self._attempts.decide(Decide(txn, ()), key, own))
                 )
-        elif separate_deletions(command) and self._attempts.knows(VERSION_13):
+        elif separate_deletions(command) and self._attempts.knows(Feature.RANGE_LOCKS):
             proposal = ExecuteIfSmall(txn, first_start, command)
-        elif self._attempts.knows(VERSION_12):
+        elif self._attempts.knows(Feature.RESULT_LIMITS):
             proposal = ExecuteWithinLimits(txn, first_start, command)
         elif (yield Ask(group, execute)) in LIMIT_ERRORS:  # The group would not refuse it, and this replica may lag.
             return (yield from self._memory.run(partial(self._execute_at_snapshot, command, first_start, None, False)))
@@ -247,7 +248,7 @@ class Executor:
         leases = yield from self._leases.alive(leases_of(command))
         snapshot = yield from fresh_snapshot(self._ledger)
         evaluation = Evaluation(self._ledger, snapshot, command, share)
-        if self._attempts.knows(VERSION_13):
+        if self._attempts.knows(Feature.RANGE_LOCKS):
             yield from evaluation.delete_whole_ranges(locks_first)
         response, footprint = yield from evaluation.run(leases)
         if response == COMPACTED and not _names_revision(command):  # A compaction has overtaken the snapshot.

@@ -8,14 +8,13 @@ from typing import Final, NamedTuple
 
 from ostraka.database import results
 from ostraka.database.commands import (
-    VERSION_12,
-    VERSION_13,
     DeleteRange,
     Failure,
     Range,
     Reply,
 )
 from ostraka.database.error_messages import COMPACTED, LEASE_NOT_FOUND
+from ostraka.database.features import Feature
 from ostraka.database.mvcc import OPEN_END
 from ostraka.errors import (
     Conflict,
@@ -229,7 +228,7 @@ class Committer:
         if isinstance(deleted, Failure):
             return deleted
         is_large = len(deleted) - len(ranges) > footprints.MAX_LISTED_KEYS and len(ranges) < footprints.MAX_PIECES // 2
-        if is_large and self._attempts.knows(VERSION_13):
+        if is_large and self._attempts.knows(Feature.RANGE_LOCKS):
             omitted = len([key for key in deleted if key not in values])
             return _Writes(values, [DeletedRange(keys) for keys in merged(ranges)], omitted)
         return _Writes({**dict.fromkeys(deleted), **values}, (), 0)
@@ -257,7 +256,7 @@ class Committer:
         attempt that has its locks already, or that goes to a key's next owner. So the ledger aborts these attempts.
         """
         is_final = isinstance(reply, Changed) and is_one_key(reply.range)
-        if request and not is_final and self._attempts.knows(VERSION_12):
+        if request and not is_final and self._attempts.knows(Feature.REQUEST_ABORTS):
             yield from propose(self._ledger, AbortRequest(request, start))
         found = (yield Ask(self._ledger, ReadRequest(request, first_start))) if request else None
         if isinstance(found, ExecutedBefore):

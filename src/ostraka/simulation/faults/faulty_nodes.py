@@ -13,7 +13,8 @@ import msgspec
 
 from ostraka.api.services import SIGNED_EXECUTE, SIGNED_WATCH
 from ostraka.database import commands
-from ostraka.database.commands import VERSION_13, ListLeases, ReadStatus, encode
+from ostraka.database.commands import ListLeases, ReadStatus, encode
+from ostraka.database.features import Feature
 from ostraka.errors import Corruption, WrongIdentity
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND, NodeId, roll
 from ostraka.model.requests import Request
@@ -137,7 +138,7 @@ class FalseReplies(NodeAttack):
 
 def _is_upgraded(group: Group) -> bool:
     """Before this version, leases and alarms trust single members."""
-    return bool(group.query(ReadStatus()).cluster_version >= VERSION_13)
+    return bool(group.query(ReadStatus()).knows(Feature.CONSENT))
 
 
 def submit(group: Group, command: commands.Command) -> None:

@@ -9,7 +9,6 @@ from typing import Final
 from ostraka.buckets.placement import PARTITIONS, Placement
 from ostraka.buckets.ring_changes import drop
 from ostraka.database.commands import (
-    VERSION_12,
     ChangeRing,
     Command,
     ListBuckets,
@@ -19,6 +18,7 @@ from ostraka.database.commands import (
     SetNodeState,
     encode,
 )
+from ostraka.database.features import Feature
 from ostraka.model.ids import MILLISECOND, Dice, Duration, Instant, NodeId, roll
 from ostraka.model.placement import DEFAULT_REPLICAS
 from ostraka.model.requests import Request
@@ -46,7 +46,7 @@ class NodeChanges(RecurringFault):
 
     def inject(self, world: Simulation) -> None:
         catalog = _newest_catalog(world)
-        if catalog is None or catalog.query(ReadStatus()).cluster_version < VERSION_12:
+        if catalog is None or not catalog.query(ReadStatus()).knows(Feature.DATA_NODES):
             return
         zones = sorted({each.zone for each in world.members.values()})
         zone = [each for each in world.living_nodes if world.members[each].zone == zones[self._zone_place % len(zones)]]

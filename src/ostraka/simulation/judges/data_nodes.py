@@ -7,7 +7,6 @@ from typing import Final
 
 from ostraka.database.cluster import catalog
 from ostraka.database.commands import (
-    VERSION_12,
     AddNode,
     FindNode,
     ListNodes,
@@ -16,6 +15,7 @@ from ostraka.database.commands import (
     TokenRenew,
     encode,
 )
+from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, Duration, Index, NodeId, roll
 from ostraka.model.requests import Request
@@ -44,11 +44,11 @@ class DataNodes:
             return
         world.at(world.now + INTERVAL, partial(self.join, node))
         asked = world.members[world.nodes[roll(self._dice, len(world.nodes))]]
-        if asked.group is not None and asked.group.query(ReadStatus()).cluster_version >= VERSION_12:
+        if asked.group is not None and asked.group.query(ReadStatus()).knows(Feature.DATA_NODES):
             request = Request(encode(AddNode(world.members[node].describe())))
             asked.post(partial(asked.group.propose, request, lambda reply, error: None))
         elif world.faults_ended:
-            world.upgrade_members(VERSION_12)
+            world.upgrade_members(Feature.DATA_NODES.version)
 
     def has_joined(self, node: NodeId) -> bool:
         """True if this data node runs, and finds itself in its catalog."""

@@ -17,6 +17,7 @@ from msgspec.structs import astuple, replace
 from ostraka.database import commands, error_messages, txn
 from ostraka.database.access.users import NOBODY, Caller
 from ostraka.database.execution.signed import commands_in, decode_signed
+from ostraka.database.features import Feature
 from ostraka.database.mvcc import UNREAD
 from ostraka.database.results import PAIR_BYTES, SMALL_RESULT_BYTES
 from ostraka.model.ids import Index
@@ -196,7 +197,7 @@ class Replay:
 
     @property
     def _has_witnesses(self) -> bool:
-        return self._byzantine and self._auth.version >= commands.VERSION_13
+        return self._byzantine and Feature.CONSENT.is_in(self._auth.version)
 
     def _user_of(self, request: Request) -> str:
         """The user of a request; "" if it has none, or is not a command of the current version."""
@@ -204,9 +205,7 @@ class Replay:
             command = commands.decode_command(request.payload)
         except msgspec.DecodeError:
             return ""
-        return (
-            command.user if isinstance(command, commands.ForUser) and self._auth.version >= commands.VERSION_11 else ""
-        )
+        return command.user if isinstance(command, commands.ForUser) and Feature.USERS.is_in(self._auth.version) else ""
 
     def _execute(self, request: Request, reply: bytes) -> None:
         """Check that the reply to a request is that of the reference model."""
@@ -226,10 +225,12 @@ class Replay:
             self.on_calls(request, command, done.payload)
         if isinstance(command, commands.ClusterVersion) and isinstance(done, commands.Done):
             self._auth, _ = self._auth.after(command)
-        if isinstance(command, (*_AUTH, commands.ForUser)) and self._auth.version < commands.VERSION_11:
+        if isinstance(command, (*_AUTH, commands.ForUser)) and not Feature.USERS.is_in(self._auth.version):
             assert done == error_messages.UNKNOWN_COMMAND, f"{command} was executed with older members: {done}"
             return
-        is_early = isinstance(command, commands.CommitTransaction) and self._auth.version < commands.VERSION_12
+        is_early = isinstance(command, commands.CommitTransaction) and not Feature.TRANSACTIONS.is_in(
+            self._auth.version
+        )
         if is_early and done == error_messages.UNKNOWN_COMMAND:
             return  # A member of a PBFT cluster is too old.
         if self._byzantine and done == error_messages.NOT_WITH_PBFT and not isinstance(command, _MODELLED):

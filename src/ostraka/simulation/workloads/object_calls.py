@@ -21,7 +21,7 @@ from typing import Any, Final, cast
 from msgspec import Raw, inspect, msgpack
 
 from ostraka.database import commands
-from ostraka.database.commands import VERSION_11
+from ostraka.database.features import Feature
 from ostraka.embed.calls import Call, CallQueue
 from ostraka.embed.definition import Definition, encode, error_of
 from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
@@ -163,7 +163,7 @@ class ObjectCalls:
         if self._is_over:
             return
         if self._world.faults_ended:
-            self._world.upgrade_members(VERSION_11)  # Older versions know no replicated objects.
+            self._world.upgrade_members(Feature.REPLICATED_OBJECTS.version)
         self._schedule_next(client)
         nodes = self._world.nodes
         node = nodes[roll(self._dice, len(nodes))]

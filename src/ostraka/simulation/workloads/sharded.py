@@ -12,7 +12,6 @@ from typing import Any, ClassVar, Final
 
 from ostraka.checkers.history import Type, Value
 from ostraka.database.commands import (
-    VERSION_11,
     Command,
     CreateKeyspace,
     CreatePlacedKeyspace,
@@ -21,6 +20,7 @@ from ostraka.database.commands import (
     ReadStatus,
     encode,
 )
+from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError, Conflict, NotExecuted, OstrakaError, OutcomeUnknown, Refused
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, roll
 from ostraka.model.placement import DEFAULT_REPLICAS
@@ -186,12 +186,12 @@ class ShardedWorkload(RecordedWorkload):
             self._world.members[node].post(partial(self._propose_keyspace, node))
             self._world.at(self._world.now + 100 * MILLISECOND, self._create_keyspace)
             if self._world.faults_ended:
-                self._world.upgrade_members(VERSION_11)
+                self._world.upgrade_members(Feature.SHARDED_KEYSPACES.version)
 
     def _propose_keyspace(self, node: int) -> None:
         """With data nodes, the keyspace has three replicas. Otherwise it has one on every member."""
         group, keyspaces = self._world.members[node].group, self._world.members[node].keyspaces
-        if group is None or keyspaces is None or group.query(ReadStatus()).cluster_version < VERSION_11:
+        if group is None or keyspaces is None or not group.query(ReadStatus()).knows(Feature.SHARDED_KEYSPACES):
             return
         command: Command = CreateKeyspace(self.KEYSPACE, 2, self.KEYS[1:2], group.meta.members.voters)
         if self._world.scenario.data_nodes:

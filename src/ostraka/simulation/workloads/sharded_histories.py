@@ -15,7 +15,6 @@ from ostraka.checkers.isolation import Level
 from ostraka.checkers.lists import check_list_append
 from ostraka.checkers.registers import check_registers
 from ostraka.database.commands import (
-    VERSION_11,
     Command,
     CreateKeyspace,
     DeleteKeyspace,
@@ -25,6 +24,7 @@ from ostraka.database.commands import (
     decode_reply,
     encode,
 )
+from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import Dice, roll
 from ostraka.model.requests import Request
@@ -82,7 +82,7 @@ class DeletedKeyspaces(ShardedLists):
         command: Command = DeleteKeyspace(self.NAME)
         if keyspace is None:
             command = CreateKeyspace(self.NAME, 1, (), member.group.meta.members.voters)
-        if member.group.query(ReadStatus()).cluster_version >= VERSION_11:
+        if member.group.query(ReadStatus()).knows(Feature.SHARDED_KEYSPACES):
             member.group.propose(Request(encode(command)), self._replied)
 
     def _replied(self, reply: bytes | None, error: OstrakaError | None) -> None:

@@ -13,6 +13,7 @@ from typing import Any, Final
 from ostraka.checkers.history import Operation, Value
 from ostraka.database.commands import LeaseGrant, LeaseGranted, LeaseRevoked, Put, PutDone, Range, RangeDone
 from ostraka.database.error_messages import LEASE_NOT_FOUND
+from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.ids import SECOND, Dice, Instant, roll
 from ostraka.sharding.commands import BeginSession, ReadLeases, RenewLeases, SessionRequest
@@ -70,7 +71,7 @@ class ShardedLeases(ShardedWorkload):
         self._reads.append((called, self._world.now, found))
 
     def _grant(self, coordinator: Coordinator) -> Work[None]:
-        if not coordinator.is_upgraded():
+        if not coordinator.knows(Feature.SHARDED_SESSIONS):
             raise NotExecuted("some members know no leases")
         lease = _Lease(self._element(), self._world.now + SHORTEST_LIFE)
         done = yield from coordinator.leases.grant(LeaseGrant(lease.id, 1))

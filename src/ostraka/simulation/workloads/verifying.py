@@ -27,6 +27,7 @@ from ostraka.database.access.signed_commands import CommandBatch
 from ostraka.database.access.users import stored_key
 from ostraka.database.commands import Command, Permission
 from ostraka.database.etcd_enums import PermissionKind
+from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.faults import faulty
 from ostraka.model.ids import Dice, NodeId, roll
@@ -89,7 +90,7 @@ class Verifying(Programs):
     def _can_have_users(self) -> bool:
         """False during an upgrade. A faulty voter can make that last for ever."""
         groups = filter(None, [self.world.members[node].group for node in self.world.nodes])
-        return any(each.query(commands.ReadStatus()).cluster_version >= commands.VERSION_13 for each in groups)
+        return any(each.query(commands.ReadStatus()).knows(Feature.CONSENT) for each in groups)
 
     async def probe(self, client: AsyncClient) -> None:
         """A member must answer, and f + 1 of them must execute a user's put."""

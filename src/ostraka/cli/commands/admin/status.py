@@ -11,7 +11,7 @@ from urllib.parse import unquote
 from rich.filesize import decimal
 
 from ostraka.api import etcd
-from ostraka.api.services import BUILD, DATA_NODE, ENGINE, VERSION
+from ostraka.api.services import BUILD, DATA_NODE, ENGINE, HELD_VERSION, VERSION
 from ostraka.cli.connection import calls_of, open_client, wait_for
 from ostraka.cli.printing import as_dict, print_as
 from ostraka.cli.request import DONE, NOT_DONE, command_parser
@@ -20,7 +20,8 @@ from ostraka.errors import OstrakaError
 _STATUS = "/etcdserverpb.Maintenance/Status"
 _MEMBER_COLUMNS = ("endpoint", "name", "id", "engine", "version")
 _COLUMNS = (*_MEMBER_COLUMNS, "size", "leads", "term", "index", "applied", "errors", "build")
-_TRAILERS = {"build": BUILD, "engine": ENGINE, "ostraka_version": VERSION}  # etcd and older members send none.
+# etcd and older members send none of these.
+_TRAILERS = {"build": BUILD, "engine": ENGINE, "ostraka_version": VERSION, "held_command_version": HELD_VERSION}
 
 
 def status(arguments: Sequence[str]) -> int:
@@ -55,6 +56,8 @@ def status(arguments: Sequence[str]) -> int:
 
 def _row(endpoint: str, reply: Any, details: dict[str, str]) -> Sequence[object]:
     version = details["ostraka_version"] or f"API {reply.version}"
+    if held := details["held_command_version"]:
+        version += f" (holds command version {held})"
     member = (endpoint, details["name"], f"{reply.header.member_id:x}", details["engine"], version)
     numbers = (reply.raftTerm, reply.raftIndex, reply.raftAppliedIndex)
     leads = reply.leader == reply.header.member_id

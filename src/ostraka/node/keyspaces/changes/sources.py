@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from ostraka.database.commands import VERSION_13
+from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Duration, GroupId
 from ostraka.node.keyspaces.changes.merging import Cursor, Gap, Merge
@@ -149,7 +149,9 @@ class Sources:
         elif outcome is not None and ABORTED < outcome.timestamp <= at:
             if (yield Released(group, holder, RESOLVE_TIMEOUT)):
                 return
-            if self._keyspace.version() >= VERSION_13 and (rest := (yield Ask(group, ReadRemoval(holder)))):
+            if Feature.RANGE_LOCKS.is_in(self._keyspace.version()) and (
+                rest := (yield Ask(group, ReadRemoval(holder)))
+            ):
                 removals[holder] = Gap(group, tuple([each.keys for each in rest]), outcome.timestamp, outcome.timestamp)
             else:
                 yield from are_versions(self._ledger, group, (holder,), at)

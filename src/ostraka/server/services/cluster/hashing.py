@@ -15,7 +15,6 @@ from zlib import crc32
 
 from ostraka.api import etcd
 from ostraka.database.commands import (
-    VERSION_12,
     LastCompaction,
     ReadLastCompaction,
     ReadStatus,
@@ -23,6 +22,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.compaction import CHECKSUM_MODULUS, change_checksum
 from ostraka.database.error_messages import COMPACTED, FUTURE_REVISION
+from ostraka.database.features import Feature
 from ostraka.database.mvcc import decode_pair, encode_change_id, linked_change
 from ostraka.errors import StorageError
 from ostraka.server.rpc.calls import CANCELLED, Rpc
@@ -96,7 +96,7 @@ def hash_history(rpc: Rpc, wanted: int) -> Steps[KeyspaceHash]:
     revision = wanted or overview.revision
     add: Add = _add_row  # As members of earlier versions do.
     last = LastCompaction(overview.compact_revision)
-    if overview.cluster_version >= VERSION_12:
+    if overview.knows(Feature.STABLE_HASHES):
         add = partial(_add_change, rpc.member.group.table, overview.compact_revision)
         if wanted == overview.compact_revision:  # As in etcd, that compaction keeps the reply the same.
             last = rpc.member.query(ReadLastCompaction()) or last

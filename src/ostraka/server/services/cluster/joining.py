@@ -5,12 +5,13 @@ from __future__ import annotations
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.database.commands import VERSION_12, AddNode, Failure, ListNodes, Node, ReadStatus
+from ostraka.database.commands import AddNode, Failure, ListNodes, Node, ReadStatus
+from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError
 from ostraka.server.process.config import check_label, parse_urls
 from ostraka.server.process.identity import added_member_id
 from ostraka.server.rpc.calls import Rpc
-from ostraka.server.rpc.commands import read_index_for_root, wait_for_version
+from ostraka.server.rpc.commands import read_index_for_root, wait_for_feature
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import Propose, Result, Steps
@@ -35,16 +36,13 @@ class Joining:
 
     def join(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Add a data node."""
-        if self.member.group.byzantine:
-            return _refusal("a PBFT cluster has no data nodes, since they trust a single member: add members instead")
+        if refused := (yield from wait_for_feature(rpc, Feature.DATA_NODES)):
+            return Status.FAILED_PRECONDITION, refused.message
         try:
             node = _node_of(rpc, ask)
         except ConfigurationError as error:
             return _refusal(str(error), Status.INVALID_ARGUMENT)
-        yield from wait_for_version(rpc, lambda: self._version() < VERSION_12)
         yield from read_index_for_root(rpc)
-        if self._version() < VERSION_12:
-            return _refusal(f"data nodes need command version {VERSION_12}: first upgrade and start all members")
         if node.version < self._version():
             return _refusal(f"the cluster has command version {self._version()}: upgrade the new node")
         if not ask.dry_run and isinstance(done := (yield Propose(AddNode(node))), Failure):

@@ -10,11 +10,10 @@ from urllib.parse import quote
 
 from ostraka import __version__
 from ostraka.api import etcd
-from ostraka.api.services import BUILD, DATA_NODE, ENGINE, KEYSPACE_PORT, VERSION
+from ostraka.api.services import BUILD, DATA_NODE, ENGINE, HELD_VERSION, KEYSPACE_PORT, VERSION
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import (
     COMMAND_VERSION,
-    VERSION_11,
     Alarm,
     AlarmSet,
     DatabaseStatus,
@@ -23,6 +22,7 @@ from ostraka.database.commands import (
     ReadStatus,
     SetAlarm,
 )
+from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import ReadMirror
 from ostraka.errors import NotLeader, OstrakaError, Overloaded, Refused, StorageError
 from ostraka.model.ids import NodeId
@@ -38,6 +38,7 @@ from ostraka.server.rpc.catching_up import catch_up_briefly
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallTimedOut, Pause, Propose, Result, Steps, Wait
+from ostraka.server.tasks.member_lifecycle import HOLDS_VERSION
 from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.headers import metadata_block
@@ -55,10 +56,6 @@ _PLACED_LEADERS: Final = (
     "members' leader, use the default port; nothing was done",
 )
 _TOO_LONG: Final = (Status.UNAVAILABLE, "etcdserver: request timed out, leader transfer took too long")
-_NO_ALARMS_YET: Final = (
-    Status.FAILED_PRECONDITION,
-    "ostraka: clients can raise alarms as soon as all members run the newest version of Ostraka; nothing was done",
-)
 _UNKNOWN_ALARM: Final = (Status.INVALID_ARGUMENT, "ostraka: there is no alarm of this kind; nothing was done")
 _WRONG_VERSION_FORMAT: Final = (
     Status.INVALID_ARGUMENT,
@@ -96,6 +93,8 @@ class Maintenance:
         rpc.call.reply_trailers = lambda: metadata_block(trailers)
         member, status = self.member, (yield from rpc.keyspace.status(rpc))
         overview: DatabaseStatus = member.read(ReadStatus())
+        if HOLDS_VERSION in member.host.problems:
+            trailers.append((HELD_VERSION, str(max(overview.cluster_version, 1))))
         errors = [  # As in etcd, an unknown member is omitted.
             f"memberID:{each} alarm:{AlarmKind(kind).name} " if each else f"alarm:{AlarmKind(kind).name} "
             for kind, each in overview.alarms
@@ -170,10 +169,10 @@ class Maintenance:
             return _UNKNOWN_ALARM
         if not ask.alarm:
             return header  # As in etcd.
-        if overview.cluster_version >= VERSION_11:
+        if overview.knows(Feature.CLIENT_ALARMS):
             done = yield Propose(SetAlarm(ask.memberID, ask.alarm, raises))
         elif raises:
-            return _NO_ALARMS_YET
+            return Status.FAILED_PRECONDITION, Feature.CLIENT_ALARMS.too_early().message
         elif alarm in overview.alarms:
             done = yield Propose(Alarm(ask.memberID, False))
         else:

@@ -20,7 +20,6 @@ from msgspec.structs import replace
 from ostraka.database import error_messages
 from ostraka.database.cluster.members import MembershipStatus, signer_id
 from ostraka.database.commands import (
-    VERSION_13,
     AddMember,
     Command,
     Failure,
@@ -31,6 +30,7 @@ from ostraka.database.commands import (
     decode_reply,
     encode,
 )
+from ostraka.database.features import Feature
 from ostraka.errors import NotCaughtUp, OstrakaError, Refused, Removed
 from ostraka.model.ids import SECOND, Duration, NodeId
 from ostraka.model.requests import KEY_BYTES, Members, Request
@@ -324,7 +324,7 @@ class MemberReplace(MemberAddWithKey):
         return by_id or [node for node, each in view.registrations.items() if each.member.name == self._wanted]
 
     def objection(self, view: MembershipView) -> Refusal | None:
-        if not view.byzantine or self.group.query(ReadStatus()).cluster_version < VERSION_13:
+        if not view.byzantine or not self.group.query(ReadStatus()).knows(Feature.CONSENT):
             return NO_REPLACEMENT
         if len(self.key) != KEY_BYTES:
             return NO_KEY

@@ -13,14 +13,13 @@ from ostraka.api.findings import find
 from ostraka.database.cluster import lineage, nodes
 from ostraka.database.cluster.placement import replica_counts
 from ostraka.database.commands import (
-    VERSION_12,
     Failure,
     ListNodes,
     Node,
     NodeState,
-    ReadStatus,
     SetNodeState,
 )
+from ostraka.database.features import Feature
 from ostraka.model.ids import SECOND, NodeId
 from ostraka.model.placement import ReplicaState
 from ostraka.node.placement.findings import missing_replicas, state_of, stuck_nodes
@@ -28,7 +27,7 @@ from ostraka.node.placement.overview import UNKNOWN_ROOM, Overview
 from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
 from ostraka.server.monitoring.status import node_statuses
 from ostraka.server.rpc.calls import Rpc
-from ostraka.server.rpc.commands import read_index_for_root
+from ostraka.server.rpc.commands import feature_refusal, read_index_for_root
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, Propose, Result, Steps
@@ -121,10 +120,8 @@ def overview_of(member: Member) -> Overview:
 
 def require_placement(member: Member) -> None:
     """Raise CallRefused if this cluster must keep a replica of everything on every member."""
-    if member.group.byzantine:
-        raise CallRefused(refusal("with PBFT, every member has a replica of all data"))
-    if member.read(ReadStatus()).cluster_version < VERSION_12:
-        raise CallRefused(refusal("every member has a replica of all keyspaces until all members are upgraded"))
+    if refused := feature_refusal(member, Feature.PLACEMENT):
+        raise CallRefused((Status.FAILED_PRECONDITION, refused.message))
 
 
 def refusal(reason: str, status: Status = Status.FAILED_PRECONDITION) -> Refusal:

@@ -14,7 +14,8 @@ from ostraka.api.packing import pack_snapshot_part
 from ostraka.api.services import LEFT_OUT, LEFT_OUT_BUCKETS, UNCONFIRMED, WITH_MOMENT
 from ostraka.backup.bbolt import size_of
 from ostraka.backup.pages import REQUEST
-from ostraka.database.commands import VERSION_13, ReadStatus
+from ostraka.database.commands import ReadStatus
+from ostraka.database.features import Feature
 from ostraka.errors import StorageError
 from ostraka.model.ids import SECOND, Duration
 from ostraka.server.rpc.calls import CANCELLED, Rpc, Tally, refuse
@@ -92,7 +93,7 @@ class Snapshots:
         if (
             WITH_MOMENT in rpc.call.metadata
             and has_others
-            and self.member.read(ReadStatus()).cluster_version >= VERSION_13
+            and self.member.read(ReadStatus()).knows(Feature.BACKUP_MOMENTS)
         ):
             begin = partial(_start_with_moment, rpc, self.member.start_backup)
         _Stream(self, rpc.call, begin, () if rpc.keyspace.name else left_out(self.member)).begin()

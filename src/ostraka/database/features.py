@@ -1,0 +1,102 @@
+"""The table of features that not every cluster has: the command version of each, and its engines.
+
+Nodes are upgraded one by one, so a feature stays off until all of them know it. Code asks for a feature by its name,
+and never compares versions. The refusals, and the list in docs/operate/upgrades.md, are made from this table.
+
+Design:   docs/decisions/0012-versions-side-by-side.md.
+Evidence: tests/database/test_features.py.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, unique
+
+from ostraka.database.commands import VERSION_11, VERSION_12, VERSION_13, Code, Failure
+
+
+@unique
+class Feature(Enum):
+    """A feature: its first command version, its name for users in the plural, and the reason if PBFT lacks it."""
+
+    USERS = VERSION_11, "users and roles"
+    SHARDED_KEYSPACES = VERSION_11, "sharded keyspaces", "a group can't prove to the others yet what it has prepared"
+    BUCKETS = VERSION_11, "buckets", "their replicas trust each other, so one faulty member could change all values"
+    REPLICATED_OBJECTS = VERSION_11, "replicated objects"
+    LONG_JOURNALS = VERSION_11, "longer journals of replicated objects"
+    CORRUPTION_CHECKS = VERSION_11, "corruption checks", "PBFT compares the states at each checkpoint"
+    CLIENT_ALARMS = VERSION_11, "alarms that clients raise"
+    NEWEST_TABLE = VERSION_11, "tables of format 7"
+
+    DATA_NODES = VERSION_12, "data nodes", "they trust a single member"
+    PLACEMENT = VERSION_12, "replicas on only some nodes", "every member has a replica of all data"
+    MIRRORS = VERSION_12, "mirrors and restores", "they trust a single copier"
+    RAISED_REVISIONS = VERSION_12, "raised revisions"
+    TRANSACTIONS = VERSION_12, "transactions in the default keyspace"
+    RESULT_LIMITS = VERSION_12, "limits on results and long keys"
+    DELETION_IN_STEPS = VERSION_12, "deletions and lease expiries in steps"
+    STABLE_HASHES = VERSION_12, "stable hashes at a compacted revision"
+    BATCHES = VERSION_12, "batches of sharded writes"
+    SHARDED_SESSIONS = VERSION_12, "leases, locks and sessions in sharded keyspaces"
+    RESERVATIONS_WITHOUT_LOCKS = VERSION_12, "sharded reservations without locks"
+    REQUEST_ABORTS = VERSION_12, "aborts of all attempts of a request"
+    DELAYED_COMPACTION = VERSION_12, "delayed removals of sharded history"
+    KEYSPACE_CLOSING = VERSION_12, "keyspaces that close before their deletion"
+    BUCKET_DELTAS = VERSION_12, "deltas in buckets"
+    EXACT_OBJECTS = VERSION_12, "exact states of replicated objects"
+
+    LINEAGE = VERSION_13, "checks for other histories"
+    TEAR_CHECKS = VERSION_13, "checks for torn keyspaces"
+    BACKUP_MOMENTS = VERSION_13, "backups from one moment"
+    HISTORY_HOLDS = VERSION_13, "holds on sharded history"
+    TIME_MARKS = VERSION_13, "maps from time to revision"
+    REPAIRS = VERSION_13, "repairs after a corruption check"
+    WIDE_CORRUPT_ALARM = VERSION_13, "CORRUPT alarms that also stop changes of users and deletions of buckets"
+    PROMPT_ALARM_ENDS = VERSION_13, "alarms that end with their member"
+    HISTORY_VALIDATION = VERSION_13, "commits that check long ranges by the history"
+    MEASURED_DELETIONS = VERSION_13, "size checks before large deletions", "a faulty member could report any size"
+    SHARDED_CORRUPTION_CHECKS = VERSION_13, "corruption checks of sharded keyspaces"
+    GROUP_REMOVAL = VERSION_13, "sharded keyspaces that give up groups"
+    REMOTE_COUNTS = VERSION_13, "key counts and sizes of other nodes' groups"
+    LEASE_SPANS = VERSION_13, "key ranges of sharded leases"
+    RANGE_LOCKS = VERSION_13, "locks for busy ranges and large sharded deletions"
+    KEYSPACE_URLS = VERSION_13, "member lists at a keyspace's port"
+    AUTH_ANNOUNCEMENTS = VERSION_13, "announcements of changed users to buckets"
+    ACTIVE_RINGS = VERSION_13, "rings without draining nodes"
+    TYPED_CALLS = VERSION_13, "types and time zones in calls of replicated objects"
+    SHARDED_MIRRORS = VERSION_13, "mirrors and restores of sharded keyspaces"
+    MIRROR_FENCES = VERSION_13, "fences of single keyspaces"
+    MIRROR_COVERAGE = VERSION_13, "mirrors' lists of missing data"
+    MIRROR_DELETIONS = VERSION_13, "range deletions in mirrors"
+    RESTORED_USERS = VERSION_13, "restores into clusters that require users"
+    CONSENT = VERSION_13, "PBFT's consents, users and signed handshakes"
+
+    def __init__(self, version: int, title: str, why_not_pbft: str = "") -> None:
+        self.version = version
+        self.title = title
+        self.why_not_pbft = why_not_pbft
+
+    def is_in(self, version: int) -> bool:
+        """True if a node or a cluster with this command version knows the feature."""
+        return version >= self.version
+
+    def too_early(self) -> Failure:
+        """The refusal while a node may not know the feature. PBFT's members compare it, so its text must stay."""
+        return Failure(
+            Code.UNAVAILABLE,
+            f"ostraka: {self.title} need a newer command version than a member of this cluster has announced; start "
+            "all members with the newest version of Ostraka, and try again; nothing was done",
+        )
+
+    def engine_refusal(self, byzantine: bool) -> Failure | None:
+        """The refusal if the cluster's engine lacks the feature in any version."""
+        if not (byzantine and self.why_not_pbft):
+            return None
+        return Failure(
+            Code.UNIMPLEMENTED,
+            f"ostraka: PBFT clusters have no {self.title}, since {self.why_not_pbft}; use Raft or Multi-Paxos; nothing "
+            "was done",
+        )
+
+    def refusal(self, version: int, byzantine: bool) -> Failure | None:
+        """The refusal of a cluster with this command version and engine; None if it has the feature."""
+        return self.engine_refusal(byzantine) or (None if self.is_in(version) else self.too_early())

@@ -1,0 +1,45 @@
+"""The table of features is the only place that knows command versions, and the manual lists all of it."""
+
+import re
+from itertools import groupby
+from pathlib import Path
+
+import ostraka
+from ostraka.database import error_messages
+from ostraka.database.commands import COMMAND_VERSION, Code
+from ostraka.database.features import Feature
+
+SOURCE = Path(ostraka.__file__).parent
+MANUAL = Path(__file__).parents[2] / "docs/operate/upgrades.md"
+
+
+def manual_list():
+    lines = []
+    for version, features in groupby(sorted(Feature, key=lambda each: each.version), key=lambda each: each.version):
+        titles = [each.title + (" (not with PBFT)" if each.why_not_pbft else "") for each in features]
+        lines.append(f"| {version} | {'; '.join(titles)} |\n")
+    return "".join(lines)
+
+
+def test_the_manual_lists_each_feature_with_its_version():
+    assert manual_list() in MANUAL.read_text(), f"put these rows into {MANUAL}:\n{manual_list()}"
+
+
+def test_no_other_module_names_a_command_version():
+    naming = [each for each in SOURCE.rglob("*.py") if re.search(r"\bVERSION_\d+", each.read_text())]
+    assert sorted(each.name for each in naming) == ["commands.py", "features.py"]
+
+
+def test_a_refusal_says_whether_waiting_helps():
+    assert Feature.BUCKETS.refusal(1, byzantine=False).code == Code.UNAVAILABLE
+    assert Feature.BUCKETS.refusal(Feature.BUCKETS.version, byzantine=False) is None
+    for version in (1, COMMAND_VERSION):
+        assert Feature.BUCKETS.refusal(version, byzantine=True).code == Code.UNIMPLEMENTED
+    assert Feature.USERS.refusal(COMMAND_VERSION, byzantine=True) is None
+
+
+def test_the_refusal_that_members_compare_is_that_of_earlier_releases():
+    assert error_messages.NO_USERS_YET.message == (
+        "ostraka: users and roles need a newer command version than a member of this cluster has announced; start all "
+        "members with the newest version of Ostraka, and try again; nothing was done"
+    )

@@ -48,7 +48,8 @@ def test_a_sweep_prints_each_failed_seed_and_its_command(capsys: pytest.CaptureF
     failing = ("--workload", f"{__name__}:FailsForOddSeeds", "--jobs", "2")
     assert main(["simulate", "--seed", "10", "--seeds", "4", *SHORT_RUN, *failing]) == 1
     shown = capsys.readouterr().out
-    assert shown.startswith("seeds 10 to 13: 2 of 4 runs failed\nseed 11: FAILED")
+    assert shown.startswith("seed 11: FAILED") and shown.splitlines()[4] == "seeds 10 to 13: 2 of 4 runs failed"
+    assert len(shown.splitlines()) == 6, "counters are shown only on request"
     assert f"    ostraka simulate --seed 13 --workload {__name__}:FailsForOddSeeds --nodes 3 --minutes 0.005\n" in shown
 
 

@@ -26,7 +26,7 @@ DEFAULT_SEEDS = 20
 """Seeds to try with the simulator if the catalogue does not require it to find the mutant. For the table only."""
 
 TRIAL_TIMEOUT = 240
-"""Seconds for one mutant. A mutant that never ends counts as found if its tests have failed before."""
+"""Seconds for one mutant. A test or a simulation that does not end has found nothing."""
 
 MIX_SEED_TIMEOUT = 4
 """Further seconds for each seed of the workload mix, whose runs take longer."""
@@ -102,6 +102,8 @@ def trial(mutant: Mutant, simulator: bool = True) -> Verdict:
     if not lines:
         return Verdict(mutant, [], seconds, trouble=f"its trial failed: {(wrong or said)[-1500:]}")
     verdict = json.loads(lines[-1])
+    if "seed" not in verdict and seeds and mutant.seeds:
+        return Verdict(mutant, verdict["failed"], seconds, trouble=f"its simulation did not end: {wrong[-1500:]}")
     if "code" in verdict and not verdict["code"].startswith(place):
         return Verdict(mutant, [], seconds, trouble=f"{verdict['code']} was tried, not the mutated code")
     return Verdict(mutant, verdict["failed"], seconds, verdict.get("seed"), seeds if "seed" in verdict else 0)

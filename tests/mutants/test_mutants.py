@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from dataclasses import replace
 
 import pytest
@@ -48,3 +50,17 @@ def test_a_surviving_mutant_is_reported() -> None:
     assert "the catalogue must follow it" in trial(gone, simulator=False).survived
     forgotten = replace(harmless, tests=(f"{harmless.tests[0]}_of_long_ago",))
     assert "not run" in trial(forgotten, simulator=False).survived
+
+
+def test_a_test_that_times_out_has_not_found_the_mutant(tmp_path) -> None:
+    tests = tmp_path / "test_two.py"
+    tests.write_text(
+        "import pytest, threading\n"
+        "@pytest.mark.timeout(0.1)\n"
+        "def test_hangs(): threading.Event().wait()\n"
+        "def test_fails(): assert False\n"
+    )
+    names = ["test_two.py::test_hangs", "test_two.py::test_fails"]
+    script = f"import sys; sys.path.append({str(ROOT)!r}); from tests.mutants.trial import *; print(failing({names}))"
+    found = subprocess.check_output([sys.executable, "-c", script], cwd=tmp_path, text=True)
+    assert found.strip() == str(names[1:])

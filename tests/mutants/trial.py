@@ -34,7 +34,7 @@ class Watch:
         if name.split("::")[0].endswith(".story"):
             name = name.split("::")[0]
         self.run.add(name)
-        if report.failed:
+        if report.failed and "from pytest-timeout" not in report.longreprtext:  # A busy machine causes timeouts, too.
             self.failed.add(name)
 
 
@@ -43,7 +43,7 @@ def failing(tests: list[str]) -> list[str]:
     if not tests:
         return []  # Without arguments pytest would run all tests.
     watch = Watch()
-    options = ["-q", "--assert", "plain", "-p", "no:cacheprovider", "-p", "no:xdist", "--timeout", "20"]
+    options = ["-q", "--assert", "plain", "-p", "no:cacheprovider", "-p", "no:xdist", "--timeout", "60"]
     with redirect_stdout(StringIO()) as said:
         pytest.main([*options, *tests], plugins=[watch])
     missing = [test for test in tests if test not in watch.run]

@@ -13,7 +13,7 @@ from distributed import LocalCluster
 
 from ostraka.cli.__main__ import main
 
-SWEEP = ("simulate", "--seeds", "5", "--nodes", "1", "--minutes", "0.002")
+SWEEP = ("simulate", "--seeds", "5", "--nodes", "1", "--minutes", "0.002", "--counters")
 
 
 @pytest.fixture

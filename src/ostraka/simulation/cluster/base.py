@@ -6,7 +6,8 @@ import heapq
 import logging
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from random import Random
 from typing import Final
@@ -32,8 +33,18 @@ The longest step is the timeout of a snapshot transfer whose source has crashed 
 MAX_EVENTS: Final = 500_000
 
 _is_simulating: Final = ContextVar("is_simulating", default=False)
-for _name in ("ostraka.server", "ostraka.events"):  # Simulated nodes don't write to the log of the real process.
+# Simulated nodes and clients don't write to the log of the real process.
+for _name in ("ostraka.server", "ostraka.events", "ostraka.client", "ostraka.recipes"):
     logging.getLogger(_name).addFilter(lambda record: not _is_simulating.get())
+
+
+@contextmanager
+def without_logging() -> Iterator[None]:
+    before = _is_simulating.set(True)
+    try:
+        yield
+    finally:
+        _is_simulating.reset(before)
 
 
 class BaseCluster(ABC):
@@ -110,14 +121,11 @@ class BaseCluster(ABC):
 
     def _process_until(self, until: Instant) -> None:
         heap, pop = self._heap, heapq.heappop
-        before = _is_simulating.set(True)
-        try:
+        with without_logging():
             while heap and heap[0][0] <= until:
                 self.now, _, callback = pop(heap)
                 self.events += 1
                 callback()
-        finally:
-            _is_simulating.reset(before)
         limit = MAX_EVENTS * (1 + self.now // (10 * SECOND))
         assert self.events < limit, f"{self.events} events: some node is in an endless loop"
         self.now = until

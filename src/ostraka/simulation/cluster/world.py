@@ -17,7 +17,7 @@ from ostraka.node.host import Host
 from ostraka.node.keyspaces.buckets import Buckets
 from ostraka.simulation.cluster.base import MAX_EVENTS as MAX_EVENTS
 from ostraka.simulation.cluster.base import RECOVERY_TIMEOUT as RECOVERY_TIMEOUT
-from ostraka.simulation.cluster.base import dice_of
+from ostraka.simulation.cluster.base import dice_of, without_logging
 from ostraka.simulation.cluster.recoverability import DamageLimits
 from ostraka.simulation.cluster.settings import ClusterConfig, draw_flush_policy, draw_settings
 from ostraka.simulation.cluster.simulation import Simulation
@@ -160,7 +160,8 @@ class World(Simulation):
         """
         begin_interventions(self, self.scenario.interventions)
         try:
-            self._run(fault_duration)
+            with without_logging():
+                self._run(fault_duration)
         except Undecided:
             raise
         except Exception as error:

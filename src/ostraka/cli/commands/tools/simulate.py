@@ -62,7 +62,7 @@ def simulate(arguments: Sequence[str]) -> int:
             return _shrink(scenario)
         if options.seeds > 1:
             with _workers(options.on, options.jobs) as workers:
-                return _run_seeds(scenario, options.seeds, workers)
+                return _run_seeds(scenario, options.seeds, workers, options.counters)
         if options.view:
             return _view(scenario)
         return _run_seed(scenario, options.trace)
@@ -138,6 +138,7 @@ def _parser() -> argparse.ArgumentParser:
         action="store_true",
         help="show the run in the browser, where you can also add faults and run it again",
     )
+    parser.add_argument("--counters", action="store_true", help="with --seeds: count each kind of event in all runs")
     parser.add_argument("--audit", action="store_true", help="run each seed twice, and print the first difference")
     parser.add_argument("--shrink", action="store_true", help="find and print a smaller run that fails in the same way")
     return parser
@@ -259,7 +260,7 @@ def _workers(cluster: str | None, jobs: int) -> AbstractContextManager[Workers]:
     return RUNNERS[name](address)
 
 
-def _run_seeds(scenario: Scenario, seeds: int, workers: Workers) -> int:
+def _run_seeds(scenario: Scenario, seeds: int, workers: Workers, with_counters: bool) -> int:
     first, end = scenario.seed, scenario.seed + seeds
     counts: Counter[str] = Counter()
     failed: list[Result] = []
@@ -277,12 +278,16 @@ def _run_seeds(scenario: Scenario, seeds: int, workers: Workers) -> int:
                     bar.print(f"seed {result.scenario.seed} failed", markup=False)
             bar.update(task, advance=len(chunk.results), failed=len(failed))
     failed.sort(key=lambda result: result.scenario.seed)
-    print(f"seeds {first} to {end - 1}: {f'{len(failed)} of {seeds} runs failed' if failed else 'all checks pass'}")
+    if with_counters:
+        _print_counts(counts)
     for result in failed[:MAX_SHOWN_FAILURES]:
         print(f"seed {result.scenario.seed}: {_verdict(result)}\n    {result.scenario.command()}")
     if len(failed) > MAX_SHOWN_FAILURES:
         print("failed, too: seeds", *[result.scenario.seed for result in failed[MAX_SHOWN_FAILURES:]])
-    _print_counts(counts)
+    print(f"seeds {first} to {end - 1}: {f'{len(failed)} of {seeds} runs failed' if failed else 'all checks pass'}")
+    print(
+        f"{virtual_time / SECOND:,.0f} virtual seconds, {events:,} events; --counters shows {len(counts)} kinds of them"
+    )
     _print_speed(events, virtual_time, time.perf_counter() - begun)
     return _exit_code(failed)
 

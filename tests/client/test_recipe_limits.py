@@ -164,6 +164,9 @@ async def test_only_the_oldest_worker_takes_items_of_a_full_database(endpoint):
             await oldest.close()
             second = await taken(younger)
             assert first.lost.is_set() and second.value == first.value and second.token > first.token
+            await younger.close()
+            await (await taken(new)).done()
+            assert await new.length() == 0
 
 
 @pytest.mark.parametrize("delay", [0, 1e-6])

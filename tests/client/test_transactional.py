@@ -3,11 +3,14 @@
 import asyncio
 import random
 from concurrent.futures import ThreadPoolExecutor
+from operator import methodcaller
+from uuid import uuid4
 
 import pytest
 
 from ostraka.api import etcd
-from ostraka.client import AsyncClient, Client, Put, Txn, lease
+from ostraka.client import AsyncClient, Client, Put, Transaction, Txn, lease
+from ostraka.client.transactions import MAX_OWN_CONFLICTS
 from ostraka.errors import LeaseNotFound, SelfConflict
 from ostraka.harness.cluster import Cluster
 from tests.client.conftest import ALONE, create_keyspace
@@ -73,10 +76,8 @@ def test_functions_and_methods_join_the_transaction_that_they_are_given(client, 
             inner(foreign, 1)
 
 
-@pytest.mark.parametrize(
-    ("way", "executions", "read"), [("transaction", 1, "get"), ("put", 2, "get_prefix"), ("txn", 2, "get")]
-)
-def test_a_function_that_causes_its_own_conflict_ends_and_says_what_remains(client, way, executions, read):
+@pytest.mark.parametrize(("way", "read"), [("transaction", "get"), ("put", "get_prefix"), ("txn", "get")])
+def test_a_function_that_causes_its_own_conflict_ends_and_says_what_remains(client, way, read):
     @client.transactional
     def buy(t):
         getattr(t, read)("balance")
@@ -88,9 +89,41 @@ def test_a_function_that_causes_its_own_conflict_ends_and_says_what_remains(clie
             client.txn().then(Txn().then(Put("balance", str(balance(client) - 1)))).commit()
         t.put("order")
 
-    with pytest.raises(SelfConflict, match=f"writes of {executions} execution"):
+    with pytest.raises(SelfConflict, match="writes of 2 executions"):
         buy()
-    assert (balance(client), client.get("order")) == (100 - executions, None)
+    assert (balance(client), client.get("order")) == (98, None)
+
+
+@pytest.mark.parametrize("at_once", [True, False])
+@pytest.mark.parametrize("way", ["transaction", "put"])
+def test_a_function_may_create_or_mend_what_it_reads_outside_of_its_transaction(client, way, at_once):
+    put = client.transactional(Transaction.put) if way == "transaction" else client.put
+
+    @client.transactional
+    def buy(t):
+        for key in ("customer", "cart", "balance"):
+            if (found := t.get(key)) is None or found.value != b"new":
+                put(key, "new")
+                if not at_once:
+                    break
+        t.add("orders", 1)
+
+    buy()
+    assert client.transactional(methodcaller("get", "orders"))().value == b"1"
+
+
+@pytest.mark.parametrize(("read", "executions"), [("prefix", 2), ("key", MAX_OWN_CONFLICTS + 1)])
+def test_a_function_that_always_creates_another_key_ends(client, read, executions):
+    @client.transactional
+    def buy(t):
+        key = f"orders/{uuid4()}"
+        t.get(key) if read == "key" else t.get_prefix("orders/")
+        client.transactional(Transaction.put)(key)
+        t.put("last", key)
+
+    with pytest.raises(SelfConflict):
+        buy()
+    assert client.get_prefix("orders/").count == executions
 
 
 def test_commits_of_other_threads_and_of_other_keys_are_no_conflict_of_its_own(client):
@@ -121,7 +154,7 @@ async def test_coroutines_join_and_notice_the_commits_of_their_tasks(member):
         await asyncio.gather(outer(False), outer(False))
         with pytest.raises(SelfConflict):
             await outer(True)
-        assert (await client.get("count")).value == b"3"
+        assert (await client.get("count")).value == b"4"
 
 
 def test_a_count_keeps_its_ttl_and_begins_again_if_it_expires_before_the_commit(client):

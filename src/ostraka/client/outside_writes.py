@@ -13,7 +13,6 @@ from ostraka.client.operations import LAST_KEY
 class OutsideWrite(NamedTuple):
     keys: list[bytes]
     revision: int
-    is_commit: bool  # An interactive transaction has made it.
 
 
 class OutsideWrites:
@@ -36,23 +35,24 @@ class OutsideWrites:
         if self._is_running and (calls is self._calls or _keyspace(calls) == _keyspace(self._calls)):
             self._writes.append(write)
 
-    def conflicting(self, snapshot: int, reads: Iterable[tuple[bytes, bytes]]) -> tuple[bytes, bool] | None:
-        """A key in these ranges that was written after the snapshot, and the `is_commit` of its write."""
-        written = {key: write.is_commit for write in self._writes if write.revision > snapshot for key in write.keys}
-        for start, end in reads:
-            for key in written if end else written.keys() & {start}:
-                if start <= key and (end in (b"", LAST_KEY) or key < end):
-                    return key, written[key]
-        return None
+    def conflicting(self, snapshot: int, reads: Iterable[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
+        """The ranges with a key that was written after the snapshot: the start of each, and that key."""
+        written = {key for write in self._writes if write.revision > snapshot for key in write.keys}
+        return {
+            start: key
+            for start, end in reads
+            for key in (sorted(written) if end else written & {start})
+            if start <= key and (end in (b"", LAST_KEY) or key < end)
+        }
 
 
 _executions: Final[ContextVar[tuple[OutsideWrites, ...]]] = ContextVar("executions", default=())
 
 
-def record(calls: Calls, keys: Iterable[bytes], revision: int, is_commit: bool = False) -> None:
+def record(calls: Calls, keys: Iterable[bytes], revision: int) -> None:
     """Report a successful write to all `transactional` functions from which it was called."""
     if executions := _executions.get():
-        write = OutsideWrite(list(keys), revision, is_commit)
+        write = OutsideWrite(list(keys), revision)
         for execution in executions:
             execution.add(calls, write)
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final, ParamSpec, Protocol, TypeVar, overload
 
 from ostraka.client.connections.calls import Calls
@@ -33,9 +34,12 @@ class TransactionParameter:
 
     def __init__(self, function: Callable[..., Any], kind: type, calls: Calls) -> None:
         """`kind`: the class of this client's transactions."""
-        self._signature: Final = inspect.signature(function)
+        self._signature = inspect.Signature()
+        with suppress(ValueError):  # Functions in C may have no signature.
+            self._signature = inspect.signature(function)
         names = [*self._signature.parameters, "", ""]
-        self._position: Final = int(names[0] in ("self", "cls"))
+        is_of_transaction = function is getattr(kind, getattr(function, "__name__", ""), None)  # As `Transaction.get`.
+        self._position: Final = int(names[0] in ("self", "cls") and not is_of_transaction)
         self._name: Final = names[self._position]
         self._kind: Final = kind
         self._calls: Final = calls

@@ -52,6 +52,7 @@ UNCOMMITTED: Final = (1 << 62) - 1
 """The revision of a transaction's own writes in its reads, until it commits. It is greater than all others."""
 
 MAX_ATTEMPTS: Final = 50  # Maximum number of executions of a function with `transactional`.
+MAX_OWN_CONFLICTS: Final = 4  # Executions that may change what they have read, if each time it is something else.
 RESERVE_AFTER: Final = 4  # Conflicts after which a reservation in a sharded keyspace also locks its keys.
 FIRST_RETRY_PAUSE: Final = 0.005  # Maximum seconds of a pause, if reservations fail. It doubles with each conflict.
 MAX_RETRY_PAUSE: Final = 0.25  # Maximum seconds before any execution.
@@ -87,7 +88,7 @@ class Attempts:
         self.request: Final = secrets.randbytes(16)
         self.first_revision = 0  # The snapshot of the first attempt that has read; older transactions have priority.
         self.failed = 0  # The number of attempts that ended with a conflict.
-        self.had_own_conflict = False  # A put of the function itself has caused a conflict.
+        self.own_conflicts: Final[list[set[bytes]]] = []  # For each conflict with its own writes: the spoiled reads.
         self.last_commit: Any = None  # The request of the last attempt.
 
     def pause_after(self, conflict: Conflict) -> float:
@@ -232,17 +233,22 @@ class AsyncTransaction(AsyncBasicKV):
                 self._sessions.slots.release(self._attempts)
 
     def _refuse_own_conflict(self) -> None:
-        """Raise SelfConflict if the function has caused its conflict, so that a retry would only repeat its writes."""
-        if (found := self._outside_writes.conflicting(self._snapshot, self._reads)) is None:
+        """Raise SelfConflict if the function keeps causing its conflict, so that a retry would only repeat its writes.
+
+        One conflict proves nothing: a function that creates a missing key finds it in its next execution.
+        """
+        if not (spoiled := self._outside_writes.conflicting(self._snapshot, self._reads)):
             return
-        key, is_commit = found
-        if is_commit or self._attempts.had_own_conflict:
+        earlier = self._attempts.own_conflicts
+        again = [key for start, key in spoiled.items() if any(start in each for each in earlier)]
+        if again or len(earlier) == MAX_OWN_CONFLICTS:
+            key, *_ = again or spoiled.values()
             raise SelfConflict(
                 f"the function read the key {key[:64]!r} in its transaction, and changed it outside of it. The "
-                f"transaction wrote nothing, but the other writes of {self._attempts.failed + 1} execution(s) remain. "
+                f"transaction wrote nothing, but the other writes of {self._attempts.failed + 1} executions remain. "
                 "Make all writes with the transaction, and pass it to other transactional functions"
             ) from None
-        self._attempts.had_own_conflict = True  # A function that only puts a missing key succeeds the next time.
+        earlier.append(set(spoiled))
 
     async def _end(self, kind: type[BaseException] | None) -> None:
         if kind is None and self._writes:
@@ -357,7 +363,7 @@ class AsyncTransaction(AsyncBasicKV):
             self._is_sharded = True
             await self._commit()
         else:
-            outside_writes.record(self._calls, self._writes, self.revision, is_commit=True)
+            outside_writes.record(self._calls, self._writes, self.revision)
 
     async def _check_kept_leases(self) -> None:
         """Raise Conflict if a key that keeps its lease has expired. A sharded keyspace checks leases before reads."""

@@ -6,7 +6,7 @@ the items back to their places. After an error, an item moves to the delayed ite
 
 Two kinds of items can't be moved, and stay in the queue while a worker has them. If the item is too large for the
 transaction, the worker claims it with a key that has its lease. If the database is full, it can write nothing, so only
-the oldest living worker takes items.
+the oldest living worker takes items. A new worker can't write its key, and takes items if no other worker has one.
 
 Follows:  `recipe.Queue` of etcd's Go client, with the same keys, so that Go programs can add and take items. In Go, an
           item is lost if its worker dies.
@@ -219,8 +219,8 @@ class AsyncQueue:
                 self._worker = await self._start_worker(closings)
             return None if self._worker is None else await self._worker.take()
         except NoSpace:
-            worker = self._worker
-            may_take = self._shares_when_full or (worker is not None and await worker.is_oldest())
+            worker, oldest = self._worker, await self._client.election(self._keys.workers).leader()
+            may_take = self._shares_when_full or oldest is None or (worker is not None and oldest.key == worker.key)
             if may_take and (taken := await self._take_unclaimed(worker)) is not None:
                 return taken
             raise

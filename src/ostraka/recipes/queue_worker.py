@@ -24,7 +24,6 @@ from ostraka.client import (
 from ostraka.client.lease import AsyncLease
 from ostraka.client.locks import (
     RETRY_PAUSE,
-    AsyncElection,
     AsyncLock,
     AsyncQueuedKey,
     _range,
@@ -115,11 +114,6 @@ class QueueWorker(AsyncQueuedKey):
     async def _await_turn(self) -> int:
         """All workers may take items at once."""
         return self.token
-
-    async def is_oldest(self) -> bool:
-        """True if no living worker has started before this one."""
-        oldest = await AsyncElection(self._calls, self.name, self._ttl, None).leader()
-        return oldest is not None and oldest.key == self.key
 
     async def take(self) -> TakenItem:
         """Wait for the next item. Raises Lost if the lease is lost."""

@@ -212,7 +212,6 @@ async def test_a_record_of_the_last_release_gets_the_declared_types(endpoint):
 
 
 UNSAVED = {
-    "no JSON": lambda step: object(),
     "2 MB": lambda step: "x" * (2 << 20),
     "one key twice": lambda step: [step.put("k", each) for each in "12"],
     "too many keys": lambda step: [step.put(f"k{each}", "") for each in range(200)],
@@ -236,6 +235,30 @@ async def test_a_step_that_can_not_be_saved_is_undone(endpoint, act):
         with pytest.raises(Undone, match="pay: "):
             await saga.run(client, "1")
         assert await saga.resume(client) == [] and log == ["pay", "refund"]
+
+
+@pytest.mark.parametrize("remedy", ["retry", "cancel"])
+@pytest.mark.parametrize("place", ["result", "data"])
+async def test_a_step_that_can_not_be_encoded_waits_and_is_not_undone(endpoint, place, remedy):
+    saga, log, values = Saga("trip"), [], [object()]
+
+    @saga.step
+    async def pay(step):
+        log.append("pay")
+        (step.data if place == "data" else (result := {}))["receipt"] = values[0]
+        return None if place == "data" else result
+
+    pay.undo(lambda step: log.append("refund"))
+    async with AsyncClient([endpoint]) as client:
+        for _ in range(2):
+            with pytest.raises(ConfigurationError, match=r"pay: .*object.*`retry`"):
+                await saga.run(client, "1", {})
+        assert log == ["pay"] and (await saga.status(client, "1")).state == "waiting"
+        values[0] = 7
+        await getattr(saga, remedy)(client, "1")
+        await saga.resume(client)
+        end = (await saga.status(client, "1")).state
+        assert (log[1:], end) == ((["pay"], "done") if remedy == "retry" else (["refund"], "undone"))
 
 
 async def test_data_that_leaves_no_room_for_a_failure_is_refused(endpoint):

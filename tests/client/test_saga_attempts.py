@@ -239,7 +239,7 @@ async def test_a_sleeping_run_is_undone_as_soon_as_it_is_cancelled(endpoint):
         assert await keys(client, "sagas/") == ["sagas/trip/2"]
 
 
-async def test_a_step_that_conflicts_with_its_own_commit_is_not_repeated(member):
+async def test_a_step_that_conflicts_with_its_own_commits_gets_no_further_attempt(member):
     async def pay(step, t):
         await t.get("n")
         async with client.transaction() as inner:
@@ -248,7 +248,7 @@ async def test_a_step_that_conflicts_with_its_own_commit_is_not_repeated(member)
     async with AsyncClient(member) as client:
         with pytest.raises(Undone, match="SelfConflict"):
             await saga_of(pay).run(client, "1")
-        assert (await client.get("n")).value == b"1"
+        assert (await client.get("n")).value == b"2"
 
 
 def test_the_command_shows_and_cancels_one_run(member, capsys):

@@ -1,10 +1,14 @@
 """Arguments and results of calls arrive as they were, or are refused."""
 
 import asyncio
+import os
+import subprocess
+import sys
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
+from enum import Enum
 
 import pytest
 
@@ -12,6 +16,7 @@ import ostraka
 from ostraka.database.features import Feature
 from tests.client.test_codec import TWICE, Price
 from tests.embed.addresses import free_addresses
+from tests.releases import ROOT, check_out, needs_history
 
 
 @dataclass
@@ -75,9 +80,67 @@ def test_older_members_get_no_corrections(tmp_path, monkeypatch):
         monkeypatch.setattr(Feature.TYPED_CALLS, "version", 1000)
         echo = ostraka.replicate(Echo)
         async with ostraka.Node(echo, data_dir=tmp_path):
-            for value in (TWICE, (Decimal(1),)):
-                with pytest.raises(TypeError, match=r"was not called.*older members"):
-                    await echo.untyped(value)
-            assert await echo.untyped((1, 2)) == [1, 2]
+            assert await echo.untyped((Decimal(1), 2)) == ["1", 2]
+            assert (await echo.typed(TWICE, Price(1)))[0].timestamp() == TWICE.timestamp()
 
     asyncio.run(main())
+
+
+def test_a_value_that_loses_no_field_is_not_refused(tmp_path):
+    class Cash(Payment):
+        pass
+
+    async def main():
+        echo = ostraka.replicate(Echo)
+        async with ostraka.Node(echo, data_dir=tmp_path):
+            assert await echo.untyped([Payment(1), Enum("Size", "S").S]) == [{"cents": 1}, 1]
+            await echo.pay(Cash(1))
+            assert [each.cents for each in await echo.pay({"cents": 2, "note": ""})] == [1, 2]
+
+    asyncio.run(main())
+
+
+ACCOUNTS = """
+import dataclasses, datetime, decimal, sys, uuid, zoneinfo
+import ostraka
+
+@dataclasses.dataclass
+class Receipt:
+    balance: int
+
+class Accounts:
+    def __init__(self):
+        self.balances = {}
+
+    def deposit(self, key, at: datetime.datetime):
+        self.balances[key] = self.balances.get(key, 0) + 100
+        return Receipt(self.balances[key]), str(at.tzinfo)
+
+    @ostraka.read
+    def balance(self, key):
+        return self.balances[key], type(key).__name__
+
+accounts = ostraka.blocking.replicate(Accounts)
+with ostraka.blocking.Node(accounts, data_dir=sys.argv[1], timeout=30) as node:
+    node.wait_until_ready()
+    for key in (uuid.UUID(int=1), datetime.date(2020, 1, 1), decimal.Decimal(1)):
+        receipt, zone = accounts.deposit(key, datetime.datetime.now(zoneinfo.ZoneInfo("Asia/Tokyo")))
+        print(receipt, *accounts.balance(key))
+    print(zone)
+"""
+
+
+@needs_history
+@pytest.mark.parametrize(
+    ("release", "receipt", "kinds"),
+    [("77ad1288", "{{'balance': {}}}", ["str"] * 3), ("8eb561a8", "Receipt(balance={})", ["UUID", "date", "Decimal"])],
+)
+def test_objects_get_arguments_without_annotation_as_in_their_release(release, receipt, kinds, tmp_path):
+    def run(source):
+        command, variables = [sys.executable, "-c", ACCOUNTS, tmp_path / "data"], os.environ | {"PYTHONPATH": source}
+        return subprocess.run(command, env=variables, capture_output=True, text=True, check=True)
+
+    for balance, root in ((100, check_out(release, tmp_path, "src")), (200, ROOT), (300, ROOT)):
+        *lines, zone = (done := run(root / "src")).stdout.splitlines()
+        assert lines == [f"{receipt.format(balance)} {balance} {kind}" for kind in kinds]
+    assert zone == "Asia/Tokyo" and done.stderr.count("deposit gets a UUID without annotation in `key`") == 1

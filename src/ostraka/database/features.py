@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from enum import Enum, unique
 
-from ostraka.database.commands import VERSION_11, VERSION_12, VERSION_13, Code, Failure
+from ostraka.database.commands import VERSION_11, VERSION_12, VERSION_13, VERSION_14, Code, Failure
 
 
 @unique
@@ -69,6 +69,8 @@ class Feature(Enum):
     MIRROR_DELETIONS = VERSION_13, "range deletions in mirrors"
     RESTORED_USERS = VERSION_13, "restores into clusters that require users"
     CONSENT = VERSION_13, "PBFT's consents, users and signed handshakes"
+
+    PLAIN_CALLS = VERSION_14, "plain calls for replicated objects that are older than version 13"
 
     def __init__(self, version: int, title: str, why_not_pbft: str = "") -> None:
         self.version = version

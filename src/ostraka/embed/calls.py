@@ -30,7 +30,16 @@ from ostraka.database.commands import (
     decode_reply,
 )
 from ostraka.database.features import Feature
-from ostraka.embed.definition import CorrectedCall, Definition, Method, encode, error_of, failure_of, fits_future
+from ostraka.embed.definition import (
+    CorrectedCall,
+    Definition,
+    Method,
+    encode,
+    error_of,
+    failure_of,
+    fits_future,
+    warn_once,
+)
 from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
 from ostraka.embed.results import LocalResults, copy_of, unfitting
 from ostraka.embed.signals import is_from_signal
@@ -118,6 +127,7 @@ class CallQueue:
         self._reads: Final[dict[_Request, None]] = {}  # Unanswered reads, the oldest first.
         self._alarm_is_set = False
         self._version = 1  # The command version of the cluster, as far as calls depend on it.
+        self._is_plain = False  # True if values without annotation are plain data, as before `Feature.TYPED_CALLS`.
 
     def call(self, call: Call) -> None:
         """Let all replicas execute a method. Raises NotExecuted."""
@@ -173,8 +183,41 @@ class CallQueue:
 
     def _read_now(self, definition: Definition, method: Method, encoded: bytes) -> Any:
         """Execute a method on this member's replica."""
-        result = method.call_on(self.application.objects[definition.name].value, encoded)
-        return copy_of(method, result, encode(result))
+        self._read_version()
+        result = method.call_on(self.application.objects[definition.name].value, self._fitted(method, encoded))
+        return copy_of(method, result, encode(result), self._is_plain)
+
+    def _read_version(self) -> None:
+        """Find out which forms of values this cluster has. Once it knows typed calls, they stay the same."""
+        if not Feature.TYPED_CALLS.is_in(self._version) and not self._group.byzantine:
+            self._version = self._group.query(ReadStatus()).cluster_version
+            is_old = Feature.REPLICATED_OBJECTS.is_in(self._version) and not Feature.TYPED_CALLS.is_in(self._version)
+            self._is_plain = is_old or self.application.has_plain_calls
+
+    def _fitted(self, method: Method, call: bytes) -> bytes:
+        """The form of a call for this cluster. Reads need the same, or they would miss what writes have stored.
+
+        Raises TypeError. Objects that have always got plain calls refuse none.
+        """
+        if not isinstance(call, CorrectedCall):
+            return call
+        if call.refusal and not self._is_plain:
+            raise TypeError(f"{method.full_name} was not called: {call.refusal}")
+        if call.refusal:
+            warn_once(f"{method.full_name}: {call.refusal}")
+        if method.reads or Feature.TYPED_CALLS.is_in(self._version):  # No other member decodes a read.
+            return call.plain if self._is_plain or self._group.byzantine else bytes(call)
+        if call.plain != call.uncorrected:
+            warn_once(f"with PBFT or beside older members, arguments of {method.full_name} lose their time zones")
+        return call.uncorrected
+
+    def _fitting_calls(self, calls: list[Call]) -> Iterator[Call]:
+        for definition, method, encoded, promise in calls:
+            try:
+                yield definition, method, self._fitted(method, encoded), promise
+            except TypeError as error:
+                if not promise.done():
+                    promise.set_exception(error)
 
     def close(self, refusal: OstrakaError) -> None:
         """Refuse further calls, and end all open ones."""
@@ -229,14 +272,13 @@ class CallQueue:
         if not request.session:
             self._register()
             return
-        if not Feature.TYPED_CALLS.is_in(self._version) and not self._group.byzantine:
-            self._version = self._group.query(ReadStatus()).cluster_version
-        if not Feature.TYPED_CALLS.is_in(self._version) and CorrectedCall in map(type, map(_ENCODED, request.calls)):
-            request.calls = [*_for_older_members(request.calls)]
+        self._read_version()
+        if CorrectedCall in map(type, map(_ENCODED, request.calls)):
+            request.calls = [*self._fitting_calls(request.calls)]
         head = EXACT + ARRAY if Feature.EXACT_OBJECTS.is_in(self._version) else ARRAY
         calls = b"".join((head, len(request.calls).to_bytes(4, "big"), *map(_ENCODED, request.calls)))
         if request.results is None or request.results.calls != calls:
-            request.results = LocalResults(calls)
+            request.results = LocalResults(calls, self._is_plain)
         self.application.awaited.add(request.results)
         acked = next(iter(self._requests)) - 1
         request.attempts += 1
@@ -381,19 +423,6 @@ def _fitting(calls: list[Call], is_first: bool) -> int:
     total = sum(sizes)
     limit = min(total // 2, MAX_REQUEST_BYTES) if is_first and total >= MIN_SPLIT_BYTES else MAX_REQUEST_BYTES
     return len(calls) if total <= limit else max(1, bisect_right(list(accumulate(sizes)), limit))
-
-
-def _for_older_members(calls: list[Call]) -> Iterator[Call]:
-    """The calls without corrections. Those whose arguments would change are refused."""
-    for definition, method, encoded, promise in calls:
-        if not isinstance(encoded, CorrectedCall):
-            yield definition, method, encoded, promise
-        elif not encoded.refusal:
-            yield definition, method, encoded.uncorrected, promise
-        elif not promise.done():
-            promise.set_exception(
-                TypeError(f"{method.full_name} was not called. With PBFT or beside older members, {encoded.refusal}")
-            )
 
 
 def _deliver(calls: list[Call], payload: bytes, local: dict[int, Any]) -> None:

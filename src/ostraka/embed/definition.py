@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import builtins
 import contextlib
+import functools
 import inspect
+import logging
 import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -21,7 +23,7 @@ from ostraka.embed.marks import READS
 from ostraka.embed.order import declares_set, in_order
 from ostraka.embed.state import StateFormat
 from ostraka.errors import ConfigurationError, Refused
-from ostraka.model.declarations import types_of
+from ostraka.model.declarations import classes_of, fields_of, types_of
 from ostraka.model.differences import Difference, corrected, differences, encode_corrections, is_plainly_same
 from ostraka.model.shapes import MAX_DEPTH, SCALARS, Shape, TooDeep
 from ostraka.model.tagged import LARGEST, SMALLEST
@@ -58,7 +60,8 @@ class CorrectedCall(bytes):
     """An encoded call with corrections for its arguments. Members know it since command version 13."""
 
     uncorrected: bytes  # The call for older members.
-    refusal: str  # The reason why they must not get it; empty: they may.
+    plain: bytes  # The call without corrections of parts that have no annotation.
+    refusal: str  # The reason why an argument would lose fields; empty: none would.
 
 
 def _correct_arguments(call: Any) -> None:
@@ -157,14 +160,31 @@ class Method:
         return encoded
 
     def _with_corrections(self, arguments: tuple[Any, ...], decoded: tuple[Any, ...], encoded: bytes) -> bytes:
+        """Parts that other members can't build, such as an enum without annotation, arrive as msgpack decodes them."""
         found: list[Difference] = []
         for position, types in enumerate(self._argument_types):
             found += differences(arguments[position], decoded[position], types, (position,))
         if not found:
             return encoded
-        call = CorrectedCall(encode((self.key + _CORRECTED, arguments, encode_corrections(found))))
-        self._decode_call(call)  # A call that can't be decoded would stop all members.
-        call.uncorrected, call.refusal = encoded, next((str(each) for each in found if not _is_harmless(each)), "")
+
+        def with_parts(parts: list[Difference]) -> bytes:
+            return encode((self.key + _CORRECTED, arguments, encode_corrections(parts))) if parts else encoded
+
+        corrections = [each for each in found if _can_be_corrected(each)]
+        declared = [each for each in corrections if is_declared(each)]
+        call = CorrectedCall(with_parts(corrections))
+        call.uncorrected, call.plain = encoded, bytes(call) if declared == corrections else with_parts(declared)
+        call.refusal = next((str(each) for each in found if _loses_fields(each)), "")
+        for form in {call, call.plain}:
+            self._decode_call(form)  # A call that can't be decoded would stop all members.
+        for each in found:
+            if not is_declared(each) and type(each.before) is not tuple:
+                name = [*self._signature.parameters][int(each.path[0])]
+                before, after = type(each.before).__name__, type(each.after).__name__
+                warn_once(
+                    f"{self.full_name} gets a {before} without annotation in `{name}`. It may arrive as {after}, "
+                    f"depending on the cluster's age and engine: declare it as {before} or as {after}"
+                )
         return call
 
     def call_on(self, instance: Any, encoded: bytes) -> Any:
@@ -172,12 +192,27 @@ class Method:
         return self.function(instance, *self._decode_call(encoded).arguments)
 
 
-def _is_harmless(found: Difference) -> bool:
-    """True if a part only becomes a list instead of a tuple, or an equal value that has no other rules for its zone."""
-    if type(found.before) is tuple and type(found.after) is list:
-        return all(map(_is_harmless, differences(list(found.before), found.after, (Any,))))
-    zone = getattr(found.before, "tzinfo", None)
-    return bool(found.before == found.after) and (zone is None or zone.utcoffset(None) is not None)
+def is_declared(found: Difference) -> bool:
+    """True if this part has an annotation."""
+    return Any not in classes_of(found.types)
+
+
+def _can_be_corrected(found: Difference) -> bool:
+    try:
+        encode_corrections([found])
+    except ValueError:
+        return False
+    return fields_of(type(found.after)) is None  # A method that declares a class must not get a dict.
+
+
+def _loses_fields(found: Difference) -> bool:
+    own, declared = (fields_of(type(each)) for each in (found.before, found.after))
+    return own is not None and declared is not None and not own.keys() <= declared.keys()
+
+
+@functools.lru_cache(maxsize=1024)
+def warn_once(text: str) -> None:
+    logging.getLogger("ostraka.server").warning("%s", text)
 
 
 def _with_positions(function: Callable[..., Any], named: Sequence[str]) -> Callable[..., Any]:

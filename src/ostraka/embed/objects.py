@@ -29,6 +29,7 @@ from zlib import crc32
 import msgspec
 
 from ostraka.database.call_journal import EXACT as EXACT
+from ostraka.database.call_journal import PLAIN_CALLS
 from ostraka.database.digest import TrackedTable
 from ostraka.database.features import Feature
 from ostraka.embed.definition import Definition, Failed, Replies, encode, failure_of
@@ -155,6 +156,11 @@ class ReplicatedObjects:
                 self._execute(calls)
         self.refusal = ""  # The reason why this member proposes no more calls.
         self._limit_journal()
+
+    @property
+    def has_plain_calls(self) -> bool:
+        """See `PLAIN_CALLS`."""
+        return self._table.get(PLAIN_CALLS) is not None
 
     def execute(self, calls: bytes) -> bytes:
         awaited = [each for each in self.awaited if each.calls == calls]

@@ -7,23 +7,27 @@ upgrade. But the caller's member executes the call, too. So it compares the resu
 from __future__ import annotations
 
 import copy
+from contextlib import suppress
 from typing import Any, Final
 
-from ostraka.embed.definition import Method
+from ostraka.embed.definition import Method, is_declared
 from ostraka.embed.signals import is_from_signal
 from ostraka.model.differences import differences, is_plainly_same, with_part
 
 
-def copy_of(method: Method, result: Any, encoded: Any) -> Any:
-    """A copy of a result, through which its caller can't change the state. Raises TypeError if there is none."""
+def copy_of(method: Method, result: Any, encoded: Any, is_plain: bool) -> Any:
+    """A copy of a result, through which its caller can't change the state.
+
+    `is_plain`: parts without annotation stay as msgpack decodes them. So do parts that can't be copied.
+    """
     decoded = method.decode_result(encoded)
     if is_plainly_same(result, decoded):
         return decoded
     for each in list(differences(result, decoded, method.result_types)):
-        part = copy.deepcopy(each.before)
-        if any(differences(each.before, part, each.types)):
-            raise TypeError(str(each))
-        decoded = with_part(decoded, each.path, part)
+        if is_declared(each) or not is_plain:
+            with suppress(TypeError, copy.Error):
+                if not any(differences(each.before, part := copy.deepcopy(each.before), each.types)):
+                    decoded = with_part(decoded, each.path, part)
     return decoded
 
 
@@ -34,15 +38,16 @@ def unfitting(method: Method, error: object) -> TypeError:
 class LocalResults:
     """Copies of the results of one request, from this member's own execution. Scalars need none."""
 
-    def __init__(self, calls: bytes) -> None:
+    def __init__(self, calls: bytes, is_plain: bool = False) -> None:
         self.calls: Final = calls
+        self._is_plain: Final = is_plain
         self._present: dict[int, Any] = {}  # A result or an exception, by the position of its call.
         self._by_replies: Final[dict[bytes, dict[int, Any]]] = {}  # Other requests may have the same calls.
 
     def add(self, position: int, method: Method, result: Any, encoded: Any) -> None:
         """Copy a result before the next call changes it. This must not fail the call, which others execute, too."""
         try:
-            self._present[position] = copy_of(method, result, encoded)
+            self._present[position] = copy_of(method, result, encoded, self._is_plain)
         except BaseException as error:
             if isinstance(error, MemoryError) or is_from_signal(error):
                 raise

@@ -21,6 +21,7 @@ SLEEPING, WAITING, UNREADABLE = "sleeping", "waiting", "unreadable"  # Only a `R
 STATES: Final = (RUNNING, SLEEPING, WAITING, UNDOING, DONE, UNDONE, UNREADABLE)
 CANCELLED: Final = "the run was cancelled"
 
+_NOT_WAITING: Final[dict[str, Any]] = {"error": "", "is_waiting": False, "needs_retry": False}
 _FENCE: Final = msgspec.msgpack.encode([":of a newer Ostraka (upgrade this program)"])
 """Tagged data of a class that no program has. So release 77ad1288 leaves the run alone: see decision 0045."""
 _FENCED_DATA: Final = "/"  # The name of the real tagged data beside the fence.
@@ -45,6 +46,7 @@ class Progress(msgspec.Struct):
     crashes: int = 0  # The number of the last attempts whose end was not saved. A running attempt counts.
     began_at: int = 0  # The time of the first of these attempts. 0: the step has had no effect.
     is_waiting: bool = False  # The last program that has tried could not continue the run.
+    needs_retry: bool = False  # The present step has succeeded, but could not be encoded.
 
     @property
     def is_finished(self) -> bool:
@@ -53,7 +55,9 @@ class Progress(msgspec.Struct):
 
     def without_attempts(self) -> Progress:
         """This record before the first attempt of a step."""
-        return replace(self, attempts=0, crashes=0, began_at=0, wake_at=0, error="", is_waiting=False)
+        return replace(
+            self, attempts=0, crashes=0, began_at=0, wake_at=0, error="", is_waiting=False, needs_retry=False
+        )
 
 
 def encode(progress: Progress) -> bytes:
@@ -87,13 +91,13 @@ def cancelled(progress: Progress) -> Progress:
         return progress
     may_have_begun = progress.began_at or not (progress.steps or seconds_until(progress.wake_at))
     state = RUNNING if may_have_begun else UNDOING
-    return replace(progress, state=state, failure=CANCELLED, wake_at=0, error="", is_waiting=False)
+    return replace(progress, state=state, failure=CANCELLED, wake_at=0, **_NOT_WAITING)
 
 
 def retried(progress: Progress) -> Progress:
     """The record of a run that no longer waits or pauses after an attempt. A `sleep_after` is kept."""
     if progress.is_waiting:
-        return replace(progress, crashes=0, error="", is_waiting=False)
+        return replace(progress, crashes=0, **_NOT_WAITING)
     return replace(progress, wake_at=0) if progress.attempts else progress
 
 

@@ -34,6 +34,10 @@ MAX_LOCKED_PAUSE: Final = 10.0  # Seconds. In a longer pause between attempts, t
 CRASHED: Final = "its process has ended, or has lost the run's lock"
 
 
+class Unencodable(Exception):
+    """A step has succeeded, but its result or the data can't be encoded. That is no reason to undo the run."""
+
+
 class _Failed(Exception):
     """An attempt of a step has raised `error`. A step may raise the same errors as the saga itself."""
 
@@ -41,7 +45,7 @@ class _Failed(Exception):
         """`is_unsaved`: the step has returned, but can't be saved. This would happen after each attempt."""
         self.error: Final = error
         self.is_unsaved: Final = is_unsaved
-        self.is_final: Final = is_unsaved or isinstance(error, Impossible | SelfConflict)
+        self.is_final: Final = is_unsaved or isinstance(error, Impossible | SelfConflict | Unencodable)
 
     def text(self, step: str) -> str:
         return error_text(self.error, f"{step}: " + "its result or its writes can't be saved: " * self.is_unsaved)
@@ -178,6 +182,8 @@ class Run:
             ]
         if missing:
             return f"needs {' and '.join(missing)}, which this program lacks: finish it with a version that has more"
+        if progress.needs_retry:
+            return f"waits after {progress.error}. Mend the step and `retry` the run, or `cancel` it"
         if not is_running and begun and progress.crashes >= steps[begun[-1]].limits.crashes:
             return f"can't undo {begun[-1]}: {CRASHED}, {progress.crashes} times. Mend the undo, and `retry` the run"
         return ""
@@ -219,6 +225,8 @@ class Run:
                 await self._save(replace(progress, wake_at=time_after(pause)))
             elif await self._save(progress):
                 await self.stored.lock.lost.wait(min(pause, MAX_LOCKED_PAUSE))
+        elif isinstance(failed.error, Unencodable) and not progress.failure:  # Workers would repeat it without end.
+            await self._save(replace(progress, is_waiting=True, needs_retry=True))
         elif progress.state == RUNNING:
             while not await self._save(self._undoing(name, error, isinstance(failed.error, Impossible))):
                 continue
@@ -294,11 +302,14 @@ class Run:
         return Step(f"{stored.key}/{name}", data, results, result, stored.lock.token, progress.attempts, is_undo)
 
     def _after(self, name: str, step: Step, result: Any) -> Progress:
-        """The record after a step, or after its undoing. Raises TypeError or ValueError if it can't be saved."""
+        """The record after a step, or after its undoing. Raises Unencodable."""
         progress = replace(self.progress.without_attempts(), wake_at=time_after(step._sleep) if step._sleep else 0)
         if progress.state == UNDOING:
             return _without_result(progress, name)
-        progress = self.values.with_value(self.values.with_value(progress, DATA, step.data), name, result)
+        try:
+            progress = self.values.with_value(self.values.with_value(progress, DATA, step.data), name, result)
+        except Exception as error:  # Serializers and validators are the user's.
+            raise Unencodable(error_text(error)) from error
         return self._with_steps(replace(progress, state=UNDOING, wake_at=0) if progress.failure else progress)
 
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from ostraka.database import commands, error_messages
+from ostraka.database.call_journal import OBJECT_ROWS, PLAIN_CALLS
 from ostraka.database.cluster import keyspaces, lineage, members
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import Alarm, Command, Done, Failure, Reply
@@ -41,6 +42,9 @@ def change_nodes(change: Callable[[TrackedTable, Any], Reply], context: Context,
 
 def cluster_version(context: Context, command: commands.ClusterVersion) -> Reply:
     context.require_supported(command.version)
+    skips_types = not context.state.knows(Feature.TYPED_CALLS) and Feature.PLAIN_CALLS.is_in(command.version)
+    if skips_types and any(context.table.scan(*OBJECT_ROWS)):
+        context.table.put(PLAIN_CALLS, b"1")
     context.state.cluster_version = max(context.state.cluster_version, command.version)
     if _begin_lineage(context):
         context.notices.append(command)

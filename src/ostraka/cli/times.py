@@ -6,7 +6,7 @@ import argparse
 import re
 import sys
 from collections.abc import Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,6 +21,22 @@ from ostraka.transport.keys import read_cluster_keys
 
 MAX_CLOCK_ERROR: Final = timedelta(minutes=1)  # A time further in the future is a mistake, usually of the zone.
 
+# `datetime.fromisoformat` accepts too much: it reads 07.31 as 07:00, and the offset after a date as a time.
+_DATE_AND_TIME: Final = re.compile(
+    r"(?:(?P<date>\d{4}-(?:\d\d-\d\d|W\d\d(?:-\d)?))(?:$|[T_/@]|-(?=\d\d:\d\d:)|,? +))?"
+    r"(?:(?P<time>\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?|\d\d(?:\d\d(?:\d\d(?:[.,]\d+)?)?)?)"
+    r" *(?P<zone>Z|UTC|[+-]\d\d(?::?\d\d)?)?)?",
+    re.ASCII,
+)
+_AMOUNT: Final = r"(\d+(?:\.\d*)?) ?([a-z]+) ?"
+_UNITS: Final = {  # In seconds.
+    "s sec secs second seconds": 1,
+    "m min mins minute minutes": 60,
+    "h hour hours": 3600,
+    "d day days": 86_400,
+    "w week weeks": 7 * 86_400,
+}
+
 
 def add_past_options(parser: argparse.ArgumentParser, time_option: str = "--at") -> argparse._MutuallyExclusiveGroup:
     """Add the options that choose an earlier state, for `chosen_revision`."""
@@ -30,38 +46,66 @@ def add_past_options(parser: argparse.ArgumentParser, time_option: str = "--at")
         time_option,
         dest="time",
         type=past_time,
-        help="the state at this time: an age such as 10m or 2d, or a date such as '2026-03-01 14:05'. Without Z or an "
-        "offset such as +01:00, it is in this machine's zone",
+        help="the state at this time: an age such as 10m or 2d, 14:05 for today, or '2026-03-01 14:05'. Without Z or "
+        "an offset such as +01:00, it is in this machine's zone",
     )
     return group
 
 
 def past_time(text: str) -> datetime:
-    """Parse an age, or a date with a time. The result has a zone."""
+    """Parse an age, a time of today, or a date with a time. The result has a zone."""
     now = datetime.now(UTC)
     try:
-        if re.match(r"\s*\d{4}-", text):
-            found = _with_zone(datetime.fromisoformat(re.sub(r"\s*UTC$", "Z", text.strip().upper())))
+        if written := _DATE_AND_TIME.fullmatch(text.strip().upper()):
+            found = _with_zone(_date_and_time(written, now))
         else:
-            hours = re.sub(r"^(\d+)d", lambda days: f"{24 * int(days[1])}h", text.strip().removesuffix(" ago"))
-            found = (now - timedelta(seconds=parse_duration(hours) / SECOND)).astimezone()
+            found = (now - _age(text)).astimezone()
     except (ValueError, OverflowError, OSError):
-        raise argparse.ArgumentTypeError(f"{text!r} is no time: write 90s, 10m, 2d or '2026-03-01 14:05'") from None
+        forms = "90s, 10m, 2d, 14:05 or '2026-03-01 14:05'"
+        raise argparse.ArgumentTypeError(f"{text!r} is no time: write {forms}") from None
     if found > now + MAX_CLOCK_ERROR:
-        raise argparse.ArgumentTypeError(f"{_shown(found)} is in the future: check the zone")
+        raise argparse.ArgumentTypeError(f"{_shown(found)} is in the future: check the date and the zone")
     return found
 
 
-def _with_zone(time: datetime) -> datetime:
-    if time.tzinfo is not None:
-        return time
-    if time.astimezone() != time.replace(fold=1).astimezone():
-        raise argparse.ArgumentTypeError(f"the clocks were changed around {time}: add an offset, such as +01:00")
-    return time.astimezone()
+def _date_and_time(written: re.Match[str], now: datetime) -> datetime:
+    """Raises ValueError."""
+    text, zone = written["time"] or "00", (written["zone"] or "").replace("UTC", "Z")
+    if not written["date"] and ":" not in text:
+        raise ValueError("a number alone may be an age")
+    if zone[1:] and len(text) <= 2:
+        raise ValueError("14-05 may be 14:05")
+    clock = time.fromisoformat(re.sub(r"^(?=\d:)", "0", text) + zone)
+    day = date.fromisoformat(written["date"]) if written["date"] else now.astimezone(clock.tzinfo).date()
+    return datetime.combine(day, clock)
 
 
-def _shown(time: datetime) -> str:
-    return time.isoformat(" ", "seconds") + (f" ({time:%Z})" if f"{time:%Z}".isalpha() else "")
+def _age(text: str) -> timedelta:
+    """Raises ValueError."""
+    words = text.strip().removesuffix(" ago")
+    if words != "0" and not re.fullmatch(f"({_AMOUNT})+", words, re.ASCII):
+        raise ValueError("each number needs a unit")
+    return timedelta(seconds=sum(float(count) * _seconds_of(unit) for count, unit in re.findall(_AMOUNT, words)))
+
+
+def _seconds_of(unit: str) -> float:
+    """Raises ValueError."""
+    for names, seconds in _UNITS.items():
+        if unit in names.split():
+            return seconds
+    return parse_duration(f"1{unit}") / SECOND
+
+
+def _with_zone(moment: datetime) -> datetime:
+    if moment.tzinfo is not None:
+        return moment
+    if moment.astimezone() != moment.replace(fold=1).astimezone():
+        raise argparse.ArgumentTypeError(f"the clocks were changed around {moment}: add an offset, such as +01:00")
+    return moment.astimezone()
+
+
+def _shown(moment: datetime) -> str:
+    return moment.isoformat(" ", "seconds") + (f" ({moment:%Z})" if f"{moment:%Z}".isalpha() else "")
 
 
 def chosen_revision(options: argparse.Namespace) -> int:

@@ -7,7 +7,7 @@ import sys
 import tempfile
 import time
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from random import Random
 
 import pytest
@@ -84,6 +84,18 @@ def test_the_changes_are_shown_first_and_written_as_new_revisions(client, ostrak
     assert state(client) == {"a/changed": "old", "a/deleted": "old", "a/same": "old", "a/lock": "new", "b": "new"}
     assert ostraka("undo", "--all", "--rev", bad, "--yes")[0] == 0 and state(client) == before
     assert not list(tmp_path.iterdir())
+
+
+def test_a_key_with_a_lease_then_now_or_at_the_write_stays(client, ostraka, monkeypatch):
+    client.put("session", "trial", ttl=600)
+    good = revision(client)
+    for key in ("session", "lock"):
+        client.put(key, "kept")
+    approve = plan.Plan.approve
+    monkeypatch.setattr(plan.Plan, "approve", lambda *given: (client.put("lock", "kept", ttl=600), approve(*given)))
+    code, shown = ostraka("undo", "--all", "--rev", good, "--yes")
+    assert code == 1 and "skipped b'lock'" in shown and "session" not in shown
+    assert state(client) == {"session": "kept", "lock": "kept"} and client.get("lock").lease
 
 
 def test_a_time_chooses_the_state_and_is_reported(client, ostraka):
@@ -186,3 +198,29 @@ def test_a_time_without_an_offset_is_local_unless_that_is_ambiguous(monkeypatch,
         for wrong in ("2020-10-25 02:30", "2020-03-29 02:30", "9999-01-01", "10", "99999999999d", ""):
             with pytest.raises(argparse.ArgumentTypeError):
                 times.past_time(wrong)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *[f"2020-07-01 {time}" for time in ("07.31", "07,31", "07:31.20", "14-05", "2:05 pm", "14:05+01.30", "1405.5")],
+        *("2020-07-01+01:00", "2020-07-01-05:00", "2020-07-01114:05", "07.31", "1405", "25:00"),
+        *("10M", "1h30", "1 month", "-5m", "1,5h"),
+    ],
+)
+def test_a_time_that_could_be_misread_is_refused(text):
+    with pytest.raises(argparse.ArgumentTypeError, match="is no time"):
+        times.past_time(text)
+
+
+def test_usual_forms_of_times_and_ages_are_understood(monkeypatch):
+    now = datetime(2020, 7, 1, 23, 30, tzinfo=UTC)
+    monkeypatch.setattr(times, "datetime", type("Stopped", (datetime,), {"now": lambda zone: now}))
+    for minutes, texts in {
+        10: ("10m", "10min", "10 minutes ago", "600s", "23:20Z", "1:20+02:00", "2020-07-02 01:20:00 +0200"),
+        90: ("1h30m", "1h 30min", "1.5h", "2020-07-01T2200Z", "2020-07-01 22 UTC", "2020-07-01T22:00:00,000Z"),
+        2160: ("1.5d", "1d12h"),
+    }.items():
+        assert {times.past_time(each) for each in texts} == {now - timedelta(minutes=minutes)}
+    with pytest.raises(argparse.ArgumentTypeError, match="in the future: check the date"):
+        times.past_time("23:50Z")

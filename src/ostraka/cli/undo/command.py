@@ -98,7 +98,9 @@ async def _fill(plan: Plan, options: argparse.Namespace, revision: int) -> None:
     """Plan to create all earlier keys, and then subtract the present ones."""
 
     def want(pair: Any) -> None:
-        if not pair.lease and pair.key.startswith(options.prefix):
+        if pair.lease:
+            plan.spare(pair.key)
+        elif pair.key.startswith(options.prefix):
             plan.add(PlannedWrite(pair.key, pair.value, digest(None)))
 
     plan.begin()
@@ -113,7 +115,7 @@ async def _fill(plan: Plan, options: argparse.Namespace, revision: int) -> None:
             wanted = plan.get(pair.key)
             value = None if wanted is None else wanted.value
             is_kept = options.only_deleted and not (wanted and kind_of(pair.key) is Kind.SCHEMA)
-            if pair.lease or is_kept or value == pair.value:
+            if pair.lease or is_kept or value == pair.value or (wanted is None and plan.is_spared(pair.key)):
                 plan.remove(pair.key)
             else:
                 plan.add(PlannedWrite(pair.key, value, digest(pair.value)))

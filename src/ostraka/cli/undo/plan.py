@@ -65,6 +65,14 @@ class Plan:
     def begin(self) -> None:
         self._file.execute("CREATE TABLE writes (kind, key, before, value, PRIMARY KEY (kind, key))")
         self._file.execute("CREATE TABLE target (name)")
+        self._file.execute("CREATE TEMP TABLE spared (key PRIMARY KEY)")
+
+    def spare(self, key: bytes) -> None:
+        """Remember a key that must get no change, while the plan is made."""
+        self._file.execute("REPLACE INTO spared VALUES (?)", (key,))
+
+    def is_spared(self, key: bytes) -> bool:
+        return any(self._file.execute("SELECT 1 FROM spared WHERE key = ?", (key,)))
 
     def add(self, write: PlannedWrite) -> None:
         row = kind_of(write.key), write.key, write.before, write.value

@@ -15,12 +15,14 @@ import msgspec
 from msgspec.structs import replace
 
 from ostraka.cli.undo.plan import Kind, Plan, PlannedWrite, kind_of
-from ostraka.client import AsyncClient, AsyncTransaction
+from ostraka.client import AsyncClient, AsyncTransaction, KeyValue
 from ostraka.client.collections.indexes import IndexEntries, Schema
 from ostraka.client.collections.keys import lacks_field
 from ostraka.errors import AlreadyExists, Refused, TooLarge
 
 MAX_EXCHANGING_ROWS: Final = 1000  # Rows that take each other's unique values. They need one transaction.
+
+_CHANGED: Final = "a client has changed it since the undo began"
 
 Skipped = tuple[bytes, str]
 """A key that was not written, and the reason."""
@@ -42,8 +44,11 @@ async def _commit(client: AsyncClient, plan: Plan, batch: Sequence[PlannedWrite]
     except TooLarge as error:
         if half := len(batch) // 2:
             return await _commit(client, plan, batch[:half]) + await _commit(client, plan, batch[half:])
-        key, value, _ = batch[0]
+        key, value, _ = write = batch[0]
         if value is not None and kind_of(key) is Kind.PLAIN:
+            pair = await client.get(key)
+            if _has_new_lease(write, pair) or not write.may_replace(_value_of(pair)):
+                return [] if _value_of(pair) == value else [(key, _CHANGED)]
             with suppress(TooLarge):  # A put is the shortest request, so it fits if the value was ever written here.
                 await client.put(key, value)
                 return []
@@ -51,12 +56,15 @@ async def _commit(client: AsyncClient, plan: Plan, batch: Sequence[PlannedWrite]
 
 
 async def _write_batch(t: AsyncTransaction, plan: Plan, batch: Sequence[PlannedWrite]) -> list[Skipped]:
-    await asyncio.gather(*[t._value(each.key) for each in batch])  # Reads them all at once, for the loop below.
+    pairs = await asyncio.gather(*[t.get(each.key) for each in batch])
+    t._values.update({each.key: _value_of(pair) for each, pair in zip(batch, pairs, strict=True)})
     skipped = []
-    for write in batch:
+    for write, pair in zip(batch, pairs, strict=True):
         if await t._value(write.key) != write.value:
             earlier = dict(t._writes)
             try:
+                if _has_new_lease(write, pair):
+                    raise ValueError(_CHANGED)
                 await _write(t, plan, write)
             except (AlreadyExists, ValueError) as error:
                 t._writes.clear()
@@ -65,12 +73,21 @@ async def _write_batch(t: AsyncTransaction, plan: Plan, batch: Sequence[PlannedW
     return skipped
 
 
+def _value_of(pair: KeyValue | None) -> bytes | None:
+    return None if pair is None else pair.value
+
+
+def _has_new_lease(write: PlannedWrite, pair: KeyValue | None) -> bool:
+    """True if a key of an undo has got a lease since the plan was made. Its value may still be the same."""
+    return write.before is not None and pair is not None and pair.lease != 0
+
+
 async def _write(t: AsyncTransaction, plan: Plan, write: PlannedWrite) -> None:
     """Raises AlreadyExists or ValueError if the key must stay as it is."""
     kind, name, present = kind_of(write.key), write.key.partition(b"/@")[0], await t._value(write.key)
     schema = None if kind is Kind.PLAIN else _schema_in(name, await t._value(name + b"/@schema"))
     if (schema is None or kind is Kind.ROW) and not write.may_replace(present):
-        raise ValueError("a client has changed it since the undo began")
+        raise ValueError(_CHANGED)
     if schema is None or (kind is Kind.SCHEMA and present is None):
         t._set(write.key, write.value)
     elif kind is Kind.ROW:

@@ -1,8 +1,8 @@
-"""A value returns as it was, or is refused, and the fields of other versions are kept."""
+"""A value returns as its class validates it, and the fields of other versions are kept."""
 
 import json
 from collections import Counter, deque
-from dataclasses import dataclass, field, make_dataclass
+from dataclasses import dataclass, field, is_dataclass, make_dataclass
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from enum import Enum, StrEnum
@@ -83,13 +83,29 @@ def test_a_value_gets_its_declared_type():
         assert repr(again(record("dataclass", part=hint)(part=given)).part) == repr(expected)
 
 
-def test_another_class_is_refused(kind):
-    payment = record(kind, "Payment", cents=int)
-    card = type(payment)("Card", (payment,), {"__annotations__": {"number": str}, "__module__": __name__})
-    card = dataclass(card) if kind == "dataclass" else card
-    for hint, value in ((payment, card(cents=1, number="4")), (Any, payment(cents=1)), (Any, Enum("Size", "s").s)):
-        with pytest.raises(ValueError, match=rf"the {type(value).__name__} at `\$.parts\[0\]` would return as"):
-            again(record(kind, parts=list[hint])(parts=[value]))
+def subclass(base, name, **hints):
+    made = type(base)(name, (base,), {"__annotations__": hints, "__module__": __name__})
+    return dataclass(made) if is_dataclass(base) else made
+
+
+def test_another_class_is_refused_only_if_data_would_vanish(kind):
+    payment = record(kind, "Payment", at=datetime)
+    payments, anything = record(kind, parts=list[payment]), record(kind, parts=list[Any])
+    with pytest.raises(ValueError, match=r"the Card at `\$.parts\[0\]` would return as Payment"):
+        again(payments(parts=[subclass(payment, "Card", number=str)(at=TWICE, number="4")]))
+    returned = again(payments(parts=[subclass(payment, "Cash")(at=TWICE)]))
+    assert repr(returned) == repr(payments(parts=[payment(at=TWICE)]))
+    size = Enum("Size", {"small": "s"}).small
+    row = anything(parts=[size, {size: (size,)}, record(kind, cents=int)(cents=1), (1, 2)])
+    assert again(row).parts == ["s", {"s": ["s"]}, {"cents": 1}, (1, 2)]
+    for lost in (record("dataclass", score=float)(score=float("nan")), (size, float("inf")), {1: size, "1": size}):
+        with pytest.raises(ValueError, match=r"at `\$.parts\[0\]`"):
+            again(anything(parts=[lost]))
+
+
+def test_a_serializer_may_round():
+    seconds = Annotated[datetime, pydantic.PlainSerializer(lambda moment: int(moment.timestamp()))]
+    assert again(record("model", at=seconds)(at=TWICE.replace(microsecond=5))).at == TWICE.astimezone(UTC)
 
 
 def test_a_union_of_equal_classes_needs_tags():
@@ -125,8 +141,7 @@ def test_reading_does_not_hash_or_multiply_again():
     assert Codec(Price).decode(b'{"cents": 300, "log": ["created"]}') == Price(3)
     assert Codec(Price).decode(Codec(Price).encode({"cents": 3})) == Price(3)
     account.email = "Ann"
-    with pytest.raises(ValueError, match=r"`\$.email` would return with other contents"):
-        again(account)
+    assert again(account) == account.model_copy(update={"email": "ann"})
 
 
 def test_a_derived_field_is_computed_before_it_is_stored():
@@ -157,12 +172,11 @@ def test_a_derived_field_is_computed_before_it_is_stored():
         (lambda items: items or [1], [5], []),
     ],
 )
-def test_an_assigned_value_is_not_taken_for_a_derived_one(validator, first, assigned):
+def test_an_assigned_value_is_stored_as_the_class_validates_it(validator, first, assigned):
     row = record("model", part=Annotated[type(first), pydantic.AfterValidator(validator)])(part=first)
     stored = Codec(type(row)).encode(row)
     row.part = assigned
-    with pytest.raises(ValueError, match="would return with other contents"):
-        Codec(type(row)).encode(row, stored)
+    assert json.loads(Codec(type(row)).encode(row, stored)) == {"part": validator(assigned)}
 
 
 def test_a_validator_that_reads_the_clock_changes_no_stored_date():

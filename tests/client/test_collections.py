@@ -20,6 +20,7 @@ import pytest
 from ostraka.cli.__main__ import main
 from ostraka.client import AsyncClient, Client, unique
 from ostraka.client.collections import asynchronous, indexes, rewrite
+from ostraka.client.typed_json.advice import warn_once
 from ostraka.errors import AlreadyExists, Conflict, Refused
 from tests.client.test_codec import record
 from tests.conftest import CONSENSUS
@@ -250,9 +251,10 @@ def test_search_values_get_the_type_and_serializer_of_their_field(client):
         assert orders.get(each.id) == orders.get(str(each.id)) == orders.get(each.id.hex) == each
     assert list(orders.scan(index="day", start=datetime(2026, 3, 1), end=datetime(2026, 4, 1))) == rows[:1]
     assert list(orders.scan(index="n", start=3.5)) == orders.find(n="4") == orders.find(day="2026-04-01") == rows[1:]
-    for wrong in ({"day": datetime(2026, 3, 1, 9)}, {"day": "March"}, {"name": 5}, {"id": 3}):
-        with pytest.raises(ValueError, match="can't be compared with"):
-            orders.find(**wrong)
+    for other in ({"day": datetime(2026, 3, 1, 9)}, {"day": "March"}, {"name": 5}, {"id": 3}):
+        assert orders.find(**other) == []
+    assert orders.get("undefined") is orders.delete("undefined") is None
+    assert list(orders.scan(index="day", start="", end="2026-03-~")) == rows[:1]
     with pytest.raises(Refused, match="has the key id"):
         version(client)[0].get(3)
 
@@ -440,7 +442,7 @@ def test_a_model_whose_post_init_needs_its_fields_can_be_searched(client):
     assert carts.find(total=7) == [carts.get(1)] == [cart]
 
 
-def test_a_search_is_refused_if_the_serializer_needs_other_fields(client):
+def test_a_search_needs_the_stored_form_if_the_serializer_needs_other_fields(client, caplog):
     class Ticket(pydantic.BaseModel):
         id: Annotated[str, pydantic.AfterValidator(lambda text: text.rpartition(":")[2])]
         shop: str
@@ -449,11 +451,10 @@ def test_a_search_is_refused_if_the_serializer_needs_other_fields(client):
         def with_shop(self, value):
             return f"{self.shop}:{value}"
 
+    warn_once.cache_clear()
     tickets = client.collection("orders", Ticket, key="id")
-    with pytest.raises(ValueError, match="serializer of id needs other fields"):
-        tickets.get("1")
     tickets.put(ticket := Ticket(id="1", shop="a"))
-    assert list(tickets.scan()) == [ticket]
+    assert list(tickets.scan()) == [ticket] == [tickets.get("a:1")] and "must give the stored form" in caplog.text
 
 
 def test_a_wider_type_has_the_same_form(client):
@@ -525,3 +526,31 @@ def test_derived_fields_follow_each_change_of_one_object(client, declared):
         carts.put(cart)
         assert carts.get(1) == Cart(1, cart.prices)
     assert not declared or ids(carts.find(total=12)) == [1]
+
+
+def test_rows_of_a_release_without_validation_open(client):
+    lowered = Annotated[str, pydantic.AfterValidator(str.lower)]
+    older, old = version(client, "email", "site", id=str, email=str, site=str)
+    orders, row = version(client, "email", "site", kind="model", id=lowered, email=lowered, site=pydantic.HttpUrl)
+    older.put(old(id="A", email="bob@Example.com", site="https://example.com"))
+    client.delete("orders/@forms")
+    expected = row(id="a", email="bob@example.com", site="https://example.com").model_copy(update={"id": "A"})
+    assert [orders.get("A")] == list(orders.scan()) == orders.find(site="https://example.com") == [expected]
+    orders.put(orders.get("A"))
+    assert orders.find(email="bob@example.com") == [orders.delete("A")] == [expected] and not list(orders.scan())
+
+
+def test_reads_store_only_defaults_that_vary_and_never_in_their_transaction(client):
+    older, old = version(client)
+    for number in range(4):
+        older.put(old(id=number))
+    revision = client.get_prefix("").revision
+    constant, _ = version(client, roles=(list[str], lambda: ["user"]), count=(int, 1))
+    assert constant.get(0).roles == ["user"] and len(list(constant.scan())) == 4
+    assert client.get_prefix("").revision == revision
+    orders, _ = version(client, token=(UUID, uuid4))
+    with client.transaction() as t:
+        rows = list(orders.within(t).scan())
+        assert orders.within(t).get(1) == rows[1]
+        older.put(old(id=9))  # This would be a conflict, if the transaction wrote.
+    assert t.revision == 0 and list(orders.scan(end=9)) == rows

@@ -195,7 +195,8 @@ class AsyncTransaction(AsyncBasicKV):
         self._writes: Final[dict[bytes, _Write]] = {}
         self._before: Final[dict[bytes, Any]] = {}  # Written keys as they are in the snapshot; None: missing there.
         self._granted: dict[bytes, Any] = {}  # The pairs of the snapshot that came with the reservation.
-        self._values: Final[dict[bytes, bytes | None]] = {}  # The results of `_value` from the snapshot.
+        self._pairs: Final[dict[bytes, KeyValue | None]] = {}  # The results of `_value` from the snapshot.
+        self._afterwards: Final[dict[bytes, Any]] = {}  # Writes of collections that follow a successful end, by key.
         self._exclusive: Final = asyncio.Lock()  # For changes that take several calls, if tasks share the transaction.
         self._outside_writes: Final = outside_writes.OutsideWrites(calls)
         self.revision = 0
@@ -231,6 +232,9 @@ class AsyncTransaction(AsyncBasicKV):
         finally:
             if not keeps_reservation:
                 self._sessions.slots.release(self._attempts)
+        with suppress(OstrakaError):  # The transaction has succeeded, and later readers try again.
+            for write in self._afterwards.values() if kind is None else ():
+                await write.store()
 
     def _refuse_own_conflict(self) -> None:
         """Raise SelfConflict if the function keeps causing its conflict, so that a retry would only repeat its writes.
@@ -294,10 +298,15 @@ class AsyncTransaction(AsyncBasicKV):
     async def _value(self, key: bytes) -> bytes | None:
         """The value of a key that gets no `add`, or None. Unlike `get`, it asks the cluster at most once."""
         self._check_open()
-        if key not in self._writes and key not in self._values:
-            pair = await self.get(key)
-            self._values[key] = None if pair is None else pair.value
-        return self._writes[key].value if key in self._writes else self._values[key]
+        if key in self._writes:
+            return self._writes[key].value
+        if key not in self._pairs:
+            self._pairs[key] = await self.get(key)
+        return None if (pair := self._pairs[key]) is None else pair.value
+
+    def _revision_of(self, key: bytes) -> int:
+        """The revision of the last change of a key whose `_value` is known; 0: it is missing."""
+        return UNCOMMITTED if key in self._writes else getattr(self._pairs[key], "mod_revision", 0)
 
     def _set(self, key: bytes, value: bytes | None) -> None:
         """Put or delete (None) a key, without reading it."""

@@ -63,6 +63,17 @@ def item_types(types: Types, of_keys: bool = False) -> Types:
     return tuple(kind for each in items for kind in types_of(each)) or (Any,)
 
 
+def records_in(types: Types) -> list[Any]:
+    """The classes of all records that a value of these types can contain."""
+    found = list(types)
+    for each in found:
+        fields = fields_of(classes_of((each,))[0]) or {}
+        inner = [kind for field in fields.values() for kind in field.types]
+        for kind in (*inner, *item_types((each,))):
+            found += [] if kind in found else [kind]
+    return [kind for kind in classes_of(tuple(found)) if fields_of(kind) is not None]
+
+
 @lru_cache(maxsize=1024)
 def _hints(kind: Any) -> dict[str, Any]:
     try:

@@ -1,8 +1,8 @@
-"""The differences between a program's value and its decoded copy: the one rule for rows, sagas and calls.
+"""The differences between a program's value and its decoded copy, for rows, sagas and calls.
 
 A value must return with the same classes, contents and time zones. The only exception is a part that lacks its declared
-type, such as 1 for a float: it may be converted to that type, if this loses nothing. An encoding either refuses a
-difference, or stores a correction for it.
+type, such as 1 for a float: it may be converted to that type, if this loses nothing. An encoding decides whether
+to refuse a difference, or to store a correction for it.
 
 Follows:  docs/decisions/0044-values-return-as-they-were.md.
 Evidence: tests/client/test_codec.py.

@@ -16,6 +16,8 @@ from msgspec.structs import replace
 from ostraka.client import typed_json
 from ostraka.client.typed_json import Codec
 from ostraka.errors import ConfigurationError
+from ostraka.model.declarations import types_of
+from ostraka.model.differences import differences
 from ostraka.model.shapes import Shape, field_names, set_field
 from ostraka.model.tagged import decode_tagged, encode_tagged
 from ostraka.recipes.saga_records import DATA, Progress
@@ -40,7 +42,9 @@ class RecordValues:
         if self._types[DATA] is not Any:
             codec, converted = self._codec(DATA), typed_json.decode(typed_json.encode(data), self._types[DATA])
             try:
-                data = codec.decode(codec.encode(data))
+                declared = codec.decode(codec.encode(data))
+                if _lacks_classes(data, declared) or not any(differences(data, declared, types_of(self._types[DATA]))):
+                    data = declared  # Otherwise it is stored with the names of its types.
             except (TypeError, ValueError):
                 if _lacks_classes(data, converted):
                     raise

@@ -14,7 +14,7 @@ from uuid import UUID
 
 from ostraka.client.collections.indexes import Indexes, IndexSchema, take
 from ostraka.client.collections.keys import KeyField
-from ostraka.client.collections.ranges import Ranges, encode_values
+from ostraka.client.collections.ranges import Ranges, spellings
 from ostraka.client.collections.reading import RowReader
 from ostraka.client.collections.rewrite import Rewrite
 from ostraka.client.collections.row_types import Names, Row, RowType
@@ -105,7 +105,7 @@ class AsyncCollection(Generic[Row]):
         self._client: Final = client
         self._type: Final = RowType(row_class, key, [*map(_names_of, indexes)])
         declared = [IndexSchema(self._type.key_fields(_names_of(each)), isinstance(each, Unique)) for each in indexes]
-        self._indexes: Final = Indexes(name, self._type, declared)
+        self._indexes: Final = Indexes(client, name, self._type, declared)
         self._building = asyncio.Lock()
         self._transaction: AsyncTransaction | None = None
         self._reader = self._reader_in(None)
@@ -124,11 +124,13 @@ class AsyncCollection(Generic[Row]):
 
     async def get(self, key: RowKey) -> Row | None:
         """The row with this key, or None."""
+        for encoded in self._spellings(key):
+            if (pair := await (self._transaction or self._client).get(self._indexes.row_prefix + encoded)) is not None:
+                return (await self._reader.row(pair.key, pair.value, pair.mod_revision))[0]
         if not self._indexes.is_key_checked:
             async with self._client.transaction() as t:  # In the program's one, these reads would cause conflicts.
                 await self._indexes.check_forms(t)
-        pair = await (self._transaction or self._client).get(self._indexes.row_prefix + self._whole_key(key))
-        return None if pair is None else (await self._reader.row(pair.key, pair.value))[0]
+        return None
 
     async def put(self, row: Row) -> None:
         """Add a row, or replace the one with its key, except for stored fields that the class lacks.
@@ -156,15 +158,16 @@ class AsyncCollection(Generic[Row]):
 
     async def delete(self, key: RowKey) -> Row | None:
         """Delete the row with this key, and return it. None: there was none."""
-        encoded = self._whole_key(key)
+        spellings = self._spellings(key)
 
         async def delete(t: AsyncTransaction) -> Row | None:
-            if (data := await t._value(stored_key := self._indexes.row_prefix + encoded)) is None:
-                await self._indexes.check_forms(t)
-                return None
-            row, _ = self._type.decode(stored_key, data, await self._indexes.stored_fields(t))
-            await self._indexes.write_row(t, encoded, None)
-            return row
+            for encoded in spellings:
+                if (data := await t._value(stored_key := self._indexes.row_prefix + encoded)) is not None:
+                    row: Row = (await self._indexes.decode(t, stored_key, data, t._revision_of(stored_key)))[0]
+                    await self._indexes.write_row(t, encoded, None)
+                    return row
+            await self._indexes.check_forms(t)
+            return None
 
         return await self._change(delete)
 
@@ -248,9 +251,9 @@ class AsyncCollection(Generic[Row]):
     def _reader_in(self, t: AsyncTransaction | None) -> RowReader[Row]:
         return RowReader(self._client, self._type, self._indexes, t)
 
-    def _whole_key(self, key: RowKey) -> bytes:
+    def _spellings(self, key: RowKey) -> list[bytes]:
         fields = [self._type.searched[each.name] for each in self._type.key]
-        return b"".join(encode_values(fields, key, len(fields)))
+        return spellings(fields, key, len(fields))
 
     async def _change(self, change: Callable[[AsyncTransaction], Awaitable[Answer]]) -> Answer:
         async def run(t: AsyncTransaction) -> Answer:
@@ -275,7 +278,7 @@ class AsyncCollection(Generic[Row]):
         t = await self._reading_transaction(index)
         if index is not None and await self._reader.complete_index(t, index):
             t = await self._reading_transaction(index)
-        if index is not None or not self._indexes.is_key_checked:
+        if index is not None or (ranges.has_values and not self._indexes.is_key_checked):
             await self._indexes.check_forms(t, () if index is None else index.fields)
         # Otherwise a later page would show the rows again that the caller's loop has moved ahead.
         view = t if self._transaction is None else t._without_later_writes()
@@ -311,13 +314,13 @@ class AsyncCollection(Generic[Row]):
             some = pairs[first : first + READ_ROWS]
             keys = [pair.key if index is None else prefix + pair.value for pair in some]
             for key, pair in zip(keys, some if index is None else await asyncio.gather(*map(t.get, keys)), strict=True):
-                data = None if pair is None else pair.value
+                data, revision = (None, 0) if pair is None else (pair.value, pair.mod_revision)
                 if is_written := key in t._writes:
-                    data = await t._value(key)
+                    data, revision = await t._value(key), t._revision_of(key)
                 elif data is None:
                     raise Refused(f"a row of {self.name} was deleted without its index: rebuild it with drop_index()")
                 if data is not None:
-                    row, completed = await self._reader.row(key, data, t)
+                    row, completed = await self._reader.row(key, data, revision, t)
                     if (completed == data and not is_written) or await self._is_selected(selected, key, completed):
                         yield row
 
@@ -352,7 +355,8 @@ class AsyncRowWatch(Generic[Row]):
         pairs = (event.kv if event.kind == EventKind.PUT else None, event.previous)
         try:
             row, previous = [
-                None if each is None else (await self._reader.row(each.key, each.value))[0] for each in pairs
+                None if each is None else (await self._reader.row(each.key, each.value, each.mod_revision))[0]
+                for each in pairs
             ]
         except ValueError:  # The row will never fit, so the next call continues after it.
             self._pending = None

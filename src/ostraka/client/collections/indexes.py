@@ -10,22 +10,24 @@ Evidence: tests/client/test_collections.py, tests/simulation/transaction_program
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
 from msgspec.structs import replace
 
 from ostraka.client.collections.keys import KeyField, encode_key, lacks_field, values_of
 from ostraka.client.collections.row_types import RowType
-from ostraka.client.collections.search_fields import Form
 from ostraka.client.results import KeyValue
-from ostraka.client.transactions import AsyncTransaction
+from ostraka.client.transactions import UNCOMMITTED, AsyncTransaction
 from ostraka.errors import AlreadyExists, Refused
 
+if TYPE_CHECKING:
+    from ostraka.client.asynchronous import AsyncClient
+
 STEP_ROWS = 100  # Rows whose entries one transaction adds to a new index, or removes.
-SAMPLE_ROWS: Final = 10  # Rows with which a program compares its class, if an older client has stored no forms.
+SAMPLE_ROWS: Final = 10  # Rows with which a program compares the serializers of its class.
 STEP_BYTES: Final = 256 << 10  # Such a transaction takes no further rows after this size.
 
 
@@ -106,13 +108,15 @@ class IndexEntries:
 class Indexes(IndexEntries):
     """The indexes of one collection. `declared`: those that this program uses."""
 
-    def __init__(self, name: str, row_type: RowType[Any], declared: Sequence[IndexSchema]) -> None:
+    def __init__(self, client: AsyncClient, name: str, row_type: RowType[Any], declared: Sequence[IndexSchema]) -> None:
         super().__init__(name)
+        self._client: Final = client
         self._type: Final = row_type
         self._key: Final = row_type.key
-        self.is_key_checked = False  # True if the key has its stored form, which never changes.
-        self._sampled: Final[set[str]] = set()  # Fields without a stored form that were compared with some rows.
-        self._forms_key: Final = f"{name}/@forms".encode()  # Older clients forbid further parts in the schema.
+        self._checked: Final[dict[str, int]] = {}  # Fields in the right form, with the revision of the schema then.
+        self._forms_key: Final = f"{name}/@forms".encode()
+        self._first_validated = 0  # The revision at which that key was created; 0: it is not known to exist.
+        self._last_unvalidated = 0  # A revision at which it was missing.
         self._schema_key: Final = f"{name}/@schema".encode()
         self.declared: Final = declared
 
@@ -136,35 +140,31 @@ class Indexes(IndexEntries):
             )
         return schema
 
-    async def _forms(self, t: AsyncTransaction) -> dict[str, Form]:
-        """The stored forms of the fields in the key, and in the indexes that are in use."""
-        used = {field.name for field in (*self._key, *await self.stored_fields(t))}
-        try:
-            forms = msgspec.json.decode(await t._value(self._forms_key) or b"{}", type=dict[str, Form])
-        except msgspec.DecodeError as error:
-            raise Refused(f"{self._name}/@forms is damaged: delete this key ({error})") from None
-        return {name: form for name, form in forms.items() if name in used}
+    @property
+    def is_key_checked(self) -> bool:
+        """True if the key is known to have its stored form, which never changes."""
+        return all(field.name in self._checked for field in self._key)
 
-    async def check_forms(self, t: AsyncTransaction, fields: Sequence[KeyField] = ()) -> dict[bytes, bytes | None]:
-        """Raise Refused if the class serializes the key or these fields in another way than the collection.
+    async def check_forms(self, t: AsyncTransaction, fields: Sequence[KeyField] = ()) -> None:
+        """Raise Refused if the class serializes the key or these fields in another way than the first rows."""
+        await self.schema(t)
+        revision = t._revision_of(self._schema_key)  # A new serializer needs a new index, and so a new schema.
+        names = [field.name for field in (*self._key, *fields) if self._checked.get(field.name) != revision]
+        if names and revision:
+            async with self._client.transaction() as own:  # In the program's one, this read would cause conflicts.
+                pairs, is_last = await next_step(own, self.row_prefix, None, SAMPLE_ROWS)
+            rows = [(pair.value, await self.is_validated(pair.mod_revision)) for pair in pairs]
+            for name in names:
+                if (self._type.check_form(name, rows) or not is_last) and revision != UNCOMMITTED:
+                    self._checked[name] = revision
 
-        Returns the write that stores the missing forms, if there are any.
-        """
-        stored, missing = await self._forms(t), {}
-        for name in (field.name for field in (*self._key, *fields)):
-            form = self._type.form_of(name)
-            if any(form.get(sample, checksum) != checksum for sample, checksum in stored.get(name, {}).items()):
-                raise Refused(f"{self._name}: {self._type.form_advice(name)}")
-            if name not in stored and name in self._type.searched:
-                missing[name] = form
-        if missing.keys() - self._sampled and await t._value(self._schema_key) is not None:
-            rows, _ = await next_step(t, self.row_prefix, None, SAMPLE_ROWS)
-            for row in rows:
-                self._type.check_form(row.key, row.value, missing)
-            self._sampled.update(missing if rows else ())
-        if self._forms_key not in t._writes and {field.name for field in self._key} <= self._sampled.union(stored):
-            self.is_key_checked = True
-        return {self._forms_key: msgspec.json.encode(stored | missing)} if missing else {}
+    async def is_validated(self, revision: int) -> bool:
+        """True if a row of this revision was validated before it was stored. All clients that do so create `@forms`."""
+        if not self._first_validated and self._last_unvalidated < revision < UNCOMMITTED:
+            found = await self._client.get_prefix(self._forms_key)
+            self._first_validated = found.kvs[0].create_revision if found.kvs else 0
+            self._last_unvalidated = found.revision
+        return revision >= (self._first_validated or UNCOMMITTED)
 
     async def stored(self, t: AsyncTransaction, declared: IndexSchema) -> IndexSchema:
         """An index as the schema has it, or else as it is declared."""
@@ -198,7 +198,10 @@ class Indexes(IndexEntries):
     async def write_row(self, t: AsyncTransaction, key: bytes, row: bytes | None) -> None:
         """Put or delete (None) a row with its entries. After an error, the transaction has none of these writes."""
         schema = await self.schema(t)
-        writes = {self.row_prefix + key: row} | await self.check_forms(t, schema.indexed)
+        await self.check_forms(t, schema.indexed)
+        writes = {self.row_prefix + key: row}
+        if await t._value(self._forms_key) is None:
+            writes[self._forms_key] = b"{}"
         if await t._value(self._schema_key) is None:
             writes[self._schema_key] = msgspec.json.encode(schema)
         for index in schema.indexes.values():
@@ -207,12 +210,19 @@ class Indexes(IndexEntries):
         for name, value in writes.items():
             t._set(name, value)
 
-    async def complete_row(self, t: AsyncTransaction, key: bytes) -> bytes | None:
-        """Store the computed defaults that a row lacks. Returns its JSON; None if it is missing or does not fit."""
+    async def decode(self, t: AsyncTransaction, key: bytes, data: bytes, revision: int) -> tuple[Any, bytes]:
+        """See `RowType.decode`. `revision`: that of the row's last change."""
+        return self._type.decode(key, data, await self.stored_fields(t), await self.is_validated(revision))
+
+    async def complete_row(self, t: AsyncTransaction, key: bytes, chosen: Mapping[bytes, bytes] = {}) -> bytes | None:
+        """Store the computed defaults that a row lacks. Returns its JSON; None if it is missing or does not fit.
+
+        `chosen`: the result for the JSON that a reader has seen.
+        """
         if (data := await t._value(key)) is None:
             return None
         try:
-            _, completed = self._type.decode(key, data, await self.stored_fields(t))
+            completed = chosen.get(data) or (await self.decode(t, key, data, t._revision_of(key)))[1]
         except ValueError:
             return None
         if completed != data:
@@ -228,9 +238,11 @@ class Indexes(IndexEntries):
         if not await self.drop_step(t, declared.name):
             return False
         index = (await self.schema(t)).indexes.get(declared.name)
-        for key, forms in (await self.check_forms(t, declared.fields)).items():
-            t._set(key, forms)
+        await self.check_forms(t, declared.fields)
         if index is None:
+            t._set(
+                self._forms_key, b"{}"
+            )  # Clients of 0.4.0 keep checksums of serializers here, which may be outdated.
             await self._store(t, declared.name, index := declared)
         progress = self._progress_key(index)
         rows, is_complete = await next_step(t, self.row_prefix, await t._value(progress))
@@ -252,7 +264,6 @@ class Indexes(IndexEntries):
         for key, row in zip(keys, rows, strict=True):
             completed = await self.complete_row(t, row.key) if lacks_field(row.value, index.fields) else None
             entries.append(self.entry(index, key, completed or row.value))
-            self._type.check_form(row.key, row.value, [field.name for field in index.fields])
         if index.unique:
             await asyncio.gather(*map(t._value, entries))  # Reads them all at once, for the loop below.
         for entry, key in zip(entries, keys, strict=True):
@@ -292,7 +303,7 @@ async def next_step(
     pairs: list[KeyValue] = []
     async for pair in t.scan(prefix=prefix, after=after, page=count):
         if pair.key not in t._writes:
-            t._values[pair.key] = pair.value  # It need not be read again.
+            t._pairs[pair.key] = pair  # It need not be read again.
         pairs.append(pair)
         size += len(pair.value)
         if len(pairs) == count or size >= STEP_BYTES:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 from ostraka.client.collections.keys import NULL
@@ -10,6 +11,7 @@ from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.operations import prefix_end
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import AsyncTransaction
+from ostraka.model.shapes import SCALARS
 
 
 class Ranges:
@@ -32,7 +34,11 @@ class Ranges:
                 if low != nulls.removesuffix(NULL):  # Otherwise no key is between them.
                     ranges.append((low, min(nulls, high)))
                 low = max(low, prefix_end(nulls))
-        self.bounds: Final = [(one, other) for one, other in (*ranges, (low, high)) if one < other]
+        ranges.append((low, high))
+        if start is None and end is None:
+            ranges = sorted((base + each, prefix_end(base + each)) for each in spellings(fields, prefix))
+        self.bounds: Final = [(one, other) for one, other in ranges if one < other]
+        self.has_values: Final = bool(fixed or starts or ends)
 
     def __contains__(self, key: bytes) -> bool:
         return any(start <= key < end for start, end in self.bounds)
@@ -42,6 +48,21 @@ class Ranges:
         for start, end in reversed(self.bounds) if reverse else self.bounds:
             async for pair in t.scan(start, end, after=after, reverse=reverse, page=page):
                 yield pair
+
+
+def spellings(fields: Sequence[SearchField], key: Any, fewest: int = 0) -> list[bytes]:
+    """The encodings of search values: converted and serialized, and then as they are given, if that is another one.
+
+    Releases before 0.4.0 neither converted the values of rows nor serialized search values.
+    """
+    converted = b"".join(encode_values(fields, key, fewest))
+    with suppress(ValueError):
+        given = b"".join(
+            field.encode_as_given(value) if type(value) in SCALARS else field.encode(value)
+            for field, value in zip(fields, key if isinstance(key, tuple) else (key,), strict=False)
+        )
+        return [converted] if given == converted else [converted, given]
+    return [converted]
 
 
 def encode_values(

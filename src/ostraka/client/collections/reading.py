@@ -1,31 +1,43 @@
 """Reads of rows that another version of their class has written.
 
-A row is incomplete if it lacks a field whose value the class computes, such as with `default_factory=uuid4`. Its first
-reader stores that value, so that all later readers and the indexes have the same one.
+A row is incomplete if it lacks a field whose default varies, such as with `default_factory=uuid4`. Its first reader
+stores that value, so that all later readers and the indexes have the same one. This write is never a part of the
+program's transaction, and no read fails because of it.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, Generic
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple
 
 import msgspec
 
 from ostraka.client.collections.indexes import Indexes, IndexSchema, next_step
-from ostraka.client.collections.keys import NULL, KeyField
+from ostraka.client.collections.keys import NULL
 from ostraka.client.collections.row_types import Row, RowType
-from ostraka.client.transactions import AsyncTransaction
+from ostraka.client.transactions import UNCOMMITTED, AsyncTransaction
+from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.corrections import SUFFIX, is_correction
-from ostraka.errors import PermissionDenied
+from ostraka.errors import OstrakaError, PermissionDenied
 
 if TYPE_CHECKING:
     from ostraka.client.asynchronous import AsyncClient
 
 
+class _Completion(NamedTuple):
+    """The defaults that a transaction has read. They are stored after its end."""
+
+    reader: RowReader[Any]
+    key: bytes
+    chosen: dict[bytes, bytes]
+
+    async def store(self) -> None:
+        await self.reader._complete(self.key, self.chosen)
+
+
 class RowReader(Generic[Row]):
-    """Decodes and completes rows. `own`: the program's transaction. Without one, each completion has its own."""
+    """Decodes and completes rows. `own`: the program's transaction."""
 
     def __init__(
         self, client: AsyncClient, row_type: RowType[Row], indexes: Indexes, own: AsyncTransaction | None
@@ -39,31 +51,27 @@ class RowReader(Generic[Row]):
         """The program's transaction, or a new one for reads, which needs no exit."""
         return self._own or await self._client.transaction().__aenter__()
 
-    async def row(self, key: bytes, data: bytes, t: AsyncTransaction | None = None) -> tuple[Row, bytes]:
+    async def row(self, key: bytes, data: bytes, revision: int, t: AsyncTransaction | None = None) -> tuple[Row, bytes]:
         """A stored row, and its complete JSON. `t`: a transaction to read the schema. Raises ValueError."""
-        if (row := self._type.decode_current(data)) is not None:
+        row, is_final = self._type.read(key, data)
+        if is_final:
             return row, data
-        indexed: Sequence[KeyField] = ()
-        if self._type.lacks_searched_field(data):
-            indexed = await self._indexes.stored_fields(t or await self.transaction())
-        row, completed = self._type.decode(key, data, indexed)
+        t = t or await self.transaction()
+        row, completed = await self._indexes.decode(t, key, data, revision)
         if completed == data:
             return row, data
-        if (stored := await self._complete(key)) is not None:
-            completed = msgspec.json.encode(_as_stored(*map(msgspec.json.decode, (data, completed, stored))))
-        return self._type.decode(key, completed, indexed)
-
-    async def _complete(self, key: bytes) -> bytes | None:
+        _warn_of_defaults(self._type.row_class)
         if self._own is not None:
-            async with self._own._exclusive:
-                return await self._indexes.complete_row(self._own, key)
-        try:
-            return await self._client.transactional(self._indexes.complete_row)(key)
-        except PermissionDenied:
-            raise PermissionDenied(
-                f"the row {key!r} lacks a field with a computed default, which this user may not store: "
-                "call rewrite() as a user who may write"
-            ) from None
+            completion = self._own._afterwards.setdefault(key, _Completion(self, key, {}))
+            completed = completion.chosen.setdefault(data, completed)
+        else:
+            with suppress(OstrakaError):  # For example, this user may only read.
+                if (stored := await self._complete(key, {data: completed})) is not None:
+                    completed = msgspec.json.encode(_as_stored(*map(msgspec.json.decode, (data, completed, stored))))
+        return await self._indexes.decode(t, key, completed, UNCOMMITTED)
+
+    async def _complete(self, key: bytes, chosen: dict[bytes, bytes]) -> bytes | None:
+        return await self._client.transactional(self._indexes.complete_row)(key, chosen)
 
     async def complete_index(self, t: AsyncTransaction, index: IndexSchema) -> bool:
         """Complete the rows that an index has under a wrong default. Returns True if it has found any."""
@@ -91,8 +99,19 @@ class RowReader(Generic[Row]):
 
         if self._own is None:
             with suppress(PermissionDenied):  # The default may be right for this row, and then nothing must be stored.
-                return await self._client.transactional(complete)()
-        await self._complete(self._indexes.row_prefix + key)
+                await self._client.transactional(complete)()
+            return
+        row_key = self._indexes.row_prefix + key
+        async with self._own._exclusive:  # The lookup must find the row in this transaction's snapshot.
+            seen = self._own._afterwards.get(row_key)
+            await self._indexes.complete_row(self._own, row_key, seen.chosen if seen else {})
+
+
+def _warn_of_defaults(row_class: type) -> None:
+    warn_once(
+        f"stored rows lack a field of {row_class.__name__} whose default varies. Their first reader stores it, if it "
+        "may write. To store all at once, call rewrite()"
+    )
 
 
 def _as_stored(read: Any, completed: Any, stored: Any) -> Any:

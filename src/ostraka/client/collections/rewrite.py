@@ -51,7 +51,7 @@ class Rewrite(Generic[Row]):
         self._type: Final = row_type
         self._indexes: Final = indexes
         self._function: Final = function
-        self._reader: Final = Codec(old_class or row_type.row_class)
+        self._reader: Final = Codec(old_class or row_type.row_class, key=row_type.key_names)
         self._old_reader: Final = self._reader if old_class else None
         self._removed: Final = {*remove, *_stored_names(old_class or row_type.row_class) - kept}
         self._step_rows = MAX_STEP_ROWS
@@ -97,7 +97,8 @@ class Rewrite(Generic[Row]):
         return progress
 
     async def _rewrite(self, t: AsyncTransaction, pair: KeyValue, indexed: Sequence[KeyField]) -> None:
-        row = self._reader.decode(self._type.with_defaults(pair.value, indexed))
+        is_validated = await self._indexes.is_validated(pair.mod_revision)
+        row = self._reader.read(self._type.with_defaults(pair.value, indexed), is_validated).value
         if self._function is not None and (row := await _result(self._function(row))) is None:
             raise TypeError("the function of a rewrite must return the new row")
         key, replacing = self._type.encode(row, self._old_reader)

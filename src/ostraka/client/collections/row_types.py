@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final, Generic, TypeVar
 
@@ -10,7 +10,7 @@ import msgspec
 import msgspec.inspect
 
 from ostraka.client.collections.keys import KeyField, encode_key, lacks_field, values_of
-from ostraka.client.collections.search_fields import Form, SearchField
+from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.typed_json import Codec
 from ostraka.client.typed_json.nodes import node_of
 from ostraka.errors import Refused
@@ -37,10 +37,10 @@ class RowType(Generic[Row]):
         self._fields: Final = fields_of(row_class) or {}
         searched = {name: SearchField(row_class, name) for each in (key, *indexes) for name in as_tuple(each)}
         self.searched: Final = {each.stored.name: each for each in searched.values()}  # By their names in JSON.
+        self._searched_fields: Final = [each.stored for each in searched.values()]
         self.key: Final = self.key_fields(key)
-        self._forms: Final[dict[str, Form]] = {}
-        self._strict: Final = Codec(row_class)
-        self._codec: Final = Codec(row_class, verbatim=searched.keys())
+        self.key_names: Final = as_tuple(key)
+        self._codec: Final = Codec(row_class, indexed=searched.keys(), key=self.key_names)
 
     def stored_names(self, names: Names) -> tuple[str, ...]:
         """The names of fields in JSON. The class need not have them any longer."""
@@ -53,24 +53,22 @@ class RowType(Generic[Row]):
     def encode(self, row: Row, reader: Codec | None = None) -> tuple[bytes, Callable[[bytes | None], bytes]]:
         """The encoded key of a row, and a function from the stored JSON of that key to its new JSON.
 
-        Both raise TypeError or ValueError if the row would not return as it is. `reader`: see `Codec.encode`.
+        Both raise TypeError or ValueError: see `Codec.encode`, also for `reader`.
         """
         if not isinstance(row, self.row_class):
             raise TypeError(f"the rows of this collection are {self.row_class.__name__}, not {type(row).__name__}")
-        data = None
-        with suppress(ValueError):  # Then the stored row decides: it shows which fields the program has changed.
-            data = self._strict.encode(row)
         with self._naming("the new row"):
-            key = self._key_of(node_of(row).json if data is None else msgspec.json.decode(data))
+            unchanged = self._codec.encode_unchanged(row)
+            data = unchanged or self._codec.encode(row)
+            key = self._key_of(msgspec.json.decode(data))
 
         def replacing(stored: bytes | None) -> bytes:
+            if stored is None:
+                return data
             with self._naming("the new row"):
-                if data is not None:
-                    return data if stored is None else self._codec.with_unknown_fields(data, stored, reader)
-                merged = self._codec.encode(row, stored or b"{}", reader)  # A new row has derived fields, too.
-                if self._key_of(msgspec.json.decode(merged)) != key:
-                    raise ValueError("a validator changes its key: delete the row, and insert a new one")
-                return merged
+                if unchanged:
+                    return self._codec.with_unknown_fields(data, stored, reader)
+                return self._codec.encode(row, stored, reader)
 
         return key, replacing
 
@@ -80,65 +78,59 @@ class RowType(Generic[Row]):
             raise ValueError(f"{self.key[values.index(None)].name} is in the key, so it can't be None")
         return encode_key(self.key, values)
 
-    def decode_current(self, data: bytes) -> Row | None:
-        """The row, if the JSON is just what this class would write. Otherwise it needs `decode`."""
-        with suppress(ValueError):
-            row: Row | None = self._codec.decode_current(data)
-            omits_defaults = isinstance(row, msgspec.Struct) and row.__struct_config__.omit_defaults
-            if not omits_defaults:
-                return row
-        return None
+    def read(self, key: bytes, data: bytes) -> tuple[Row, bool]:
+        """The row, and True if it needs no `decode`. Raises ValueError if it does not fit the class."""
+        with self._naming(key):
+            row, is_current, may_vary, needs_validation = self._codec.read(data)
+        omits_defaults = isinstance(row, msgspec.Struct) and row.__struct_config__.omit_defaults
+        lacks_searched = (omits_defaults or not is_current) and lacks_field(data, self._searched_fields)
+        return row, not (may_vary or needs_validation or lacks_searched)
 
-    def decode(self, key: bytes, data: bytes, indexed: Sequence[KeyField]) -> tuple[Row, bytes]:
+    def decode(self, key: bytes, data: bytes, indexed: Sequence[KeyField], is_validated: bool) -> tuple[Row, bytes]:
         """The row, and the JSON that must be stored so that later reads and the indexes agree with it.
 
-        `indexed`: the fields of the stored indexes. Raises ValueError if the row does not fit the class.
+        `indexed`: the fields of the stored indexes. `is_validated`: see `Codec.read`. Raises ValueError.
         """
         with self._naming(key):
             document = msgspec.json.decode(data, type=dict)
             missing = [field for field in indexed if field.name in self.searched and field.name not in document]
             seen = self.with_defaults(data, indexed)
-            row = self._codec.decode(seen)
-            own = node_of(row).json
-            if name := self._in_other_form(self.searched, document, own):
-                raise ValueError(self.form_advice(name))
+            row = self._codec.read(seen, is_validated).value
+            own = node_of(row).json if missing else {}
             computed = [field.name for field in missing if not _is_same(field, field.default, own.get(field.name))]
-            completed = self._codec.completed(seen, computed)
-            return (row, data) if completed == seen and not computed else (self._codec.decode(completed), completed)
+            if (completed := self._codec.completed(seen, computed)) == seen and not computed:
+                return row, data
+            row = self._codec.read(completed, is_validated).value
+            return row, completed if is_validated else self._codec.encode(row, completed)
 
-    def form_of(self, stored_name: str) -> Form:
-        """The form of a field, which may have an index only in other programs. It is empty if the class lacks it."""
-        if stored_name not in self._forms:
-            names = {field.stored_name: name for name, field in self._fields.items()}
-            try:
-                self._forms[stored_name] = SearchField(self.row_class, names[stored_name]).form
-            except (KeyError, TypeError, ValueError):
-                self._forms[stored_name] = {}
-        return self._forms[stored_name]
+    def check_form(self, name: str, rows: Sequence[tuple[bytes, bool]]) -> bool:
+        """Raise Refused if the class serializes a field in another way than these rows have it.
 
-    def check_form(self, key: bytes, data: bytes, names: Collection[str]) -> None:
-        """Raise Refused if lookups in these searched fields would miss a stored row."""
-        with suppress(ValueError, msgspec.DecodeError):  # It is no JSON object, so it has no form.
-            stored = msgspec.json.decode(data, type=dict)
-            doubtful = [name for name in names if name in stored and not self.searched[name].can_find(stored[name])]
-            own: dict[str, Any] = {}
-            with suppress(ValueError):  # Only a validator may be able to parse the value.
-                own = node_of(self._codec.decode(data)).json if doubtful else {}
-            if name := self._in_other_form(doubtful, stored, own):
-                raise Refused(f"the row {key!r}: {self.form_advice(name)}")
-
-    def _in_other_form(self, names: Collection[str], stored: dict[str, Any], own: dict[str, Any]) -> str | None:
-        for name in names:
-            if name in stored and not _is_same(self.searched[name].stored, stored[name], own.get(name)):
-                return name
-        return None
-
-    def form_advice(self, name: str) -> str:
-        """The error's text for a field with another serializer."""
+        Each row is JSON, with its `is_validated`. One row in the class's form is enough, since the others may just have
+        unvalidated values. Returns False if no row has the field.
+        """
+        names = {field.stored_name: each for each, field in self._fields.items()}
+        try:
+            field = self.searched.get(name) or SearchField(self.row_class, names[name])
+        except (KeyError, TypeError, ValueError):  # Only other programs have this field.
+            return True
+        has_other_form = False
+        for data, is_validated in rows:
+            with suppress(ValueError, msgspec.DecodeError):  # It is no JSON object, so it has no form.
+                if (stored := msgspec.json.decode(data, type=dict).get(name)) is not None:
+                    if field.can_find(stored, is_validated):
+                        return True
+                    has_other_form = True  # Unless only a validator can parse it:
+                    if _is_same(field.stored, stored, node_of(self._codec.decode(data)).json.get(name)):
+                        return True
+        if not has_other_form:
+            return False
         advice = "call drop_index() for each index of the field, and then rewrite()"
-        if any(field.name == name for field in self.key):
+        if any(each.name == name for each in self.key):
             advice = "copy the rows to a new collection"
-        return f"the class stores {name} in another form than the collection: use the same serializer, or {advice}"
+        raise Refused(
+            f"the class stores {name} in another form than the collection: use the same serializer, or {advice}"
+        )
 
     def with_defaults(self, data: bytes, indexed: Sequence[KeyField]) -> bytes:
         """A row's JSON with the defaults under which the indexes have it, where the class now has other ones."""
@@ -149,10 +141,6 @@ class RowType(Generic[Row]):
                     self._codec.decode(changed)
                     data = changed
         return data
-
-    def lacks_searched_field(self, data: bytes) -> bool:
-        """True if a row's JSON lacks a field of a declared index. Only then `decode` needs the stored indexes."""
-        return lacks_field(data, [each.stored for each in self.searched.values()])
 
     @contextmanager
     def _naming(self, name: object) -> Iterator[None]:

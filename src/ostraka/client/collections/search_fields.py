@@ -7,19 +7,16 @@ from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import EnumType
-from functools import cached_property
-from itertools import islice
 from types import NoneType
 from typing import Any, Final, get_args
 from uuid import UUID
-from zlib import crc32
 
 import msgspec
 
 from ostraka.client.collections.keys import KeyField, Kind, encode_key
+from ostraka.client.typed_json.advice import warn_once
+from ostraka.client.typed_json.derived import hooks_of
 from ostraka.model.declarations import classes_of, fields_of, is_model
-
-SAMPLE_MEMBERS: Final = 10  # Members of an enum that are part of a field's form.
 
 _NUMBERS: Final = (int, float, Decimal)
 _PYDANTIC_CLASSES: Final = {
@@ -28,21 +25,6 @@ _PYDANTIC_CLASSES: Final = {
     "EmailStr": str,
 }
 """Annotations of pydantic that are only constraints, with the classes of their values."""
-
-_SAMPLES: Final[dict[type, tuple[Any, ...]]] = {
-    bool: (False, True),
-    int: (0, -7, 1234567),
-    float: (0.0, -7.5, 1234.56789),
-    Decimal: (Decimal(0), Decimal("-7.5"), Decimal("1234.56789")),
-    str: ("", "42", " Zoë-b_C@d.org/ "),
-    UUID: (UUID("01234567-89ab-4def-8123-456789abcdef"),),
-    date: (date(2001, 2, 3),),
-    datetime: (datetime.fromisoformat("2001-02-03T16:05:06.789012+01:00"),),
-}
-"""Values that show what a serializer does. Their checksums are stored, so they must never change."""
-
-Form = dict[str, int]
-"""The checksums of a field's serialized samples. Each type and enum member has its own, so a field may get more."""
 
 
 class SearchField:
@@ -55,6 +37,7 @@ class SearchField:
         declared = fields[name]
         classes = [_PYDANTIC_CLASSES.get(each.__name__, each) for each in classes_of(declared.types)]
         self._row_class: Final = row_class
+        self._is_model: Final = is_model(row_class)
         self._name: Final = name
         self._classes: Final[list[Any]] = [each for each in classes if each is not NoneType]
         self._enums: Final[list[Any]] = [each for each in classes if isinstance(each, EnumType)]
@@ -69,35 +52,26 @@ class SearchField:
 
     def encode(self, value: Any, is_bound: bool = False) -> bytes:
         """A search value as a part of a key. `is_bound`: it is the start or end of a range. Raises ValueError."""
-        if value is None:
-            return encode_key([self.stored], [None])
-        typed = self._typed(value)
-        serialized = self._serialized(typed)
-        if serialized != self._serialized(typed, others=""):
-            raise ValueError(f"the serializer of {self._name} needs other fields: store its result in a field instead")
-        is_other_text = self.stored.kind == "json" and isinstance(serialized, str) and serialized != _plain(typed)
-        if is_bound and is_other_text and not isinstance(typed, UUID | str):
+        try:
+            typed = None if value is None else self._typed(value)
+        except ValueError:  # No row has it, but it may be a bound between rows, such as "" for a date.
+            return self.encode_as_given(value)
+        serialized = None if value is None else self._serialized(typed)
+        is_other_text = self.stored.kind == "json" and isinstance(serialized, str) and serialized != _plain(value)
+        if is_bound and is_other_text and serialized != _plain(typed) and not isinstance(typed, UUID | str):
             raise ValueError(f"the serializer of {self._name} may change its order: select it with prefix, or find()")
         return encode_key([self.stored], [serialized])
 
-    @cached_property
-    def form(self) -> Form:
-        """The fingerprint of this field's serializer."""
-        samples = {kind.__name__: each for kind, each in _SAMPLES.items() if {kind, Any}.intersection(self._classes)}
-        samples |= {f".{member.name}": (member,) for kind in self._enums for member in islice(kind, SAMPLE_MEMBERS)}
-        if self.is_optional:
-            samples["None"] = (None,)
-        return {name: crc32(b"".join(map(self._encode_sample, each))) for name, each in samples.items()}
+    def encode_as_given(self, value: Any) -> bytes:
+        """As `encode`, for a value that is already in its stored form."""
+        return encode_key([self.stored], [_plain(value)])
 
-    def _encode_sample(self, sample: Any) -> bytes:
-        with suppress(TypeError, ValueError):
-            return encode_key([KeyField("", _kind_of(type(sample)))], [self._serialized(sample)])
-        return b"?"
-
-    def can_find(self, stored: Any) -> bool:
+    def can_find(self, stored: Any, is_validated: bool) -> bool:
         """True if a search can find this JSON value, or it may be an enum member of another version."""
         with suppress(ValueError):
-            return self.encode(stored) == encode_key([self.stored], [stored])
+            typed = self._typed(stored)
+            is_spelling = not is_validated and self._serialized(typed) == _plain(typed)  # Such as a UUID in capitals.
+            return is_spelling or self.encode(typed) == self.encode_as_given(stored)
         return bool(self._enums)
 
     def rounded_up(self, bound: Any) -> Any:
@@ -118,36 +92,39 @@ class SearchField:
         for kind in self._classes:
             with suppress(TypeError, ValueError, ArithmeticError, msgspec.ValidationError):
                 return _converted(value, kind)
-        if is_model(self._row_class):
+        if self._is_model:
             with suppress(TypeError, ValueError, AttributeError):  # It may be in the form that a serializer writes.
-                row = _blank_model(self._row_class)
+                row = _partial_model(self._row_class, {})
                 self._row_class.__pydantic_validator__.validate_assignment(row, self._name, value)
                 if self._serialized(typed := getattr(row, self._name)) == _plain(value):
                     return typed
-        names = " or ".join(each.__name__ for each in self._classes)
-        raise ValueError(f"{self._name} is declared as {names}, so it can't be compared with {value!r:.80}: convert it")
+        raise ValueError("it has another type")
 
-    def _serialized(self, value: Any, others: Any = None) -> Any:
-        """The JSON value that a row with this value has. `others`: the value of its other fields."""
-        if not is_model(self._row_class):
+    def _serialized(self, value: Any) -> Any:
+        """The JSON value that a row with this value has."""
+        if not self._is_model:
             return _plain(value)
-        row = _blank_model(self._row_class)
-        vars(row).update(dict.fromkeys(vars(row), others) | {self._name: value})
+        row = _partial_model(self._row_class, {self._name: value})
         try:
             document = row.model_dump_json(include={self._name}, by_alias=False, round_trip=True, warnings=False)
-        except ValueError:  # A serializer needs the other fields.
+        except ValueError:
+            _warn_of_serializer(self._row_class, self._name)
             return _plain(value)
         return msgspec.json.decode(document).get(self._name, _plain(value))
 
 
-def _blank_model(model: Any) -> Any:
-    """An instance with None in each field, so that no default factory runs."""
-    fields = dict.fromkeys(model.model_fields)
-    with suppress(Exception):  # The user's `model_post_init` may need real values.
-        return model.model_construct(**fields)
+def _partial_model(model: Any, fields: dict[str, Any]) -> Any:
+    """An instance with only these fields. None of the class's code runs."""
     row = model.__new__(model)
     row.__setstate__({"__dict__": fields, "__pydantic_fields_set__": set(fields)})
     return row
+
+
+def _warn_of_serializer(row_class: type, name: str) -> None:
+    warn_once(
+        f"the serializer of {row_class.__name__}.{name} fails for a search value, or needs other fields, so searches "
+        "must give the stored form. To avoid this, store its result in a field instead"
+    )
 
 
 def _converted(value: Any, kind: Any) -> Any:
@@ -176,13 +153,9 @@ def _as_text(value: Any) -> str:
 
 
 def _has_hooks(row_class: Any, name: str) -> bool:
-    if not is_model(row_class):
-        return hasattr(row_class, "__post_init__")
-    return bool(
-        row_class.__pydantic_decorators__.model_validators
-        or row_class.__pydantic_post_init__
-        or row_class.model_fields[name].validate_default
-        or row_class.model_config.get("validate_default")
+    return bool(hooks_of(row_class)) or (
+        is_model(row_class)
+        and bool(row_class.model_fields[name].validate_default or row_class.model_config.get("validate_default"))
     )
 
 

@@ -1,11 +1,13 @@
 """A program's own values as JSON, for rows and sagas: the types of msgspec, and models of pydantic.
 
-- `codec`           `Codec`: a value returns as it was, or is refused;
+- `codec`           `Codec`: the rule for writing and reading a value;
 - `plain`           the JSON of msgspec and pydantic, without checks;
 - `nodes`           the parts of a value, each with its part of the JSON;
-- `corrections`     the types and time zones that JSON lacks;
-- `derived`         the fields that a class computes from others; `clock_dates` finds those from the clock;
-- `unknown_fields`  the stored fields that a class lacks.
+- `losses`          the changes in which data would vanish;
+- `corrections`     the types, time zones and assignments that a class would not return;
+- `derived`         the fields that a class computes; `origins` shows whether a program has assigned them;
+- `unknown_fields`  the stored fields that a class lacks;
+- `advice`          warnings about a class whose intent is unclear.
 """
 
 from ostraka.client.typed_json.codec import Codec

@@ -1,90 +1,113 @@
-"""`Codec`: the JSON of rows, and of the data and results of sagas. A value returns as it was, or is refused.
+"""`Codec`: the JSON of rows, and of the data and results of sagas.
 
-Follows:  docs/use/collections.md, "Values"; docs/decisions/0044-values-return-as-they-were.md.
-Evidence: tests/client/test_codec.py.
+Follows:  docs/use/collections.md, "Values"; docs/decisions/0058-one-rule-for-values.md.
+Evidence: tests/client/test_codec.py, tests/releases/values.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from contextlib import suppress
-from typing import Any, Final
+from datetime import UTC, date, datetime
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from ostraka.client.typed_json import plain
-from ostraka.client.typed_json.clock_dates import clock_dates
+from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.corrections import SUFFIX, add_corrections, apply_corrections, without_corrections
-from ostraka.client.typed_json.derived import derived_parts
-from ostraka.client.typed_json.nodes import Node, may_omit_defaults, node_of
+from ostraka.client.typed_json.derived import derived_fields, hooks_of
+from ostraka.client.typed_json.losses import changes, is_loss
+from ostraka.client.typed_json.nodes import Node, node_of
+from ostraka.client.typed_json.origins import Origin, Verdicts, origin_of, remember
 from ostraka.client.typed_json.unknown_fields import UnknownField, unknown_fields
-from ostraka.model.declarations import DeclaredField, Types, classes_of, fields_of, types_of
-from ostraka.model.differences import Steps, differences, is_same_data, with_part
+from ostraka.model.declarations import DeclaredField, Types, classes_of, fields_of, records_in, types_of
+from ostraka.model.differences import Difference, Steps, differences, is_same_data, with_part
 
 _CORRECTION: Final = f'{SUFFIX}"'.encode()
 
 
-class Codec:
-    """The JSON of values with one annotation. `verbatim`: fields that no validator may change when they are read."""
+class Decoded(NamedTuple):
+    value: Any
+    is_current: bool = False  # The class would write just this JSON.
+    may_vary: bool = False  # The JSON lacks a field whose default may differ at the next read: see `completed`.
+    needs_validation: bool = False  # The value is right only if the writer has validated it: see `read`.
 
-    def __init__(self, annotation: Any, verbatim: Collection[str] = ()) -> None:
+
+class Codec:
+    """The JSON of values with one annotation.
+
+    The class may not change the fields `key` at all, nor the fields `indexed` when it reads them.
+    """
+
+    def __init__(self, annotation: Any, indexed: Collection[str] = (), key: Collection[str] = ()) -> None:
         self._annotation: Final = annotation
         self._types: Final = types_of(annotation)
-        self._verbatim: Final = verbatim
+        self._indexed: Final = indexed
+        self._key: Final = key
         self._allowed: Final = _allowed_keys(annotation)
+        records = records_in(self._types)
+        fields = [field for kind in records for field in (fields_of(kind) or {}).values()]
+        self._names: Final = {field.stored_name for field in fields}
+        self._factories: Final = {field.stored_name for field in fields if field.has_factory}
+        self._has_hooks: Final = any(map(hooks_of, records))
+        self._has_derived: Final = any(map(derived_fields, records))
 
     # ---- Writing -----------------------------------------------------------------------------------------------------
 
     def encode(self, value: Any, replacing: bytes | None = None, reader: Codec | None = None) -> bytes:
-        """The JSON of a value, with the unknown fields of the JSON that it replaces.
+        """The JSON of a value as its class validates it, with the unknown fields of the JSON that it replaces.
 
         `reader`: the codec that has read that JSON, if it is another one. Then the fields of its class are not kept.
-        Raises TypeError or ValueError if `decode` would not return the same value.
+        Raises TypeError or ValueError if the value does not fit its class, or if data would vanish.
         """
-        try:
-            data = self._encode(value, replacing)
-        except RecursionError:
-            raise ValueError("it is nested too deeply, or contains itself") from None
+        data = self.encode_unchanged(value) or self._encode_changed(value, replacing)
         return data if replacing is None else self.with_unknown_fields(data, replacing, reader)
 
-    def _encode(self, value: Any, replacing: bytes | None) -> bytes:
-        data = msgspec.json.encode(node_of(value).json)
-        restored = self._validated(data)
-        found = list(differences(value, restored, self._types))
-        if not found and plain.encode(restored) == data and _CORRECTION not in data:
-            return data
-        # The decoded value is stored, so that indexes see converted and derived parts as readers do.
-        derived = self._derived(value, data, replacing) if found and replacing else ()
-        for each in found:
-            if each.path not in derived:
-                restored = with_part(restored, each.path, each.before)
-        return self._corrected(restored, node_of(restored).json)
+    def encode_unchanged(self, value: Any) -> bytes | None:
+        """The JSON of a value, if its class returns just this value from it. Raises TypeError or ValueError."""
+        try:
+            data = msgspec.json.encode(node_of(value).json)
+            restored = self._validated(data)
+            if any(differences(value, restored, self._types)) or plain.encode(restored) != data or _CORRECTION in data:
+                return None
+        except RecursionError:
+            raise ValueError("it is nested too deeply, or contains itself") from None
+        if self._has_derived:
+            remember(value, {})
+        return data
 
-    def _derived(self, value: Any, data: bytes, stored: bytes) -> set[Steps]:
-        """The parts that the class computes anew: derived ones, and those that the program has left as stored."""
-        found = differences(value, self._decode(data, ()), self._types)
-        changed = [each for each in found if not is_same_data(each.before, each.after)]
-        untouched: set[Steps] = set()
+    def _encode_changed(self, value: Any, stored: bytes | None) -> bytes:
+        """Start with the class's result, so that indexes see what readers see, and put back the parts that stay."""
+        given = node_of(value)
+        result = self._validated(data := msgspec.json.encode(given.json))
+        found = list(changes(value, result, self._types))
+        for each in filter(is_loss, found):
+            raise ValueError(str(each))
+        old = None
         with suppress(ValueError):
-            old = node_of(self.decode(stored))
-            untouched = {
-                each.path
-                for each in changed
-                if (part := old.at(each.path)) is not None and not any(differences(each.before, part.value, each.types))
-            }
-        others = [each for each in changed if each.path not in untouched]
-        return untouched.union(derived_parts(value, others, self._validated))
+            old = node_of(self.decode(stored)) if stored and self._has_derived else None
+        computed, unstable = node_of(result), {path for path, _ in self._unstable(result)}
+        kept: list[Difference] = []
+        verdicts: Verdicts = {}
+        for each in found:
+            path = each.path
+            stays = is_same_data(each.before, each.after) or path in unstable or bool(path and path[0] in self._key)
+            if not stays and (field := _derived_field(given, path)):
+                stays = _stays(field, given, computed, old, data)
+                verdicts.setdefault(id(given.along(field)[-2].value), {})[str(field[-1])] = stays
+            kept += [each] * stays
+        if self._has_derived:
+            remember(value, verdicts)
+        for each in kept:
+            result = with_part(result, each.path, each.before)
+        return self._corrected(result, node_of(result).json)
 
     def _corrected(self, value: Any, json: Any) -> bytes:
         """The JSON of a value, with the corrections that it needs."""
-        data = msgspec.json.encode(json)
-        decoded = self.decode(data)
-        if found := list(differences(value, decoded, self._types)):
-            add_corrections(Node(decoded, json), found)
-            data = msgspec.json.encode(json)
-            for each in differences(value, self.decode(data), self._types):
-                raise ValueError(str(each))
-        return data
+        decoded = self.decode(msgspec.json.encode(json))
+        add_corrections(Node(decoded, json), changes(value, decoded, self._types))
+        return msgspec.json.encode(json)
 
     def with_unknown_fields(self, data: bytes, stored: bytes, reader: Codec | None = None) -> bytes:
         """A result of `encode`, with the fields of `stored` that the class lacks. Raises ValueError."""
@@ -135,43 +158,64 @@ class Codec:
 
     def decode(self, data: bytes) -> Any:
         """The value in this JSON. Raises ValueError if it does not fit the annotation."""
-        return self._decode(data, self._verbatim)
+        return self.read(data).value
 
-    def decode_current(self, data: bytes) -> Any:
-        """The value, if its class would write just this JSON; otherwise None. Raises ValueError."""
-        value = self._validated(data)
-        return value if plain.encode(value) == data else None
+    def read(self, data: bytes, is_validated: bool = True) -> Decoded:
+        """Run the class on stored JSON, and put back the parts that stay. Raises ValueError.
 
-    def _decode(self, data: bytes, verbatim: Collection[str]) -> Any:
-        value = self._validated(data)
-        if (again := plain.encode(value)) == data:
-            return value
-        stored = Node(value, msgspec.json.decode(data))
-        for path, types in list(self._changed_by_reading(stored, again, verbatim)):
-            if path and (part := stored.at(path)) is not None:
-                value = with_part(value, path, _unvalidated(part, types))
-        if _CORRECTION in data:
-            apply_corrections(Node(value, stored.json))
-        return value
-
-    def _changed_by_reading(
-        self, stored: Node, again: bytes, verbatim: Collection[str]
-    ) -> Iterator[tuple[Steps, Types]]:
-        """The parts that must get their stored value back. `again`: the JSON of the decoded value.
-
-        Validators can't be skipped: they parse what serializers have written, and convert the values of older classes.
-        Those leave their own result unchanged. One that hashes or multiplies changes it again, and is undone.
+        The class can't be skipped: it parses what serializers have written, and converts the values of older classes.
+        `is_validated`: False if the writer may have stored outdated derived fields, as releases before 0.4.0 did.
         """
-        own = Node(stored.value, msgspec.json.decode(again))
-        found: list[tuple[Steps, Types]] = [
-            ((name,), stored.fields[name].types) for name in verbatim if name in stored.fields
-        ]
-        with suppress(ValueError):  # For example, a default does not fit its type.
-            found += [(each.path, each.types) for each in differences(own.value, self._validated(again), self._types)]
-        for path, types in found:
+        value = self._validated(data)
+        corrected: Verdicts = {}
+        if (again := plain.encode(value)) == data:
+            decoded = Decoded(value, is_current=True)
+        else:
+            json, added = msgspec.json.decode(data), dict[str, Any]()
+            is_changed = _compare(json, msgspec.json.decode(again), added) or not added.keys() <= self._names
+            made = [added[name] for name in self._factories.intersection(added)]
+            may_vary = any(map(_is_generated, made))
+            if not may_vary and (made or (added and self._has_hooks)):
+                may_vary = plain.encode(self._validated(data)) != again
+            stored, needs_validation = Node(value, json), False
+            for path, types, if_validated in list(self._kept(stored, data, is_validated)) if is_changed else ():
+                if path and (part := stored.at(path)) is not None:
+                    value = with_part(value, path, _unvalidated(part, types))
+                    needs_validation |= if_validated
+            if _CORRECTION in data:
+                corrected = apply_corrections(Node(value, json), _unvalidated)
+            decoded = Decoded(value, False, may_vary, needs_validation)
+        if self._has_derived:
+            remember(value, corrected)
+        return decoded
+
+    def _kept(self, stored: Node, data: bytes, is_validated: bool) -> Iterator[tuple[Steps, Types, bool]]:
+        """The parts that get their stored value back. True: only because the writer has validated it."""
+        own = node_of(stored.value)
+        unstable = dict(self._unstable(stored.value))
+        for path, types in unstable.items():
             if (before := stored.at(path)) and (after := own.at(path)) and before.json != after.json:
-                yield path, types
-        yield from clock_dates(stored, own, self._validated)
+                yield path, types, False
+        for parent, record in stored.records():
+            for name, before in record.parts.items():
+                path, field, kind = (*parent, name), record.fields[str(name)], type(record.value)
+                if not (after := own.at(path)) or before.json == after.json or path in unstable:
+                    continue
+                if (not parent and name in self._key) or _is_today(after, data):
+                    yield path, field.types, False
+                elif not parent and name in self._indexed and is_validated:
+                    yield path, field.types, True
+                elif name in derived_fields(kind) and before.is_scalar and f"{before.slot}{SUFFIX}" not in record.json:
+                    _warn_of_derived(kind, name)
+                    if is_validated and _is_later(after.json, before.json):  # As with `today() + term`.
+                        yield path, field.types, True
+
+    def _unstable(self, value: Any) -> Iterator[tuple[Steps, Types]]:
+        """The parts of a class's result that it changes again, such as a hash. Only their first result is right."""
+        with suppress(ValueError):  # For example, a default does not fit its type.
+            for each in list(differences(value, self._validated(plain.encode(value)), self._types)):
+                if not is_same_data(each.before, each.after):
+                    yield each.path, each.types
 
     def _validated(self, data: bytes) -> Any:
         """The value as msgspec or pydantic builds it."""
@@ -193,17 +237,16 @@ class Codec:
         The caller must store the result if it differs, or else the next read gives other values.
         `also`: the stored names of further fields to add.
         """
-        stored = Node(self.decode(data), msgspec.json.decode(data))
-        if plain.encode(stored.value) == data and not may_omit_defaults(stored.value):
+        decoded = self.read(data)
+        if not (decoded.may_vary or also):
             return data
+        stored = Node(decoded.value, msgspec.json.decode(data))
         missing = [
             (record, field, (*path, name))
             for path, record in stored.records()
             for name, field in record.fields.items()
             if field.stored_name not in record.json
         ]
-        if not missing:
-            return data
         own, is_changed = node_of(stored.value), False
         paths = [each.path for each in differences(stored.value, self.decode(data), self._types)]
         varying = {path[:length] for path in paths for length in range(len(path) + 1)}
@@ -214,11 +257,94 @@ class Codec:
         return self._corrected(stored.value, stored.json) if is_changed else data
 
 
+def _derived_field(given: Node, path: Steps) -> Steps:
+    """The path of the derived field that contains a part; empty if there is none."""
+    for depth, record in enumerate(given.along(path)[:-1]):
+        if path[depth] in derived_fields(type(record.value)):
+            return path[: depth + 1]
+    return ()
+
+
+def _stays(path: Steps, given: Node, computed: Node, old: Node | None, data: bytes) -> bool:
+    """True if a derived field is stored as the program has it, although its class gives another value.
+
+    `given`: the program's value, whose JSON is `data`. `computed`: the class's result. `old`: the stored value.
+    """
+    *_, record, part = given.along(path)
+    kind, name, result = type(record.value), str(path[-1]), computed.at(path)
+    if result is None:
+        return False
+    # A copy has no origin. The stored record then shows what is unchanged, but not what was assigned.
+    own = origin_of(record.value)
+    origin = own or (origin_of(stored.value) if old and (stored := old.at(path[:-1])) else None)
+    has_same_inputs = origin is not None and _computed(origin, name) == result.json
+    if origin and msgspec.json.decode(origin.data).get(part.slot, record.fields[name].default) == part.json:
+        return has_same_inputs and origin.stays.get(name, _moment(part.json) is not None)
+    # If the inputs have changed, too, the program may just have updated a total by hand, and forgotten the tax.
+    _warn_of_derived(kind, name)
+    return bool(own and has_same_inputs and derived_fields(kind)[name]) or _is_today(result, data)
+
+
+def _computed(origin: Origin, name: str) -> Any:
+    """The JSON of a derived field, as the class now computes it from the original inputs."""
+    with suppress(ValueError, msgspec.DecodeError, KeyError):
+        return node_of(plain.decode(origin.data, type(origin.record))).parts[name].json
+    return None
+
+
+def _warn_of_derived(kind: type, name: str) -> None:
+    warn_once(
+        f"{kind.__name__} sets its field {name} again at each read and write, so it is unclear whether a stored or "
+        f"assigned value must stay. To keep it, set it only `if self.{name} is None`. To always compute it, make it a "
+        "property"
+    )
+
+
+def _moment(json: Any) -> datetime | None:
+    """The date or time in this JSON, if it has one."""
+    with suppress(ValueError):
+        return datetime.fromisoformat(json) if isinstance(json, str) and json[4:5] == json[7:8] == "-" else None
+    return None
+
+
+def _is_later(one: Any, other: Any) -> bool:
+    first, second = _moment(one), _moment(other)
+    return bool(first and second and (first.tzinfo is None) == (second.tzinfo is None) and first > second)
+
+
+def _is_today(result: Node, given: bytes) -> bool:
+    """True if the class has taken a date from the clock: it is today's, and none of the given fields has it."""
+    moment = _moment(result.json)
+    today = (date.today(), datetime.now(UTC).date())
+    return moment is not None and moment.date() in today and result.json[:10].encode() not in given
+
+
+def _compare(stored: Any, own: Any, added: dict[str, Any]) -> bool:
+    """True if two JSON values differ in a part that both have. Puts the keys that only `own` has into `added`."""
+    if stored == own:
+        return False
+    if type(stored) is type(own) is dict:
+        for key in own.keys() - stored.keys():
+            if key not in added or not added[key]:
+                added[key] = own[key]
+                _compare({}, own[key], added)
+        if stored.items() <= own.items():
+            return False
+        return sum(_compare(each, own[key], added) for key, each in stored.items() if key in own) > 0
+    if type(stored) is type(own) is list and len(stored) == len(own):
+        return sum(map(_compare, stored, own, [added] * len(own))) > 0
+    return True
+
+
+def _is_generated(json: Any) -> bool:
+    """True for a factory's result that may vary although two runs agree, as with `date.today`."""
+    return json not in (None, "") and not isinstance(json, dict | list)
+
+
 def _may_vary(field: DeclaredField, part: Node) -> bool:
-    """True if a later read may get another default. Two equal results prove nothing: think of `date.today`."""
     if part.fields:
         return field.has_factory and any(_may_vary(part.fields[str(name)], each) for name, each in part.parts.items())
-    return field.has_factory and part.json not in (None, "", [], {})
+    return field.has_factory and _is_generated(part.json)
 
 
 def _unvalidated(part: Node, types: Types) -> Any:
@@ -226,6 +352,8 @@ def _unvalidated(part: Node, types: Types) -> Any:
     data = msgspec.json.encode(part.json)
     if isinstance(part.json, str) and hasattr(part.value, "get_secret_value"):
         return type(part.value)(part.json if isinstance(part.value.get_secret_value(), str) else part.json.encode())
+    if type(part.json) is type(part.value) is str:  # A type such as `EmailStr` is itself a validator.
+        return part.json
     for kind in sorted(types, key=lambda each: classes_of((each,)) != [type(part.value)]):
         with suppress(TypeError, ValueError):
             return Codec(kind).decode(data)

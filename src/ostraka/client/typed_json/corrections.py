@@ -1,51 +1,75 @@
-"""Corrections: the types and time zones that the JSON of a field lacks. Those of `due` are in the key `due@python`.
+"""Corrections: what a class would not return from the JSON of a field. Those of `due` are in the key `due@python`.
 
-A program that lacks the field keeps both keys as unknown fields. A correction has a checksum of its field, and is
-ignored after a program that knows no corrections has changed that field.
+They have types, time zones, and values that a program has assigned to a derived field. A program that lacks the field
+keeps both keys as unknown fields. A correction has a checksum of its field, and is ignored after a program that knows
+no corrections has changed that field.
 """
 
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any, Final
 from zlib import crc32
+from zoneinfo import ZoneInfoNotFoundError
 
 import msgspec
 
+from ostraka.client.typed_json.derived import derived_fields
 from ostraka.client.typed_json.nodes import Node
+from ostraka.client.typed_json.origins import Verdicts
+from ostraka.model.declarations import Types
 from ostraka.model.differences import Difference, corrected, encode_corrections, is_same_data
 from ostraka.model.shapes import set_field
 
 SUFFIX: Final = "@python"
 
+_AS_STORED: Final = encode_corrections([])  # For an assigned value whose class a correction can't name.
+
 
 def add_corrections(decoded: Node, found: Iterable[Difference]) -> None:
-    """Add corrections to the JSON of a decoded value. Raises ValueError for a difference that can't have one."""
+    """Add corrections to the JSON of a decoded value. A part that can't have one returns as its class reads it."""
     by_field: dict[tuple[Node, Node], list[Difference]] = {}
-    for each in found:
+    for each in list(found):
         nodes = decoded.along(each.path)
         depths = [depth for depth, node in enumerate(nodes[:-1]) if node.fields]
-        # Other contents are refused: a serializer may hide a secret, and indexes see only the JSON.
-        if not depths or not is_same_data(each.before, each.after):
-            raise ValueError(str(each))
-        encode_corrections([each])  # Its error has the whole path.
-        depth = depths[-1]
-        by_field.setdefault((nodes[depth], nodes[depth + 1]), []).append(each._replace(path=each.path[depth + 1 :]))
-    for (record, field), parts in by_field.items():
-        record.json[f"{field.slot}{SUFFIX}"] = [_checksum(field), b64encode(encode_corrections(parts)).decode()]
+        is_assigned = not is_same_data(each.before, each.after)
+        # Other contents get none: a serializer may hide a secret, and indexes see only the JSON.
+        if not depths or (
+            is_assigned and not any(each.path[at] in derived_fields(type(nodes[at].value)) for at in depths)
+        ):
+            continue
+        with suppress(ValueError):
+            if not is_assigned:
+                encode_corrections([each])
+            field = (nodes[depths[-1]], nodes[depths[-1] + 1])
+            by_field.setdefault(field, []).append(each._replace(path=each.path[depths[-1] + 1 :]))
+    for (record, part), parts in by_field.items():
+        corrections = _AS_STORED
+        with suppress(ValueError):
+            corrections = encode_corrections(parts)
+        record.json[f"{part.slot}{SUFFIX}"] = [_checksum(part), b64encode(corrections).decode()]
 
 
-def apply_corrections(decoded: Node) -> None:
-    """Change a decoded value as the corrections in its JSON say. Raises ValueError."""
+def apply_corrections(decoded: Node, as_stored: Callable[[Node, Types], Any]) -> Verdicts:
+    """Change a decoded value as its JSON says. Returns the corrected fields. Raises ValueError."""
+    applied: Verdicts = {}
     for _, record in list(decoded.records()):
         for name, field in record.parts.items():
             match record.json.get(f"{field.slot}{SUFFIX}"):
                 case [checksum, str(text)] if checksum == _checksum(field):
                     try:
-                        set_field(record.value, str(name), corrected(field.value, b64decode(text)))
-                    except (LookupError, TypeError) as error:  # Such as a zone that is not installed.
+                        if (corrections := b64decode(text)) == _AS_STORED:
+                            set_field(record.value, str(name), as_stored(field, record.fields[str(name)].types))
+                        else:
+                            set_field(record.value, str(name), corrected(field.value, corrections))
+                    except ZoneInfoNotFoundError:  # The zone is newer than this program's. The time keeps its offset.
+                        continue
+                    except (LookupError, TypeError) as error:
                         raise ValueError(f"{field.slot}{SUFFIX} can't be applied: {error}") from None
+                    applied.setdefault(id(record.value), {})[str(name)] = True
+    return applied
 
 
 def without_corrections(json: Any) -> Any:

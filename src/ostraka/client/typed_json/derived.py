@@ -1,51 +1,101 @@
-"""Derived fields: those that a class computes from others, such as a total in `__post_init__`.
+"""Derived fields: those that a class sets without reading them first, such as a total in `__post_init__`.
 
-A program that appends an item leaves the total outdated, and expects it to be computed again. But a value that it has
-assigned must not be changed by a validator. No declaration tells these cases apart, so the class is tried with other
-values in the field: a derived field ignores them all.
+`self.name = self.name.strip()` validates what the program has assigned. `self.remaining = self.quantity` would discard
+it. Results can't tell the two apart unless the class is run with invented values, so its bytecode is read instead.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
-from enum import Enum
-from typing import Any, Final
+import dis
+import inspect
+from collections.abc import Callable
+from functools import lru_cache
+from types import CodeType
+from typing import Any, Final, Literal
 
-import msgspec
+from ostraka.model.declarations import fields_of, is_model
 
-from ostraka.client.typed_json.nodes import Node, node_of
-from ostraka.model.declarations import fields_of
-from ostraka.model.differences import Difference, Steps
+_HOOKS: Final = ("__post_init__", "__attrs_post_init__", "model_post_init")
+_NO_NEXT_STEP: Final = ("RETURN_", "RAISE_", "RERAISE", "JUMP_FORWARD", "JUMP_BACKWARD")
 
-_SAMPLES: Final[tuple[Any, ...]] = (0, 1, 10**6, "", "a", "2001-01-01", "2001-01-01T00:00:00Z", [], {})
-
-
-def derived_parts(value: Any, changed: Iterable[Difference], decode: Callable[[bytes], Any]) -> Iterator[Steps]:
-    """The paths of the derived parts, among those that decoding has changed."""
-    is_derived: dict[Steps, bool] = {}  # One item answers for all items of a list.
-    for each in changed:
-        field = tuple(step for step in each.path if isinstance(step, str))
-        if field and fields_of(type(each.after)) is None:
-            if field not in is_derived:
-                is_derived[field] = _ignores_input(node_of(value), each, decode)
-            if is_derived[field]:
-                yield each.path
+Use = Literal["read", "set", "none"]
 
 
-def _ignores_input(root: Node, change: Difference, decode: Callable[[bytes], Any]) -> bool:
-    parent, part = root.at(change.path[:-1]), root.at(change.path)
-    if parent is None or part is None:
+def hooks_of(kind: Any) -> list[Any]:
+    """The methods that run after a record's fields have got their values, those of base classes first."""
+    own = [base for base in reversed(kind.__mro__) if not base.__module__.startswith("pydantic.main")]
+    hooks = [vars(base)[name] for base in own for name in _HOOKS if name in vars(base)]
+    validators = kind.__pydantic_decorators__.model_validators.values() if is_model(kind) else ()
+    return hooks + [each.func for each in validators]
+
+
+def _derived_fields(kind: Any) -> dict[str, bool]:
+    """The derived fields of a class. True: it always sets this one. False: it does so under a condition."""
+    derived = {}
+    for name in fields_of(kind) or ():
+        uses: set[Use] = {"set" if any(map(_ignores_value, _validators_of(kind, name))) else "none"}
+        for hook in hooks_of(kind):
+            if "none" in uses:
+                uses = uses - {"none"} | _first_uses(kind, hook, name)
+        if "set" in uses and "read" not in uses:
+            derived[name] = "none" not in uses
+    return derived
+
+
+derived_fields: Final[Callable[[Any], dict[str, bool]]] = lru_cache(maxsize=1024)(_derived_fields)
+
+
+def _validators_of(kind: Any, name: str) -> list[Any]:
+    if not is_model(kind):
+        return []
+    decorated = [each for each in kind.__pydantic_decorators__.field_validators.values() if name in each.info.fields]
+    annotated = [each for each in kind.model_fields[name].metadata if type(each).__name__.endswith("Validator")]
+    return [getattr(each, "func", None) for each in (*decorated, *annotated)]
+
+
+def _ignores_value(validator: Any) -> bool:
+    """True for a validator such as `lambda _, info: info.data["quantity"]`."""
+    code = getattr(validator, "__code__", None)
+    if code is None or code.co_argcount <= (position := int(inspect.ismethod(validator))):
         return False
-    samples = [each for each in _SAMPLES if each not in (part.json, change.after)]
-    if isinstance(change.after, bool):
-        samples = [not change.after]
-    elif isinstance(change.after, Enum):
-        samples = list(type(change.after))
-    results = []
-    for sample in samples:
-        with suppress(Exception):  # The sample does not fit the field, or the user's validator.
-            parent.json[part.slot] = sample
-            result = Node(decode(msgspec.json.encode(root.json)), root.json).at(change.path)
-            results.append(result is not None and bool(result.value == change.after))
-    return bool(results) and all(results)
+    return not any(code.co_varnames[position] in _operands(step) for step in dis.get_instructions(code))
+
+
+def _first_uses(kind: Any, method: Any, name: str, callers: tuple[Any, ...] = ()) -> set[Use]:
+    """The first use of a field on each path through a method, and through the methods that it calls."""
+    method = inspect.unwrap(getattr(method, "fget", method))
+    code = getattr(method, "__code__", None)
+    if not isinstance(code, CodeType) or not code.co_argcount or method in callers:
+        return {"none"}
+    steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG" or step.is_jump_target]
+    positions = {step.offset: position for position, step in enumerate(steps)}
+    uses: set[Use] = set()
+    pending, visited = {0}, set()
+    while pending:
+        visited.add(position := pending.pop())
+        before, step, after = steps[position - 1], steps[position], steps[(position + 1) % len(steps)]
+        # `self.count += 1` copies `self` before it loads the field.
+        is_of_self = _operands(before)[-1:] == code.co_varnames[:1] or before.opname == "COPY"
+        here: set[Use] = {"none"}
+        if isinstance(step.argval, CodeType) and code.co_varnames[0] in step.argval.co_freevars:
+            here = {"read"} if name in step.argval.co_names else here
+        elif step.opname == "LOAD_CONST" and step.argval == name and after.opname == "STORE_SUBSCR":
+            here = {"set"}  # `data["due"] = …`
+        elif step.opname == "LOAD_CONST" and name in _operands(step):
+            here = {"set", "none"} if is_of_self else {"read"}  # `__setattr__(self, "due", …)` may still read it.
+        elif is_of_self and step.opname in ("STORE_ATTR", "LOAD_ATTR", "LOAD_METHOD"):
+            if step.argval == name:
+                here = {"set" if step.opname == "STORE_ATTR" else "read"}
+            else:
+                here = _first_uses(kind, inspect.getattr_static(kind, step.argval, None), name, (*callers, method))
+        uses |= here if step.opname.startswith("RETURN_") else here - {"none"}
+        if "none" in here:
+            pending |= {positions[step.argval]} if step.opcode in dis.hasjrel else set()
+            pending |= set() if step.opname.startswith(_NO_NEXT_STEP) else {position + 1}
+            pending -= visited
+    return uses
+
+
+def _operands(step: dis.Instruction) -> tuple[Any, ...]:
+    """The names or constants of a step. Since Python 3.13, one step may load two variables."""
+    return step.argval if isinstance(step.argval, tuple) else (step.argval,)

@@ -1,0 +1,55 @@
+"""The differences between a value and its decoded copy in which data would vanish. Only these are refused."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from enum import Enum
+from typing import Any
+
+from ostraka.client.typed_json.origins import parts_of
+from ostraka.model.declarations import Types, fields_of
+from ostraka.model.differences import Difference, Steps, differences
+
+
+def changes(value: Any, decoded: Any, types: Types, path: Steps = ()) -> Iterator[Difference]:
+    """As `differences`, but a subclass that adds no data counts as its base class."""
+    for each in differences(value, decoded, types, path):
+        own, declared = fields_of(type(each.before)), fields_of(type(each.after))
+        if own is None or declared is None or type(each.before) is type(each.after):
+            yield each
+        elif isinstance(each.before, type(each.after)) and not any(
+            _has_data(getattr(each.before, name, None), own[name].default) for name in own.keys() - declared.keys()
+        ):
+            for name, field in declared.items():
+                one, other = getattr(each.before, name, None), getattr(each.after, name, None)
+                yield from changes(one, other, field.types, (*each.path, name))
+        else:
+            yield each
+
+
+def is_loss(change: Difference) -> bool:
+    """True for a secret, a float that JSON lacks, the fields of a subclass, and the choice between two classes."""
+    before, after = change.before, change.after
+    if fields_of(type(after)) is not None:
+        return isinstance(before, dict) or (fields_of(type(before)) is not None and type(before) is not type(after))
+    if isinstance(before, Enum) and isinstance(after, Enum):
+        return type(before) is not type(after)
+    if isinstance(before, dict) and len({*map(str, before)}) < len(before):  # Such as the keys 1 and "1".
+        return True
+    if any(hasattr(part, "get_secret_value") for part in parts_of(before)):
+        return any(_is_stars(part) for part in parts_of(after))
+    return _count_non_finite(before) > _count_non_finite(after) and any(part is None for part in parts_of(after))
+
+
+def _has_data(value: Any, default: Any) -> bool:
+    return bool(value != default) and value not in (None, [], {})
+
+
+def _is_stars(part: Any) -> bool:
+    text = part.get_secret_value() if hasattr(part, "get_secret_value") else part
+    return isinstance(text, str | bytes) and text in ("**********", b"**********")
+
+
+def _count_non_finite(value: Any) -> int:
+    return sum(isinstance(part, float) and not math.isfinite(part) for part in parts_of(value))

@@ -1,0 +1,193 @@
+"""Fields that a class sets itself: what a program assigns stays, and the others follow their inputs."""
+
+import copy
+import json
+from dataclasses import dataclass, field
+from datetime import date, timedelta
+from enum import Enum
+
+import msgspec
+import pydantic
+import pytest
+
+from ostraka.client.typed_json import Codec, advice, origins
+from ostraka.client.typed_json.derived import derived_fields
+
+DEADLINES = {"spring": date(2026, 4, 1), "fall": date(2026, 10, 1)}
+State = Enum("State", "new paid")
+
+
+class World:
+    """A class with derived fields, its clock, and the inputs that it has seen."""
+
+    def __init__(self, kind):
+        self.today, self.seen = date(2001, 3, 1), []
+
+        def derive(row, *_):
+            self.seen.append((row.quantity, row.term, row.days))
+            row.name = row.name.strip()
+            row.remaining, row.state = row.quantity, State.new
+            row.deadline = DEADLINES[row.term]
+            row.due = self.today + timedelta(row.days)
+            row.is_late = self.today > date(2001, 3, 5)
+
+        defaults = {"name": "", "quantity": 10, "term": "spring", "days": 3, "remaining": 0, "state": State.new}
+        defaults |= {"deadline": date.min, "due": date.min, "is_late": False}
+        members = defaults | {"__annotations__": {name: type(each) for name, each in defaults.items()}}
+        members |= {"__module__": __name__, "model_post_init" if kind == "model" else "__post_init__": derive}
+        base = {"model": pydantic.BaseModel, "struct": msgspec.Struct}.get(kind, object)
+        self.row = type(base)("Row", (base,), members)
+        self.row = dataclass(self.row, slots=True) if base is object else self.row
+        self.codec, self.stored = Codec(list[self.row]), None
+
+    def put(self, rows):
+        self.stored = self.codec.encode(rows, self.stored)
+
+    def get(self):
+        return self.codec.decode(self.stored)
+
+    def change(self, **values):
+        rows = self.get()
+        for name, value in values.items():
+            setattr(rows[0], name, value)
+        self.put(rows)
+        return self.get()[0]
+
+
+@pytest.fixture(params=["dataclass", "struct", "model"])
+def world(request):
+    advice.warn_once.cache_clear()
+    made = World(request.param)
+    made.put([made.row()])
+    return made
+
+
+def test_an_assignment_stays_until_its_inputs_change(world):
+    row = world.change(remaining=7, state=State.paid, name="Bob ")
+    assert (row.remaining, row.state, row.name) == (7, State.paid, "Bob")
+    assert world.change(days=4).remaining == 7
+    world.put([*map(copy.copy, world.get())])
+    assert world.change(remaining=0).remaining == 0
+    assert world.change(quantity=12).remaining == 12
+    row.quantity = 9
+    world.put([row])
+    row.remaining = 1
+    for _ in range(2):  # A transaction may be repeated.
+        world.put([row])
+        assert world.get()[0].remaining == 1
+
+
+def test_a_date_follows_its_inputs_but_not_the_clock(world, caplog):
+    world.today += timedelta(10)
+    row = world.get()[0]
+    assert (row.due, row.is_late) == (date(2001, 3, 4), True)
+    row = world.change(term="fall")
+    assert (row.deadline, row.due) == (DEADLINES["fall"], date(2001, 3, 4))
+    world.put([*map(copy.copy, world.get())])
+    assert world.get() == [row] and b"@python" not in world.stored
+    assert world.change(days=5).due == date(2001, 3, 16)
+    assert set(world.seen) == {(10, "spring", 3), (10, "fall", 3), (10, "fall", 5)}, "no value is invented"
+    assert caplog.text.count("Row sets its field due again") == 1
+
+
+def test_an_outdated_value_is_no_assignment(world):
+    for _ in range(2):  # The second run of a program finds the result of its first one.
+        row = world.row()
+        row.quantity = 3
+        for _ in range(2):
+            world.put([row])
+            assert world.get()[0].remaining == 3
+    world.put([world.row(quantity=1), world.row(quantity=2)])
+    _, second = world.get()
+    second.quantity = 5
+    world.put([second])
+    assert world.get()[0].remaining == 5
+
+
+def test_the_class_wins_in_a_row_that_was_not_validated(world):
+    stored = json.dumps([json.loads(world.stored)[0] | {"term": "fall", "quantity": 2}]).encode()
+    row = world.codec.read(stored, is_validated=False).value[0]
+    assert (row.deadline, row.remaining) == (DEADLINES["fall"], 2)
+
+
+def test_origins_end_with_their_records(world):
+    rows = [world.get() for _ in range(300)]
+    del rows
+    for _ in range(len(origins._origins)):
+        world.get()
+    assert len(origins._origins) < 100
+
+
+@dataclass
+class Base:
+    inherited: int = 0
+
+    def __post_init__(self):
+        self.inherited = 1
+
+
+@dataclass
+class Hooks(Base):
+    lines: list = field(default_factory=list)
+    total: int = 0
+    either: int = 0
+    sometimes: int = 0
+    by_method: int = 0
+    frozen: int = 0
+    stripped: str = ""
+    frozen_stripped: str = ""
+    if_missing: int | None = None
+    counted: int = 0
+    checked: int = 0
+
+    def __post_init__(self):
+        super().__post_init__()
+        self.total = sum(line.total for line in self.lines) + self.inherited
+        self.stripped = self.stripped.strip()
+        object.__setattr__(self, "frozen", 1)
+        object.__setattr__(self, "frozen_stripped", self.frozen_stripped.strip())
+        self.counted += 1
+        if not self.is_valid:
+            raise ValueError
+        self.checked = 1
+        self.compute()
+        if self.if_missing is None:
+            self.if_missing = 1
+        if self.lines:
+            self.either = 1
+        else:
+            self.either = self.sometimes = 2
+
+    @property
+    def is_valid(self):
+        return self.checked >= 0
+
+    def compute(self):
+        self.by_method = 1
+
+
+class Validators(pydantic.BaseModel):
+    ignored: int
+    used: int
+    before: int
+    after: int
+
+    _ignore = pydantic.field_validator("ignored")(lambda cls, _, info: 1)
+    _use = pydantic.field_validator("used")(lambda cls, value: abs(value))
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def _before(cls, data):
+        data["before"] = data["used"] = data["used"]
+        return data
+
+    @pydantic.model_validator(mode="after")
+    def _after(self):
+        self.after = self.used
+        return self
+
+
+def test_a_field_is_derived_if_its_class_sets_it_before_it_reads_it():
+    always = dict.fromkeys(("inherited", "total", "either", "by_method"), True)
+    assert derived_fields(Hooks) == always | {"sometimes": False, "frozen": False}
+    assert derived_fields(Validators) == {"ignored": True, "before": True, "after": True}

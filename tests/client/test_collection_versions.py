@@ -11,8 +11,10 @@ from uuid import UUID
 
 import pytest
 
+from ostraka.client import Client
 from tests.client.test_codec import BERLIN, KINDS, record
 from tests.client.test_collections import client, keyspace, pytestmark  # noqa: F401
+from tests.releases.values import programs
 
 ROWS = 12  # The fixture `keyspace` reduces pages and steps to 3 rows.
 GENERATED = object()  # In the model: a default factory chooses this value, and nobody has read it yet.
@@ -186,3 +188,11 @@ def test_each_read_agrees_with_a_dict_while_two_versions_write(client, keyspace,
         trial.get(trial.old, key)
         trial.get(third, key)
     trial.run(trial.retype(third))
+
+
+def test_generated_programs_get_what_their_authors_expect(endpoint):
+    """`make soak` runs more of them, and compares the results with those of the releases."""
+    with Client(endpoint) as connected:
+        for seed in range(int(os.environ.get("OSTRAKA_SEEDS", "50")) // 2):
+            for step in programs.results(connected, seed, "run", "present"):
+                assert all(step.values()), (seed, step, programs.Program(seed).source)

@@ -11,7 +11,7 @@ import pydantic
 import pytest
 
 from ostraka.client.typed_json import Codec, advice, origins
-from ostraka.client.typed_json.derived import derived_fields
+from ostraka.client.typed_json.derived import derived_fields, source_of
 
 DEADLINES = {"spring": date(2026, 4, 1), "fall": date(2026, 10, 1)}
 State = Enum("State", "new paid")
@@ -104,10 +104,40 @@ def test_an_outdated_value_is_no_assignment(world):
     assert world.get()[0].remaining == 5
 
 
-def test_the_class_wins_in_a_row_that_was_not_validated(world):
+def test_a_date_that_follows_from_fields_alone_is_computed_at_each_read(world):
     stored = json.dumps([json.loads(world.stored)[0] | {"term": "fall", "quantity": 2}]).encode()
-    row = world.codec.read(stored, is_validated=False).value[0]
+    row = world.codec.decode(stored)[0]
     assert (row.deadline, row.remaining) == (DEADLINES["fall"], 2)
+
+
+@dataclass
+class Dates:
+    sent: date
+    plain: date = date.min
+    first: date = date.min
+    second: date = date.min
+    stamp: date = date.min
+    after_stamp: date = date.min
+    by_function: date = date.min
+    by_variable: date = date.min
+
+    def __post_init__(self):
+        self.stamp = date.today()
+        self.plain = max(self.sent + timedelta(days=3), date(2001, 1, 1))
+        self.first, self.second = self.sent.replace(day=1), self.sent
+        self.after_stamp = self.stamp + timedelta(1)
+        self.by_function = copy.copy(self.sent)
+        variable = self.sent
+        self.by_variable = variable
+
+
+def test_a_date_of_unknown_source_stays_if_its_writer_has_validated_it():
+    sources = {name: source_of(Dates, name) for name in derived_fields(Dates)}
+    assert [name for name in sources if sources[name] == "fields"] == ["plain", "first", "second"]
+    assert [name for name in sources if sources[name] == "clock"] == ["stamp"]
+    stored = Codec(Dates).encode(Dates(date(2001, 1, 1))).replace(b'"sent":"2001', b'"sent":"2002')
+    assert Codec(Dates).read(stored).value.by_function.year == 2001
+    assert Codec(Dates).read(stored, is_validated=False).value.by_function.year == 2002
 
 
 def test_origins_end_with_their_records(world):

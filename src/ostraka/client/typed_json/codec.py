@@ -16,7 +16,7 @@ import msgspec
 from ostraka.client.typed_json import plain
 from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.corrections import SUFFIX, add_corrections, apply_corrections, without_corrections
-from ostraka.client.typed_json.derived import derived_fields, hooks_of
+from ostraka.client.typed_json.derived import derived_fields, hooks_of, source_of
 from ostraka.client.typed_json.losses import changes, is_loss
 from ostraka.client.typed_json.nodes import Node, node_of
 from ostraka.client.typed_json.origins import Origin, Verdicts, origin_of, remember
@@ -197,18 +197,18 @@ class Codec:
             if (before := stored.at(path)) and (after := own.at(path)) and before.json != after.json:
                 yield path, types, False
         for parent, record in stored.records():
-            for name, before in record.parts.items():
-                path, field, kind = (*parent, name), record.fields[str(name)], type(record.value)
+            for step, before in record.parts.items():
+                path, name, kind = (*parent, step), str(step), type(record.value)
                 if not (after := own.at(path)) or before.json == after.json or path in unstable:
                     continue
-                if (not parent and name in self._key) or _is_today(after, data):
-                    yield path, field.types, False
-                elif not parent and name in self._indexed and is_validated:
-                    yield path, field.types, True
-                elif name in derived_fields(kind) and before.is_scalar and f"{before.slot}{SUFFIX}" not in record.json:
+                source = source_of(kind, name) if name in derived_fields(kind) else "fields"
+                has_moved = source != "fields" and _is_later(after.json, before.json)  # Clocks only move ahead.
+                if has_moved or source == "clock":
                     _warn_of_derived(kind, name)
-                    if is_validated and _is_later(after.json, before.json):  # As with `today() + term`.
-                        yield path, field.types, True
+                if (not parent and name in self._key) or (has_moved and (source == "clock" or _is_today(after, data))):
+                    yield path, record.fields[name].types, False
+                elif is_validated and (has_moved or (not parent and name in self._indexed)):
+                    yield path, record.fields[name].types, True
 
     def _unstable(self, value: Any) -> Iterator[tuple[Steps, Types]]:
         """The parts of a class's result that it changes again, such as a hash. Only their first result is right."""
@@ -277,12 +277,13 @@ def _stays(path: Steps, given: Node, computed: Node, old: Node | None, data: byt
     # A copy has no origin. The stored record then shows what is unchanged, but not what was assigned.
     own = origin_of(record.value)
     origin = own or (origin_of(stored.value) if old and (stored := old.at(path[:-1])) else None)
+    may_move = _moment(part.json) is not None and source_of(kind, name) != "fields"
     has_same_inputs = origin is not None and _computed(origin, name) == result.json
     if origin and msgspec.json.decode(origin.data).get(part.slot, record.fields[name].default) == part.json:
-        return has_same_inputs and origin.stays.get(name, _moment(part.json) is not None)
+        return has_same_inputs and origin.stays.get(name, may_move)
     # If the inputs have changed, too, the program may just have updated a total by hand, and forgotten the tax.
     _warn_of_derived(kind, name)
-    return bool(own and has_same_inputs and derived_fields(kind)[name]) or _is_today(result, data)
+    return bool(own and has_same_inputs and derived_fields(kind)[name]) or (may_move and _is_today(result, data))
 
 
 def _computed(origin: Origin, name: str) -> Any:

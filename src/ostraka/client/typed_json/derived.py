@@ -6,10 +6,12 @@ it. Results can't tell the two apart unless the class is run with invented value
 
 from __future__ import annotations
 
+import datetime
 import dis
 import inspect
 from collections.abc import Callable
 from functools import lru_cache
+from itertools import pairwise
 from types import CodeType
 from typing import Any, Final, Literal
 
@@ -17,8 +19,11 @@ from ostraka.model.declarations import fields_of, is_model
 
 _HOOKS: Final = ("__post_init__", "__attrs_post_init__", "model_post_init")
 _NO_NEXT_STEP: Final = ("RETURN_", "RAISE_", "RERAISE", "JUMP_FORWARD", "JUMP_BACKWARD")
+_DATES: Final = (datetime, datetime.date, datetime.datetime, datetime.timedelta)
 
 Use = Literal["read", "set", "none"]
+Source = Literal["fields", "clock", "unknown"]
+"""`fields`: a value follows from other fields and constants alone. `unknown`: it may depend on the clock."""
 
 
 def hooks_of(kind: Any) -> list[Any]:
@@ -43,6 +48,47 @@ def _derived_fields(kind: Any) -> dict[str, bool]:
 
 
 derived_fields: Final[Callable[[Any], dict[str, bool]]] = lru_cache(maxsize=1024)(_derived_fields)
+
+
+def _source_of(kind: Any, name: str) -> Source:
+    """The source of a derived field, as the statements of the hooks that set it show it."""
+    found: set[Source] = set()
+    for hook in filter(inspect.isfunction, map(inspect.unwrap, hooks_of(kind))):
+        statement: list[dis.Instruction] = []
+        for step in dis.get_instructions(hook):
+            if statement and _is_effect(statement[-1]) and not _is_effect(step) and step.starts_line:
+                statement = []
+            statement.append(step)
+            if step.opname == "STORE_ATTR" and step.argval == name:
+                found.update(_source(kind, hook, *pair) for pair in pairwise(statement))
+    return "clock" if "clock" in found else "fields" if found == {"fields"} else "unknown"
+
+
+source_of: Final[Callable[[Any, str], Source]] = lru_cache(maxsize=1024)(_source_of)
+
+
+def _is_effect(step: dis.Instruction) -> bool:
+    return step.opname.startswith(("STORE_", "POP_TOP", "RAISE_"))
+
+
+def _source(kind: Any, hook: Any, step: dis.Instruction, after: dis.Instruction) -> Source:
+    this, name = hook.__code__.co_varnames[:1], step.argval
+    if "LOAD_" not in step.opname or not isinstance(name, str | tuple | CodeType) or _operands(step) == this:
+        return "fields"
+    if step.opname == "LOAD_CONST":
+        return "unknown" if isinstance(name, CodeType) else "fields"
+    if name in ("today", "now", "utcnow"):
+        return "clock"
+    if step.opname in ("LOAD_ATTR", "LOAD_METHOD"):
+        is_input = name in (fields_of(kind) or ()) and name not in derived_fields(kind)
+        return "fields" if is_input or any(hasattr(each, str(name)) for each in _DATES) else "unknown"
+    scopes = inspect.getclosurevars(hook)
+    value = {**scopes.builtins, **scopes.globals, **scopes.nonlocals}.get(str(name))
+    is_table = isinstance(value, dict) and _operands(after) == this  # `DEADLINES[self.term]`
+    is_constant = isinstance(value, int | float | datetime.timedelta) or any(
+        value is each for each in (*_DATES, min, max)
+    )
+    return "fields" if is_table or is_constant or set(_operands(step)) == set(this) else "unknown"
 
 
 def _validators_of(kind: Any, name: str) -> list[Any]:

@@ -1,0 +1,112 @@
+"""Generated programs. Each release runs this file with its own package, and prints the results as JSON.
+
+python programs.py ENDPOINT FIRST_SEED LAST_SEED run|read WRITER
+"""
+
+import json
+import sys
+from datetime import date, datetime, timedelta
+from random import Random
+from types import ModuleType, SimpleNamespace
+from zoneinfo import ZoneInfo
+
+from ostraka.client import Client
+
+if __package__:
+    from .traits import PRELUDE, TRAITS
+else:
+    from traits import PRELUDE, TRAITS
+
+STEPS = 5
+HEADS = {
+    "dataclass": ("@dataclass\nclass {}{}:", "", "__post_init__(self)"),
+    "struct": ("class {}{}:", "(msgspec.Struct)", "__post_init__(self)"),
+    "model": ("class {}{}:", "(pydantic.BaseModel)", "model_post_init(self, context)"),
+}
+
+
+class Program:
+    """A class with some traits, and some changes of one row. Without a collection, it only computes what is right."""
+
+    def __init__(self, seed):
+        self.dice = dice = Random(seed)
+        head, base, hook = HEADS[kind := dice.choice(sorted(HEADS))]
+        self.traits = dice.sample(
+            [each for each in TRAITS if kind == "model" or not each.is_for_models], dice.randint(1, 3)
+        )
+        self.fields = {"id": ("int", "1")} | {name: it for each in self.traits for name, it in each.fields.items()}
+        self.indexes = [each.indexed for each in self.traits if each.indexed and dice.random() < 0.3]
+        lines = [head.format("Row", base), *(f"    {name}: {hint}" for name, (hint, _) in self.fields.items())]
+        lines += [f"    def {hook}:", *(f"        {each.hook or 'pass'}" for each in self.traits)]
+        self.source = "\n".join([*lines, head.format("NewRow", "(Row)"), "    pass"])
+        sys.modules["generated"] = module = ModuleType("generated")
+        self.names, self.day = vars(module), date(2029, 1, 1)
+        self.names["today"] = lambda: self.day
+        exec(PRELUDE + self.source, self.names)
+
+    def collection(self, client, name):
+        return client.collection(name, self.names["Row"], key="id", indexes=self.indexes)
+
+    def execute(self, statement, n=0):
+        self.names["n"] = n
+        exec(statement, self.names)
+
+    def run(self, rows=None):
+        """Yields the results after each step: for each field, whether it is right. An exception makes all wrong."""
+        dice, names = self.dice, self.names
+        arguments = ", ".join(f"{name}={first}" for name, (_, first) in self.fields.items())
+        self.execute(f"row = {'NewRow' if dice.random() < 0.15 else 'Row'}({arguments})")
+        names["right"] = eval(f"namespace({arguments})", names | {"namespace": SimpleNamespace})
+        self.execute("\n".join(each.first for each in self.traits))
+        for step in range(STEPS):
+            is_read = step and dice.random() < 0.7
+            if is_read:  # Otherwise the program changes its last object again.
+                self.day += timedelta(dice.randrange(3))
+                if rows is not None:
+                    names["row"] = attempt(rows.get, 1) or names["row"]
+            for trait in self.traits:
+                if trait.changes and dice.random() < 0.6 and (is_read or not trait.assigns_derived):
+                    self.execute("\n".join(dice.choice(trait.changes)), dice.randint(1, 9))
+            if rows is not None:
+                is_stored = attempt(lambda: rows.put(names["row"]) is None)
+                yield self.compare(rows if is_stored else None)
+        self.day += timedelta(3)
+
+    def compare(self, rows):
+        self.execute("\n".join(each.always for each in self.traits))
+        row, right = rows and attempt(rows.get, 1), self.names["right"]
+        results = {name: exact(getattr(row, name, ...)) == exact(getattr(right, name)) for name in self.fields}
+        for name in self.indexes:
+            found = rows and attempt(lambda name=name: rows.find(**{name: getattr(right, name)}))
+            results[f"find({name})"] = bool(found)
+        return results
+
+
+def attempt(function, *arguments):
+    try:
+        return function(*arguments)
+    except ValueError:
+        return None
+
+
+def exact(value):
+    """A text that shows types and zones. Pydantic has its own class for UTC."""
+    if isinstance(value, datetime):
+        return value.isoformat(), isinstance(value.tzinfo, ZoneInfo)
+    return repr(value)
+
+
+def results(client, seed, action, writer):
+    """`run`: the results of all steps. `read`: those of a later read of the row that this writer has left."""
+    program = Program(seed)
+    rows = program.collection(client, f"{writer}-{seed}")
+    if action == "run":
+        return list(program.run(rows))
+    list(program.run())
+    return [program.compare(rows)]
+
+
+if __name__ == "__main__":
+    endpoint, first, last, *task = sys.argv[1:]
+    with Client(endpoint) as connected:
+        print(json.dumps([results(connected, seed, *task) for seed in range(int(first), int(last))]))

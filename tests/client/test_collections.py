@@ -10,6 +10,7 @@ from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from functools import partial
+from ipaddress import IPv4Address
 from typing import Annotated
 from uuid import UUID, uuid4
 
@@ -544,13 +545,57 @@ def test_reads_store_only_defaults_that_vary_and_never_in_their_transaction(clie
     older, old = version(client)
     for number in range(4):
         older.put(old(id=number))
-    revision = client.get_prefix("").revision
+    pairs = client.get_prefix("").kvs
     constant, _ = version(client, roles=(list[str], lambda: ["user"]), count=(int, 1))
     assert constant.get(0).roles == ["user"] and len(list(constant.scan())) == 4
-    assert client.get_prefix("").revision == revision
+    assert client.get_prefix("").kvs == pairs
     orders, _ = version(client, token=(UUID, uuid4))
     with client.transaction() as t:
         rows = list(orders.within(t).scan())
         assert orders.within(t).get(1) == rows[1]
         older.put(old(id=9))  # This would be a conflict, if the transaction wrote.
     assert t.revision == 0 and list(orders.scan(end=9)) == rows
+
+
+@pytest.mark.parametrize(
+    ("kind", "values"),
+    [
+        ("dataclass", [timedelta(seconds=each) for each in (-90_000, -1, 0, 0.5, 9, 10, 86_400, 4e7)]),
+        ("model", [timedelta(seconds=each) for each in (-90_000, -1, 0, 0.5, 9, 10, 86_400, 4e7)]),
+        ("model", [IPv4Address(f"10.0.0.{each}") for each in (1, 2, 9, 10, 20, 100, 101, 200)]),
+    ],
+)
+def test_values_that_are_stored_as_text_have_their_own_order(client, kind, values):
+    orders, row = version(
+        client, "wait", ("shop", "wait"), kind=kind, id=type(values[0]), wait=type(values[0]), shop=int
+    )
+    rows = [row(id=each, wait=each, shop=number // 3) for number, each in enumerate(values)]
+    for each in rows:
+        orders.put(each)
+    for selection, expected in (
+        ({}, rows),
+        ({"start": values[1], "end": values[6]}, rows[1:6]),
+        ({"index": "wait", "start": values[4]}, rows[4:]),
+        ({"index": "wait", "prefix": values[4]}, rows[4:5]),
+        ({"index": "shop", "prefix": 1}, rows[3:6]),
+        ({"index": "shop", "start": (0, values[1]), "end": (1, values[5])}, rows[1:5]),
+    ):
+        for reverse in (False, True):
+            pages = [orders.page(2, reverse=reverse, **selection)]
+            while pages[-1].cursor:
+                pages.append(orders.page(2, cursor=pages[-1].cursor, reverse=reverse, **selection))
+            assert [each for page in pages for each in page.items] == expected[:: -1 if reverse else 1]
+
+
+def test_rows_that_are_read_together_are_those_of_the_snapshot(client):
+    orders = orders_of(client, "customer")
+    for number in range(3):
+        orders.put(Order(number))
+    with pytest.raises(Conflict), client.transaction() as t:
+        t.put("count", t.get("count") or "0")
+        orders.put(Order(1, email="later"))
+        orders.delete(2)
+        assert orders.within(t).find(customer="ann") == [*map(Order, range(3))]
+    with pytest.raises(Conflict), client.transaction() as t:
+        t.put("count", str(len(orders.within(t).find(customer="ann"))))
+        orders.put(Order(0, email="no entry changes"))

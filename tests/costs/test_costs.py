@@ -9,7 +9,8 @@ import pytest
 
 from ostraka import recipes
 from ostraka.api.services import METHODS
-from ostraka.client import AsyncClient
+from ostraka.client import AsyncClient, unique
+from ostraka.client.connections.calls import Calls
 from ostraka.database.ranges import key_counts
 from ostraka.model.engine import Settings
 from ostraka.model.ids import SECOND
@@ -17,6 +18,7 @@ from ostraka.simulation.cluster.client_process import ClientProcess, Connection
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.workloads.programs import Programs
 from ostraka.storage.table.table import Table
+from tests.simulation.transaction_programs import User
 
 from .requests import REQUESTS, Data
 
@@ -93,6 +95,32 @@ def test_ten_times_the_data_cost_at_most_twice_the_work(work, keyspace):
     simulate(program())
     assert few["KV/Range: a page", "rows"] > 10 and few["KV/Range: a page", "bytes"] > 200
     assert not {name: (few[name], many[name]) for name in few if many[name] > 2 * few[name]}
+
+
+@pytest.mark.parametrize("keyspace", ["", "sharded"], ids=["default", "sharded"])
+def test_a_page_by_an_index_and_a_put_with_two_indexes_take_two_requests_each(monkeypatch, keyspace):
+    paths, unary = [], Calls.unary
+    monkeypatch.setattr(Calls, "unary", lambda calls, path, *a, **k: paths.append(path) or unary(calls, path, *a, **k))
+
+    async def requests_of(call):
+        paths.clear()
+        return await call, [path.rpartition("/")[2] for path in paths]
+
+    async def program():
+        async with AsyncClient("n1:2379") as admin, AsyncClient("n1:2379", keyspace=keyspace) as client:
+            if keyspace:
+                await Data(admin, 0).call("Keyspaces/Create", name=keyspace, sharded=True, splits=[b"users/@r"])
+            users = client.collection("users", User, key="id", indexes=["city", unique("email")])
+            async with client.transaction() as t:
+                for number in range(101):
+                    await users.within(t).put(User(number, "Ulm", str(number)))
+            await users.put(User(0, "Ulm", "first"))  # It compares the class with the stored rows.
+            for user in (User(1, "Bonn", "changed"), User(200, "Ulm", "new")):
+                assert await requests_of(users.put(user)) == (None, ["Txn", "Commit"])
+            page, requests = await requests_of(users.page(100, index="city", prefix="Ulm"))
+            assert len(page.items) == 100 and page.cursor and requests == ["Range", "Txn"]
+
+    simulate(program())
 
 
 def test_each_method_and_recipe_is_counted_or_has_a_reason():

@@ -13,8 +13,8 @@ from __future__ import annotations
 import asyncio
 import copy
 import random
-from collections.abc import Callable, Coroutine, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from contextlib import nullcontext, suppress
 from functools import partial
 from operator import attrgetter
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, Self, TypeVar
@@ -23,11 +23,11 @@ from ostraka.api import etcd
 from ostraka.client import outside_writes
 from ostraka.client.connections import forks
 from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
-from ostraka.client.kv import DELETE, RANGE, AsyncBasicKV, AsyncScan
+from ostraka.client.kv import DELETE, RANGE, TXN, AsyncBasicKV, AsyncScan
 from ostraka.client.lease import check_ttl
 from ostraka.client.levels import Level
 from ostraka.client.operations import LAST_KEY, Key, as_bytes
-from ostraka.client.results import KeyValue, Order, SortBy
+from ostraka.client.results import KeyValue, Order, SortBy, key_value
 from ostraka.client.session import AsyncSession
 from ostraka.client.ttl_leases import write_with_ttls
 from ostraka.errors import (
@@ -41,6 +41,7 @@ from ostraka.errors import (
     NotSupported,
     OstrakaError,
     OutcomeUnknown,
+    Overloaded,
     Refused,
     SelfConflict,
 )
@@ -196,6 +197,7 @@ class AsyncTransaction(AsyncBasicKV):
         self._before: Final[dict[bytes, Any]] = {}  # Written keys as they are in the snapshot; None: missing there.
         self._granted: dict[bytes, Any] = {}  # The pairs of the snapshot that came with the reservation.
         self._pairs: Final[dict[bytes, KeyValue | None]] = {}  # The results of `_value` from the snapshot.
+        self._loaded: Final[dict[bytes, KeyValue | None]] = {}  # Pairs of the snapshot that are not yet read.
         self._afterwards: Final[dict[bytes, Any]] = {}  # Writes of collections that follow a successful end, by key.
         self._exclusive: Final = asyncio.Lock()  # For changes that take several calls, if tasks share the transaction.
         self._outside_writes: Final = outside_writes.OutsideWrites(calls)
@@ -301,8 +303,43 @@ class AsyncTransaction(AsyncBasicKV):
         if key in self._writes:
             return self._writes[key].value
         if key not in self._pairs:
-            self._pairs[key] = await self.get(key)
+            self._pairs[key] = self._take_loaded(key) if key in self._loaded else await self.get(key)
         return None if (pair := self._pairs[key]) is None else pair.value
+
+    async def _get_all(self, keys: Sequence[bytes]) -> list[KeyValue | None]:
+        """The pairs of different keys, usually with one request. Own writes may be missing from them."""
+        await self._load(keys)
+        found = {key: self._take_loaded(key) for key in keys if key in self._loaded}
+        rest = [key for key in keys if key not in found]
+        found.update(zip(rest, await asyncio.gather(*map(self.get, rest)), strict=True))
+        return [found[key] for key in keys]
+
+    async def _load(self, keys: Sequence[bytes]) -> None:
+        """Fetch keys for `_value` and `_get_all` with one request. Only those that are used count as read.
+
+        The request names no revision, since a sharded keyspace would then read its keys one by one. So it may show keys
+        that have changed since the snapshot. These are read again when they are needed.
+        """
+        self._check_open()
+        keys = [key for key in keys if key not in self._loaded and key not in self._granted]
+        if len(keys) < 2:
+            return
+        request = etcd.TxnRequest(success=[{"request_range": {"key": key}} for key in keys])
+        async with self._first_read if not self._snapshot else nullcontext():
+            try:
+                reply = await self._calls.unary(TXN, request, writes=False)
+            except (Refused, Overloaded):  # For example, `--max-txn-ops` is low, or the values are large.
+                return
+            self._snapshot = self._snapshot or reply.header.revision
+            self._attempts.first_revision = self._attempts.first_revision or self._snapshot
+        for key, response in zip(keys, reply.responses, strict=True):
+            pair = key_value(kvs[0]) if (kvs := response.response_range.kvs) else None
+            if (reply.header.revision if pair is None else pair.mod_revision) <= self._snapshot:
+                self._loaded[key] = pair
+
+    def _take_loaded(self, key: bytes) -> KeyValue | None:
+        self._reads[key, b""] = None
+        return self._loaded.pop(key)
 
     def _revision_of(self, key: bytes) -> int:
         """The revision of the last change of a key whose `_value` is known; 0: it is missing."""

@@ -57,7 +57,7 @@ async def _commit(client: AsyncClient, plan: Plan, batch: Sequence[PlannedWrite]
 
 async def _write_batch(t: AsyncTransaction, plan: Plan, batch: Sequence[PlannedWrite]) -> list[Skipped]:
     pairs = await asyncio.gather(*[t.get(each.key) for each in batch])
-    t._values.update({each.key: _value_of(pair) for each, pair in zip(batch, pairs, strict=True)})
+    t._pairs.update({each.key: pair for each, pair in zip(batch, pairs, strict=True)})
     skipped = []
     for write, pair in zip(batch, pairs, strict=True):
         if await t._value(write.key) != write.value:

@@ -6,7 +6,7 @@ import asyncio
 import copy
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from datetime import date
+from datetime import date, timedelta
 from decimal import Decimal
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypedDict, Unpack
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 READ_ROWS: Final = 100  # Rows that are read at a time.
 
-FieldValue = str | int | float | Decimal | date | UUID | Enum | None
+FieldValue = str | int | float | Decimal | date | timedelta | UUID | Enum | None
 RowKey = FieldValue | tuple[FieldValue, ...]
 """The value of a field, or those of several fields."""
 
@@ -142,7 +142,7 @@ class AsyncCollection(Generic[Row]):
         async def put(t: AsyncTransaction) -> None:
             await self._indexes.write_row(t, key, replacing(await t._value(self._indexes.row_prefix + key)))
 
-        await self._change(put)
+        await self._change(put, key, replacing(None))
 
     async def insert(self, row: Row) -> None:
         """Add a row. Raises AlreadyExists if a row has its key or its unique values."""
@@ -154,7 +154,7 @@ class AsyncCollection(Generic[Row]):
                 raise AlreadyExists(f"{self.name} has the row {key!r} already: use put() to replace it")
             await self._indexes.write_row(t, key, data)
 
-        await self._change(insert)
+        await self._change(insert, key, data)
 
     async def delete(self, key: RowKey) -> Row | None:
         """Delete the row with this key, and return it. None: there was none."""
@@ -169,7 +169,7 @@ class AsyncCollection(Generic[Row]):
             await self._indexes.check_forms(t)
             return None
 
-        return await self._change(delete)
+        return await self._change(delete, spellings[0], None)
 
     async def find(self, /, **values: FieldValue) -> list[Row]:
         """All rows with these values in the first fields of an index, in its order: `find(customer="ann")`."""
@@ -255,9 +255,12 @@ class AsyncCollection(Generic[Row]):
         fields = [self._type.searched[each.name] for each in self._type.key]
         return spellings(fields, key, len(fields))
 
-    async def _change(self, change: Callable[[AsyncTransaction], Awaitable[Answer]]) -> Answer:
+    async def _change(
+        self, change: Callable[[AsyncTransaction], Awaitable[Answer]], key: bytes, row: bytes | None
+    ) -> Answer:
         async def run(t: AsyncTransaction) -> Answer:
             async with t._exclusive:
+                await self._indexes.load_for_write(t, key, row)
                 await self._require_ready(t, self._indexes.declared)
                 return await change(t)
 
@@ -275,6 +278,15 @@ class AsyncCollection(Generic[Row]):
             raise TypeError(f"rows are selected by index, prefix, start, end and reverse, not by {min(unknown)}")
         index = self._index_for(selection["index"]) if "index" in selection else None
         ranges = self._ranges(index, selection)
+        reverse = selection.get("reverse", False)
+        if index is not None and self._transaction is None:
+            # The index is usually ready, so this is checked afterwards, in the request that also reads the rows.
+            t = await self._reader.transaction()
+            first = await take(rest := ranges.scan(t, after, reverse, page), page)
+            await self._indexes.load_for_lookup(t, first)
+            if await self._indexes.is_ready(t, index) and not await self._reader.complete_index(t, index):
+                await self._indexes.check_forms(t, index.fields)
+                return _Selected(t, index, ranges, _chained(first, rest))
         t = await self._reading_transaction(index)
         if index is not None and await self._reader.complete_index(t, index):
             t = await self._reading_transaction(index)
@@ -282,7 +294,7 @@ class AsyncCollection(Generic[Row]):
             await self._indexes.check_forms(t, () if index is None else index.fields)
         # Otherwise a later page would show the rows again that the caller's loop has moved ahead.
         view = t if self._transaction is None else t._without_later_writes()
-        return _Selected(t, index, ranges, ranges.scan(view, after, selection.get("reverse", False), page))
+        return _Selected(t, index, ranges, ranges.scan(view, after, reverse, page))
 
     def _index_for(self, names: Names) -> IndexSchema | None:
         """The declared index that begins with these fields. None if the key does."""
@@ -313,7 +325,7 @@ class AsyncCollection(Generic[Row]):
         for first in range(0, len(pairs), READ_ROWS):
             some = pairs[first : first + READ_ROWS]
             keys = [pair.key if index is None else prefix + pair.value for pair in some]
-            for key, pair in zip(keys, some if index is None else await asyncio.gather(*map(t.get, keys)), strict=True):
+            for key, pair in zip(keys, some if index is None else await t._get_all(keys), strict=True):
                 data, revision = (None, 0) if pair is None else (pair.value, pair.mod_revision)
                 if is_written := key in t._writes:
                     data, revision = await t._value(key), t._revision_of(key)
@@ -363,6 +375,13 @@ class AsyncRowWatch(Generic[Row]):
             raise
         self._pending = None
         return RowChange(row, previous, event.revision)
+
+
+async def _chained(first: Sequence[KeyValue], rest: AsyncIterator[KeyValue]) -> AsyncIterator[KeyValue]:
+    for pair in first:
+        yield pair
+    async for pair in rest:
+        yield pair
 
 
 def _names_of(index: Names | Unique) -> Names:

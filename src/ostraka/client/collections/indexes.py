@@ -195,6 +195,19 @@ class Indexes(IndexEntries):
 
     # ---- Writes of rows ----------------------------------------------------------------------------------------------
 
+    async def load_for_write(self, t: AsyncTransaction, key: bytes, row: bytes | None) -> None:
+        """Fetch all that a transaction's first `write_row` probably reads."""
+        if self._forms_key in t._pairs:
+            return
+        keys = [self._schema_key, self._forms_key, self.row_prefix + key]
+        with suppress(ValueError):  # `write_row` raises it.
+            keys += [self.entry(index, key, row) for index in self.declared if index.unique and row is not None]
+        await t._load([each for each in keys if each not in t._pairs and each not in t._writes])
+
+    async def load_for_lookup(self, t: AsyncTransaction, entries: Sequence[KeyValue]) -> None:
+        """Fetch the schema together with the rows of these entries."""
+        await t._load([self._schema_key, *(self.row_prefix + each.value for each in entries)])
+
     async def write_row(self, t: AsyncTransaction, key: bytes, row: bytes | None) -> None:
         """Put or delete (None) a row with its entries. After an error, the transaction has none of these writes."""
         schema = await self.schema(t)

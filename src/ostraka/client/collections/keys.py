@@ -9,7 +9,8 @@ Evidence: tests/client/test_collection_keys.py.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any, Final, Literal
@@ -25,6 +26,7 @@ Kind = Literal["json", "number", "time"]
 
 _decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _ESCAPED: Final = re.compile(r"[\x00-%]")
+_DURATION: Final = re.compile(r"(-?)P(?:(\d+)Y)?(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d+)M)?(?:([\d.]+)S)?)?")
 _COMPLEMENT: Final = str.maketrans("0123456789", "9876543210")
 
 
@@ -61,6 +63,23 @@ def encode_key(fields: Sequence[KeyField], values: Sequence[Any]) -> bytes:
         if len(encoded) > MAX_KEY_BYTES:
             raise ValueError(f"{field.name} is too long for a key or index, which has at most {MAX_KEY_BYTES} bytes")
     return encoded
+
+
+def in_order(encoded: bytes, parse: Callable[[str], Any]) -> bytes:
+    """An encoded string as the number that it stands for. Any other encoded value stays as it is."""
+    with suppress(ArithmeticError, ValueError):
+        if encoded.startswith(b"s:"):
+            return _encode_number(Decimal(parse(encoded[2:-1].decode()))).encode() + b"#"
+    return encoded
+
+
+def seconds_of(duration: str) -> Decimal:
+    """The length of a duration in ISO 8601, as msgspec and pydantic write it. Raises ValueError."""
+    if (found := _DURATION.fullmatch(duration)) is None:
+        raise ValueError("it is no duration")
+    sign, *parts = found.groups("0")
+    seconds = sum(Decimal(part) * unit for part, unit in zip(parts, (365 * 86_400, 86_400, 3600, 60, 1), strict=True))
+    return Decimal(-seconds if sign == "-" else seconds)
 
 
 def _encode(kind: Kind, value: Any) -> str:

@@ -1,4 +1,9 @@
-"""The ranges of keys that a selection of rows covers."""
+"""The ranges of keys that a selection of rows covers.
+
+Durations and a few other values are stored as text that has another order than they have. A new encoding would lock out
+older clients, and could not change the keys of rows. So the client sorts all keys that agree in the fields before such
+a field, by their *ranks*: the keys that they would have with numbers.
+"""
 
 from __future__ import annotations
 
@@ -6,12 +11,14 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from ostraka.client.collections.keys import NULL
+from ostraka.client.collections.keys import NULL, in_order
 from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.operations import prefix_end
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import AsyncTransaction
 from ostraka.model.shapes import SCALARS
+
+SORTED_PAGE_KEYS: Final = 500  # Keys that are read at a time, if the client sorts them.
 
 
 class Ranges:
@@ -23,7 +30,21 @@ class Ranges:
         starts, ends = (
             encode_values(fields, () if each is None else each, bounds_from=len(fixed)) for each in (start, end)
         )
+        self.has_values: Final = bool(fixed or starts or ends)
+        has_bounds = start is not None or end is not None
+        self._base: Final = base
+        self._ranked: Final = {
+            position: field.number_of
+            for position, field in enumerate(fields)
+            if field.number_of and (has_bounds or position >= len(fixed))
+        }
+        self._leading: Final = min(self._ranked, default=0)  # The number of fields whose stored order is right.
         common = base + b"".join(fixed)
+        self._to_sort: Final = (
+            max(common, base + b"".join(starts[: self._leading])),
+            min(prefix_end(common), prefix_end(base + b"".join(ends[: self._leading]))),
+        )
+        common, starts, ends = self._rank(common), self._ranks(starts), self._ranks(ends)
         low = first = max(common, base + b"".join(starts))
         high = prefix_end(common) if end is None else min(prefix_end(common), base + b"".join(ends))
         ranges = []
@@ -35,19 +56,54 @@ class Ranges:
                     ranges.append((low, min(nulls, high)))
                 low = max(low, prefix_end(nulls))
         ranges.append((low, high))
-        if start is None and end is None:
+        if not has_bounds and not self._ranked:
             ranges = sorted((base + each, prefix_end(base + each)) for each in spellings(fields, prefix))
-        self.bounds: Final = [(one, other) for one, other in ranges if one < other]
-        self.has_values: Final = bool(fixed or starts or ends)
+        self._bounds: Final = [(one, other) for one, other in ranges if one < other]
 
     def __contains__(self, key: bytes) -> bool:
-        return any(start <= key < end for start, end in self.bounds)
+        rank = self._rank(key)
+        return any(start <= rank < end for start, end in self._bounds)
+
+    def _values(self, key: bytes) -> list[bytes]:
+        return [each + b"#" for each in key.removeprefix(self._base).split(b"#")[:-1]]
+
+    def _ranks(self, values: Sequence[bytes]) -> list[bytes]:
+        return [in_order(each, self._ranked[at]) if at in self._ranked else each for at, each in enumerate(values)]
+
+    def _rank(self, key: bytes) -> bytes:
+        return self._base + b"".join(self._ranks(self._values(key))) if self._ranked else key
+
+    def _group(self, key: bytes) -> bytes:
+        """The common prefix of the keys that are sorted together with this one."""
+        return self._base + b"".join(self._values(key)[: self._leading])
 
     async def scan(self, t: AsyncTransaction, after: bytes | None, reverse: bool, page: int) -> AsyncIterator[KeyValue]:
         """The pairs in these ranges."""
-        for start, end in reversed(self.bounds) if reverse else self.bounds:
+        if self._ranked:
+            async for group in self._groups(t, after, reverse):
+                for pair in sorted(group, key=lambda each: self._rank(each.key), reverse=reverse):
+                    if after is None or (pair.key != after and (self._rank(pair.key) < self._rank(after)) == reverse):
+                        yield pair
+            return
+        for start, end in reversed(self._bounds) if reverse else self._bounds:
             async for pair in t.scan(start, end, after=after, reverse=reverse, page=page):
                 yield pair
+
+    async def _groups(self, t: AsyncTransaction, after: bytes | None, reverse: bool) -> AsyncIterator[list[KeyValue]]:
+        start, end = self._to_sort
+        if after is not None and reverse:
+            end = min(end, prefix_end(self._group(after)))
+        elif after is not None:
+            start = max(start, self._group(after))
+        group: list[KeyValue] = []
+        if start < end:
+            async for pair in t.scan(start, end, reverse=reverse, page=SORTED_PAGE_KEYS):
+                if group and self._group(pair.key) != self._group(group[0].key):
+                    yield group
+                    group = []
+                if pair.key in self:
+                    group.append(pair)
+        yield group
 
 
 def spellings(fields: Sequence[SearchField], key: Any, fewest: int = 0) -> list[bytes]:

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import EnumType
+from fractions import Fraction
+from ipaddress import ip_address
 from types import NoneType
 from typing import Any, Final, get_args
 from uuid import UUID
 
 import msgspec
 
-from ostraka.client.collections.keys import KeyField, Kind, encode_key
+from ostraka.client.collections.keys import KeyField, Kind, encode_key, seconds_of
 from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.derived import hooks_of
 from ostraka.model.declarations import classes_of, fields_of, is_model
@@ -25,6 +28,14 @@ _PYDANTIC_CLASSES: Final = {
     "EmailStr": str,
 }
 """Annotations of pydantic that are only constraints, with the classes of their values."""
+
+
+_NUMBERS_IN_TEXT: Final[dict[str, Callable[[str], Any]]] = {
+    "timedelta": seconds_of,
+    "Fraction": lambda text: float(Fraction(text)),
+    **dict.fromkeys(("IPv4Address", "IPv6Address", "IPvAnyAddress"), lambda text: int(ip_address(text))),
+}
+"""Classes whose JSON has another order than their values, each with a function from that text to a number."""
 
 
 class SearchField:
@@ -45,6 +56,7 @@ class SearchField:
             raise ValueError(f'{name} has several values: give each its own field, and name them as ("a", "b")')
         default = None if declared.default is None else self._serialized(declared.default)
         self.stored: Final = KeyField(declared.stored_name, _kind_of(declared.annotation), default)
+        self.number_of: Final = next(filter(None, (_NUMBERS_IN_TEXT.get(each.__name__) for each in classes)), None)
         self.has_default: Final = declared.has_factory or default is not None
         self.is_optional: Final = NoneType in classes or Any in classes
         # For a row that lacks this field, the class may compute another value than the default.
@@ -58,7 +70,8 @@ class SearchField:
             return self.encode_as_given(value)
         serialized = None if value is None else self._serialized(typed)
         is_other_text = self.stored.kind == "json" and isinstance(serialized, str) and serialized != _plain(value)
-        if is_bound and is_other_text and serialized != _plain(typed) and not isinstance(typed, UUID | str):
+        is_ordered = isinstance(typed, UUID | str) or (self.number_of and str(serialized).lstrip("-").startswith("P"))
+        if is_bound and is_other_text and serialized != _plain(typed) and not is_ordered:
             raise ValueError(f"the serializer of {self._name} may change its order: select it with prefix, or find()")
         return encode_key([self.stored], [serialized])
 

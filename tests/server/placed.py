@@ -29,7 +29,7 @@ class Placed(Cluster):
         node = super().start(number, *arguments, **options)
         send = node.host.network.send
         node.host.network.send = lambda to, *frame: None if (number, to) in self.cuts else send(to, *frame)
-        node.server._expire_calls()
+        node.server._tick()
         return node
 
     def cut(self, some, others):

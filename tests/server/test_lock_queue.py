@@ -12,8 +12,10 @@ from ostraka.database import commands as c
 from ostraka.errors import NotLeader, OutcomeUnknown
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
+from ostraka.node.health import Condition
 from ostraka.server.services.locks import election
 from ostraka.translation.locks import FENCING_TOKEN
+from ostraka.translation.refusals import ENDED_BY_STALL
 from ostraka.transport.http2.errors import Status
 
 from .scripted import World
@@ -56,6 +58,18 @@ class Calls(World):
 def ended(outcomes: list[Any]) -> tuple[int, str]:
     [outcome] = outcomes
     return outcome.status, outcome.message
+
+
+def test_a_stalled_node_ends_waiting_calls_and_keeps_their_keys() -> None:
+    """The caller may try again at another node. If its key were deleted late, two callers would own the lock."""
+    world = Calls()
+    world.reply(LOCK, name=b"l", lease=1)
+    waiting, without_lease = world.ask(LOCK, name=b"l", lease=2), world.ask(LOCK, name=b"l")
+    undecided = world.call(LOCK, METHODS[LOCK].request(name=b"l", lease=3))
+    world.host.health.enter(Condition.STALLED)
+    world.settle()
+    assert {ended(each) for each in (waiting, without_lease, undecided)} == {ENDED_BY_STALL}
+    assert world.keys() == [b"l/1", b"l/2", b"l/3"]
 
 
 def test_a_lock_is_granted_in_the_order_of_the_requests() -> None:

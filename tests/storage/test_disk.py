@@ -154,6 +154,25 @@ def test_one_slow_sync_does_not_make_a_disk_slow(tmp_path: Path, loop: Loop, mon
     disk.close()
 
 
+def test_the_loop_does_not_try_a_sick_disk_again(tmp_path: Path, loop: Loop, monkeypatch: pytest.MonkeyPatch) -> None:
+    disk = ThreadDisk(tmp_path, loop.posted.put, None, loop.posted.put)
+    file = disk.create("a")
+    disk.flush_dir("name")
+    in_loop, took = list[bool](), [0.0001] * 100 + [0.5] * 100  # Seconds, from the end.
+    own = threading.current_thread()
+
+    def timed(job):
+        in_loop.append(threading.current_thread() is own)
+        return None, took.pop()
+
+    monkeypatch.setattr("ostraka.storage.disk._timed", timed)
+    while took:
+        assert loop.wait(lambda done: file.sync(done, "data")) is None
+    assert not any(in_loop[3:100]) and in_loop[-1]
+    file.close()
+    disk.close()
+
+
 def test_operations_end_in_their_order(tmp_path: Path, loop: Loop) -> None:
     """The order stays even if the first operation waits for the loop, and the second could go to the thread."""
     disk = ThreadDisk(tmp_path, loop.posted.put, None, loop.posted.put)

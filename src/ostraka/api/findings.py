@@ -52,6 +52,16 @@ SETTLING_TIME: Final = 3  # Seconds for an election, or for which the reports of
 
 _FOR_NO_LEADER: Final = "start the missing members, and check that the members reach one another at their peer URLs"
 _FOR_PARTITION: Final = "check the firewalls, routes and certificates between their peer URLs"
+_FOR_DISK: Final = "check its disk; if that is broken, stop the node, and replace it"
+_CONDITIONS: Final = {
+    "slow disk": ("slow_disk", "slow disk: it is much slower than the others, so this node does not lead", _FOR_DISK),
+    "stalled": ("slow_disk", "stalled disk: a write does not end, so this node refuses calls", _FOR_DISK),
+    "slow process": (
+        "overload",
+        "slow process: it waits much longer than the others, so this node does not lead",
+        "check its machine for other programs, a CPU limit, swapping and pauses of its disk",
+    ),
+}
 _ALARMS: Final = {
     "NOSPACE": (
         "the disk of a member is full, so puts are refused",
@@ -83,11 +93,14 @@ def of_health(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
     known = [((each.name or each.id,), each.health) for each in nodes if each.health]
     for where, health in known:
         yield from [Finding("alarm", *_ALARMS[each], outage=True) for each in health.alarms if each in _ALARMS]
-        if health.has_slow_disk:
+        sickness = _CONDITIONS.get(health.condition, ("", "", ""))
+        if sickness[0]:
+            yield Finding(*sickness, where=where)
+        if health.has_slow_disk and sickness[0] != "slow_disk":
             what = f"slow disk: its syncs take over {1000 * MAX_FSYNC_DURATION:.0f} ms"
             advice = "put --data-dir on an SSD that no other program uses; until then, increase --heartbeat-interval"
             yield Finding("slow_disk", what, advice, where=where)
-        if health.is_overloaded:
+        if health.is_overloaded and sickness[0] != "overload":
             advice = "give it its own processor core, or reduce the load"
             yield Finding("overload", "overload: its event loop is late", advice, where=where)
         if health.sample and health.sample.lag > MAX_LAG:

@@ -103,6 +103,7 @@ class Health(msgspec.Struct, frozen=True):
     had_leader: bool = False  # True if it knew a leader, or has started, within `findings.SETTLING_TIME`.
     has_new_links: bool = False  # True if `links` has changed within that time.
     last_backup: Time = 0  # 0: it knows no regular backup.
+    condition: Text = "healthy"  # Beside the other nodes. Otherwise "slow disk", "slow process" or "stalled".
 
 
 class NodeStatus(msgspec.Struct):

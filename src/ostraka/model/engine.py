@@ -39,6 +39,7 @@ class Settings(msgspec.Struct, frozen=True):
     # 0: followers are never delayed.
     follower_delay: Duration = 4 * MILLISECOND
     send_to_all_every: Duration = 8 * MILLISECOND  # Raft: the interval between entries that go to all followers.
+    avoided: tuple[NodeId, ...] = ()  # Sick members. A leader ignores their priorities; PBFT replaces such a primary.
 
     def next_heartbeat(self, now: Instant) -> Instant:
         """The time of the next heartbeat: the multiple of the interval that is nearest to one interval from now.
@@ -71,7 +72,7 @@ class Engine(Protocol):
     The same events at the same instants, with the same dice, give the same effects.
     """
 
-    settings: Settings  # The driver may change `priority` and `tail_bytes`.
+    settings: Settings  # The driver may change `priority`, `avoided` and `tail_bytes`.
 
     @property
     def deadline(self) -> Instant | None:

@@ -17,7 +17,7 @@ import msgspec
 from ostraka.errors import StorageError
 from ostraka.model import effects, events
 from ostraka.model.effects import Record
-from ostraka.model.ids import GroupId, Index
+from ostraka.model.ids import Duration, GroupId, Index, Instant
 from ostraka.node.driver import Driver
 from ostraka.node.host_core import HostCore
 from ostraka.node.recovery.log_damage import open_log
@@ -49,6 +49,10 @@ class DurableLog:
         self._unsynced = False  # True if the log has records for which no sync was requested.
         self._durable = 0  # Sequence number up to which the log is durable.
         self._durable_mark_due = False  # True if the log does not mark all durable records as durable yet.
+        self._reported = 0  # Sequence number up to which the replicas know that the log is durable.
+        self._waiting_since: Instant | None = None  # The last progress of the saves under way. None: there are none.
+        self._last_wait: Duration = 0  # The time that the last progress took, and its end.
+        self._last_wait_at: Instant = 0
 
     # The beginning and the end of a replica.
 
@@ -150,9 +154,16 @@ class DurableLog:
         """Begin to make all saves durable. Raises StorageError."""
         if self._unsynced:
             self._unsynced = False
+            if self._waiting_since is None:
+                self._waiting_since = self._host.clock.now()
             self.wal.sync(self._synced)
         if self.hard_states.dirty:
             self.hard_states.save(self._copied)
+
+    def delay(self, now: Instant, memory: Duration = 0) -> Duration:
+        """The time for which saves have waited for the disk. A wait that has ended counts for `memory` more."""
+        ended = self._last_wait if now < self._last_wait_at + memory else 0
+        return ended if self._waiting_since is None else max(ended, now - self._waiting_since)
 
     def _synced(self, sequence: int, error: OSError | None) -> None:
         if self._host.stopped:
@@ -183,6 +194,11 @@ class DurableLog:
             if driver.unsaved:
                 self._saving[driver.log_id] = driver
         self._host.network.flush()
+        if self._waiting_since is not None and (upto > self._reported or not self._saving):
+            now = self._host.clock.now()
+            self._last_wait, self._last_wait_at = now - self._waiting_since, now
+            self._waiting_since = now if self._saving else None
+        self._reported = upto
 
     def _send_waiting(self, driver: Driver, upto: int) -> None:
         """Send the messages that waited for the log, which is durable up to this sequence number now."""

@@ -221,6 +221,12 @@ class Group(Driver):
         if self.engine.settings.priority != priority and not self._has_renounced:
             self.engine.settings = msgspec.structs.replace(self.engine.settings, priority=priority)
 
+    def avoid(self, nodes: frozenset[NodeId]) -> None:
+        """Give the leadership to none of these nodes for their priority: see `Settings.avoided`."""
+        replicas = tuple(sorted([self.ids.replica_on(each) for each in nodes]))
+        if self.engine.settings.avoided != replicas:
+            self.engine.settings = msgspec.structs.replace(self.engine.settings, avoided=replicas)
+
     def renounce_priority(self) -> None:
         """Ask for the leadership no more, since this member is about to stop."""
         self.set_priority(0)

@@ -11,6 +11,7 @@ from ostraka.model.ids import Dice, GroupId, NodeId
 from ostraka.node.clock import Clock
 from ostraka.node.driver import Driver
 from ostraka.node.flush_policy import COMMIT_INTERVAL, FlushPolicy
+from ostraka.node.health import NodeHealth
 from ostraka.node.metrics import NodeMetrics
 from ostraka.node.snapshots.state_location import DESCRIPTORS
 from ostraka.node.timeline import Timeline
@@ -57,6 +58,7 @@ class HostCore:
         self.largest_row: Final = largest_row
         self.say: Final = say
         self.timeline: Final = Timeline()
+        self.health: Final = NodeHealth()
         self.drivers: Final[dict[GroupId, Driver]] = {}  # The drivers of all groups, and that of the buckets.
         self.connected: Final[set[NodeId]] = set()  # The peers to which there is a link.
         self.problems: Final[dict[str, Problem]] = {}  # By the keys of `report`.

@@ -150,6 +150,10 @@ QUICK: Final = 0.002
 """Average duration of syncs in seconds, up to which the event loop does them itself."""
 STALLED: Final = 4 * QUICK
 """Maximum duration in seconds that one sync adds to the average, so that a single stall has little effect on it."""
+DECAY: Final = 0.99
+"""The factor by which each sync in the thread lowers that average, so that the event loop tries again."""
+SICK: Final = 0.05
+"""While the thread's syncs take this many seconds, it keeps them. The event loop must not try such a disk again."""
 MAX_QUICK_BYTES: Final = 1 << 20
 """Maximum size of a write that the event loop syncs itself. On a busy disk, a larger one could delay heartbeats."""
 _AHEAD: Final = 256 << 10  # Bytes of zeros that are written in advance at a time. A sync waits for them.
@@ -241,7 +245,7 @@ class ThreadDisk:
     def submit_quick(self, job: Callable[[], None], done: Done, point: str) -> None:
         """Run `job` like `submit`, but in the event loop itself while the disk is quick and the thread is idle."""
         if self._last is None or self._handed or self._pace > QUICK:
-            self._pace *= 0.99
+            self._pace *= DECAY
             self.submit(job, done, point)
         else:
             self._queue(partial(self._work_here, job, done, point))
@@ -279,6 +283,8 @@ class ThreadDisk:
 
     def _take_back(self, done: Done, failure: OSError | None, point: str, seconds: float) -> None:
         self._handed -= 1
+        if seconds > SICK:
+            self._pace = min(self._pace / DECAY, STALLED)
         self._finish(done, failure, point, seconds)
 
     def _work_here(self, job: Callable[[], None], done: Done, point: str) -> None:

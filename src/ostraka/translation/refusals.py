@@ -23,6 +23,10 @@ CONNECTION_LOST: Final[Refusal] = (
     "etcdserver: request timed out, possibly due to connection lost",
 )
 LOG_RECOVERY: Final[Refusal] = (Status.UNAVAILABLE, f"ostraka: {Why.RECOVERING_LOG.value}")
+STALLED: Final[Refusal] = (Status.UNAVAILABLE, "there is no connection available")
+"""The refusal of a new call by a stalled node. Only after this text does etcd's client repeat a write elsewhere."""
+STALL_REASON: Final = "the disk of this node has stalled; use another node, and see `ostraka doctor`"
+ENDED_BY_STALL: Final[Refusal] = (Status.UNAVAILABLE, f"ostraka: {STALL_REASON}")
 TOO_MANY_REQUESTS: Final[Refusal] = (Status.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
 NOT_FOR_LEARNERS: Final[Refusal] = (Status.FAILED_PRECONDITION, "etcdserver: rpc not supported for learner")
 NO_SPACE: Final[Refusal] = (error_messages.NO_SPACE.code, error_messages.NO_SPACE.message)

@@ -28,6 +28,7 @@ class Catalog:
     def __init__(self, zones, size=1):
         self.table = TrackedTable(MemoryStore(lambda done: done()).table(b"t"))
         self.contact, self.capacity, self.zones, self.size = {}, {}, {}, size
+        self.sick = frozenset()
         self.join(zones)
 
     def join(self, zones, machine=0):
@@ -59,7 +60,7 @@ class Catalog:
             room = max(self.capacity.get(node.id, 1 << 50) - size, 0)
             views[node.id] = NodeView(node, self.contact.get(node.id, Contact.ALIVE), 0, size, room)
         usage = {group: GroupUsage(each.leader, self.size) for group, each in placements.groups.items()}
-        return Overview(views, keyspaces.known(self.table.table), placements, usage)
+        return Overview(views, keyspaces.known(self.table.table), placements, usage, sick=self.sick)
 
     def plan(self):
         commands = plan(self.overview())
@@ -87,6 +88,24 @@ def test_new_keyspaces_are_even_in_different_zones_and_on_few_sets_of_nodes():
     assert catalog.zone_counts() == {3} and set(catalog.counts.values()) == {6}
     assert len({frozenset(each.nodes) for each in catalog.groups}) == 4
     assert not catalog.plan()
+
+
+def test_a_sick_node_gets_only_what_no_other_node_can_take():
+    catalog = Catalog("aaa").create(6)
+    catalog.join("aa")
+    catalog.sick = frozenset({4})
+    catalog.settle()
+    catalog.create(2, name="other")
+    assert not catalog.counts[4] and catalog.counts[5]
+    catalog.contact[1] = Contact.DEAD
+    catalog.settle()
+    assert not catalog.counts[4]
+    catalog.contact[2] = Contact.DEAD
+    catalog.settle()
+    assert catalog.counts[4] == 8 and all(each.leader != 4 for each in catalog.groups)
+    catalog.sick = frozenset()
+    catalog.settle()
+    assert any(each.leader == 4 for each in catalog.groups)
 
 
 def test_a_lost_node_is_replaced_by_the_one_that_shares_most_groups_with_the_others():

@@ -297,9 +297,10 @@ def on_accept(replica: Replica, sender: NodeId, message: Accept) -> None:
     last = message.values[-1].index if message.values else 0
     if message.values:
         leader_lease.accepted(replica, message.lease)
-    if fresh and message.round > role.round:
+    if (fresh and message.round > role.round) or (message.values and replica.has_slow_disk()):
         # Acknowledge the read round at once, since reads wait for it. The values are acknowledged when durable.
-        role.round = message.round
+        # A busy leader sends no heartbeats, so it also needs this answer to keep its quorum on slow disks.
+        role.round = max(role.round, message.round)
         replica.send_now((sender,), Accepted(message.ballot, 1, 0, replica.chosen, message.round, life(replica)))
     learn_from_ballot(replica, message)
     answer = Accepted(message.ballot, first, last, replica.chosen, message.round, life(replica))

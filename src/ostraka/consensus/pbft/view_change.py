@@ -62,6 +62,7 @@ def check_timeouts(replica: Replica) -> None:
         time_oldest_request(replica)
         suspects = replica.now >= min(deadlines(replica))
         suspects = suspects or replica.delays.is_slow or replica.delays.withholds or reconfiguration.is_overdue(replica)
+        suspects = suspects or has_sick_primary(replica)
         if suspects and not replica.suspects:
             replica.reports.due = replica.now  # Tell all members at once.
         replica.suspects = suspects
@@ -89,6 +90,12 @@ def measure_delays(replica: Replica) -> None:
             if number > delays.shared:
                 requests.send_to_all(replica, each.forward)
         delays.shared = own.numbers
+
+
+def has_sick_primary(replica: Replica) -> bool:
+    """True if the node avoids the primary. If it avoids more than f members, the next one may be no better."""
+    avoided, configuration = replica.settings.avoided, replica.configuration
+    return bool(avoided) and configuration.primary(replica.view) in avoided and not configuration.weak(set(avoided))
 
 
 def order_deadline(replica: Replica) -> Instant:

@@ -252,9 +252,10 @@ def on_append(replica: Replica, sender: NodeId, message: Append) -> None:
     if replica.recovery is not None:
         replica.recovery.matched = max(replica.recovery.matched, verified)
     if append_missing(replica, entries):
-        if message.round > follower.round:
+        if message.round > follower.round or replica.has_slow_disk():
             # Acknowledge the read round at once, since reads wait for it. The entries are acknowledged when durable.
-            follower.round = message.round
+            # A busy leader sends no heartbeats, so it also needs this answer to keep its quorum on slow disks.
+            follower.round = max(follower.round, message.round)
             replica.send_now((sender,), Appended(replica.term, True, min(prev.index, replica.saved), message.round))
         replica.send(sender, Appended(replica.term, True, verified, message.round, life=life))
     else:

@@ -18,6 +18,9 @@ from ostraka.model.ids import Duration
 DISK_STALL_TIMEOUTS = 2
 """Minimum time that a leader waits for its disk's next sync, in election timeouts."""
 
+SLOW_SAVES_PER_TIMEOUT: Final = 8
+"""A follower whose save takes longer than this part of an election timeout also answers before its saves end."""
+
 UNDECIDED_BYTES_PER_TIMEOUT: Final = 8 << 20
 """Bytes of undecided requests that add one election timeout to a leader's wait for its disk.
 

@@ -75,10 +75,11 @@ def abandon(replica: BaseReplica) -> None:
 
 
 def yield_to_priority(replica: BaseReplica, leader: Leadership, ready: Collection[NodeId]) -> None:
-    """Transfer leadership to the voter of the highest priority among those that have caught up."""
+    """Transfer leadership to the voter of the highest priority among those that have caught up, and are not sick."""
     if replica.transfer is not None or leader.change is not None or replica.now < leader.yield_retry_at:
         return
-    found = [(priority, voter) for voter, priority in leader.priorities.items() if voter in ready]
+    fit = [voter for voter in ready if voter not in replica.settings.avoided]
+    found = [(priority, voter) for voter, priority in leader.priorities.items() if voter in fit]
     if found:
         leader.yield_retry_at = replica.now + YIELD_RETRY_TIMEOUTS * replica.settings.election_timeout
         begin(replica, leader, max(found)[1])

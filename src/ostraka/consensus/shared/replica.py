@@ -10,7 +10,7 @@ from abc import abstractmethod
 from collections import deque
 
 from ostraka.consensus.pending_requests import PendingRequests
-from ostraka.consensus.shared.disk_stall import stall_timeout
+from ostraka.consensus.shared.disk_stall import SLOW_SAVES_PER_TIMEOUT, stall_timeout
 from ostraka.consensus.shared.messages import Forward, ForwardChange
 from ostraka.consensus.shared.state import (
     Failover,
@@ -94,7 +94,7 @@ class BaseReplica:
         if self.records:
             self.last_save += 1
             effects.insert(0, Save(self.last_save, tuple(self.records)))
-            self.saves.append(PendingSave(self.last_save, last, self._stall_deadline()))
+            self.saves.append(PendingSave(self.last_save, last, self._stall_deadline(), self.now))
             self.records = []
         return effects
 
@@ -108,6 +108,11 @@ class BaseReplica:
         if token >= self.hard_state_save:
             self.hard_state_save = 0
         return durable
+
+    def has_slow_disk(self) -> bool:
+        """Return whether answers that wait for the disk could come too late for the leader's check of its quorum."""
+        patience = self.settings.election_timeout // SLOW_SAVES_PER_TIMEOUT
+        return bool(self.saves) and self.now - self.saves[0].issued_at > patience
 
     def _stall_deadline(self) -> Instant:
         return self.now + stall_timeout(self.leading, self.settings.election_timeout)

@@ -46,6 +46,7 @@ class PendingSave:
     token: SaveToken
     index: Index
     deadline: Instant  # At this time, a leader steps down if this is its oldest pending save. See `disk_stall`.
+    issued_at: Instant = 0
 
 
 @dataclass(slots=True)

@@ -178,7 +178,7 @@ class CatalogFollower:
             if frame.rows:
                 self._ask(self.source)
         is_wanted = not self._source_life and member not in self._meta.members.learners
-        if frame.leader and (member == self.source or is_wanted):
+        if frame.leader and (member == self.source or is_wanted) and not self._has_better_source(member):
             self.source, self._source_life = member, frame.member_life
             self._leader_until = self._host.clock.now() + 2 * self.settings.election_timeout
             if member in self._meta.members.voters:
@@ -190,6 +190,11 @@ class CatalogFollower:
             self._end(frame.ended)
         if self._effects or self._pending:
             self._host.turns.schedule(self.group)
+
+    def _has_better_source(self, member: NodeId) -> bool:
+        """True if this member is sick, and a healthy one is known to have a leader."""
+        avoided = self._host.health.avoided
+        return member in avoided and self._leader in self._host.connected and self._leader not in avoided
 
     def _check(self, member: NodeId, frame: CatalogRows) -> bool:
         """Handle an answer of a process whose history is not known yet. Returns False if it must be ignored."""

@@ -335,7 +335,8 @@ class GroupRoute:
         host, best, best_rank = self._host, 0, -1
         for node in (first, self._leader, *self._routes.nodes_of(self._group)):
             if node and node != host.identity.member and node not in failed:
-                is_ready, is_trusted = host.links.calls.to(node).is_ready(), node != self._avoided
+                is_ready = host.links.calls.to(node).is_ready()
+                is_trusted = node != self._avoided and node not in host.health.avoided
                 if is_ready and is_trusted:
                     return node
                 rank = 4 * is_ready + 2 * (node in host.connected) + is_trusted

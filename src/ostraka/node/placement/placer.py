@@ -135,7 +135,7 @@ class Placer:
 
     def _plan(self, overview: Overview) -> None:
         states = [(node, state_of(view), view.takes_replicas, not view.room) for node, view in overview.nodes.items()]
-        facts = overview.placements, states, self._host.clock.now() // (IDLE_ROUNDS * self._interval)
+        facts = overview.placements, states, overview.sick, self._host.clock.now() // (IDLE_ROUNDS * self._interval)
         commands = [] if facts == self._idle_facts else plan(overview)
         self._idle_facts = None if commands else facts
         for command in commands:

@@ -84,6 +84,7 @@ class _Plan:
         self._nodes: Final = overview.nodes
         self.usable: Final = [node for node, view in overview.nodes.items() if view.takes_replicas]
         self._targets: Final = overview.alive(self.usable)
+        self._healthy: Final = [node for node in self._targets if node not in overview.sick]
         self._commands: Final[list[Command]] = []
         placements = overview.placements
         self._keyspaces: Final = overview.placed_keyspaces
@@ -242,7 +243,7 @@ class _Plan:
         others = [node for node in placement.nodes if node != crowded]
         neighbours = self._in_zone(crowded, others)
         if neighbours and any(self._in_zone(node, others) < neighbours for node in self._targets):
-            targets = self._best_targets(placement, others, ROOMY_SHARE)
+            targets = self._best_targets(placement, others, ROOMY_SHARE, self._healthy)
             better = [node for node in targets if self._in_zone(node, others) < neighbours]
             self._move(placement, others, better, "two replicas are in one zone")
 
@@ -254,7 +255,7 @@ class _Plan:
         )
         if not is_used or self.is_small(wanted):
             return
-        roomy = [node for node in self._targets if self._nodes[node].has_room(0, ROOMY_SHARE)]
+        roomy = [node for node in self._healthy if self._nodes[node].has_room(0, ROOMY_SHARE)]
         for groups in range(len(keyspace.groups), len(roomy)):
             if not (nodes := self.new_group(keyspace.number, wanted, GROWTH_GROUPS, roomy)):
                 break
@@ -263,7 +264,7 @@ class _Plan:
     def _even_out_replicas(self, keyspace: Keyspace) -> None:
         number, counts = keyspace.number, self._replicas
         for source in sorted(self._targets, key=lambda node: counts.of(number, node), reverse=True):
-            emptier = [node for node in self._targets if counts.is_uneven(number, source, node)]
+            emptier = [node for node in self._healthy if counts.is_uneven(number, source, node)]
             for placement in self._idle(keyspace.groups) if emptier else ():
                 if source in placement.nodes:
                     others = [node for node in placement.nodes if node != source]
@@ -296,7 +297,7 @@ class _Plan:
                         self._prefer(placement, leader)
                     return True
                 for placement in led[node]:
-                    for other in [each for each in placement.nodes if each not in paths and each in self._targets]:
+                    for other in [each for each in placement.nodes if each not in paths and each in self._healthy]:
                         paths[other] = [*paths[node], (placement, other)]
                         reached.append(other)
         return False
@@ -314,8 +315,13 @@ class _Plan:
             ranked = self._ranked(keyspace, nodes, [node for node in among if self._held[node] < max_groups])
             if not ranked:
                 return ()
-            nodes.append(min(ranked, key=lambda node: (node not in self._targets, bool(self._flaw(node)))))
-        nodes.sort(key=lambda node: (node not in self._targets, self.leaders.of(keyspace, node)))
+            nodes.append(
+                min(
+                    ranked,
+                    key=lambda node: (node not in self._targets, bool(self._flaw(node)), node not in self._healthy),
+                )
+            )
+        nodes.sort(key=lambda node: (node not in self._healthy, self.leaders.of(keyspace, node)))
         self._count(keyspace, nodes, 1)
         self._held.update(nodes)
         return tuple(nodes)
@@ -327,6 +333,7 @@ class _Plan:
         keyspace, among = self._keyspace_of[placement.group], self._targets if among is None else among
         fitting = [node for node in among if not self._refusal(placement, node, free_share)]
         ranked = self._ranked(keyspace, others, fitting)
+        ranked = [node for node in ranked if node not in self._overview.sick] or ranked
         ranks = [(self._in_zone(node, others), self._replicas.of(keyspace, node)[0]) for node in ranked]
         return [node for node, rank in zip(ranked, ranks, strict=True) if rank == ranks[0]]
 

@@ -65,6 +65,8 @@ class Reports:
     def send(self, placements: Placements) -> None:
         """Report to all members. Call this once in each interval."""
         host, now = self._host, self._host.clock.now()
+        if host.health.is_stalled:
+            return  # Its replicas are of no use. So the planner replaces them in time, like those of a dead node.
         groups = [each for each in host.groups.values() if each.role == "leader" and each is not self._catalog]
         led = {}
         self._sent += 1
@@ -106,7 +108,8 @@ class Reports:
         keyspaces, placements, known = query(ListKeyspaces()), query(ListPlacements()), query(ListBuckets())
         usage, stalled = dict(self._usage), self._find_stalled(placements)
         forked = frozenset(forked_nodes(self._catalog.table))
-        overview = Overview(nodes, keyspaces, placements, usage, stalled, known.buckets, known.ring or NO_RING, forked)
+        ring, sick = known.ring or NO_RING, self._host.health.avoided
+        overview = Overview(nodes, keyspaces, placements, usage, stalled, known.buckets, ring, forked, sick)
         if overview.is_cut_off:
             self._cut_off_at = self._host.clock.now()
         return overview

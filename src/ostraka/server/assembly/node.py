@@ -72,7 +72,7 @@ from ostraka.transport import wire
 from ostraka.transport.http2.server import Router
 from ostraka.transport.peer_network import PeerNetwork
 
-CALL_EXPIRY_INTERVAL: Final[Duration] = 100 * MILLISECOND  # Time between two checks of the calls' deadlines.
+TICK_INTERVAL: Final[Duration] = 100 * MILLISECOND  # Time between two checks of the health and the calls' deadlines.
 VOTE_CHECK_INTERVAL: Final[Duration] = 20 * MILLISECOND
 HANDOVER_TIMEOUTS: Final = 2  # Maximum time for the leadership transfers before a stop, in election timeouts.
 
@@ -294,16 +294,18 @@ class ServerNode:
         disk = DiskSpaceMonitor(member, platform.free_bytes, platform.reserves, platform.scale)
         disk.on_checked.append(EarlyCompaction(member, disk, compaction.is_default).check)
         disk.start()
-        self._expire_calls()
+        self._tick()
         if self.lifecycle is None:
             self._registration.start(self._check_replicas)
         else:
             self.lifecycle.start()
 
-    def _expire_calls(self) -> None:
+    def _tick(self) -> None:
         if not self.host.stopped:
             now = self.host.clock.now()
-            self.host.clock.call_at(now + CALL_EXPIRY_INTERVAL, self._expire_calls)
+            due = now + int(TICK_INTERVAL * self._platform.jitter())
+            self.host.clock.call_at(due, self._tick)
+            self.monitor.health.tick(now, due)
             self.member.expire_calls(now)
 
     def _registered(self, refused: Failure | None) -> None:

@@ -114,7 +114,6 @@ class Listener:
         self._problems: dict[tuple[str, str], float] = {}  # When a problem is logged again, by address and text.
         self.is_stopping = False
         self._ticker: asyncio.TimerHandle | None = None
-        self._next_tick = loop.time()
 
     async def start(
         self,
@@ -147,7 +146,6 @@ class Listener:
                 self._tls_servers.append(acceptor)
                 continue
             self._servers.append(await create(detector, sock=sock, backlog=BACKLOG))
-        self._next_tick = self.loop.time()
         self._tick()
 
     def serve_forwarded(self, hello: ClientHello) -> asyncio.Protocol | None:
@@ -345,9 +343,7 @@ class Listener:
 
     def _tick(self) -> None:
         moment = now()
-        self.traffic.lateness.observe(max(0.0, self.loop.time() - self._next_tick))
-        self._next_tick = self.loop.time() + TICK_SECONDS
-        self._ticker = self.loop.call_at(self._next_tick, self._tick)
+        self._ticker = self.loop.call_later(TICK_SECONDS, self._tick)
         self.traffic.connections = self.connections
         if self.member.unread.total:
             self._disconnect_stalled_clients()

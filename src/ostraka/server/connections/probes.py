@@ -1,6 +1,6 @@
 """Health probes for orchestrators: etcd's older /health, and /livez and /readyz with their lists of checks.
 
-`/livez` fails if this process should be restarted, so it needs no other member. `/readyz` fails if this member can't
+`/livez` fails if this process should be restarted, never because of other members. `/readyz` fails if this member can't
 serve clients. `?exclude=NAME` leaves a check out, `?verbose` lists them all, and `/readyz/NAME` is one alone.
 At the port of a keyspace, or with `?keyspace=NAME`, they describe that keyspace.
 """
@@ -22,7 +22,7 @@ from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.keyspaces.readiness import confirm_node, lag
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.options import DEFAULT
-from ostraka.translation.refusals import NO_LEADER, TIMED_OUT
+from ostraka.translation.refusals import NO_LEADER, STALL_REASON, TIMED_OUT
 
 Check = Callable[[str], Awaitable[str]]
 """A check gets the name of the keyspace, if the probe has one. It returns the reason of its failure, or ""."""
@@ -92,10 +92,12 @@ class Probes:
         return (503, f"{lines}\n") if failed else (200, (lines if "verbose" in options else "") + "ok\n")
 
     def unready(self) -> str:
-        """The reason why this member serves no clients now, where a restart would not help; "" if it serves them."""
+        """The reason why this member serves no clients now, although its process goes on; "" if it serves them."""
         group = self.member.group
         if self.member.host.suspends_all:
             return f"ANOTHER HISTORY: {self.member.host.suspension}"
+        if self.member.host.health.is_stalled:
+            return f"STALLED: {STALL_REASON}"
         if not group.log_damage:
             return self.member.unready
         waits = "" if group.leader else ", and waits until the others have a leader"
@@ -116,8 +118,10 @@ class Probes:
     # The checks: each returns the reason of its failure, or "".
 
     async def serializable_read(self, keyspace: str) -> str:
-        """Check that this member can read its own state."""
-        return "" if self.member.failed is None else str(self.member.failed)
+        """Check that this member can read its own state, and serves it."""
+        if self.member.failed is not None:
+            return str(self.member.failed)
+        return STALL_REASON if self.member.host.health.is_stalled else ""
 
     async def linearizable_read(self, keyspace: str, whole: bool = False) -> str:
         """Check that the leader confirms its leadership, and that this member has applied all committed entries."""

@@ -29,7 +29,7 @@ from ostraka.node.group import Group
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.node.keyspaces.routes import Done
 from ostraka.server.rpc.steps import Result, Steps
-from ostraka.translation.refusals import NO_LEADER, Refusal, suspended
+from ostraka.translation.refusals import ENDED_BY_STALL, NO_LEADER, Refusal, suspended
 from ostraka.transport.http2.headers import RequestHead
 
 if TYPE_CHECKING:
@@ -228,7 +228,9 @@ class ServedKeyspace(ABC):
 
     def check_streams(self) -> None:
         """End the streams that would otherwise go silent. As in etcd, only those that require a leader need one."""
-        refusal = self.suspension() or self.refusal()
+        refusal = (
+            self.suspension() or self.refusal() or (ENDED_BY_STALL if self.member.host.health.is_stalled else None)
+        )
         if refusal is not None:
             self.end_streams(refusal)
         elif self.streams:

@@ -20,6 +20,7 @@ from ostraka.node.metrics import Histogram
 from ostraka.server.monitoring.changes import Changes
 from ostraka.server.monitoring.checks import Checks
 from ostraka.server.monitoring.event_file import EventFile
+from ostraka.server.monitoring.health_check import HealthCheck
 from ostraka.server.monitoring.peers import Peers
 from ostraka.server.monitoring.ranges import Ranges
 from ostraka.server.monitoring.records import SAMPLE_SECONDS, Details, Report
@@ -49,7 +50,7 @@ class Monitor:
         wall_clock: Callable[[], int],
         lateness: Histogram,
     ) -> None:
-        """`lateness`: the delays of the event loop."""
+        """`lateness` gets the delays of the event loop."""
         self._member: Final = member
         self._host: Final = member.host
         self._file: Final = file
@@ -58,6 +59,9 @@ class Monitor:
         self._changes: Final = Changes(member)
         self._ranges: Final = Ranges(member)
         self._peers: Final = Peers(member, network, wall_clock)
+        self.health: Final = HealthCheck(
+            member, self._peers, config.settings.election_timeout, vitals.cpu_seconds, lateness
+        )
         self._sampler: Final = Sampler(member, lateness, vitals)
         self._checks: Final = Checks(member, config.backups, vitals)
         self._settings: Final = shared_settings(config, member.access.tokens.description), config.retention

@@ -20,6 +20,7 @@ from ostraka.transport import wire
 from ostraka.transport.peer_network import PeerNetwork
 
 MAX_SILENT_TICKS: Final = 4  # Ticks and not seconds, so that a node does not blame others for its own pause.
+PAUSE_TICKS: Final = 2  # A connected node that is silent for this many ticks is avoided as a leader.
 
 _CHANGES: Final = {  # By the former and the present state of a link.
     (None, False): "{} has no link to {}",
@@ -35,11 +36,13 @@ class Peers:
     def __init__(self, member: Member, network: PeerNetwork, wall_clock: Callable[[], int]) -> None:
         self.links: Final[dict[NodeId, bool]] = {}  # True for those that work. A new link is missing at first.
         self.changed_at: Instant = member.host.clock.now()  # The last change of `links`.
+        self.on_report: Final[list[Callable[[NodeId, Report], None]]] = []
         self._wall_clock: Final = wall_clock
         self._member: Final = member
         self._network: Final = network
         self._received: dict[NodeId, int] = {}  # Bytes at the last tick.
         self._silent: Counter[NodeId] = Counter()  # Ticks since the last sign of life.
+        self._paused: list[NodeId] = []
         self._losses: dict[NodeId, int] = {}  # Lost connections and frames before the last report to each member.
         member.host.links.handlers[wire.Report] = self._add_report
 
@@ -52,6 +55,12 @@ class Peers:
         record.add(report)
         if report.details is not None:
             record.clock_offsets.append(report.details.clock - self._wall_clock() / SECOND)
+        for observe in self.on_report:
+            observe(sender, report)
+
+    def paused(self) -> list[NodeId]:
+        """The peers that keep their connections, but send nothing. They can't report that themselves."""
+        return [peer for peer in self._paused if peer in self._member.host.connected]
 
     def listen(self, nodes: Collection[NodeId]) -> None:
         """Count a tick for the links that this node keeps to any of these nodes."""
@@ -67,6 +76,7 @@ class Peers:
         for peer in peers:
             is_heard = peer in connected and (peer not in reporting or self._received[peer] != before.get(peer))
             self._silent[peer] = 0 if is_heard else self._silent[peer] + 1
+        self._paused = [peer for peer in peers if peer in connected and self._silent[peer] >= PAUSE_TICKS]
         heard = {peer: not ticks for peer, ticks in self._silent.items() if not 0 < ticks < MAX_SILENT_TICKS}
         self._update(heard)
         self.check_connections()
@@ -87,6 +97,11 @@ class Peers:
         self.links.update(links)
         for peer in [peer for peer, works in links.items() if not works]:
             self._member.records.of[peer].forget_present()
+
+    def send_to(self, nodes: set[NodeId], report: Report) -> None:
+        """Send a question or an answer."""
+        for peer in sorted(nodes & self._network.reporting_peers()):
+            self._network.send(peer, _frame(report))
 
     def send(self, news: Report) -> None:
         """Send the news to the members, or the whole record to those that may have missed a report.

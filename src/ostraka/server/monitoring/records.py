@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from ostraka.api.monitoring import ClusterEvent, Event, Finding, Health, Load, Sample, Time
-from ostraka.model.ids import NodeId
+from ostraka.model.ids import Duration, Instant, NodeId
 from ostraka.server.process.config import Retention
 
 SAMPLE_SECONDS: Final = 5
@@ -47,6 +47,20 @@ class Details(msgspec.Struct, frozen=True):
     backups: BackupState | None = None
 
 
+class Question(msgspec.Struct, frozen=True):
+    """A node with a lasting delay asks if its peer is much faster: see `health_check`."""
+
+    asked_at: Instant
+    delay: Duration
+
+
+class Answer(msgspec.Struct, frozen=True, order=True):
+    """The answer to the `Question` of this time."""
+
+    asked_at: Instant
+    is_faster: bool
+
+
 class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     """The news that a node sends each second. Events and samples may be repeated."""
 
@@ -56,6 +70,8 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     loads: Annotated[Sequence[Load], msgspec.Meta(max_length=MAX_LOADS)] | None = None  # None: unchanged.
     details: Details | None = None
     findings: tuple[Finding, ...] | None = None  # From a member to data nodes, which don't hear all other nodes.
+    question: Question | None = None
+    answer: Answer | None = None
 
 
 class NodeRecord:

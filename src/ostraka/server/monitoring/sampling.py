@@ -8,6 +8,7 @@ from itertools import accumulate
 from typing import Final
 
 from ostraka.api.monitoring import MAX_FSYNC_DURATION, MAX_LOOP_DELAY, Sample
+from ostraka.model.ids import SECOND
 from ostraka.node.metrics import BUCKET_BOUNDS, Histogram
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.rpc.member import Member
@@ -23,6 +24,7 @@ UNCOUNTED: Final = (
 UNTIMED: Final = ("/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign")
 """Methods that wait for other clients."""
 MAX_UNMEASURED: Final = 12  # Samples without a value after which a problem is no longer claimed.
+MIN_UNFINISHED: Final = 1  # Seconds after which a sync counts although it has not ended.
 
 
 class Mean:
@@ -96,11 +98,13 @@ class Sampler:
         before, self._calls = self._calls, sum(each.started for each in tallies)
         cpu, self._cpu = self._cpu, self._vitals.cpu_seconds()
         room = max(member.quota - member.size_in_use(), 0) if member.quota else member.disk_headroom
+        sync = self._sync.read(times for point, times in host.metrics.syncs.items() if point.startswith("wal."))
+        unfinished = host.log.delay(host.clock.now()) / SECOND
         sample = Sample(
             time=round(time, 3),
             requests=round((self._calls - before) / seconds, 1),
             latency=self._latency.read(timed),
-            sync=self._sync.read(times for point, times in host.metrics.syncs.items() if point.startswith("wal.")),
+            sync=round(unfinished, 6) if unfinished > max(sync or 0, MIN_UNFINISHED) else sync,
             delay=self._delay.read([self._lateness]),
             size=member.state_size() + host.store.unflushed_size(),
             applied=member.group.applied if member.id in member.group.meta.members.everyone() else 0,

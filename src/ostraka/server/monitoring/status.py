@@ -49,6 +49,7 @@ def own_health(member: Member) -> Health:
         version=f"ostraka {__version__}",
         tolerated_faults=faulty(len(group.meta.members.voters)) if group.byzantine else 0,
         last_backup=member.host.metrics.last_backup,
+        condition=member.host.health.condition.value,
     )
 
 

@@ -27,7 +27,7 @@ class Traffic:
         self.sent = 0
         self.received = 0
         self.connections = 0
-        self.lateness: Final = Histogram()  # The delay of the listener's ticks.
+        self.lateness: Final = Histogram()  # The delay of the node's ticks.
 
 
 class Activity:

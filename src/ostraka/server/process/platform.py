@@ -72,6 +72,7 @@ class ServerPlatform(Platform):
         self._table_size = 0
         self._store: RocksStore
         self.secrets, self.wall_clock, self.call_last = random.SystemRandom(), time.time_ns, clock.call_last
+        self.jitter = partial(self.dice.uniform, 0.5, 1.5)  # A fixed interval could fall in step with a CPU limit.
         self.open_files: Final = raise_file_limit()
         adopt_etcd_data(config)
         self.data_disk: Final = self._open_disk("--data-dir", config.data_dir)

@@ -35,6 +35,8 @@ from ostraka.translation.refusals import (
     LOG_RECOVERY,
     NO_LEADER,
     SERVER_STOPPED,
+    STALL_REASON,
+    STALLED,
     TIMED_OUT,
     TOO_LARGE,
     TOO_MANY_REQUESTS,
@@ -163,6 +165,8 @@ def refuse(call: Call, tally: Tally, refusal: Refusal, detail: str = "", error: 
     detail = _as_trailer(detail) if detail else LOGIN_DETAILS.get(refusal[1], "")
     if refusal[1].startswith(NOT_EXECUTED):  # Clients of earlier releases don't know this text.
         error = error or NotExecuted.__name__
+    elif refusal == STALLED:
+        detail, error = f"nothing was done: {STALL_REASON}", NotExecuted.__name__
     tally.handled[refusal[0]] += 1
     if isinstance(call, ServerCall):
         tally.failures.observe((tally.now() - call.started) * 1e-9)

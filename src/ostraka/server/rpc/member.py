@@ -21,7 +21,7 @@ from ostraka.server.rpc.internal_errors import InternalErrors
 from ostraka.server.rpc.large_requests import LargeRequests
 from ostraka.server.rpc.steps import CallRefused
 from ostraka.server.rpc.write_fence import WriteFence
-from ostraka.translation.refusals import LOG_RECOVERY, NO_LEADER, NOT_FOR_LEARNERS, SERVER_STOPPED, Refusal
+from ostraka.translation.refusals import LOG_RECOVERY, NO_LEADER, NOT_FOR_LEARNERS, SERVER_STOPPED, STALLED, Refusal
 from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import ServerCall
 
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from ostraka.server.services.watch.service import Watch
 
 _DIAGNOSTIC_SERVICES: Final = "/grpc.", "/ostraka.v1.Monitoring/"
+_SERVED_IF_STALLED: Final = "/grpc.", "/etcdserverpb.Maintenance/Status", "/etcdserverpb.Cluster/MemberList"
 
 
 class ServedBy(Enum):
@@ -160,7 +161,10 @@ class Member:
     @property
     def admits_all(self) -> bool:
         """True if `admission_refusal` refuses no call on the default keyspace now, as usual."""
-        return self.group.leader != 0 and not self.group.log_damage and not self.is_learner and not self.host.suspension
+        group, host = self.group, self.host
+        return group.leader != 0 and not (
+            group.log_damage or self.is_learner or host.suspension or host.health.is_stalled
+        )
 
     def suspension_refusal(self, head: RequestHead) -> Refusal | None:
         """The refusal of a call whose data another history puts in doubt, or None."""
@@ -174,6 +178,8 @@ class Member:
             return refusal
         if self.group.log_damage and served_by is not ServedBy.RECOVERING:
             return LOG_RECOVERY
+        if self.host.health.is_stalled and not head.path.startswith(_SERVED_IF_STALLED):
+            return STALLED
         if served_by is ServedBy.VOTERS and self.is_learner and not self.access.is_own_backup(head):
             return NOT_FOR_LEARNERS
         if requires_leader(head) and not self.served.named_by(head).has_leader():
@@ -279,7 +285,7 @@ class Member:
         return refusal_for_error(error, self.failed)
 
     def expire_calls(self, now: Instant) -> None:
-        """Refuse the calls whose timeout has passed. Their requests may still be executed."""
+        """Refuse the calls whose timeout has passed, or all if this node stalls. They may still be executed."""
         if self.group.leader:
             self._leader_seen_at = now
         self.has_leader = now - self._leader_seen_at < self.leader_timeout
@@ -288,7 +294,7 @@ class Member:
         self.unread.retry_streams()
         late = []
         for waiting, deadline in self.pending_calls.items():
-            if deadline > now:
+            if deadline > now and not self.host.health.is_stalled:
                 break
             late.append(waiting)
         for waiting in late:

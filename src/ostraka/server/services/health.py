@@ -23,14 +23,16 @@ class Health:
     def __init__(self, member: Member) -> None:
         self.member: Final = member
         self.watchers: Final[dict[_Watcher, None]] = {}
+        self._told = self.status
         member.on_stop.append(self._stop)
+        member.host.health.on_changed.append(self._tell_watchers)
 
     def register(self, methods: Methods) -> None:
         methods.unary(_CHECK, self.check)
         methods.stream(_WATCH, partial(_Watcher, self), ServedBy.ALL)
 
     def check(self, rpc: Rpc, ask: Any) -> Result:
-        """The status of the whole server, whose service name is empty. As in etcd, it serves unless it has failed."""
+        """The status of the whole server, whose service name is empty. It serves unless it has failed, or stalls."""
         if ask.service:
             return Status.NOT_FOUND, "unknown service"
         return bytes(_KIND(status=self.status).SerializeToString())
@@ -38,7 +40,14 @@ class Health:
     @property
     def status(self) -> int:
         """The status of the whole server."""
-        return int(_KIND.SERVING if self.member.failed is None else _KIND.NOT_SERVING)
+        serves = self.member.failed is None and not self.member.host.health.is_stalled
+        return int(_KIND.SERVING if serves else _KIND.NOT_SERVING)
+
+    def _tell_watchers(self) -> None:
+        if self.status != self._told:
+            self._told = self.status
+            for watcher in list(self.watchers):
+                watcher.say(self._told)
 
     def _stop(self) -> None:
         for watcher in list(self.watchers):
@@ -46,7 +55,7 @@ class Health:
 
 
 class _Watcher:
-    """A stream that sends the status twice: at its start, and when this member is about to stop."""
+    """A stream that sends the status at its start, after each change, and when this member is about to stop."""
 
     def __init__(self, health: Health, rpc: Rpc) -> None:
         self._health: Final = health
@@ -57,7 +66,7 @@ class _Watcher:
         ask = parse_message(etcd.HealthCheckRequest, message, self._rpc.refuse)
         if ask is None:
             return
-        self._say(_KIND.SERVICE_UNKNOWN if ask.service else self._health.status)
+        self.say(_KIND.SERVICE_UNKNOWN if ask.service else self._health.status)
         if not ask.service:
             self._health.watchers[self] = None
         self._rpc.call.pause()  # A client may send only one request.
@@ -75,10 +84,10 @@ class _Watcher:
 
     def stop(self) -> None:
         """Report that this member no longer serves, and end the stream."""
-        self._say(_KIND.NOT_SERVING)
+        self.say(_KIND.NOT_SERVING)
         self._rpc.tally.handled[Status.OK] += 1
         self._rpc.call.finish()
         del self._health.watchers[self]
 
-    def _say(self, status: int) -> None:
+    def say(self, status: int) -> None:
         self._rpc.call.send(_KIND(status=status).SerializeToString())

@@ -50,6 +50,7 @@ def router_of(
         methods.router.fields.append((ATTESTED_BY, b"%x" % member.id))
     queue = LockQueue(member.host, member.group, member.access)
     member.on_stop.append(queue.stop)
+    member.host.health.on_changed.append(queue.end_if_stalled)
     reservations = Reservations(member.host.clock)
     member.group.notice_observers.append(reservations.applied)
     default = DefaultKeyspace(member, reservations, progress_interval, limits)

@@ -26,6 +26,7 @@ class SimulatedFlags(ServerConfig, frozen=True, kw_only=True):
     """The flags of a node. They allow any engine, and lower limits than a command line does."""
 
     own_engine: Consensus
+    own_timeout: Duration = REQUEST_TIMEOUT  # 0: that of a real server.
 
     @property
     def engine(self) -> Consensus:
@@ -35,7 +36,7 @@ class SimulatedFlags(ServerConfig, frozen=True, kw_only=True):
         return self.settings
 
     def request_timeout(self) -> Duration:
-        return REQUEST_TIMEOUT
+        return self.own_timeout or ServerConfig.request_timeout(self)
 
 
 class ClusterConfig:
@@ -46,14 +47,19 @@ class ClusterConfig:
         first = Members(tuple(range(1, nodes + 1)))
         self.members: Final = with_keys(first) if consensus.signs else first
         # Priority 0: all members have the same priority. Priority 1: the priority of each member is its id.
-        self.settings: Final = settings
-        self.flush_policy: Final = flush_policy
+        self.settings = settings
+        self.flush_policy = flush_policy
         self.flags = SimulatedFlags(
             own_engine=consensus, advertise_client_urls=(), repair_after=REPAIR_AFTER, bcrypt_cost=4
         )
         self.watch_limits = WatchLimits()
         # The node whose key a member has, by member id. Needed with PBFT, where a member's id is computed from its key.
         self.keys_of: Final[dict[NodeId, NodeId]] = {}
+
+    def use_defaults(self) -> None:
+        """Use the timeouts and limits of a real server, but keep the drawn priorities."""
+        self.settings, self.flush_policy = Settings(priority=self.settings.priority), FlushPolicy()
+        self.flags = replace(self.flags, own_timeout=0, repair_after=ServerConfig().repair_after)
 
     def signer_of(self, member: NodeId) -> FakeSigner:
         return FakeSigner(self.keys_of.get(member, member))

@@ -48,6 +48,7 @@ from ostraka.simulation.workloads.operator.operator import Operator, require_fit
 from ostraka.simulation.workloads.permissions import Permissions
 from ostraka.simulation.workloads.programs import Programs
 from ostraka.simulation.workloads.registers import Registers, StagedWorkload, Undecided
+from ostraka.simulation.workloads.service import SteadyService
 from ostraka.simulation.workloads.sharded_histories import any_sharded
 from ostraka.simulation.workloads.sharded_leases import ShardedLeases
 from ostraka.simulation.workloads.transactions import Transactions
@@ -137,7 +138,7 @@ class World(Simulation):
         if isinstance(self.workload, Operator):
             return self.workload.draw_faults()
         kinds = drawable_faults(self.consensus, nodes, self.seed)
-        if self.scenario.data_nodes:
+        if self.scenario.data_nodes and not isinstance(self.workload, SteadyService):
             further = () if self._staged is None else (*MIX_FAULTS, ReplicaMoves)
             return draw_with_data_nodes(self.dice, (*kinds, *further))
         return draw_faults(self.dice, kinds) if self._staged is None else self._staged.draw_faults(kinds)
@@ -187,8 +188,8 @@ class World(Simulation):
         self.workload.begin()
 
     def _run(self, fault_duration: Duration) -> None:
-        # Clocks can't begin to drift later. Neither can traitors begin later, but PBFT has nothing to set up.
-        is_staged = self._staged is not None and not self.consensus.signs
+        # Clocks can't begin to drift later. Neither can traitors begin later, but they need no set-up.
+        is_staged = self._staged is not None and (not self.consensus.signs or isinstance(self.workload, SteadyService))
         late = [each for each in self.faults if is_staged and not isinstance(each, Drift)]
         self.start(late)
         if isinstance(self.workload, Operator):
@@ -345,5 +346,6 @@ WORKLOADS: Final[dict[str, Callable[[World, Dice], Workload]]] = {
     "buckets": BucketClients,
     "mix": Mix,
     "operator": Operator,
+    "service": SteadyService,
 }
 """Workloads by the names that `--workload` accepts."""

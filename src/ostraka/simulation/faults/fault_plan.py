@@ -16,6 +16,7 @@ from ostraka.simulation.faults import data_loss, faults, link_faults
 from ostraka.simulation.faults.faults import FORMER_NAMES, Fault, dice_name
 from ostraka.simulation.faults.faulty_clients import FaultyClients
 from ostraka.simulation.faults.faulty_nodes import NODE_ATTACKS
+from ostraka.simulation.faults.lasting import LASTING_FAULTS
 from ostraka.simulation.faults.mishaps import MISHAPS
 from ostraka.simulation.faults.node_changes import NodeChanges
 from ostraka.simulation.faults.replica_moves import ReplicaMoves
@@ -108,7 +109,15 @@ FIRST_SEED_WITH_CONNECTION_FAULTS: Final = 10_000
 
 FAULTS_BY_NAME: Final = STANDARD_FAULTS | {
     name_of(kind): kind
-    for kind in (*CONNECTION_FAULTS, *BYZANTINE_FAULTS, *MIX_FAULTS, NodeChanges, ReplicaMoves, *MISHAPS)
+    for kind in (
+        *CONNECTION_FAULTS,
+        *BYZANTINE_FAULTS,
+        *MIX_FAULTS,
+        NodeChanges,
+        ReplicaMoves,
+        *MISHAPS,
+        *LASTING_FAULTS,
+    )
 }
 """All faults by command-line name."""
 

@@ -39,7 +39,7 @@ from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallTimedOut, Pause, Propose, Result, Steps, Wait
 from ostraka.server.tasks.member_lifecycle import HOLDS_VERSION
-from ostraka.translation.refusals import Refusal
+from ostraka.translation.refusals import STALL_REASON, Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.headers import metadata_block
 
@@ -101,6 +101,8 @@ class Maintenance:
         ]
         if (mirror := member.query(ReadMirror())) is not None and mirror.restores:
             errors.append("ostraka: the restore is incomplete")
+        if member.host.health.is_stalled:
+            errors.append(f"ostraka: {STALL_REASON}")
         if not status.leader:
             errors.append("etcdserver: no leader")
         response = etcd.StatusResponse(

@@ -18,7 +18,7 @@ from ostraka.server.services.locks.lock_queue import LockQueue, LockWaiter
 from ostraka.translation.locks import (
     FENCING_TOKEN,
 )
-from ostraka.translation.refusals import SERVER_STOPPED, TIMED_OUT, TOO_MANY_REQUESTS
+from ostraka.translation.refusals import ENDED_BY_STALL, SERVER_STOPPED, TIMED_OUT, TOO_MANY_REQUESTS
 from ostraka.transport.http2.errors import Status
 
 RELEASE_BYTES: Final = 64
@@ -56,6 +56,13 @@ class LockCall:
         del self._queue.calls[self]
         self.waiter.cancel()
         self._rpc.refuse(SERVER_STOPPED)
+
+    def abandon(self) -> None:
+        """End the call, since this node has stalled."""
+        del self._queue.calls[self]
+        self._queue.release(self.call)
+        self.waiter.abandon()
+        self._rpc.refuse(ENDED_BY_STALL, "the caller's key stays in the queue until its lease ends")
 
     def _cancelled(self) -> None:
         """Give up: the client has cancelled the call, or its deadline has passed."""

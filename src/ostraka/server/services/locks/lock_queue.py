@@ -103,6 +103,11 @@ class LockQueue:
         for call in list(self.calls):
             call.stop()
 
+    def end_if_stalled(self) -> None:
+        """End all waiting calls if this node has stalled, since it would never see their turn."""
+        for call in list(self.calls) if self.host.health.is_stalled else ():
+            call.abandon()
+
     def reserve(self, call: ServerCall, size: int) -> bool:
         """Count the name and value of a call until `release`. Returns False if there is no room for them."""
         if size > SMALL_WAITER_BYTES:
@@ -222,7 +227,7 @@ class LockWaiter:
         self._settled: Final = settled
         self._user: Final = user
         self._own_lease: Final = not lease
-        self._is_finished = False
+        self._is_finished = self._keeps_key = False
 
     def begin(self) -> None:
         """Put the caller's key, after a lease was granted if it has none."""
@@ -238,6 +243,11 @@ class LockWaiter:
             self._is_finished = True
             self._stop_waiting()
             self._clean_up()
+
+    def abandon(self) -> None:
+        """Stop waiting, but keep the key. Its caller may try again at another node, and soon own the name with it."""
+        self._keeps_key = True
+        self.cancel()
 
     def check(self) -> None:
         """Wait for the key before ours, or confirm ownership if there is none."""
@@ -336,7 +346,7 @@ class LockWaiter:
         """Try to delete the key. If this fails, the key is deleted when its lease ends."""
         if self._own_lease:
             self._propose_cleanup(LeaseRevoke(self.lease))
-        elif self.token:
+        elif self.token and not self._keeps_key:
             self._propose_cleanup(if_created_in(self.key, self.token, DeleteRange(self.key)))
 
     def _propose_cleanup(self, command: Any) -> None:

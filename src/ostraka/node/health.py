@@ -1,0 +1,65 @@
+"""The health of this node, and the nodes that it avoids. `server.monitoring.health_check` measures and sets both.
+
+Leadership, the admission of calls, streams, probes, findings, routes and the planner all read this one state.
+
+Evidence: tests/server/test_health.py, tests/simulation/test_lasting_faults.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+from ostraka.model.ids import SECOND, Duration, Instant, NodeId
+
+MIN_QUARANTINE: Final[Duration] = 5 * SECOND
+"""The time for which a node is avoided after it was last sick. Each relapse doubles it."""
+MAX_QUARANTINE: Final[Duration] = 64 * MIN_QUARANTINE
+"""The longest such time. A node that stays healthy for this long begins again with the shortest."""
+
+
+class Condition(StrEnum):
+    """The state of a node. It is sick only in comparison: if all nodes are equally slow, all are healthy."""
+
+    HEALTHY = "healthy"
+    SLOW_DISK = "slow disk"  # It gives up its leaderships, as in the next two states.
+    SLOW_PROCESS = "slow process"
+    STALLED = "stalled"  # A write to its log does not end, so it also refuses calls.
+
+
+@dataclass
+class _Quarantine:
+    length: Duration
+    until: Instant
+
+
+class NodeHealth:
+    """One node's view."""
+
+    def __init__(self) -> None:
+        self.condition = Condition.HEALTHY
+        self.is_stalled = False  # A copy for the path of each call.
+        self.avoided: frozenset[NodeId] = frozenset()  # The nodes that are sick, or were so lately. Also this one.
+        self.on_changed: Final[list[Callable[[], None]]] = []  # Called after a change of the condition.
+        self._quarantines: Final[dict[NodeId, _Quarantine]] = {}
+
+    def enter(self, condition: Condition) -> None:
+        self.condition, self.is_stalled = condition, condition is Condition.STALLED
+        for changed in self.on_changed:
+            changed()
+
+    def avoid(self, node: NodeId, now: Instant) -> None:
+        """Note that a node is sick now."""
+        last = self._quarantines.get(node)
+        length = MIN_QUARANTINE if last is None else last.length if now < last.until else 2 * last.length
+        length = min(length, MAX_QUARANTINE)
+        self._quarantines[node] = _Quarantine(length, now + length)
+        self.avoided |= {node}
+
+    def end_quarantines(self, now: Instant) -> None:
+        """Trust the nodes again whose time is over."""
+        for node in [node for node, each in self._quarantines.items() if now >= each.until + MAX_QUARANTINE]:
+            del self._quarantines[node]
+        self.avoided = frozenset([node for node, each in self._quarantines.items() if now < each.until])

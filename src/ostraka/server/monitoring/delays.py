@@ -1,0 +1,66 @@
+"""The delays of a node in the last seconds: of its event loop, and of the writes to its log.
+
+Evidence: tests/server/test_health.py.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from ostraka.model.ids import Duration, Instant
+
+SICK_FACTOR: Final = 5
+"""A delay is much longer than another from this multiple on."""
+BUSY_SHARE: Final = 1 / 6
+"""A process that gets this part of a core is late because it has work. Another node would be just as late with it."""
+
+
+class Reading(NamedTuple):
+    """The delays during one tick."""
+
+    at: Instant
+    lasted: Duration
+    loop: Duration  # The lateness of the tick's timer.
+    is_busy: bool  # See `BUSY_SHARE`.
+    disk: Duration  # See `DurableLog.delay`.
+
+
+class Delays:
+    """The recent readings. A delay counts only if it lasts, so that a single slow sync or turn changes nothing."""
+
+    def __init__(self, unit: Duration) -> None:
+        """`unit`: usually a second."""
+        self._readings: Final[deque[Reading]] = deque()
+        # Each pair is a time, and the past in which a delay must have lasted for that time. If all nodes are equally
+        # slow, each sees its own trouble later, and forgets it sooner, than it admits the same trouble to the others.
+        self._proven: Final = 3 * unit // 2, 3 * unit
+        self._admitted: Final = unit, 5 * unit
+
+    def add(self, reading: Reading) -> None:
+        self._readings.append(reading)
+        while self._readings[0].at <= reading.at - self._admitted[1]:
+            self._readings.popleft()
+
+    def of_process(self) -> Duration:
+        """The proven delay of a loop that was paused, blocked, or without a processor."""
+        return self._lasting(lambda each: 0 if each.is_busy else each.loop, *self._proven)
+
+    def of_disk(self) -> Duration:
+        """The proven delay of the disk. A late loop also notices the end of a sync late, which proves nothing."""
+        delay = self._lasting(lambda each: each.disk, *self._proven)
+        return delay if delay and delay > SICK_FACTOR * self._lasting(lambda each: each.loop, *self._admitted) else 0
+
+    def admitted(self) -> Duration:
+        """The delay with which other nodes compare theirs. It has any cause."""
+        return self._lasting(lambda each: max(each.loop, each.disk), *self._admitted)
+
+    def _lasting(self, delay_of: Callable[[Reading], Duration], time: Duration, past: Duration) -> Duration:
+        """The highest delay that was reached for this time, within this past."""
+        recent = [(delay_of(each), each.lasted) for each in self._readings if each.at > self._readings[-1].at - past]
+        for delay, lasted in sorted(recent, reverse=True):
+            time -= lasted
+            if time <= 0:
+                return delay
+        return 0

@@ -1,0 +1,168 @@
+"""The health check: a node measures its delays, compares them with those of its peers, and acts on the result.
+
+Follows:  Huang et al., "Gray Failure" (HotOS '17): a node is judged by its delays, and not by whether it answers.
+Evidence: tests/simulation/test_lasting_faults.py. Reasons: docs/decisions/0061.
+
+A node whose delay lasts asks its peers whether they are much faster. It is sick only if its groups have quorums of such
+peers. Their regular reports would not do: when all disks hang at once, the last report of each peer still looks well.
+Nodes of earlier releases don't answer, so they never count as faster. The safety of the data depends on none of this.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from ostraka.api.monitoring import MAX_FSYNC_DURATION
+from ostraka.consensus.quorum import faulty
+from ostraka.errors import OstrakaError
+from ostraka.model import events
+from ostraka.model.ids import SECOND, Duration, GroupId, Instant, NodeId
+from ostraka.node.group import Group
+from ostraka.node.health import Condition
+from ostraka.node.metrics import Histogram
+from ostraka.server.monitoring.delays import BUSY_SHARE, SICK_FACTOR, Delays, Reading
+from ostraka.server.monitoring.peers import Peers
+from ostraka.server.monitoring.records import Answer, Question, Report
+from ostraka.server.monitoring.status import own_health
+from ostraka.server.rpc.member import Member
+
+# These times are in election timeouts, but at least in seconds.
+MIN_DELAY: Final = MAX_FSYNC_DURATION  # A shorter delay is no sickness.
+STALL_TIME: Final = 2  # A sick node is stalled once a write to its log has taken this long.
+SYNC_MEMORY: Final = 0.5  # A finished sync stands for the disk for this time, unless another one follows.
+QUESTION_INTERVAL: Final = 0.25
+ANSWER_LIFETIME: Final = 2
+TRANSFER_RETRY: Final = 3  # The pause after a failed leadership transfer. Requests wait during each transfer.
+
+_EVENTS: Final = {
+    Condition.HEALTHY: "{} is no longer much slower than the other nodes",
+    Condition.SLOW_DISK: "{} gives up its leaderships: its disk is much slower than those of the other nodes",
+    Condition.SLOW_PROCESS: "{} gives up its leaderships: its process waits much longer than the other nodes",
+    Condition.STALLED: "{} refuses calls: its disk has stalled",
+}
+
+
+class HealthCheck:
+    """Sets `Host.health`."""
+
+    def __init__(
+        self, member: Member, peers: Peers, timeout: Duration, cpu_seconds: Callable[[], float], lateness: Histogram
+    ) -> None:
+        """`timeout`: the election timeout. `lateness` gets the delays of the event loop."""
+        self._member: Final = member
+        self._host: Final = member.host
+        self._health: Final = member.host.health
+        self._peers: Final = peers
+        self._unit: Final = max(timeout, SECOND)
+        self._cpu_seconds: Final = cpu_seconds
+        self._lateness: Final = lateness
+        self._delays: Final = Delays(self._unit)
+        self._cpu = 0.0
+        self._ticked_at = self._ask_at = member.host.clock.now()
+        self._due: Instant | None = None  # The time of the next tick.
+        self._answers: dict[NodeId, Answer] = {}
+        self._transfer_at: Final[dict[GroupId, Instant]] = {}  # The earliest time of the next attempt.
+        peers.on_report.append(self._received)
+
+    def tick(self, now: Instant, next_due: Instant) -> None:
+        """Measure, judge and act. A timer calls this about ten times a second."""
+        self._measure(now, next_due)
+        disk, process = self._delays.of_disk(), self._delays.of_process()
+        is_suspect = max(disk, process) >= MIN_DELAY * self._unit
+        oldest = now - ANSWER_LIFETIME * self._unit
+        self._answers = {peer: each for peer, each in self._answers.items() if is_suspect and each.asked_at > oldest}
+        if is_suspect and now >= self._ask_at:
+            self._ask(now, max(disk, process))
+        self._enter(self._judge(now, disk > process))
+        was_avoiding = bool(self._health.avoided)
+        self._health.end_quarantines(now)
+        if self._health.condition is not Condition.HEALTHY:
+            self._health.avoid(self._member.id, now)
+            self._give_up_leaderships(now)
+        elif disk and self._answers:
+            self._wait_for_disk()
+        for peer in self._peers.paused():
+            self._health.avoid(peer, now)
+        if was_avoiding or self._health.avoided:
+            self._tell_groups()
+
+    def _measure(self, now: Instant, next_due: Instant) -> None:
+        cpu, self._cpu = self._cpu, self._cpu_seconds()
+        if self._due is not None:
+            lasted, late = now - self._ticked_at, max(now - self._due, 0)
+            is_busy = (self._cpu - cpu) * SECOND > BUSY_SHARE * lasted
+            disk = self._host.log.delay(now, int(SYNC_MEMORY * self._unit))
+            self._delays.add(Reading(now, lasted, late, is_busy, disk))
+            self._lateness.observe(late / SECOND)
+        self._ticked_at, self._due = now, next_due
+
+    # The peers' view.
+
+    def _ask(self, now: Instant, delay: Duration) -> None:
+        self._ask_at = now + int(QUESTION_INTERVAL * self._unit)
+        voters = {node for group in self._host.groups.values() for node in group.status().members.voters}
+        self._peers.send_to(voters, Report(question=Question(now, delay)))
+
+    def _received(self, peer: NodeId, report: Report) -> None:
+        now = self._host.clock.now()
+        if report.question is not None and self._due is not None:
+            # This process may have been paused together with the one that asks, and have had no tick since.
+            is_faster = SICK_FACTOR * max(self._delays.admitted(), now - self._due) < report.question.delay
+            self._peers.send_to({peer}, Report(answer=Answer(report.question.asked_at, is_faster)))
+        if report.answer is not None and report.answer.asked_at <= now:
+            self._answers[peer] = max(report.answer, self._answers.get(peer, report.answer))
+        if report.health is not None and report.health.condition != Condition.HEALTHY:
+            self._health.avoid(peer, now)
+            self._tell_groups()  # At once: its leaderships follow this report, and must not be given back.
+
+    def _faster_quorum(self, group: Group) -> list[NodeId]:
+        """The group's voters that are much faster than this node, if they are a quorum; otherwise none."""
+        voters = group.status().members.voters
+        faster = [each for each in voters if each in self._answers and self._answers[each].is_faster]
+        return faster if 2 * len(faster) > len(voters) + (faulty(len(voters)) if group.byzantine else 0) else []
+
+    def _judge(self, now: Instant, is_disk: bool) -> Condition:
+        """This node is sick if most of its groups would be faster without it."""
+        groups = self._host.groups.values()
+        if not self._answers or 2 * sum(bool(self._faster_quorum(each)) for each in groups) <= len(groups):
+            return Condition.HEALTHY
+        if not is_disk:
+            return Condition.SLOW_PROCESS
+        return Condition.STALLED if self._host.log.delay(now) >= STALL_TIME * self._unit else Condition.SLOW_DISK
+
+    # Actions.
+
+    def _enter(self, condition: Condition) -> None:
+        health, timeline = self._health, self._host.timeline
+        if condition is not health.condition:
+            health.enter(condition)
+            text = _EVENTS[condition].format(timeline.name(self._member.id))
+            timeline.record("health", text, condition is not Condition.HEALTHY)
+            self._peers.send(Report(own_health(self._member)))
+
+    def _give_up_leaderships(self, now: Instant) -> None:
+        """PBFT has no transfers. Its backups replace a primary that they avoid."""
+        for group in self._host.groups.values():
+            if group.role == "leader" and not group.byzantine and now >= self._transfer_at.get(group.id, now):
+                faster = self._faster_quorum(group)
+                if targets := [each for each in faster if each not in self._health.avoided] or faster:
+                    self._transfer_at[group.id] = now + TRANSFER_RETRY * self._unit
+                    group.transfer_leadership(targets[0], partial(self._transferred, group.id), tuple(targets[1:]))
+
+    def _transferred(self, group: GroupId, error: OstrakaError | None) -> None:
+        if error is None:
+            self._transfer_at.pop(group, None)
+
+    def _wait_for_disk(self) -> None:
+        """Keep a leader from stepping down for its disk (`disk_stall`) while no other voter's disk is better."""
+        for group in self._host.groups.values():
+            if group.role == "leader" and not group.byzantine:
+                answers = [self._answers[each] for each in group.status().members.voters if each in self._answers]
+                if answers and not any(each.is_faster for each in answers):
+                    group.add_event(events.Saved(group.saved))
+
+    def _tell_groups(self) -> None:
+        for group in self._host.groups.values():
+            group.avoid(self._health.avoided)

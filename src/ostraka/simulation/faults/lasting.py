@@ -1,0 +1,142 @@
+"""Faults that last: a machine stays sick until the faults end. `judges.service` bounds what clients may notice.
+
+Follows:  TigerBeetle's liveness mode: the faults of a minority stay, and the healthy majority must serve.
+
+The strength chooses the sick node. 3: the leader of the first ledger, or else of the members. 2: the follower of that
+group which leads most other groups. 1: any node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import ClassVar, Final
+
+from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND, Duration, Instant, NodeId
+from ostraka.simulation.cluster.disk import SYNC_TIME
+from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.faults.faults import Fault
+from ostraka.simulation.tools.trace import FaultInjected
+
+
+class LastingFault(Fault):
+    """A fault of one node, or of all nodes alike."""
+
+    hits_all: ClassVar[bool] = False
+    stalls: ClassVar[bool] = False  # True: the node runs, but can serve nothing. It must refuse calls.
+    added_latency: ClassVar[Duration] = 0  # The time that a fault of all nodes may add to a call.
+
+    victims: tuple[NodeId, ...] = ()
+    began: Instant = 0
+
+    def begin(self, world: Simulation) -> None:
+        self.began = world.now
+        self.victims = tuple(world.all_nodes) if self.hits_all else (self._choose(world),)
+        world.trace.add(FaultInjected, self.name, 1)
+        for node in self.victims:
+            world.note(f"n{node}: {self.name}")
+            self.afflict(world, node)
+
+    def afflict(self, world: Simulation, node: NodeId) -> None:
+        raise NotImplementedError
+
+    def end(self, world: Simulation) -> None:
+        super().end(world)
+        for node in self.victims:
+            world.members[node].disk.faults.latency = SYNC_TIME
+            world.members[node].disk.resume()
+
+    def repeat(self, world: Simulation, period: Duration, act: Callable[[], None]) -> None:
+        if not self.ended:
+            act()
+            world.at(world.now + period, partial(self.repeat, world, period, act))
+
+    def _choose(self, world: Simulation) -> NodeId:
+        groups = {node: host.groups for node in world.all_nodes if (host := world.members[node].host) is not None}
+        first = min([each for held in groups.values() for each in held if each != DEFAULT_GROUP] or [DEFAULT_GROUP])
+        roles = {node: held[first].role for node, held in groups.items() if first in held}
+        wanted = [node for node, role in roles.items() if role == ("leader" if self.strength == 3 else "follower")]
+        if self.strength == 1 or not wanted:
+            return self._pick(world.all_nodes)
+        return max(wanted, key=lambda node: sum(each.role == "leader" for each in groups[node].values()))
+
+
+class HungDisk(LastingFault):
+    name = "a disk hangs"
+    stalls = True
+
+    def afflict(self, world: Simulation, node: NodeId) -> None:
+        world.members[node].disk.stall()
+
+
+class SickDisk(LastingFault):
+    name = "the syncs of a disk take up to a second"
+
+    def afflict(self, world: Simulation, node: NodeId) -> None:
+        world.members[node].disk.faults.latency = self._between(100 * MILLISECOND, 500 * MILLISECOND)
+
+
+class StutteringDisk(LastingFault):
+    name = "a disk hangs for 3 s of every 5"
+    period = 5 * SECOND
+
+    def afflict(self, world: Simulation, node: NodeId) -> None:
+        def hang() -> None:
+            world.members[node].disk.stall()
+            world.at(world.now + 3 * SECOND, world.members[node].disk.resume)
+
+        self.repeat(world, self.period, hang)
+
+
+class StutteringNode(LastingFault):
+    name = "a process pauses for 3 s of every 5"
+
+    def afflict(self, world: Simulation, node: NodeId) -> None:
+        self.repeat(world, 5 * SECOND, partial(world.pause, node, 3 * SECOND))
+
+
+class ThrottledNode(LastingFault):
+    name = "a process runs a tenth of the time"
+
+    def afflict(self, world: Simulation, node: NodeId) -> None:
+        def throttle() -> None:
+            if not self.ended:
+                period = self._between(50 * MILLISECOND, 150 * MILLISECOND)
+                world.pause(node, 9 * period // 10)
+                world.at(world.now + period, throttle)
+
+        throttle()
+
+
+class SickDisks(LastingFault):
+    name = "the syncs of all disks take 0.35 to 0.7 s"
+    hits_all, added_latency = True, 5 * SECOND
+
+    def afflict(self, world: Simulation, node: NodeId) -> None:
+        world.members[node].disk.faults.latency = 350 * MILLISECOND
+
+
+class StutteringDisks(StutteringDisk):
+    name = "all disks hang together for 3 s of every 10"
+    hits_all, added_latency = True, 3 * SECOND
+    period = 10 * SECOND
+
+
+class StutteringNodes(LastingFault):
+    name = "all processes pause together for 2 s of every 5"
+    hits_all, added_latency = True, 2 * SECOND
+
+    def afflict(self, world: Simulation, node: NodeId) -> None:
+        self.repeat(world, 5 * SECOND, partial(world.pause, node, 2 * SECOND))
+
+
+class ThrottledNodes(ThrottledNode):
+    name = "all processes run a tenth of the time"
+    hits_all, added_latency = True, 2 * SECOND
+
+
+LASTING_FAULTS: Final[tuple[type[LastingFault], ...]] = (
+    *(HungDisk, SickDisk, StutteringDisk, StutteringNode, ThrottledNode),
+    *(SickDisks, StutteringDisks, StutteringNodes, ThrottledNodes),
+)
+"""The workload `service` draws one of these."""

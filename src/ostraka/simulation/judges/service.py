@@ -1,0 +1,106 @@
+"""The judge of the service under one lasting fault: it bounds latency, elections and lost leases, in virtual time.
+
+With one sick node, clients are back within twice their usual latency after `REACTION_TIME`. If all nodes are equally
+slow, no leadership moves, and no node refuses. In both cases, no living owner loses its lock.
+
+Evidence: tests/simulation/test_lasting_faults.py.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from typing import ClassVar, Final, NamedTuple, Protocol
+
+from ostraka.api.findings import find
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Epoch, GroupId, Instant, NodeId
+from ostraka.node.health import Condition
+from ostraka.server.monitoring.status import node_statuses
+from ostraka.simulation.cluster.base import BaseCluster
+
+REACTION_TIME: Final[Duration] = 5 * SECOND
+LATENCY_FACTOR: Final = 2
+PERCENTILE: Final = 90
+MAX_NEW_LEADERS: Final = 2  # For each group: any healthy node, and then the healthy one of the highest priority.
+
+
+class JudgedFault(Protocol):
+    """See `faults.lasting.LastingFault`."""
+
+    hits_all: ClassVar[bool]
+    added_latency: ClassVar[Duration]
+    victims: tuple[NodeId, ...]
+    began: Instant
+
+
+class TimedCall(NamedTuple):
+    """A client's call."""
+
+    kind: str  # Calls of one kind have the same usual latency.
+    node: NodeId  # 0: the client has chosen among all nodes.
+    called: Instant
+    lasted: Duration
+    error: str  # "": it has succeeded.
+
+
+class ServiceJudge:
+    """Collects what clients and nodes do before and during the fault."""
+
+    def __init__(self, world: BaseCluster) -> None:
+        self.calls: Final[list[TimedCall]] = []
+        self.lost_locks: Final[list[str]] = []
+        self._world: Final = world
+        self._leaders: Final[dict[tuple[GroupId, Epoch], Instant]] = {}  # The time at which each was first seen.
+        self._sick: Final[dict[NodeId, Condition]] = {}  # The nodes that have ever called themselves sick.
+
+    def observe(self, node: NodeId) -> None:
+        """Call this after each turn of a node."""
+        host = self._world.members[node].host
+        if host is not None and not self._world.faults_ended:
+            for group in host.groups.values():
+                if group.role == "leader":
+                    self._leaders.setdefault((group.id, group.epoch), self._world.now)
+            if host.health.condition is not Condition.HEALTHY:
+                self._sick[node] = host.health.condition
+
+    def check_findings(self, fault: JudgedFault) -> None:
+        """Check that each healthy member tells the operator of a stalled node."""
+        for node in self._world.nodes:
+            if node not in fault.victims and (server := self._world.members[node].server) is not None:
+                found = find(node_statuses(server.member, for_root=True))
+                named = {name for each in found if each.what.startswith("stalled") for name in each.where}
+                assert named == {f"n{each}" for each in fault.victims}, f"the findings of n{node} are {found}"
+
+    def verdict(self, fault: JudgedFault, ended: Instant) -> None:
+        """Raises AssertionError. `ended`: the end of the fault."""
+        wrong = {node: each.value for node, each in self._sick.items() if fault.hits_all or node not in fault.victims}
+        assert not wrong, f"nodes that are no slower than the others call themselves sick: {wrong}"
+        assert not self.lost_locks, f"living owners have lost their locks: {self.lost_locks}"
+        elected = Counter(group for (group, _), since in self._leaders.items() if since > fault.began)
+        # PBFT's backups can't tell slow peers from a faulty primary. Their timeout grows with each view.
+        limit = 0 if fault.hits_all and not self._world.consensus.signs else MAX_NEW_LEADERS
+        for group, count in sorted(elected.items()):
+            assert count <= limit, f"group {group} has had {count} new leaders"
+        self._check_latency(fault, ended)
+
+    def _check_latency(self, fault: JudgedFault, ended: Instant) -> None:
+        usual, judged = defaultdict[str, list[TimedCall]](list), defaultdict[str, list[TimedCall]](list)
+        for call in self.calls:
+            if call.called + call.lasted < fault.began:
+                usual[call.kind].append(call)
+            elif call.called < ended and (
+                fault.hits_all or (call.called >= fault.began + REACTION_TIME and call.node not in fault.victims)
+            ):
+                judged[call.kind].append(call)
+        for kind in sorted(usual):
+            assert judged[kind], f"no {kind} has ended during the fault"
+            failed = [each for each in judged[kind] if each.error]
+            assert not failed, f"{len(failed)} of {len(judged[kind])} calls have failed, first {failed[0]}"
+            before, during = _percentile(usual[kind]), _percentile(judged[kind])
+            assert during <= LATENCY_FACTOR * before + fault.added_latency, (
+                f"a {kind} takes {during / MILLISECOND:.1f} ms during the fault, and usually {before / MILLISECOND:.1f}"
+            )
+
+
+def _percentile(calls: Sequence[TimedCall]) -> Duration:
+    return sorted(each.lasted for each in calls)[len(calls) * PERCENTILE // 100]

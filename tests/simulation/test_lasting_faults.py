@@ -1,0 +1,48 @@
+"""One sick node does not slow the cluster, and equally slow nodes move nothing. `judges.service` has the bounds.
+
+The part `lasting-faults` of `make soak` tries all faults with all engines.
+"""
+
+from __future__ import annotations
+
+from ostraka.consensus.engines import ENGINES
+from ostraka.simulation.cluster.world import World
+from ostraka.simulation.faults.fault_plan import parse_fault
+
+
+def run(fault, engine="raft", data_nodes=0):
+    nodes, faults = 4 if engine == "pbft" else 3, [parse_fault(fault)]
+    world = World(1, consensus=ENGINES[engine], nodes=nodes, data_nodes=data_nodes, workload="service", faults=faults)
+    world.run()
+
+
+def test_a_follower_with_a_hung_disk_refuses_calls_and_is_reported():
+    run("hung-disk:2")
+
+
+def test_a_node_that_pauses_again_and_again_gets_no_leadership_back():
+    run("stuttering-node", "multipaxos")
+
+
+def test_the_ledgers_leader_with_a_slow_disk_hands_over():
+    run("sick-disk", data_nodes=3)
+
+
+def test_a_leader_that_runs_a_tenth_of_the_time_hands_over():
+    run("throttled-node")
+
+
+def test_a_primary_that_runs_a_tenth_of_the_time_is_replaced():
+    run("throttled-node", "pbft")
+
+
+def test_no_leader_changes_if_all_disks_hang_together():
+    run("stuttering-disks")
+
+
+def test_no_leader_of_multipaxos_changes_if_all_disks_hang_together():
+    run("stuttering-disks", "multipaxos")
+
+
+def test_no_node_blames_itself_if_all_pause_together():
+    run("stuttering-nodes")

@@ -19,7 +19,7 @@ KEYSPACES = "/ostraka.v1.Keyspaces/List"
 class Server:
     """A server with a handler for each method. Without a handler, a call gets no reply.
 
-    `calls`: all received calls.
+    `calls`: all received calls, except the probes of races.
     """
 
     def __init__(self, **unary: Handler) -> None:
@@ -40,8 +40,16 @@ class Server:
             if self.reserve is not None:
                 self.router.unary(RESERVE, self.reserve)
             self.router.unary(KEYSPACES, lambda call, message: call.reply(b""))
-        path = "/etcdserverpb.Cluster/MemberList"
-        self.router.unary(path, lambda call, message: self._take(self.members, call, message))
+        self.probes = 0
+        self.probe: Handler = lambda call, message: call.reply(b"")
+        self.router.unary("/etcdserverpb.Cluster/MemberList", self._list_members)
+
+    def _list_members(self, call: ServerCall, message: bytes) -> None:
+        if self.members is None:
+            self.probes += 1
+            self.probe(call, message)
+        else:
+            self._take(self.members, call, message)
 
     def _take(self, handler: Handler | None, call: ServerCall, message: bytes) -> None:
         self.calls.append(call)

@@ -125,15 +125,15 @@ async def test_a_member_without_a_leader_is_avoided_for_a_while() -> None:
         Server(put=put_done) as other,
         AsyncClient([cut_off.endpoint, other.endpoint]) as client,
     ):
+        cut_off.probe = NO_LEADER
         for _ in range(200):
             await client.put("k")
-        assert len(other.calls) == 200 and 0 < len(cut_off.calls) < 50
-        cut_off.put = put_done
-        count = len(cut_off.calls)
-        await asyncio.sleep(1.1)
-        for _ in range(20):
+        assert len(other.calls) == 200 and len(cut_off.calls) == 1
+        cut_off.put = cut_off.probe = put_done
+        for _ in range(40):
             await client.put("k")
-        assert len(cut_off.calls) > count + 5
+            await asyncio.sleep(0.1)
+        assert len(cut_off.calls) > 5
 
 
 async def test_a_call_is_not_retried_on_an_overloaded_server() -> None:
@@ -157,6 +157,7 @@ async def test_a_hanging_server_is_avoided_and_its_reads_go_to_another() -> None
         Server(put=put_done, range=found) as other,
         AsyncClient([silent.endpoint, other.endpoint], timeout=2.0) as client,
     ):
+        silent.probe = lambda call, message: None
         readers = [asyncio.create_task(client.get("k")) for _ in range(2)]
         while not all(each.connected for each in client._calls.endpoints.each):
             await asyncio.sleep(0)

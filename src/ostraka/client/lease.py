@@ -4,6 +4,7 @@ Follows:  Gray and Cheriton, "Leases", SOSP '89: for its holder, a lease must en
           client counts the time to live from when it sent the last successful renewal. The server counts from when it
           received it, which is later.
 Departs:  each renewal is a call of its own, not a message of a long stream, so that it is retried like other calls.
+          A renewal without an answer is not given up: further ones are sent beside it, and each answer counts.
 Evidence: tests/client/test_lease.py.
 
 Time during which the machine is suspended counts, too, if the system has a clock for that.
@@ -28,6 +29,10 @@ GRANT: Final = "/etcdserverpb.Lease/LeaseGrant"
 REVOKE: Final = "/etcdserverpb.Lease/LeaseRevoke"
 RENEWALS_PER_TTL: Final = 3
 """Number of renewals within the time to live of a lease."""
+MIN_RENEWAL_PAUSE: Final = 0.05
+"""Minimum time between two renewals, in seconds."""
+LAST_ANSWER_MARGIN: Final = 0.02
+"""Seconds before the end of a lease at which a renewal gives up, so that the loss has its error as the reason."""
 NOT_RENEWED: Final = "it was not renewed in time"
 REVOKE_TIMEOUT: Final = 2.0
 """Maximum time to revoke a lease, in seconds. If that fails, the lease expires."""
@@ -200,30 +205,49 @@ class AsyncLease:
         self._renewed = sent
         self.lost.expires = sent + ttl
 
-    async def _renew(self) -> bool:
+    async def _renew(self, until: float = float("inf")) -> bool:
         """Renew the lease. False if it does not exist any more. Raises OstrakaError without an answer in time."""
         sent = clock()
-        timeout = min(self.ttl / RENEWALS_PER_TTL, max(self.lost.expires - sent, 0.01))
+        timeout = min(self.ttl, max(until - sent, 0.01))
         request = etcd.LeaseKeepAliveRequest(ID=self.id)
         reply = await self._calls.unary(KEEP_ALIVE, request, timeout, writes=False)
-        if reply.TTL > 0 and not self.lost.is_set():
+        if reply.TTL > 0 and sent >= self._renewed and not self.lost.is_set():
             self._extend(sent, reply.TTL)
         return bool(reply.TTL > 0)
 
     async def _keep_alive(self) -> None:
         reason = NOT_RENEWED
+        renewals: dict[asyncio.Task[bool], float] = {}  # The pending ones, with the times when they were sent.
+        interval = self.ttl / RENEWALS_PER_TTL * random.uniform(0.8, 1.0)
+        not_before = clock() + MIN_RENEWAL_PAUSE
         try:
             while not self.lost.is_set():
-                pause = self._renewed + self.ttl / RENEWALS_PER_TTL * random.uniform(0.8, 1.0) - clock()
-                await asyncio.sleep(max(pause, 0.05))
-                try:
-                    if not await self._renew():
-                        self.lost.set("it has expired, or was revoked by another client")
-                except OstrakaError as error:
-                    reason = f"it could not be renewed for {self.ttl} s: {error}"
-                    await asyncio.sleep(min(self.ttl / 20, max(self.lost.expires - clock(), 0)))
+                due = max(self._renewed + interval, not_before, *(sent + interval / 2 for sent in renewals.values()))
+                if clock() >= due:
+                    # Only an earlier renewal can keep the lease alive for an answer that comes after its present end.
+                    until = float("inf") if renewals else self.lost.expires - LAST_ANSWER_MARGIN
+                    renewals[self._calls.loop.create_task(self._renew(until))] = clock()
+                    not_before = clock() + MIN_RENEWAL_PAUSE
+                    continue
+                pause = max(min(due, self.lost.expires) - clock(), 0.001)
+                if not renewals:
+                    await asyncio.sleep(pause)
+                    continue
+                await asyncio.wait(renewals, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
+                for renewal in list(renewals):
+                    if renewal.done():
+                        del renewals[renewal]
+                        try:
+                            if not renewal.result():
+                                self.lost.set("it has expired, or was revoked by another client")
+                        except OstrakaError as error:
+                            reason = f"it could not be renewed for {self.ttl} s: {error}"
+                            not_before = clock() + self.ttl / 20
         except asyncio.CancelledError:
             reason = "its client is closed"
             raise
         finally:
             self.lost.set(reason)
+            for renewal in renewals:
+                renewal.cancel()
+            await asyncio.gather(*renewals, return_exceptions=True)

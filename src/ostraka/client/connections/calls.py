@@ -19,11 +19,11 @@ from ostraka.client.connections import forks
 from ostraka.client.connections.endpoints import Endpoint, Endpoints
 from ostraka.client.connections.login import AUTHENTICATE, Login, Tokens, explain
 from ostraka.client.connections.outcomes import error_of, is_about_one_attempt, is_retryable
+from ostraka.client.connections.races import Races
 from ostraka.client.connections.routing import Routing, routing_key
 from ostraka.client.levels import Level
 from ostraka.errors import (
     NotExecuted,
-    NotLeader,
     NotSupported,
     OstrakaError,
     OutcomeUnknown,
@@ -152,6 +152,7 @@ class Calls:
         self._finds_keyspace = not keyspace  # True if the servers would not ignore the keyspace's name.
         self.timeout: Final = _positive(timeout)
         self._routing = Routing()
+        self._races = Races(endpoints, self.in_background)
         self._on_first: Final = on_first
         self.on_attempt: OnAttempt | None = None  # For recordings.
         self._background: dict[asyncio.Task[None], None] = {}  # In the order of their start.
@@ -161,6 +162,7 @@ class Calls:
 
     def _after_fork(self) -> None:
         self._background, self._starting_watches, self._loop, self._routing = {}, set(), None, Routing()
+        self._races = Races(self.endpoints, self.in_background)
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
@@ -223,19 +225,27 @@ class Calls:
                 await asyncio.sleep(FIRST_RETRY_PAUSE)
                 continue
             assert endpoint.channel is not None, "`next` returns connected endpoints"
-            left = attempt_timeout(deadline - loop.time(), may_repeat and len(self.endpoints.each) > 1)
             began = loop.time()
-            attempt = endpoint.channel.unary(path, body, now() + int(left * SECOND), [*metadata, *token])
+            # A late renewal still counts, so its lease sends another one beside it.
+            may_give_up = may_repeat and len(self.endpoints.each) > 1 and path != KEEP_ALIVE
+            until = now() + int(attempt_timeout(deadline - began, may_give_up) * SECOND)
+            watched = self._races.begin(endpoint, path, token, may_give_up and failed is None, began)
+            attempt = endpoint.channel.unary(path, body, until, [*metadata, *token], watched.sent)
             if self.on_attempt is not None:
                 attempt = observed(attempt, self.on_attempt(endpoint.name, path, request, [*metadata, *token]))
-            outcome = await (self._routed(attempt, endpoint, token) if key else attempt)
-            if outcome.status == Status.OK:
+            succeeded = False
+            try:
+                outcome = await (self._routed(attempt, endpoint, token) if key else attempt)
+                succeeded = outcome.status == Status.OK
+            finally:
+                self._races.end(watched, succeeded, loop.time())
+            if succeeded:
                 endpoint.report_success()
                 return outcome
             error = error_of(endpoint.name, outcome, writes, len(body))
             if refusal is not None and not writes and outcome.status == Status.DEADLINE_EXCEEDED:
                 error = refusal
-            if not outcome.answered or isinstance(error, NotLeader):
+            if not outcome.answered or is_retryable(error):
                 endpoint.report_failure(loop.time(), loop.time() - began)
             if not is_retryable(error) and not tokens.renew(error):
                 if unknown is not None and is_about_one_attempt(error):

@@ -67,8 +67,20 @@ class Channel(asyncio.Protocol):
             self._streaming = [each for each in self._streaming if not each.over]
         return len(self._streaming) >= limit
 
-    async def unary(self, path: str, message: bytes, deadline: Instant, metadata: Metadata = ()) -> Outcome:
-        """Make a unary call. If the task is cancelled, the call is cancelled at the server, too."""
+    @property
+    def is_probed(self) -> bool:
+        """True while a probe has no answer."""
+        return self._probe is not None and not self._probe.done()
+
+    async def unary(
+        self,
+        path: str,
+        message: bytes,
+        deadline: Instant | None,
+        metadata: Metadata = (),
+        sent: Callable[[ClientCall], None] | None = None,
+    ) -> Outcome:
+        """Make a unary call, and pass it to `sent`. If the task is cancelled, it is cancelled at the server, too."""
         outcome: asyncio.Future[Outcome] = self._loop.create_future()
 
         def done(ended: Outcome) -> None:
@@ -76,6 +88,8 @@ class Channel(asyncio.Protocol):
                 outcome.set_result(ended)
 
         call = self.begin_call(path, message, done, deadline, metadata)
+        if sent is not None:
+            sent(call)
         try:
             return await outcome
         except asyncio.CancelledError:
@@ -83,7 +97,7 @@ class Channel(asyncio.Protocol):
             raise
 
     def begin_call(
-        self, path: str, message: bytes, done: Callable[[Outcome], None], deadline: Instant, metadata: Metadata
+        self, path: str, message: bytes, done: Callable[[Outcome], None], deadline: Instant | None, metadata: Metadata
     ) -> ClientCall:
         """Make a unary call without a task."""
         call = self.http2.unary(path, message, done, now(), deadline, metadata)

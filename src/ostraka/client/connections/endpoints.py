@@ -1,8 +1,7 @@
 """Endpoints: connections to the servers, and the choice of the server for the next call.
 
-The first call connects to all endpoints at once. Calls are then distributed among the connected ones in turn. After a
-failure, an endpoint is avoided for some time, which grows with each failure. A client without calls does not try to
-connect.
+The first call connects to all endpoints at once. Calls are then distributed among the connected ones in turn, except
+for those that are avoided as slow or failing: see `races`. A client without calls does not try to connect.
 """
 
 from __future__ import annotations
@@ -22,8 +21,8 @@ if TYPE_CHECKING:
     from ostraka.transport.http2.client import Caller, ClientCall
 
 CONNECT_TIMEOUT: Final = 3.0  # Seconds to wait for a connection.
-FIRST_RETRY_PAUSE: Final = 0.02  # Seconds for which an endpoint is avoided after its first failure.
-MAX_RETRY_PAUSE: Final = 1.0  # Maximum seconds for which an endpoint is avoided.
+FIRST_RETRY_PAUSE: Final = 0.02  # Seconds before the next attempt to connect. Doubled after each failure.
+MAX_RETRY_PAUSE: Final = 1.0  # Maximum seconds between two attempts to connect.
 UNIX: Final = "unix://"
 
 
@@ -85,7 +84,11 @@ class Endpoint:
         self.failure = ""  # The reason for the last failed connection.
         self.tls_failed = False  # True if this reason is a wrong scheme or certificate.
         self.failed_at = 0.0  # The time of the last failure, by the loop's clock.
-        self.retry_at = 0.0  # The time until which the endpoint is avoided.
+        self.retry_at = 0.0  # The earliest time of the next attempt to connect.
+        self.is_avoided = False  # True from a stalled or failed call, or a lost race, until it keeps up in a race.
+        self.probe_at = 0.0  # The earliest time of that race.
+        self.kept_up_at = float("-inf")
+        self._pause = 0.0  # Seconds from the last lost race to the next one. 0: it has kept up in its last race.
         self._failures = 0
         self._draining: set[Channel] = set()  # Former connections with pending calls.
 
@@ -134,7 +137,7 @@ class Endpoint:
         finally:
             self.connecting = None
             if self.channel is None:
-                self.report_failure(loop.time())
+                self._delay_connection(loop.time())
 
     def stream(self, path: str, caller: Caller, metadata: Metadata = ()) -> ClientCall:
         """Open a streaming call. The server ends it when it knows no leader, as no events would come then."""
@@ -153,11 +156,32 @@ class Endpoint:
         self.retry_at = 0.0
 
     def report_failure(self, now: float, waited: float = 0.0) -> None:
-        """Record a failure after `waited` seconds. The endpoint is avoided for about the same time."""
+        """Record that a call got no answer in `waited` seconds, or that the server can't serve."""
+        self.avoid(now + waited)
+        self._delay_connection(now)
+
+    def avoid(self, until: float) -> None:
+        """Prefer other endpoints until this one has kept up in a race, which is not before this time."""
+        self.is_avoided, self.probe_at = True, max(self.probe_at, until)
+
+    def lose(self, now: float, first_pause: float, max_pause: float) -> None:
+        """Record a lost race. The pause before the next one doubles."""
+        self._pause = min(max(2 * self._pause, first_pause), max_pause)
+        self.avoid(now + self._pause)
+
+    def keep_up(self, now: float) -> None:
+        """Record that this endpoint was among the fastest of a race."""
+        self.is_avoided, self.probe_at, self.kept_up_at, self._pause = False, 0.0, now, 0.0
+
+    def rank(self, failed: Endpoint | None) -> tuple[bool, ...]:
+        """The order if no endpoint is good: silent ones last, then `failed`, failing ones, and losers of a race."""
+        return self.channel is None or self.channel.is_probed, self is failed, self._failures > 0, self._pause > 0
+
+    def _delay_connection(self, now: float) -> None:
         self.failed_at = now
         if now < self.retry_at:
             return  # Several calls have failed for the same reason.
-        pause = min(max(FIRST_RETRY_PAUSE * 2**self._failures, waited), MAX_RETRY_PAUSE)
+        pause = min(FIRST_RETRY_PAUSE * 2**self._failures, MAX_RETRY_PAUSE)
         self._failures = min(self._failures + 1, 10)
         self.retry_at = now + pause * random.uniform(0.5, 1.0)  # Jitter, so that clients don't all retry at once.
 
@@ -212,7 +236,7 @@ class Endpoints:
         """The next connected endpoint. `avoid` is returned only if there is no other.
 
         `heard_since`: endpoints that have been silent since this time are probed, and left out until they answer.
-        `preferred`: endpoints that come first, unless they have just failed.
+        `preferred`: endpoints that come first, unless they are avoided.
         Waits for a connection until `deadline` (by the loop's clock). Raises Unavailable when none can be made.
         """
         began = loop.time()
@@ -224,7 +248,7 @@ class Endpoints:
                 if not endpoint.connected and endpoint.retry_at <= now:
                     endpoint.connect(loop)
             probes = {} if heard_since is None else self._probe(heard_since)
-            found = self._pick(now, avoid, probes, preferred)
+            found = self._pick(avoid, probes, preferred)
             if found is not None:
                 return found
             if now >= deadline or all(each.failure and each.failed_at >= began for each in self.each):
@@ -245,14 +269,17 @@ class Endpoints:
         }
 
     def _pick(
-        self, now: float, avoid: Endpoint | None, silent: Container[Endpoint], preferred: Sequence[Endpoint]
+        self, avoid: Endpoint | None, silent: Container[Endpoint], preferred: Sequence[Endpoint]
     ) -> Endpoint | None:
         connected = [each for each in self.each if each.connected and each not in silent]
         if not connected:
             return None
         if len(connected) > 1:
-            connected = [each for each in connected if each is not avoid]
-            connected = [each for each in connected if each.retry_at <= now] or connected
+            good = [each for each in connected if not each.is_avoided and each is not avoid]
+            if not good:
+                best = min(each.rank(avoid) for each in connected)
+                good = [each for each in connected if each.rank(avoid) == best]
+            connected = good
         if preferred and (owners := [each for each in preferred if each in connected]):
             return random.choice(owners)  # Without using up a turn, so that the other calls reach all endpoints.
         self._next_index += 1

@@ -1,0 +1,185 @@
+"""Races of probes, which keep a client's calls away from slow and failing endpoints.
+
+Users' calls differ too much to compare endpoints by them. So a slow or failed call only starts a *race*: the same probe
+goes to its endpoint and to two others. Endpoints that are much slower than the fastest one lose, and get no calls until
+they keep up in a later race. If all are equally slow, none loses. A client whose calls are fast sends no probes.
+
+Evidence: tests/client/test_races.py. Reasons: docs/decisions/0062-timeouts-follow-progress.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable, Coroutine, Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+from ostraka.api import etcd
+from ostraka.client.connections.endpoints import Endpoint, Endpoints
+from ostraka.client.connections.outcomes import error_of, is_retryable
+from ostraka.transport.http2.errors import Status
+
+if TYPE_CHECKING:
+    from ostraka.client.connections.channel import Metadata
+    from ostraka.transport.http2.client import ClientCall
+
+MEMBER_LIST: Final = "/etcdserverpb.Cluster/MemberList"
+SLOW_FACTOR: Final = 1.5  # A call or probe is slow if it takes this multiple of the usual or best time,
+SLOW_MARGIN: Final = 0.01  # plus these seconds.
+STALL: Final = 0.25  # Further seconds after which it is stalled: its endpoint is avoided without waiting for a race.
+STALL_PENALTY: Final = 10  # An endpoint is avoided for this multiple of a stall, so stalls cost a tenth of the time.
+CHECK_INTERVAL: Final = 0.05  # Seconds between two searches for stalled calls.
+MIN_RACE_INTERVAL: Final = 1.0  # Seconds between the starts of two races.
+SLOW_RACE_INTERVAL: Final = 4.0  # The same if calls were only slow, which is common under load.
+MAX_PAUSE: Final = 30.0  # Maximum seconds until an avoided endpoint is probed again.
+RACE_TIMEOUT: Final = 5.0  # Seconds for a race without a winner.
+RIVALS: Final = 2  # The number of endpoints in use that take part in a race.
+
+
+def slow_after(usual: float) -> float:
+    """The seconds after which a call is slow."""
+    return SLOW_FACTOR * usual + SLOW_MARGIN
+
+
+def keeping_up(seconds: Mapping[Endpoint, float]) -> list[Endpoint]:
+    """The endpoints that are not much slower than the fastest one."""
+    limit = slow_after(min(seconds.values(), default=0))
+    return [endpoint for endpoint, took in seconds.items() if took <= limit]
+
+
+@dataclass(slots=True, eq=False)
+class Attempt:
+    """A call at one endpoint."""
+
+    endpoint: Endpoint
+    path: str
+    began: float
+    stalled_at: float
+    may_move: bool  # True if the call may be given up and repeated at another endpoint.
+    call: ClientCall | None = None
+
+    def sent(self, call: ClientCall) -> None:
+        self.call = call
+
+
+class Races:
+    """Watches the calls of one client, and decides which endpoints it avoids."""
+
+    def __init__(self, endpoints: Endpoints, start: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]) -> None:
+        """`start` runs a task until the client is closed."""
+        self._endpoints: Final = endpoints
+        self._start: Final = start
+        self._usual: Final[dict[str, float]] = {}  # The usual seconds of each method at a fast endpoint.
+        self._pending: Final[dict[Attempt, None]] = {}
+        self._slow: Endpoint | None = None  # The endpoint of the last slow call since the last race.
+        self._token: Metadata = ()
+        self._timer: asyncio.TimerHandle | None = None
+        self._race: asyncio.Task[None] | None = None
+        self._raced_at = float("-inf")
+
+    def begin(self, endpoint: Endpoint, path: str, token: Metadata, may_move: bool, now: float) -> Attempt:
+        """Watch an attempt until `end`."""
+        attempt = Attempt(endpoint, path, now, now + slow_after(self._usual.get(path, 0.0)) + STALL, may_move)
+        self._token = token
+        if len(self._endpoints.each) > 1:
+            self._pending[attempt] = None
+            if self._timer is None:
+                self._timer = asyncio.get_running_loop().call_later(CHECK_INTERVAL, self._check)
+        return attempt
+
+    def end(self, attempt: Attempt, succeeded: bool, now: float) -> None:
+        """Learn from the duration of an attempt."""
+        self._pending.pop(attempt, None)
+        endpoint, took = attempt.endpoint, now - attempt.began
+        usual = self._usual.get(attempt.path, took if succeeded else 0.0)
+        if succeeded:  # It rises only slowly, so that it is that of the fast endpoints even if most are slow.
+            self._usual[attempt.path] = min(took, usual + (took - usual) / 8)
+        excess = took - slow_after(usual)
+        if excess > 0 and endpoint.kept_up_at < attempt.began:  # Otherwise the call was slow, and not its endpoint.
+            self._slow = endpoint
+            if excess > STALL:  # A process that pauses now and then would win a race just now.
+                endpoint.avoid(now + min(STALL_PENALTY * excess, MAX_PAUSE))
+
+    def _check(self) -> None:
+        """Avoid the endpoints of stalled calls, and start a race if one is due."""
+        loop = asyncio.get_running_loop()
+        now = loop.time()
+        self._timer = loop.call_later(CHECK_INTERVAL, self._check) if self._pending else None
+        for attempt in self._pending:
+            if attempt.stalled_at <= now:
+                attempt.stalled_at = now + max(now - attempt.began, MIN_RACE_INTERVAL)  # It may wait for a lock.
+                attempt.endpoint.avoid(now)
+        if now < self._raced_at + MIN_RACE_INTERVAL or self._endpoints.closed:
+            return
+        if (self._race is None or self._race.done()) and len(runners := self._runners(now)) > 1:
+            self._raced_at, self._slow = now, None
+            self._race = self._start(self._run(runners))
+
+    def _runners(self, now: float) -> list[Endpoint]:
+        """The endpoints for the next race; none if no race is due."""
+        connected = [each for each in self._endpoints.each if each.connected]
+        used = [each for each in connected if not each.is_avoided]
+        if not used:
+            return connected
+        due = [each for each in connected if each.is_avoided and each.probe_at <= now]
+        if self._slow in used and (due or now >= self._raced_at + SLOW_RACE_INTERVAL):
+            due.append(used.pop(used.index(self._slow)))
+        return due and [*due, *random.sample(used, min(RIVALS, len(used)))]
+
+    async def _run(self, runners: list[Endpoint]) -> None:
+        """Probe these endpoints, and judge them."""
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        round_trips: dict[Endpoint, float] = {}
+        totals: dict[Endpoint, float] = {}
+        probes = [self._start(self._probe(each, round_trips, totals)) for each in runners]
+        try:
+            while pending := [each for each in probes if not each.done()]:
+                limit = slow_after(min(totals.values())) + STALL if totals else RACE_TIMEOUT
+                left = began + limit - loop.time()
+                if not (await asyncio.wait(pending, timeout=max(left, 0), return_when=asyncio.FIRST_COMPLETED))[0]:
+                    break
+        finally:
+            for probe in probes:
+                probe.cancel()
+        # The way to the leader can be most of the total, so the client's own way is compared, too.
+        fast = keeping_up({each: round_trips[each] for each in keeping_up(totals)})
+        for endpoint in runners:
+            if endpoint in fast:
+                endpoint.keep_up(loop.time())
+            elif totals or endpoint not in round_trips:  # Without a winner, the cluster is at fault.
+                endpoint.lose(loop.time(), MIN_RACE_INTERVAL, MAX_PAUSE)
+                if totals and endpoint not in totals:
+                    self._move_calls(endpoint)
+
+    async def _probe(
+        self, endpoint: Endpoint, round_trips: dict[Endpoint, float], totals: dict[Endpoint, float]
+    ) -> None:
+        """Measure a round trip, and then a linearizable read, which needs a quorum and a replica that is up to date."""
+        loop, channel = asyncio.get_running_loop(), endpoint.channel
+        began = loop.time()
+        if channel is None or not channel.usable:
+            return
+        answered = channel.probe()
+        await asyncio.wait([answered], timeout=STALL)
+        if not answered.done():
+            endpoint.avoid(loop.time())
+            await asyncio.wait([answered])
+        if channel.http2.closed:
+            return
+        round_trips[endpoint] = loop.time() - began
+        request = etcd.MemberListRequest(linearizable=True).SerializeToString()
+        token = [each for each in self._token if each[0] == "token"]
+        outcome = await channel.unary(MEMBER_LIST, request, None, token)
+        # A refusal that any endpoint would send, such as that of an old token, counts as an answer.
+        if outcome.status == Status.OK or not is_retryable(error_of(endpoint.name, outcome, writes=False)):
+            totals[endpoint] = loop.time() - began
+
+    def _move_calls(self, endpoint: Endpoint) -> None:
+        """Give up the repeatable calls of an endpoint that has lost a race, unless their replies may be arriving."""
+        channel, now = endpoint.channel, asyncio.get_running_loop().time()
+        if channel is not None and channel.last_received < now - STALL / 2:
+            for attempt in list(self._pending):
+                if attempt.endpoint is endpoint and attempt.may_move and attempt.call is not None:
+                    attempt.call.give_up(Status.DEADLINE_EXCEEDED, "other endpoints answer, and this one does not")

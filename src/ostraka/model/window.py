@@ -1,0 +1,54 @@
+"""The window of a transfer: the bytes that may be under way to one peer, and the time that they may take.
+
+Follows:  LEDBAT, RFC 6817: the window follows the delay in queues, so that heartbeats behind the data arrive in time.
+          RFC 6298: a timeout is a multiple of the measured time, and doubles with each repetition.
+Evidence: tests/model/test_window.py, tests/simulation/test_thin_links.py.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ostraka.model.ids import MILLISECOND, SECOND, Duration
+
+SMALL_MESSAGE_BYTES: Final = 4 << 10  # Such a message can be repeated at each heartbeat, and says nothing about a link.
+MIN_WINDOW_BYTES: Final = 256 << 10
+MAX_WINDOW_BYTES: Final = 16 << 20
+QUEUE_DELAY: Final[Duration] = 250 * MILLISECOND  # The time that a larger window may add to each answer.
+FIRST_BYTE_TIME: Final[Duration] = 500  # The assumed time for one byte before any measurement: 2 MB/s.
+MIN_BYTE_TIME: Final[Duration] = 50
+TIMEOUT_FACTOR: Final = 4
+MAX_TIMEOUT: Final[Duration] = 30 * SECOND
+
+
+class Window:
+    """The measured state of the way to one peer: its link, and its disk."""
+
+    __slots__ = ("_base", "_byte_time", "size")
+
+    def __init__(self) -> None:
+        self.size = MIN_WINDOW_BYTES
+        self._base: Duration = 0  # The time of an answer without a queue.
+        self._byte_time = FIRST_BYTE_TIME
+
+    def answered(self, size: int, took: Duration) -> None:
+        """Learn from the time between sending this many bytes and their answer."""
+        if size <= SMALL_MESSAGE_BYTES:
+            return
+        took = max(took, 1)
+        self._byte_time = max(took // size, MIN_BYTE_TIME)
+        if self.size == MIN_WINDOW_BYTES or took < self._base:  # The base can also rise, as on a disk that gets slow.
+            self._base = took
+        # The answers to one window at most double it, or halve it.
+        change = min(max(size * (self._base + QUEUE_DELAY - took) // took, -size // 2), size)
+        self.size = min(max(self.size + change, MIN_WINDOW_BYTES), MAX_WINDOW_BYTES)
+
+    def timed_out(self, size: int) -> None:
+        """Learn that this many bytes were not answered in time."""
+        if size > SMALL_MESSAGE_BYTES:
+            self.size = MIN_WINDOW_BYTES
+            self._byte_time = min(max(2 * self._byte_time, FIRST_BYTE_TIME), MAX_TIMEOUT // size)
+
+    def time_for(self, size: int) -> Duration:
+        """The time to wait for this many bytes, in addition to the timeout of a small message."""
+        return 0 if size <= SMALL_MESSAGE_BYTES else min(TIMEOUT_FACTOR * size * self._byte_time, MAX_TIMEOUT)

@@ -188,6 +188,8 @@ class Cluster:
         self.counts: Counter[str] = Counter()
         self.trace: list[str] = []  # The events of members and network.
         self.bytes: Counter[str] = Counter()  # The size of all sent messages by type, without signs of life.
+        self.bandwidth = 0  # Bytes in a second on each link, whose messages then keep their order. 0: no limit.
+        self._busy_until: Counter[tuple[int, int]] = Counter()
         self.cut: set[frozenset[int]] = set()  # Pairs of members that can't reach each other.
         self._queue: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self._order = count()
@@ -230,6 +232,9 @@ class Cluster:
                 continue
             slow = dice.random() < self.faults.slow
             delay = dice.randint(1, 3000 if slow else 10) * MILLISECOND
+            if self.bandwidth:
+                end = max(self.now, self._busy_until[sender, receiver]) + len(data) * SECOND // self.bandwidth
+                self._busy_until[sender, receiver], delay = end, end - self.now
             self.at(self.now + delay, self._deliver, sender, receiver, message)
 
     def _deliver(self, sender: int, receiver: int, message: Any) -> None:

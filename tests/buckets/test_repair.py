@@ -72,6 +72,33 @@ def observe_rows(cluster: Cluster) -> list[tuple[int, bytes]]:
     return sent
 
 
+@pytest.mark.parametrize("source", [1, 2])
+def test_a_repair_over_a_thin_link_repeats_little(source):
+    """Each message takes longer than the time after which a small one is sent again."""
+    cluster = ready(2, bucket(REGISTER, 1, 1, 1, replicas=2))
+    cluster.bandwidth = 100_000
+    for number in range(1, 101):
+        row = Row(Cell({7: number}, (((), (7, number), bytes(50_000)),)))
+        cluster.members[source].replica.data.put(1, b"%d" % number, row)
+    cluster.bytes.clear()
+    while not are_equal(cluster):
+        assert cluster.now < 100 * SECOND, cluster.bytes
+        cluster.run(1)
+    assert cluster.bytes.total() < 7_500_000
+
+
+def test_hints_over_a_thin_link_are_sent_once():
+    cluster = ready(2, bucket(REGISTER, 1, 1, 1, replicas=2))
+    cluster.divide([1], [2])
+    for number in range(40):
+        put(cluster, 1, b"%d" % number, bytes(50_000))
+    cluster.bandwidth = 100_000
+    cluster.bytes.clear()
+    cluster.heal()
+    cluster.run(30)
+    assert are_equal(cluster) and cluster.bytes.total() < 2_200_000
+
+
 def repair(unchanged: int, changed: int, is_new: bool) -> tuple[int, int]:
     """Repair this number of keys on each side, beside unchanged ones. Returns the bytes and the rows sent for it."""
     cluster = ready(2, bucket(REGISTER, 1, 1, 1, replicas=2))

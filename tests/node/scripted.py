@@ -162,6 +162,9 @@ class ManualNetwork:
     def reporting_peers(self) -> set[int]:
         return set()
 
+    def bulk_bytes_from(self, peer: int) -> int:
+        return 0
+
     def cork(self) -> None: ...
 
     def flush(self) -> None: ...

@@ -46,8 +46,8 @@ def question(follower: Scene) -> wire.AskChunk:
 
 
 def answer(source: Scene, follower: Scene) -> wire.Chunk | wire.NoChunk:
-    """The reply to that request."""
-    source.host.links.received(2, wire.encode(question(follower)))
+    """The reply to that request by a source of release 0.4.0, which sends one piece at a time."""
+    source.host.links.received(2, wire.encode(msgspec.structs.replace(question(follower), pieces=1)))
     source.clock.run()
     frame = source.network.sent[-1][1]
     assert isinstance(frame, wire.Chunk | wire.NoChunk)
@@ -107,6 +107,39 @@ def test_an_interrupted_transfer_continues_at_its_position() -> None:
     follower.clock.advance(follower.clock.time + SECOND)
     assert question(follower).after == known and known is not None
     assert 2 + pull(source, follower) == whole and fetched(follower) == [True]
+
+
+def answers(source: Scene, ask: wire.AskChunk) -> list[wire.Chunk]:
+    source.network.sent.clear()
+    source.host.links.received(2, wire.encode(ask))
+    source.clock.run()
+    return [frame for _, frame, *_ in source.network.sent]  # type: ignore[misc]
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_each_request_gets_more_pieces_and_they_may_overtake_each_other(order: int) -> None:
+    source, follower, counts = holding(chunk_bytes=1), pulling(), []
+    while not fetched(follower):
+        pieces = answers(source, question(follower))
+        counts.append(len(pieces))
+        for piece in pieces[::order]:
+            hear(follower, piece)
+    assert counts[:2] == [1, 2] and len(follower.network.sent) == len(counts) and fetched(follower) == [True]
+    assert sum(counts) == pull(holding(chunk_bytes=1), pulling())
+
+
+def test_a_source_limits_the_pieces_of_a_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ostraka.node.snapshots.transfer.MAX_CHUNKS_PER_REQUEST", 3)
+    source, ask = holding(chunk_bytes=1), question(pulling())
+    assert [each.more for each in answers(source, msgspec.structs.replace(ask, pieces=10**9))] == [True, True, False]
+    assert [each.more for each in answers(source, msgspec.structs.replace(ask, pieces=-1))] == [False]
+
+
+def test_useless_bytes_delay_a_repetition_only_for_a_limited_time() -> None:
+    follower = pulling()
+    follower.host.connected.add(1)
+    follower.network.bulk_bytes_from = lambda peer: follower.clock.time  # type: ignore[method-assign]
+    assert asked(follower, 14) == [] and asked(follower, 2) == [1]
 
 
 def asked(follower: Scene, seconds: int) -> list[int]:
@@ -216,6 +249,10 @@ def certified(monkeypatch: pytest.MonkeyPatch) -> tuple[HeldSnapshot, SnapshotMe
     return HeldSnapshot(meta, store.pin(b"p"), 500, 0, pieces), meta, dict(table.scan(b"", None))
 
 
+def one_piece(held: HeldSnapshot, ask: wire.AskChunk) -> wire.Chunk:
+    return held.chunk(msgspec.structs.replace(ask, pieces=1), 0)
+
+
 def pulling_certified(meta: SnapshotMeta) -> Scene:
     follower = Scene(chunk_bytes=500)
     follower.group._make_machine = Database  # type: ignore[misc, assignment]
@@ -260,7 +297,7 @@ def test_a_wrong_piece_is_noticed_and_requested_elsewhere(
         to, ask, _ = follower.network.sent[-1]
         assert isinstance(ask, wire.AskChunk)
         asked.append((to, ask.after))
-        piece = held.chunk(ask, 0)
+        piece = one_piece(held, ask)
         if to == 1 and len(asked) > at:
             data = msgspec.msgpack.encode(lie(msgspec.msgpack.decode(piece.pairs, type=Pairs)))
             piece = msgspec.structs.replace(piece, pairs=data, checksum=google_crc32c.value(data))
@@ -280,13 +317,13 @@ def test_a_source_is_not_blamed_for_pieces_of_another(monkeypatch: pytest.Monkey
     """The first source sends a wrong first half of a piece, and disconnects."""
     held, meta, _ = certified(monkeypatch)
     follower = pulling_certified(meta)
-    hear(follower, held.chunk(question(follower), 0))
-    piece = held.chunk(question(follower), 0)
+    hear(follower, one_piece(held, question(follower)))
+    piece = one_piece(held, question(follower))
     data = msgspec.msgpack.encode(with_another_value(msgspec.msgpack.decode(piece.pairs, type=Pairs)))
     hear(follower, msgspec.structs.replace(piece, pairs=data, checksum=google_crc32c.value(data)))
     hear(follower, wire.NoChunk(1, question(follower).pull))
     while not fetched(follower):
-        hear(follower, held.chunk(question(follower), 0), sender=3)
+        hear(follower, one_piece(held, question(follower)), sender=3)
     assert fetched(follower) == [True]
 
 

@@ -22,9 +22,9 @@ class Ping(Message, frozen=True, tag=7):
         (wire.encode(HELLO), "9da76f737472616b610101ccc102ccd2a4726166" + "7400a000c2c2c2"),
         (wire.encode_message(1, Ping(5), 9, 1, 3, 4, wire.Era(6, 2, 7), 8), "9b010192070509010304" + "00909306020708"),
         (wire.encode(wire.Witnessed(1, 9, 1, 4)), "950801090104"),
-        (wire.encode(AskChunk(1, 3, 40, 2, None)), "96020103" + "2802c0"),
-        (wire.encode(AskChunk(1, 3, 40, 2, b"k")), "96020103" + "2802c4016b"),
-        (wire.encode(Chunk(1, 3, None, b"\x90", 9, True)), "97030103c0c4019009c3"),
+        (wire.encode(AskChunk(1, 3, 40, 2, None)), "97020103" + "2802c001"),
+        (wire.encode(AskChunk(1, 3, 40, 2, b"k", 4)), "97020103" + "2802c4016b04"),
+        (wire.encode(Chunk(1, 3, None, b"\x90", 9, True)), "98030103c0c4019009c3c2"),
         (wire.encode(NoChunk(1, 3)), "93040103"),
         (wire.encode(wire.CheckDisk(1, 9)), "93060109"),
         (wire.encode(wire.DiskChecked(1, "no")), "930701a26e6f"),
@@ -33,6 +33,11 @@ class Ping(Message, frozen=True, tag=7):
 )
 def test_the_encoding_of_frames_does_not_change(data: bytes, expected: str) -> None:
     assert data.hex() == expected
+
+
+def test_frames_of_snapshots_from_release_0_4_0_are_about_one_piece() -> None:
+    assert wire.decode_frame(bytes.fromhex("960201032802c0")) == AskChunk(1, 3, 40, 2, None, pieces=1)
+    assert wire.decode_frame(bytes.fromhex("97030103c0c4019009c3")) == Chunk(1, 3, None, b"\x90", 9, True, more=False)
 
 
 @pytest.mark.parametrize("frame", [AskChunk(1, 3, 40, 2, b"k"), Chunk(1, 3, None, b"\x90", 9, True), NoChunk(1, 3)])

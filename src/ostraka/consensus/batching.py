@@ -29,7 +29,7 @@ LARGE_ENTRY_REQUESTS: Final = 32
 
 
 RESEND_BYTES: Final = 1 << 20
-"""A sender waits one more interval per this many bytes before it repeats entries: large ones take longer to save."""
+"""A sender waits one more interval per this many bytes before it repeats a batch: large ones take longer to save."""
 
 
 @dataclass(slots=True)

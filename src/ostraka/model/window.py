@@ -2,7 +2,7 @@
 
 Follows:  LEDBAT, RFC 6817: the window follows the delay in queues, so that heartbeats behind the data arrive in time.
           RFC 6298: a timeout is a multiple of the measured time, and doubles with each repetition.
-Evidence: tests/model/test_window.py, tests/simulation/test_thin_links.py.
+Evidence: tests/simulation/test_thin_links.py.
 """
 
 from __future__ import annotations
@@ -24,10 +24,11 @@ MAX_TIMEOUT: Final[Duration] = 30 * SECOND
 class Window:
     """The measured state of the way to one peer: its link, and its disk."""
 
-    __slots__ = ("_base", "_byte_time", "size")
+    __slots__ = ("_base", "_byte_time", "_queue_delay", "size")
 
-    def __init__(self) -> None:
+    def __init__(self, queue_delay: Duration = QUEUE_DELAY) -> None:
         self.size = MIN_WINDOW_BYTES
+        self._queue_delay: Final = queue_delay
         self._base: Duration = 0  # The time of an answer without a queue.
         self._byte_time = FIRST_BYTE_TIME
 
@@ -40,7 +41,7 @@ class Window:
         if self.size == MIN_WINDOW_BYTES or took < self._base:  # The base can also rise, as on a disk that gets slow.
             self._base = took
         # The answers to one window at most double it, or halve it.
-        change = min(max(size * (self._base + QUEUE_DELAY - took) // took, -size // 2), size)
+        change = min(max(size * (self._base + self._queue_delay - took) // took, -size // 2), size)
         self.size = min(max(self.size + change, MIN_WINDOW_BYTES), MAX_WINDOW_BYTES)
 
     def timed_out(self, size: int) -> None:

@@ -76,6 +76,9 @@ class Network(Protocol):
     def send(self, to: NodeId, frame: bytes, channel: Channel = Channel.CONSENSUS) -> None:
         """Send a frame. It is dropped if there is no connection, or if its queue is full."""
 
+    def bulk_bytes_from(self, peer: NodeId) -> int:
+        """The count of bytes that have come from this peer on the channel BULK, including incomplete frames."""
+
     def cork(self) -> None:
         """Hold back all frames until `flush`. The caller must call `flush` before its callback ends."""
 

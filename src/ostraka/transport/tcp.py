@@ -151,6 +151,9 @@ class TcpNetwork:
         else:
             self.traffic[to].send_failures += 1
 
+    def bulk_bytes_from(self, peer: NodeId) -> int:
+        return self.traffic[peer].bulk_bytes
+
     def call_itself(self, url: str, done: Callable[[bool], None]) -> None:
         async def call() -> None:
             try:
@@ -581,7 +584,10 @@ class _Connection(asyncio.Protocol):
         if self.network.receiver is None or self._refused:  # Without a receiver, the network is closed.
             return
         if self.established:
-            self.network.traffic[self.peer].received_bytes += len(data)
+            traffic = self.network.traffic[self.peer]
+            traffic.received_bytes += len(data)
+            if self.channel is Channel.BULK:
+                traffic.bulk_bytes += len(data)
         if self._keepalive is not None:
             self._keepalive.silent_ticks = 0
         received: bytes | bytearray = data

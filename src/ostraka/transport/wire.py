@@ -149,13 +149,14 @@ class Usage(Frame, frozen=True, gc=False, tag=41):
 
 
 class AskChunk(Frame, frozen=True, gc=False, tag=2):
-    """A request for the next piece of a snapshot."""
+    """A request for the next pieces of a snapshot."""
 
     group: GroupId
     pull: int  # The requester's number for this transfer. The answer repeats it.
     index: Index
     epoch: int
     after: bytes | None  # The piece begins after this key. None: at the beginning.
+    pieces: int = 1  # The maximum number of pieces in the answer. Releases up to 0.4.0 always send one.
 
 
 class Chunk(Frame, frozen=True, gc=False, tag=3):
@@ -163,10 +164,11 @@ class Chunk(Frame, frozen=True, gc=False, tag=3):
 
     group: GroupId
     pull: int
-    after: bytes | None  # The key `after` of the request.
+    after: bytes | None  # The key `after` of the request, or the last key of the previous piece.
     pairs: bytes  # msgpack of tuple[tuple[bytes, bytes], ...].
     checksum: int  # CRC32C of `pairs`.
     last: bool  # True for the last piece of the snapshot.
+    more: bool = False  # True if the next piece follows without another request.
 
 
 class NoChunk(Frame, frozen=True, gc=False, tag=4):

@@ -252,9 +252,13 @@ def test_a_large_value_has_more_time_before_it_is_sent_again() -> None:
     lone.do(Propose(((1, Request(bytes(RESEND_BYTES))),)))
     proposed = lone.now
     assert lone.said(Accept).values
+    ballot = lone.said(Accept).ballot
+    lone.save()
     while not any(send.message.values for send in lone.sends(Accept)) or lone.now == proposed:  # type: ignore[attr-defined]
-        lone.wake()
-    assert lone.now >= proposed + 4 * lone.settings.heartbeat
+        lone.receive(2, Accepted(ballot, 1, 0, 0, 0))  # The answer to a heartbeat.
+        if not any(send.message.values for send in lone.sends(Accept)):  # type: ignore[attr-defined]
+            lone.wake()
+    assert 20 <= (lone.now - proposed) // lone.settings.heartbeat <= 25
 
 
 def test_a_new_leader_proposes_accepted_values_again_and_fills_holes() -> None:

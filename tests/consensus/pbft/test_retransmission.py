@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from ostraka.consensus.batching import RESEND_BYTES
 from ostraka.consensus.pbft.certificates import digest_of, no_op
 from ostraka.consensus.pbft.messages import AskEntries, Commit, Decided, Entries, Prepare, PrePrepare, Report
 from ostraka.model.effects import Commit as Done
@@ -82,14 +81,14 @@ def test_a_large_proposal_is_repeated_less_often() -> None:
     lone = Lone(1)
     lone.do()
     lone.save()
-    lone.do(Propose(((1, Request(bytes(7 * RESEND_BYTES // 2))),)))
+    lone.do(Propose(((1, Request(bytes(70_000))),)))
     assert lone.sends(PrePrepare)
-    repeated = 0
-    for _ in range(9):
+    repeated = []
+    for heartbeat in range(9):
         lone.wait(100)
         lone.receive(3, Report(0, True, 0, 0))
-        repeated += len(lone.sends(PrePrepare))
-    assert repeated == 2
+        repeated += [heartbeat] * len(lone.sends(PrePrepare))
+    assert repeated == [3, 5, 8]
 
 
 @pytest.mark.parametrize(("own_id", "again"), [(1, {PrePrepare, Commit}), (2, {Prepare, Commit})])

@@ -59,21 +59,24 @@ class _Delivery(Task):
         self._since = replica.peers.missed_since.pop(home, replica.now)
         self._missed: Final = replica.recent_writes.since(self._since)
         self._sent: list[tuple[bytes, bytes]] = []
+        self._sent_at = replica.now
 
     def on_due(self) -> None:
         """Send the next batch. If the last one was not answered, end; the next delivery repeats it."""
         batch = [] if self._sent else self._replica.hints.next(self._home) or self._next_missed()
+        window = self._replica.peers.windows[self._home]
         if not batch:
             if self._sent:
+                window.timed_out(_size_of(self._sent))
                 self._replica.peers.has_missed(self._home, self._since)
             self._replica.tasks.end(self)
             self._replica.deliveries.discard(self._home)
             return
-        self._sent = batch
+        self._sent, self._sent_at = batch, self._replica.now
         rows = tuple((place[21:], decoded(value)) for place, value in batch)
         bucket = int.from_bytes(batch[0][0][9:13], "big")
         self._replica.send(self._home, Store(self.number, self._replica.epoch, bucket, rows))
-        self._replica.tasks.wake(self, self._replica.now + _DELIVERY_TIMEOUT)
+        self._replica.tasks.wake(self, self._replica.now + _DELIVERY_TIMEOUT + window.time_for(_size_of(batch)))
 
     def _next_missed(self) -> list[tuple[bytes, bytes]]:
         """The next recent writes that the owner has missed, all of one bucket, in the form of hints."""
@@ -97,6 +100,11 @@ class _Delivery(Task):
 
     def on_answer(self, sender: NodeId, message: Message) -> None:
         if isinstance(message, Stored) and self._sent:
+            self._replica.peers.windows[self._home].answered(_size_of(self._sent), self._replica.now - self._sent_at)
             self._replica.hints.remove(self._sent)
             self._sent = []
             self.on_due()
+
+
+def _size_of(batch: list[tuple[bytes, bytes]]) -> int:
+    return sum([len(place) + len(value) for place, value in batch])

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+import msgspec
+
 from ostraka.buckets.background.hints import is_delivering
 from ostraka.buckets.messages import Clocks, Compare, Compared, NodeSummary, Row, Store
 from ostraka.buckets.placement import partition_of
@@ -35,7 +37,7 @@ MIN_ROW_BYTES: Final = 1 << 10
 MAX_ATTEMPTS: Final = 5
 """The maximum number of times that a request is sent. After that, the comparison ends without a result."""
 RESEND_INTERVAL: Final = 2 * SECOND
-"""The time until a request is sent again. It is long, because a slow peer would answer each copy with the same rows."""
+"""The time until a request is sent again, plus that for its rows. A slow peer would answer each copy with the rows."""
 MAX_DELIVERY_WAIT: Final = 30 * SECOND
 """The maximum time for which missed writes delay the comparison with a peer. Hints may arrive without a pause."""
 _DIGEST_BYTES: Final = 8
@@ -102,6 +104,9 @@ class Comparison(OpenComparison):
         self._clocks: Final[dict[int, Clocks]] = {}
         self._refused: Final[set[int]] = set()  # Partitions of which a row was refused.
         self._step = self._attempts = 0
+        self._asked_at = replica.now  # The time of the first copy of the request.
+        self._sent_bytes = 0  # The rows that were sent just before it.
+        self._most_received_bytes = 0  # The rows of the largest answer. The next one may have as many.
 
     def on_due(self) -> None:
         """Send the next request, or the last one again."""
@@ -139,9 +144,20 @@ class Comparison(OpenComparison):
         self._ask(Compare(self.number, self._epoch, self._bucket, self._step, tuple(nodes), tuple(clocks)))
 
     def _ask(self, question: Compare) -> None:
+        replica, size = self._replica, self._sent_bytes + self._most_received_bytes
+        window = replica.peers.windows[self._peer]
+        if self._attempts:
+            window.timed_out(size)
+        else:
+            self._asked_at = replica.now
         self._attempts += 1
-        self._replica.send(self._peer, question)
-        self._replica.tasks.wake(self, self._replica.now + RESEND_INTERVAL)
+        replica.send(self._peer, question)
+        replica.tasks.wake(self, replica.now + RESEND_INTERVAL + window.time_for(size))
+
+    def _measure(self, answer: Compared) -> None:
+        size = len(msgspec.msgpack.encode(answer.rows))
+        self._most_received_bytes = max(self._most_received_bytes, size)
+        self._replica.peers.windows[self._peer].answered(self._sent_bytes + size, self._replica.now - self._asked_at)
 
     def on_answer(self, sender: NodeId, message: Message) -> None:
         if not isinstance(message, Compared) or message.step != self._step or self._bucket not in self._replica.buckets:
@@ -155,6 +171,7 @@ class Comparison(OpenComparison):
             return
         if self._asked is None:
             return
+        self._measure(message)
         data, tree = self._replica.data, self._replica.data.trees[self._bucket]
         for clocks in message.clocks:
             self._clocks.setdefault(clocks.partition, clocks)
@@ -199,12 +216,13 @@ class Comparison(OpenComparison):
 
     def _send_missing(self) -> None:
         """Send rows that the peer lacks. If they are large, the others follow after the next answer."""
-        found, size = [], 0
+        found, size, self._sent_bytes = [], 0, 0
         while self._missing and size < MAX_REPLY_BYTES:
             key, length = self._missing.popitem()
             if (row := self._replica.data.row(self._bucket, key)) is not None:
                 found.append((key, row))
                 size += max(len(key) + length, MIN_ROW_BYTES)
+                self._sent_bytes += len(key) + length
         if found:
             self._replica.send(self._peer, Store(0, self._epoch, self._bucket, tuple(found)))
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from typing import Final
 
 from ostraka.model.ids import SECOND, Count, Duration, Instant, NodeId
+from ostraka.model.window import Window
 
 PEER_TIMEOUT: Final = 3 * SECOND
 """A replica that has sent nothing for this time counts as unreachable. Each sends a message every second."""
@@ -26,6 +28,7 @@ class Peers:
         self.missed_since: Final[dict[NodeId, Instant]] = {}  # For each peer that may lack recent writes: since when.
         self.handed_over: Final[dict[NodeId, Count]] = {}  # The last epoch in which the member had all its data.
         self.lives: Final[dict[NodeId, Count]] = {}  # The last `Beat.life` of each peer.
+        self.windows: Final = defaultdict[NodeId, Window](Window)  # The time that rows take to or from each peer.
         self._forwards: Final[dict[tuple[NodeId, Count], None]] = {}  # The last forwarded requests.
         self._skews: Final[dict[NodeId, Duration]] = {}
         self._offset: Duration | None = None  # The time of day minus the monotonic clock.
@@ -52,6 +55,7 @@ class Peers:
     def link_down(self, node: NodeId) -> None:
         self.has_missed(node, self._heard.get(node, 0) - _MAX_DELAY)
         self._down.add(node)
+        self.windows.pop(node, None)
 
     def link_up(self, node: NodeId) -> None:
         self._down.discard(node)

@@ -19,6 +19,7 @@ from ostraka.consensus.quorum import Quorum
 from ostraka.consensus.shared import failover
 from ostraka.consensus.shared.clock_drift import outlasting
 from ostraka.consensus.shared.replica import BaseReplica
+from ostraka.consensus.shared.transfer import Transfer
 from ostraka.model.effects import Record
 from ostraka.model.engine import Settings
 from ostraka.model.ids import Dice, Duration, Instant, NodeId, SaveToken, roll
@@ -83,6 +84,7 @@ class Replica(BaseReplica):
         self.decided_epoch = applied.epoch  # The epoch of the value in slot `delivered`.
         self.decided_stamp = applied.stamp  # The time stamp of the value in slot `delivered`.
         self.learn_again_at: Instant = 0
+        self.teaching: dict[NodeId, Transfer] = {}  # The chosen values on their way to each member that learns.
 
         self.decides = False  # True if this replica is a voter of the present or a scheduled configuration.
         self.members = applied.members  # All members of the present and the scheduled configurations.

@@ -17,7 +17,6 @@ from typing import Final
 
 import msgspec
 
-from ostraka.consensus.batching import RESEND_BYTES
 from ostraka.consensus.multipaxos import (
     election,
     leader_lease,
@@ -40,9 +39,10 @@ from ostraka.consensus.multipaxos.replica import Replica
 from ostraka.consensus.multipaxos.roles import Follower, Leader
 from ostraka.consensus.shared import failover, first_election
 from ostraka.consensus.shared.log_recovery import life
+from ostraka.consensus.shared.transfer import Transfer
 from ostraka.model.effects import Commit
 from ostraka.model.events import LinkDown, LinkUp
-from ostraka.model.ids import Duration, NodeId
+from ostraka.model.ids import NodeId
 from ostraka.model.requests import Entry, Kind
 
 MAX_SLOTS_PER_ANSWER: Final = 1000
@@ -164,9 +164,8 @@ def send_to_followers(replica: Replica, role: Leader) -> None:
         for values in parts(fresh, replica.settings.max_append):
             send_accept(replica, role, peers, values)
         told.update(peers)
-        resend_at = replica.now + answer_time(replica, fresh)
         for progress in role.progress.values():
-            progress.resend_at = max(progress.resend_at, resend_at)
+            progress.resend_at = replica.now + 2 * replica.settings.heartbeat
     role.unsent = 0
     for peer, progress in role.progress.items():
         if peer in told:
@@ -175,11 +174,14 @@ def send_to_followers(replica: Replica, role: Leader) -> None:
             missing := [s for s, p in role.open.items() if peer not in p.accepted]
         ):
             first, last = runs(missing)[0]
-            values = [role.open[slot].value for slot in range(first, last + 1)]
-            part = next(iter(parts(values, replica.settings.max_append)))
-            progress.resend_at = replica.now + answer_time(replica, part)
-            send_accept(replica, role, (peer,), part)
-            told.add(peer)
+            repeats, now = progress.repeats, replica.now
+            if repeats.may_send(first - 1, now):
+                part, size = next_part(replica, repeats, [role.open[slot].value for slot in range(first, last + 1)])
+                if repeats.is_lost(first - 1, part[-1].index, size, missing[-1], now):
+                    repeats.sent(first - 1, part[-1].index, size, now)
+                    progress.resend_at = now + 2 * replica.settings.heartbeat
+                    send_accept(replica, role, (peer,), part)
+                    told.add(peer)
     quiet = tuple(
         peer
         for peer, progress in role.progress.items()
@@ -193,10 +195,10 @@ def send_to_followers(replica: Replica, role: Leader) -> None:
     role.heartbeat_due = False
 
 
-def answer_time(replica: Replica, values: list[Entry]) -> Duration:
-    """Return the time after which unaccepted values are sent again. Large values take longer to be sent and saved."""
-    size = sum([value.size() for value in values])
-    return 2 * replica.settings.heartbeat * (1 + size // RESEND_BYTES)
+def next_part(replica: Replica, transfer: Transfer, values: list[Entry]) -> tuple[list[Entry], int]:
+    """Return the first of these values, as far as they fit into the transfer's window, and their size."""
+    part = next(iter(parts(values, min(transfer.window.size, replica.settings.max_append))))
+    return part, sum([value.size() for value in part])
 
 
 def send_accept(replica: Replica, role: Leader, peers: tuple[NodeId, ...], values: Iterable[Entry]) -> None:
@@ -262,9 +264,10 @@ def on_link(replica: Replica, event: LinkUp | LinkDown) -> None:
     if isinstance(event, LinkUp):
         failover.on_link_up(replica)
         first_election.on_link_up(replica, event.peer, partial(membership.promised_by_enough, replica))
+    replica.teaching.pop(event.peer, None)
     if isinstance(replica.role, Leader):
-        if event.peer in replica.role.progress:
-            replica.role.progress[event.peer].resend_at = replica.now
+        if (progress := replica.role.progress.get(event.peer)) is not None:
+            progress.resend_at, progress.repeats = replica.now, Transfer(lost_upto=replica.role.next - 1)
     elif event.peer == replica.leader and isinstance(event, LinkDown) and event.refused:
         failover.begin(replica, replica.promised.round, replica.members.voters)
         replica.become(Follower(), 0)
@@ -337,13 +340,17 @@ def ask_to_learn(replica: Replica, source: NodeId) -> None:
 
 def on_learn(replica: Replica, sender: NodeId, message: Learn) -> None:
     """Send chosen values, or offer a snapshot if they were removed from the log. (PMS §2.3)"""
-    if message.first > replica.chosen:
+    transfer = replica.teaching.setdefault(sender, Transfer())
+    if not transfer.may_send(message.first - 1, replica.now):
+        replica.discard(sender, "a request for values that are under way")
+    elif message.first > replica.chosen:
         replica.discard(sender, "a request for slots that are not known as chosen")
     elif message.first < replica.log.first:
         log_compaction.offer(replica, sender)
     else:
         values = list(replica.log.values(message.first, min(replica.chosen, message.first + MAX_SLOTS_PER_ANSWER)))
-        part = next(iter(parts(values, replica.settings.max_append)))
+        part, size = next_part(replica, transfer, values)
+        transfer.sent(message.first - 1, part[-1].index, size, replica.now)
         replica.send_now((sender,), Learned(replica.promised, tuple(part)))
 
 

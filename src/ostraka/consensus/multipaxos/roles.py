@@ -15,6 +15,7 @@ from typing import ClassVar
 from ostraka.consensus.batching import BatchQueue
 from ostraka.consensus.multipaxos.messages import Ballot, Promise, PValue, Slot
 from ostraka.consensus.shared.state import MembershipChange
+from ostraka.consensus.shared.transfer import Transfer
 from ostraka.model.ids import ClusterTime, Instant, NodeId, SaveToken
 from ostraka.model.requests import Entry
 
@@ -76,6 +77,7 @@ class Progress:
     round: int = 0  # The last read round that the member acknowledged.
     chosen_sent: Slot = 0  # The end of the leader's chosen prefix, as last sent to the member.
     resend_at: Instant = 0  # The time at which values that the member has not accepted are sent again.
+    repeats: Transfer = field(default_factory=Transfer)  # Large values wait longer.
 
     @property
     def standing(self) -> tuple[Slot, Instant]:

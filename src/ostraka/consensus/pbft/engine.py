@@ -243,7 +243,7 @@ ON_EVENT: dict[type[Event], Callable[[Replica, Any], None]] = {
     events.SnapshotReleased: checkpoint.on_released,
     events.SnapshotFetched: checkpoint.on_fetched,
     events.SnapshotInstalled: checkpoint.on_installed,
-    events.LinkUp: ignore,
+    events.LinkUp: retransmission.on_link_up,
     events.LinkDown: ignore,
     events.Loaded: ignore,
 }

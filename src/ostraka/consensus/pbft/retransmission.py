@@ -12,7 +12,6 @@ from __future__ import annotations
 from itertools import takewhile
 from typing import Final
 
-from ostraka.consensus.batching import RESEND_BYTES
 from ostraka.consensus.pbft import agreement, checkpoint, reconfiguration, view_change
 from ostraka.consensus.pbft.certificates import digest_of
 from ostraka.consensus.pbft.log import Slot
@@ -20,15 +19,16 @@ from ostraka.consensus.pbft.membership import VIEWS_PER_CONFIGURATION
 from ostraka.consensus.pbft.messages import AskEntries, Decided, Digest, Entries, PrePrepare, Report
 from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import Changing, Primary
-from ostraka.consensus.pbft.state import (
-    SentEntries,
-)
-from ostraka.model.events import Message
+from ostraka.consensus.shared.transfer import Transfer
+from ostraka.model.events import LinkUp, Message
 from ostraka.model.ids import Index, NodeId
 from ostraka.model.requests import Entry
 
 MAX_RESENT_INDEXES: Final = 16
 """Maximum number of indexes whose votes are sent again after one report."""
+
+MAX_DOUBLED_BYTES: Final = 64 << 10
+"""Maximum size of decided entries that a lagging replica gets from all members at once, and in several ways."""
 
 MAX_REQUESTED_ENTRIES: Final = 100
 """Maximum number of entries in one request for missing entries."""
@@ -73,16 +73,14 @@ def missing(replica: Replica) -> tuple[tuple[Index, Digest], ...]:
 
 def on_ask_entries(replica: Replica, sender: NodeId, message: AskEntries) -> None:
     """Send the requested entries, up to the size of a message. (§4.4: a primary without a request asks for it)"""
-    found = []
-    size = 0
+    found: list[Entry] = []
     for index, digest in message.wanted[:MAX_REQUESTED_ENTRIES]:
         slot = replica.log.get(index)
         entry = None if slot is None else slot.entries.get(digest)
-        if entry is not None and size < replica.settings.max_append and may_repeat(replica, entry):
+        if entry is not None:
             found.append(entry)
-            size += entry.size()
-    if found:
-        replica.send_now((sender,), Entries(tuple(found)))
+    if found and (part := to_repeat(replica, replica.reports.transfers[sender].requested, found)):
+        replica.send_now((sender,), Entries(tuple(part)))
 
 
 def on_entries(replica: Replica, sender: NodeId, message: Entries) -> None:
@@ -148,23 +146,27 @@ def catch_up(replica: Replica, peer: NodeId, number: int, executed: Index) -> No
     """Send decided entries after `executed`, or offer a snapshot if they are deleted.
 
     The receiver may send its next report before it has verified the entries. So the entries are sent again only after a
-    timeout.
+    timeout. All members get the report, so a backup sends large entries only if those of the primary don't arrive.
     """
-    last = replica.reports.sent.get(peer)
-    if (
-        last is not None
-        and last.after <= executed < last.upto
-        and replica.now < last.at + replica.settings.election_timeout
-    ):
+    transfer, timeout = replica.reports.transfers[peer].decided, replica.settings.election_timeout
+    if not transfer.may_send(executed, replica.now, timeout):
         return
-    entries = replica.log.decided(executed + 1, replica.settings.max_append)
+    entries = replica.log.decided(executed + 1, min(transfer.window.size, replica.settings.max_append))
     # The peer can't verify certificates of another configuration than its own.
     told = tuple(takewhile(lambda entry: entry[1].view // VIEWS_PER_CONFIGURATION == number, entries))
-    if told:
-        replica.send_now((peer,), Decided(told))
-        replica.reports.sent[peer] = SentEntries(executed, told[-1][0].index, replica.now)
-    else:
+    if not told:
         checkpoint.offer(replica, peer, number, executed)
+        return
+    upto, size = told[-1][0].index, sum([entry.size() for entry, _ in told])
+    is_first_helper = isinstance(replica.role, Primary) or size <= MAX_DOUBLED_BYTES
+    if is_first_helper or transfer.is_lost(executed, upto, size, replica.executed, replica.now, timeout):
+        transfer.sent(executed, upto, size, replica.now)
+        replica.send_now((peer,), Decided(told))
+
+
+def on_link_up(replica: Replica, event: LinkUp) -> None:
+    """Stop waiting for entries that were sent on an earlier connection."""
+    replica.reports.transfers.pop(event.peer, None)
 
 
 def send_view(replica: Replica, peer: NodeId) -> None:
@@ -174,10 +176,21 @@ def send_view(replica: Replica, peer: NodeId) -> None:
         replica.send((peer,), message)
 
 
-def may_repeat(replica: Replica, entry: Entry) -> bool:
-    """True if the entry may be sent again now. Large entries are repeated less often, to save bandwidth."""
-    heartbeats = replica.now // replica.settings.heartbeat
-    return heartbeats % (1 + entry.size() // RESEND_BYTES) == 0
+def to_repeat(replica: Replica, transfer: Transfer, lacking: list[Entry]) -> list[Entry]:
+    """Those of the entries that a peer lacks which are sent to it now. The primary's copies may still be under way."""
+    if sum([entry.size() for entry in lacking if entry.index <= replica.executed]) > MAX_DOUBLED_BYTES:
+        lacking = [entry for entry in lacking if entry.index > replica.executed]  # `catch_up` sends the others.
+    if not lacking or not transfer.may_send(lacking[0].index - 1, replica.now):
+        return []
+    has, part, size = lacking[0].index - 1, list[Entry](), 0
+    for entry in lacking:
+        if size < min(transfer.window.size, replica.settings.max_append):
+            part.append(entry)
+            size += entry.size()
+    if not transfer.is_lost(has, part[-1].index, size, lacking[-1].index, replica.now):
+        return []
+    transfer.sent(has, part[-1].index, size, replica.now)
+    return part
 
 
 def resend_votes(replica: Replica, peer: NodeId, executed: Index) -> None:
@@ -185,15 +198,20 @@ def resend_votes(replica: Replica, peer: NodeId, executed: Index) -> None:
     if replica.now < replica.reports.quiet_until.get(peer, 0):
         return  # A correct peer reports once in a heartbeat. Each further report would cost dozens of messages.
     replica.reports.quiet_until[peer] = replica.now + replica.settings.heartbeat // 2
+    proposals: dict[Index, PrePrepare] = {}
     for index, slot in replica.log.after(max(executed, replica.low)):
         if index > max(executed, replica.low) + MAX_RESENT_INDEXES:
-            return
+            break
         accepted = slot.accepted
         if isinstance(replica.role, Primary) and accepted is not None and accepted.view == replica.view:
             entry = slot.entries.get(accepted.digest)
             # An entry from an earlier view needs no pre-prepare here: the new-view contains its digest.
-            if entry is not None and entry.epoch == replica.view and may_repeat(replica, entry):
-                replica.send_now((peer,), PrePrepare(replica.view, entry, slot.seals, accepted.signature))
+            if entry is not None and entry.epoch == replica.view:
+                proposals[index] = PrePrepare(replica.view, entry, slot.seals, accepted.signature)
         for vote in (slot.prepares.get(replica.id), slot.commits.get(replica.id)):
             if vote is not None:
                 replica.send((peer,), vote)
+    if proposals:
+        lacking = [each.entry for each in proposals.values()]
+        for repeated in to_repeat(replica, replica.reports.transfers[peer].proposed, lacking):
+            replica.send_now((peer,), proposals[repeated.index])

@@ -6,8 +6,9 @@ Evidence: tests/consensus/pbft/test_requests.py, tests/consensus/pbft/test_check
 
 from __future__ import annotations
 
+from collections import defaultdict
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
@@ -20,6 +21,7 @@ from ostraka.consensus.pbft.messages import (
 )
 from ostraka.consensus.pbft.pacing import Pace
 from ostraka.consensus.pbft.roles import BatchId
+from ostraka.consensus.shared.transfer import Transfer
 from ostraka.model.events import Message
 from ostraka.model.ids import Index, Instant, NodeId, SaveToken, Token
 from ostraka.model.requests import Batch, Members, Request, SnapshotMeta
@@ -137,12 +139,13 @@ class States:
     install_after: SaveToken = 0  # The save that must be durable before the installation begins.
 
 
-class SentEntries(NamedTuple):
-    """Describes the decided entries that were sent to a peer: those after `after`, up to `upto`, at the time `at`."""
+@dataclass(slots=True)
+class Transfers:
+    """The entries that are under way to one peer, since it has missed them."""
 
-    after: Index
-    upto: Index
-    at: Instant
+    decided: Transfer = field(default_factory=Transfer)
+    requested: Transfer = field(default_factory=Transfer)
+    proposed: Transfer = field(default_factory=Transfer)
 
 
 @dataclass(slots=True)
@@ -160,7 +163,7 @@ class Reports:
     lacks: bool = False  # True if this replica should check for missing entries, and request them.
     helper: NodeId = 0  # The peer that has sent decided entries and may have more of them; 0: none.
     helped_upto: Index = 0  # The index of the last entry that `helper` has sent.
-    sent: dict[NodeId, SentEntries] = field(default_factory=dict)  # The last decided entries sent to each peer.
+    transfers: defaultdict[NodeId, Transfers] = field(default_factory=lambda: defaultdict(Transfers))
     quiet_until: dict[NodeId, Instant] = field(default_factory=dict)  # No votes are repeated for a peer before then.
 
     def expect(self, peers: tuple[NodeId, ...], now: Instant) -> None:

@@ -29,6 +29,7 @@ from ostraka.model.effects import Commit
 from ostraka.model.events import LinkDown, LinkUp, Loaded
 from ostraka.model.ids import ORIGIN, Index, NodeId, Position
 from ostraka.model.requests import Entry
+from ostraka.model.window import SMALL_MESSAGE_BYTES
 
 # These pure functions are the rules of the protocol.
 
@@ -126,17 +127,24 @@ def send_entries(replica: Replica, role: Leader, first: Index, peers: list[NodeI
 
 
 def send_append(replica: Replica, role: Leader, entries: tuple[Entry, ...], peers: list[NodeId]) -> None:
-    """Send as many of these entries as fit into one message."""
+    """Send as many of these entries as fit into one message. A probe has none if the first one is large."""
     prev = replica.log.position_at(entries[0].index - 1)
     assert prev is not None
-    entries, size = fit_message(entries, replica.settings.max_append)
+    entries, size = fit_message(entries, min([role.progress[peer].message_bytes(replica.settings) for peer in peers]))
+    if size > SMALL_MESSAGE_BYTES and (probed := [peer for peer in peers if role.progress[peer].probing]):
+        send_empty(replica, role, prev.index + 1, probed)
+        for peer in probed:
+            role.progress[peer].awaiting = True
+        peers = [peer for peer in peers if peer not in probed]
+        if not peers:
+            return
     end = prev.index + len(entries)
     replica.send_now(
         tuple(peers), Append(replica.term, prev, entries, replica.commit, role.round, replica.leases.longest)
     )
     for peer in peers:
         progress = role.progress[peer]
-        progress.sent(end, size)
+        progress.sent(end, size, replica.now)
         progress.commit_sent = max(progress.commit_sent, min(replica.commit, end))
 
 
@@ -188,7 +196,7 @@ def on_appended(replica: Replica, sender: NodeId, answer: Appended) -> None:
     if answer.ok:
         if answer.match > progress.match:
             role.commit_check_due, progress.matched_at = True, replica.now
-        progress.matches(answer.match)
+        progress.matches(answer.match, replica.now)
         progress.probing = progress.awaiting = progress.reconnected = False
     elif is_stale(progress, answer.match):
         replica.discard(sender, "a rejection of what was since resolved")

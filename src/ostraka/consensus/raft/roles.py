@@ -16,6 +16,9 @@ from ostraka.consensus.batching import BatchQueue
 from ostraka.consensus.shared.state import MembershipChange
 from ostraka.model.engine import Settings
 from ostraka.model.ids import ClusterTime, Index, Instant, NodeId, SaveToken, Token
+from ostraka.model.window import SMALL_MESSAGE_BYTES, Window
+
+MESSAGES_PER_WINDOW: Final = 4  # So the follower saves one message while the next ones travel.
 
 
 @dataclass(slots=True)
@@ -70,8 +73,10 @@ class Progress:
     loading: Token = 0  # The load from disk that the member waits for; 0: none.
     commit_sent: Index = 0  # The commit index that was last sent to the member.
     has_clients_until: Instant = 0  # The member has active clients, and is not delayed, until this time.
-    in_flight: deque[tuple[Index, int]] = field(default_factory=deque)  # The last index and the bytes of each message.
+    # The last index, the bytes and the time of each message.
+    in_flight: deque[tuple[Index, int, Instant]] = field(default_factory=deque)
     in_flight_bytes: int = 0
+    window: Window = field(default_factory=Window)
 
     @property
     def standing(self) -> tuple[Index, Instant]:
@@ -82,23 +87,34 @@ class Progress:
         """Return whether the window has room for another message."""
         if self.probing:
             return not self.awaiting
-        return len(self.in_flight) < settings.max_in_flight and self.in_flight_bytes < settings.max_in_flight_bytes
+        max_bytes = min(self.window.size, settings.max_in_flight_bytes)
+        return len(self.in_flight) < settings.max_in_flight and self.in_flight_bytes < max_bytes
 
-    def sent(self, last: Index, size: int) -> None:
+    def message_bytes(self, settings: Settings) -> int:
+        """Return the size for the next message. A probe is small, since each heartbeat repeats it."""
+        if self.probing:
+            return min(SMALL_MESSAGE_BYTES, settings.max_append)
+        return min(self.window.size // MESSAGES_PER_WINDOW, settings.max_append)
+
+    def sent(self, last: Index, size: int, now: Instant) -> None:
         """Record that a message with entries up to `last` was sent."""
         if self.probing:
             self.awaiting = True
         else:
             self.next = last + 1
-            self.in_flight.append((last, size))
+            self.in_flight.append((last, size, now))
             self.in_flight_bytes += size
 
-    def matches(self, index: Index) -> None:
+    def matches(self, index: Index, now: Instant) -> None:
         """Record that the follower durably holds the leader's log up to `index`."""
         self.match = max(self.match, index)
         self.next = max(self.next, index + 1)
+        is_filled = 2 * self.in_flight_bytes >= self.window.size  # Otherwise the answer says nothing about the window.
         while self.in_flight and self.in_flight[0][0] <= self.match:
-            self.in_flight_bytes -= self.in_flight.popleft()[1]
+            _, size, sent_at = self.in_flight.popleft()
+            self.in_flight_bytes -= size
+            if is_filled:
+                self.window.answered(size, now - sent_at)
 
     def probe(self, next_index: Index) -> None:
         """Continue from `next_index`, one message at a time: messages may be lost, or the logs may differ."""
@@ -107,6 +123,7 @@ class Progress:
         self.awaiting = False
         self.in_flight.clear()
         self.in_flight_bytes = 0
+        self.window = Window()
 
 
 @dataclass(slots=True)

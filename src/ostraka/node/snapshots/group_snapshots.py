@@ -42,6 +42,7 @@ class GroupSnapshots:
         self._certified: Final = certified
         self._descriptor = stored_descriptor(host.descriptors, group.id)
         self._held: Final = HeldSnapshots(host.upkeep.chunk_bytes)
+        self._asked: Final[dict[NodeId, wire.AskChunk]] = {}  # The pieces that each member still waits for.
         self._pull: SnapshotPull | None = None
 
     @property
@@ -67,16 +68,27 @@ class GroupSnapshots:
         """Handle a frame about a snapshot. `meta` describes the group's applied state."""
         match frame:
             case wire.AskChunk():
-                answer = self._held.chunk(frame, self._host.clock.now())
+                self._asked[sender] = frame
+                self._answer(sender, frame)
                 if not self._held.states and not self._certified:
                     self.hold(meta)  # The old one was released; the engine can offer a newer one now.
-                self._host.network.send(sender, wire.encode(answer), Channel.BULK)
             case wire.Chunk() | wire.NoChunk():
                 if self._pull is not None:
                     self.pulled_pieces += isinstance(frame, wire.Chunk)
                     self._pull.received(sender, frame)
 
     # Snapshots for other members.
+
+    def _answer(self, sender: NodeId, ask: wire.AskChunk) -> None:
+        """Send the requested pieces, one in each turn of the event loop, until their receiver makes another request."""
+        if self._asked.get(sender) is not ask or not self._host.runs(self._group):
+            return
+        answer, rest = self._held.chunk(ask, self._host.clock.now())
+        self._host.network.send(sender, wire.encode(answer), Channel.BULK)
+        del self._asked[sender]
+        if rest is not None:
+            self._asked[sender] = rest
+            self._host.clock.call_soon(partial(self._host.attempt, partial(self._answer, sender, rest)))
 
     def hold(self, meta: SnapshotMeta, pieces: bytes | None = None) -> None:
         """Take a snapshot of the applied state, which `meta` describes. `pieces`: see `HeldSnapshot`."""

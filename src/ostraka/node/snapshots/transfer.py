@@ -1,9 +1,11 @@
 """Transfer of snapshots between nodes: one node holds a snapshot, the other pulls it piece by piece.
 
-A piece is a run of rows in key order, with a CRC32C. The puller requests the piece after its last key. So a lost, late
+A piece is a run of rows in key order, with a CRC32C. The puller requests the pieces after its last key. So a lost, late
 or doubled answer costs only a repetition, and the transfer resumes after a broken connection. Snapshots are held in
-memory only: after a crash of either side, another one is pulled from the beginning. One piece is in flight at a time,
-and its size is bounded. This bounds the memory of both sides, and the time that a piece blocks their event loops.
+memory only: after a crash of either side, another one is pulled from the beginning.
+
+The size of a piece is bounded, and so is the time for which it blocks an event loop. The number of pieces for each
+request follows the link: see `Window`. A request is repeated only if no bytes arrive.
 
 If sources may lie, the snapshot's digest is certified: see `CertifiedPull`.
 """
@@ -12,6 +14,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import google_crc32c
@@ -22,6 +25,7 @@ from ostraka.model.ids import SECOND, Duration, GroupId, Index, Instant, NodeId
 from ostraka.model.machine import Machine
 from ostraka.model.pieces import Piece, decode_pieces, digest_of_pieces, digest_of_sum, row_hash
 from ostraka.model.requests import SnapshotMeta
+from ostraka.model.window import MIN_WINDOW_BYTES, SMALL_MESSAGE_BYTES, Window
 from ostraka.node.clock import Timer
 from ostraka.node.snapshots.state_location import APPLIED
 from ostraka.transport import wire
@@ -33,10 +37,13 @@ if TYPE_CHECKING:
     from ostraka.storage.table.table import Table
 
 MAX_CHUNK_ROWS: Final = 2000  # Rows in one piece at most; reading a row takes about a microsecond.
-CHUNK_TIMEOUT: Final[Duration] = SECOND  # Time after which a piece is requested again.
+MAX_CHUNKS_PER_REQUEST: Final = 16  # This bounds the memory of both sides.
+REQUEST_TIME: Final[Duration] = SECOND  # The pieces of a request may take so much longer than a single one.
+CHUNK_TIMEOUT: Final[Duration] = SECOND  # Time without progress after which a piece is requested again.
 CHUNK_TIMEOUT_BYTES: Final = 4 << 20  # Above this size of the largest row, the timeout grows in proportion to the row.
 UNUSED_TIMEOUT: Final[Duration] = 60 * SECOND  # A snapshot without requests for this time is released.
 PULL_TIMEOUT: Final[Duration] = 15 * SECOND  # A snapshot counts as being pulled for this time after each request.
+MAX_CHUNK_TIME: Final[Duration] = PULL_TIMEOUT  # Progress counts only so long: a faulty source may send useless bytes.
 MAX_ATTEMPTS: Final = 5  # Requests for one piece before the next source is tried.
 MAX_HOPELESS_ATTEMPTS: Final = 2  # The same for a source that is not connected, or if others released the snapshot.
 
@@ -59,10 +66,14 @@ class HeldSnapshot:
 
     def chunk(self, ask: wire.AskChunk, now: Instant) -> wire.Chunk:
         """The piece after the key `ask.after`, with at least one row if there is any."""
+        return self.chunk_and_rest(ask, now)[0]
+
+    def chunk_and_rest(self, ask: wire.AskChunk, now: Instant) -> tuple[wire.Chunk, wire.AskChunk | None]:
+        """The first piece of a request, and the request for its other pieces."""
         self.used = now
         if ask.after is None and self._pieces is not None:
             data = _encode([(b"", self._pieces)])
-            return wire.Chunk(ask.group, ask.pull, None, data, google_crc32c.value(data), False)
+            return wire.Chunk(ask.group, ask.pull, None, data, google_crc32c.value(data), False), None
         pairs: list[tuple[bytes, bytes]] = []
         size = 0
         last = True
@@ -73,7 +84,10 @@ class HeldSnapshot:
             pairs.append((key, value))
             size += len(key) + len(value)
         data = _encode(pairs)
-        return wire.Chunk(ask.group, ask.pull, ask.after, data, google_crc32c.value(data), last)
+        # A piece with a huge row counts as several.
+        left = 0 if last else min(ask.pieces, MAX_CHUNKS_PER_REQUEST) - max(1, size // MIN_WINDOW_BYTES)
+        rest = msgspec.structs.replace(ask, after=pairs[-1][0], pieces=left) if left > 0 else None
+        return wire.Chunk(ask.group, ask.pull, ask.after, data, google_crc32c.value(data), last, left > 0), rest
 
     def in_use(self, now: Instant) -> bool:
         """True if a member is pulling this snapshot, or has just pulled it and still needs the log after it."""
@@ -113,12 +127,12 @@ class HeldSnapshots:
             self.states.remove(held)
         return [held.meta.index for held in gone]
 
-    def chunk(self, ask: wire.AskChunk, now: Instant) -> wire.Chunk | wire.NoChunk:
-        """Answer a request for a piece."""
+    def chunk(self, ask: wire.AskChunk, now: Instant) -> tuple[wire.Chunk | wire.NoChunk, wire.AskChunk | None]:
+        """The first answer to a request, and the request for the other pieces."""
         for held in self.states:
             if held.meta.position == (ask.epoch, ask.index):
-                return held.chunk(ask, now)
-        return wire.NoChunk(ask.group, ask.pull)
+                return held.chunk_and_rest(ask, now)
+        return wire.NoChunk(ask.group, ask.pull), None
 
     def in_use(self, now: Instant) -> list[Index]:
         """Indexes of the snapshots that are being pulled, or have just been pulled."""
@@ -154,9 +168,13 @@ class SnapshotPull:
         self._refused = False  # True if a source no longer holds this snapshot.
         self._timer: Timer | None = None
         self._pause: Duration = 0
+        self._window: Final = Window(REQUEST_TIME)
+        self._asked_at: Instant = 0
+        self._taken = 0  # The number of pieces since the last request.
+        self._early: Final[dict[bytes | None, wire.Chunk]] = {}  # Pieces that have overtaken an earlier one.
 
     def start(self, pause: Duration = 0) -> None:
-        """Begin to pull. `pause`: the time between a piece and the request for the next one."""
+        """Begin to pull. `pause`: the time that is left free for each piece, before the next request."""
         self._pause = pause
         self._ask()
 
@@ -170,6 +188,7 @@ class SnapshotPull:
         """Handle an answer, if it belongs to the open request."""
         if frame.pull != self._number or sender not in self._sources or self.complete:
             return
+        has_room = len(self._early) < MAX_CHUNKS_PER_REQUEST
         if isinstance(frame, wire.NoChunk):
             self._refused = True
             if sender == self._sources[0]:
@@ -177,45 +196,82 @@ class SnapshotPull:
             else:
                 self._sources.remove(sender)
         elif frame.after == self._after and (sender == self._sources[0] or not self._answers):
+            if sender != self._sources[0]:
+                self._early.clear()
             self._sources.remove(sender)
             self._sources.insert(0, sender)
             self._answers = True
-            if google_crc32c.value(frame.pairs) == frame.checksum:
-                self._take(frame)
-            else:
-                self._ask_again()
+            self._early[frame.after] = frame
+            self._take_all()
+        elif sender == self._sources[0] and (frame.after or b"") > (self._after or b"") and has_room:
+            self._early[frame.after] = frame
 
-    def _take(self, chunk: wire.Chunk) -> None:
+    def _take_all(self) -> None:
+        """Take the received pieces that continue the table. Then wait for the next one, or request it."""
+        while (chunk := self._early.pop(self._after, None)) is not None:
+            if google_crc32c.value(chunk.pairs) != chunk.checksum:
+                self._ask_again()
+                return
+            if not self._take(chunk):
+                return
+            self._attempts, self._taken, more = 0, self._taken + 1, chunk.more
+        if more and self._taken < MAX_CHUNKS_PER_REQUEST:
+            self._wait(self._clock.now())
+        else:
+            self._ask_for_more()
+
+    def _ask_for_more(self) -> None:
+        self._window.answered(self._taken * MIN_WINDOW_BYTES, self._clock.now() - self._asked_at)
+        if self._pause:
+            self._set_timer(self._taken * self._pause, lambda: self._unless_stalled(self._ask))
+        else:
+            self._unless_stalled(self._ask)
+
+    def _take(self, chunk: wire.Chunk) -> bool:
+        """Add a piece to the table. Returns True if the pull needs the piece after it, from the same source."""
         pairs = _decode_pairs(chunk.pairs)
         for key, value in pairs:
             self.table.put(key, value)
         self.table.commit()
-        self._go_on(pairs[-1][0] if pairs else self._after, complete=chunk.last or not pairs)
-
-    def _go_on(self, after: bytes | None, complete: bool) -> None:
-        """Continue after this key, or end."""
-        self._after, self._attempts, self.complete = after, 0, complete
-        if complete:
+        if chunk.last or not pairs:
+            self.complete = True
             self._end()
-        elif self._pause and self._timer is not None:
-            self._timer.cancel()
-            self._timer = self._clock.call_at(self._clock.now() + self._pause, lambda: self._unless_stalled(self._ask))
-        else:
-            self._unless_stalled(self._ask)
+            return False
+        self._after = pairs[-1][0]
+        return True
 
     def _ask(self) -> None:
-        """Request the next piece from one source. If it doesn't answer, or others refused, ask all sources."""
+        """Request the next pieces from one source. If it doesn't answer, or others refused, ask all sources."""
         self._attempts += 1
-        ask = wire.encode(wire.AskChunk(self._group, self._number, self.meta.index, self.meta.epoch, self._after))
+        self._asked_at, self._taken = self._clock.now(), 0
+        self._early.clear()
+        pieces = self._window.size // MIN_WINDOW_BYTES if self._answers else 1
+        ask = wire.AskChunk(self._group, self._number, self.meta.index, self.meta.epoch, self._after, pieces)
         alone = self._answers or (self._attempts == 1 and not self._refused)
         for source in self._sources[:1] if alone else self._sources:
-            self._network.send(source, ask, Channel.BULK)
+            self._network.send(source, wire.encode(ask), Channel.BULK)
+        self._wait(self._asked_at)
+
+    def _wait(self, since: Instant) -> None:
+        """Wait for the next piece, which is expected since this time."""
+        self._set_timer(self._chunk_timeout, partial(self._no_answer, since, self._received_bytes()))
+
+    def _set_timer(self, delay: Duration, callback: Callable[[], None]) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self._clock.call_at(self._clock.now() + self._chunk_timeout, self._no_answer)
+        self._timer = self._clock.call_at(self._clock.now() + delay, callback)
 
-    def _no_answer(self) -> None:
-        if self._sources and not self.complete:
+    def _received_bytes(self) -> int:
+        return sum([self._network.bulk_bytes_from(source) for source in self._sources])
+
+    def _no_answer(self, since: Instant, received_before: int) -> None:
+        """Wait longer if bytes arrive: they belong to the piece, or to those of other groups before it."""
+        if not self._sources or self.complete:
+            return
+        has_progress = self._received_bytes() > received_before + SMALL_MESSAGE_BYTES
+        if has_progress and self._clock.now() < since + MAX_CHUNK_TIME:
+            self._wait(since)
+        else:
             self._ask_again()
 
     def _ask_again(self) -> None:
@@ -223,6 +279,7 @@ class SnapshotPull:
 
         If a source has released the snapshot, there is a newer one, so silent sources are given up sooner.
         """
+        self._window.timed_out(self._window.size)
         asked = self._sources[:1] if self._answers else self._sources
         hopeful = any(source in self._links for source in asked) and (self._answers or not self._refused)
         if self._attempts < (MAX_ATTEMPTS if hopeful else MAX_HOPELESS_ATTEMPTS):
@@ -272,7 +329,7 @@ class CertifiedPull(SnapshotPull):
         # Of the received rows of that piece: the size in bytes, and the sum of the hashes.
         self._size = self._sum = 0
 
-    def _take(self, chunk: wire.Chunk) -> None:
+    def _take(self, chunk: wire.Chunk) -> bool:
         try:
             pairs = _decode_pairs(chunk.pairs)
             if self._pieces is None:
@@ -282,13 +339,18 @@ class CertifiedPull(SnapshotPull):
         except (WrongPiece, msgspec.DecodeError):
             self._host.say(f"member {self._sources[0]:x} sends another state than is certified: it is asked no more")
             self._next_source()
-            return
+            return False
         self.table.commit()
-        if self._pieces:
-            self._go_on(self._keys[-1] if self._keys else self._pieces[0].after, complete=False)
-        else:
+        if not self._pieces:
             self.complete = True
             run_in_steps(self._host, self._derive())
+            return False
+        self._after = self._keys[-1] if self._keys else self._pieces[0].after
+        if chunk.more and pairs and self._after != pairs[-1][0]:  # The source continues with derived rows.
+            self._attempts = 0
+            self._ask_for_more()
+            return False
+        return True
 
     def _next_source(self) -> None:
         """Try the next source, and drop the rows of the incomplete piece."""

@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Index, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Index, Instant, NodeId, roll
 from ostraka.simulation.cluster.computer import Computer, EventQueue, Process
 from ostraka.simulation.tools.trace import Arrived, Cut, Frame, Healed, Lost
 from ostraka.transport import wire
@@ -58,6 +58,7 @@ class NetworkFaults:
         self.link_capacity = 0  # Maximum frames in flight on one link. Further frames are lost. 0: no limit.
         self.link_delays: dict[Link, Duration] = {}  # Extra delay of all frames on a link.
         self.lags: dict[Link, Duration] = {}  # A further delay, which comes and goes.
+        self.bandwidths: dict[Link, int] = {}  # Bytes in a second. Frames on these links queue, as with TCP.
         # Called for each write of a Python client. Returns the time for which its link to this member stalls.
         self.request_delay: Callable[[], Duration] = lambda: 0
         self.unnoticed_breaks = False  # True: nodes are not always notified when a link breaks or recovers.
@@ -77,6 +78,9 @@ class SimulatedNetwork:
         self.rewrite: Callable[[Link, bytes], Sequence[bytes]] = lambda link, frame: (frame,)
         self._cut: set[Link] = set()
         self._in_flight: Final[Counter[Link]] = Counter()  # Count of frames in flight, by link.
+        self.sent_bytes: Final[Counter[Link]] = Counter()  # Only those of links with a bandwidth.
+        self._busy_until: Final[dict[tuple[Link, Channel], Instant]] = {}  # The end of the queue of each connection.
+        self._bulk_bytes: Final[Counter[Link]] = Counter()
         self._breaks: dict[Link, int] = {}  # Count of breaks, by link. A break loses all frames in flight.
         self._endpoints: dict[NodeId, Endpoint] = {}
         # The receiver's disk when the last frame was sent. A process with another disk does not get the frame.
@@ -121,6 +125,8 @@ class SimulatedNetwork:
         `refused`: the sender finds the receiver's port closed. `noticed`: False if the sender is not told.
         """
         self._breaks[link] = self._breaks.get(link, 0) + 1
+        for channel in Channel:
+            self._busy_until.pop((link, channel), None)
         if noticed:
             self._notify(link, up=False, refused=refused)
         if link not in self._cut:
@@ -256,6 +262,8 @@ class SimulatedNetwork:
             self._world.trace.add(Lost, *traced, "chosen by the user")
         for _ in range(copies):
             delay = faults.delay + roll(dice, faults.delay) + (len(frame) if channel is Channel.BULK else 0)
+            if link in faults.bandwidths:
+                delay = faults.delay + self._queue_time(link, channel, len(frame))
             if faults.overtaking_delay and roll(dice, 8) == 0:
                 delay += roll(dice, faults.overtaking_delay) * faults.may_delay()
             if faults.link_delays or faults.lags:
@@ -267,6 +275,20 @@ class SimulatedNetwork:
             delay = roll(dice, MAX_REPLAY_DELAY)
             if not chosen:
                 self._world.at(self._world.now + delay, partial(self._replay, link, frame, disk, traced))
+
+    def _queue_time(self, link: Link, channel: Channel, size: int) -> Duration:
+        """Queue a frame on a link with a bandwidth, which each channel has in full. Returns the time until it left."""
+        now = self._world.now
+        begin = max(now, self._busy_until.get((link, channel), now))
+        end = self._busy_until[link, channel] = begin + 1 + size * SECOND // self.faults.bandwidths[link]
+        self.sent_bytes[link] += size
+        self._bulk_bytes[link] += size * (channel is Channel.BULK)
+        return end - now
+
+    def bulk_bytes(self, link: Link) -> int:
+        """See `Network.bulk_bytes_from`. Only links with a bandwidth count them: on others, frames take no time."""
+        queued = max(self._busy_until.get((link, Channel.BULK), 0) - self._world.now, 0)
+        return self._bulk_bytes[link] - queued * self.faults.bandwidths.get(link, 0) // SECOND
 
     def _damage_chunk(self, frame: bytes) -> bytes:
         """Damage a chunk of a snapshot at random, after its checksum was computed."""
@@ -448,6 +470,9 @@ class Endpoint:
         self._computer.effect("send")
         self._network.on_send(self.node, to, frame)
         self._network.transmit((self.node, to), frame, channel)
+
+    def bulk_bytes_from(self, peer: NodeId) -> int:
+        return self._network.bulk_bytes((peer, self.node))
 
     def cork(self) -> None:
         """Do nothing: frames are sent immediately."""

@@ -19,6 +19,7 @@ from ostraka.harness.cluster import MemberProcess, choose_addresses
 from tests.backup.test_migration import TOOLS
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
+from tests.releases import BLOCK, ROOT
 from tests.timeouts import WHILE_STARTING
 
 pytestmark = [pytest.mark.process, pytest.mark.skipif(CONSENSUS != "raft", reason="the page shows the default engine")]
@@ -152,3 +153,14 @@ def test_move_from_etcd_and_back(operator: Operator):
             operator.run(line)
     with operator.client() as client:
         assert [pair.mod_revision for pair in client.range(prefix="").kvs] == [2, 3]
+
+
+def test_the_example_for_python(operator: Operator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    [example] = BLOCK.findall((ROOT / "docs/operate/backup.md").read_text())
+    monkeypatch.chdir(tmp_path)
+    for machine in "ab":
+        operator.run("ostraka serve --data-dir /data", machine)
+    with operator.client() as client, operator.client("b") as new:
+        saved = client.put("/config/a", "saved").revision
+        exec(example, {"client": client, "client_of_a_new_cluster": new})
+        assert new.get("/config/a").mod_revision == saved

@@ -7,11 +7,11 @@ from itertools import count
 
 import pytest
 
+from ostraka.admin import Catalog
+from ostraka.admin.backup.saving import ClusterSave
 from ostraka.api import etcd
 from ostraka.backup.contents import newest_pairs, open_backup
 from ostraka.cli.__main__ import main
-from ostraka.cli.backup.saving import ClusterSave
-from ostraka.cli.backup.verifying import VerifiedBackup
 from ostraka.database.commands import Put
 from ostraka.server.services.cluster import moment
 from ostraka.sharding import cleanup
@@ -27,8 +27,14 @@ async def run(machine, *words):
     )
 
 
+def parts_of(place):
+    backup = Catalog(place).choose()
+    backup.verify(incomplete=True)
+    return backup._manifest.parts
+
+
 def content(place):
-    parts = VerifiedBackup(str(place)).manifest.parts
+    parts = parts_of(place)
     return {
         part.name: {each.key: each.value for each in newest_pairs(open_backup(place / part.file))} for part in parts
     }
@@ -93,7 +99,7 @@ async def test_neither_a_compaction_nor_the_end_of_a_lease_changes_a_backup(tmp_
         if has_replicas:
             await until(lambda: not replica.query(ListHeldRanges()).retained)
     assert content(tmp_path / "saved")["orders"] == {b"key": b"value", b"owner": b"me"}
-    assert VerifiedBackup(str(tmp_path / "saved")).manifest.parts[1].leases == {7: 999}
+    assert parts_of(tmp_path / "saved")[1].leases == {7: 999}
 
 
 @in_loop
@@ -113,6 +119,18 @@ async def test_a_part_that_fails_is_named_and_the_others_are_restored(tmp_path, 
         assert capsys.readouterr().err.count("the keyspace a failed") == 3
         assert await run(new, "backup", "restore", saved, "--incomplete") == 0
         assert await new.has() and await new.has(keyspace="b")
+
+
+@in_loop
+async def test_a_loading_mirror_is_left_out_of_a_whole_backup(tmp_path, capsys):
+    async with Machines(tmp_path) as machines:
+        [member] = await machines.found(1)
+        assert await run(member, "keyspace", "create", "a", "--sharded", "--groups=1", "--mirror") == 0
+        assert await run(member, "keyspace", "create", "b", "--sharded", "--groups=1") == 0
+        assert await run(member, "backup", "save", tmp_path / "saved") == 0
+    assert main(["backup", "verify", str(tmp_path / "saved")]) == 0
+    assert capsys.readouterr().err.count("lacks the keyspace a, a mirror") == 2
+    assert list(content(tmp_path / "saved")) == ["default", "b"]
 
 
 @in_loop

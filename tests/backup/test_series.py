@@ -3,60 +3,12 @@
 from __future__ import annotations
 
 import shutil
-from datetime import UTC, datetime, timedelta
-from functools import partialmethod
 from types import SimpleNamespace
 
 import pytest
 
 from ostraka.backup.whole.locations import Directory
-from ostraka.backup.whole.manifest import Manifest, Part
-from ostraka.backup.whole.schedule import BackupJob
-from ostraka.backup.whole.series import Series
-from ostraka.cli.backup.regular import save_regular
-from ostraka.cli.backup.saving import ClusterSave
 from ostraka.errors import NotExecuted, Refused
-
-MIDNIGHT = datetime(2025, 1, 31, tzinfo=UTC)
-
-
-class Saver:
-    """Saves regular backups of a cluster with one keyspace, whose files are empty. It keeps two."""
-
-    def __init__(self, directory):
-        self.directory, self.place = directory, directory / "backups"
-        self.keyspace, self.failure, self.is_empty = 1, None, False
-
-    def save(self, *hours, member="a", disk="disk", heard=()):
-        for hour in hours:
-            time = (MIDNIGHT + timedelta(hours=hour)).timestamp()
-            text = save_regular(BackupJob(str(self.place), 2, member, str(self.directory / disk), time, heard, "", ""))
-        return text
-
-    def hours(self, pattern="*.manifest.json"):
-        return sorted(int(each.name.partition("T")[2][:2]) for each in self.place.glob(pattern))
-
-
-def save_empty_files(save, saver):
-    def write(part, path):
-        save._require_space(path.parent, 0)
-        path.touch()
-        if part.id and saver.failure:
-            raise saver.failure
-        return 41
-
-    save._save(Part("default", "default", ""), write)
-    save._try(Part("keyspace", "orders", "", id=saver.keyspace), write)
-    save.is_empty = saver.is_empty
-    return Manifest(2, MIDNIGHT, MIDNIGHT, save._parts, missing=save._missing)
-
-
-@pytest.fixture
-def saver(tmp_path, monkeypatch):
-    saver = Saver(tmp_path)
-    monkeypatch.setattr(ClusterSave, "run", partialmethod(save_empty_files, saver))
-    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(total=1000, free=100))
-    return saver
 
 
 def test_the_last_backups_are_kept_and_all_other_files(saver):
@@ -121,14 +73,6 @@ def test_only_its_own_member_deletes_the_files_of_a_killed_save(saver, monkeypat
     assert set(saver.hours("*")) == {1, 2}
     saver.save(3)
     assert set(saver.hours("*")) == {2, 3}
-
-
-def test_neither_a_new_cluster_nor_a_wrong_clock_has_saved_the_newest_backup(saver):
-    saver.save(1, 2)
-    saver.save(10**7, disk="future")
-    saver.is_empty = True
-    saver.save(3, disk="new")
-    assert Series(Directory(saver.place)).newest() == "a-20250131T020000Z.manifest.json"
 
 
 def test_a_backup_leaves_a_part_of_the_disk_free(saver, monkeypatch):

@@ -12,6 +12,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from ostraka import blocking
+from ostraka.admin.backup import restoring, saving
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.backup.contents import newest_pairs, open_backup
@@ -20,13 +21,15 @@ from ostraka.backup.history import change_row
 from ostraka.backup.whole.locations import location_of
 from ostraka.backup.whole.manifest import MANIFEST, Part
 from ostraka.cli.__main__ import main
-from ostraka.cli.backup import progress, restoring, saving
+from ostraka.cli.backup import progress
 from ostraka.cli.serve.command import configure
 from ostraka.client import Client
 from ostraka.database.commands import KeyValue
+from ostraka.database.mirror.actions import Claim, ReportLag
 from ostraka.database.mvcc import encode_change_id
 from ostraka.errors import Compacted, ConfigurationError, PermissionDenied, Refused
 from ostraka.harness.cluster import Cluster, choose_addresses
+from ostraka.mirror.clusters import Target
 from ostraka.server.process.server import Server
 from tests.backup.minio import running_minio
 from tests.backup.test_migration import TOOLS
@@ -81,7 +84,7 @@ class Embedded:
             return {
                 "default": list(root.scan(prefix="")),
                 "lease": (lease.grantedTTL, list(lease.keys)),
-                "orders": [(pair.key, pair.value, pair.lease) for pair in ada.scan("a", "zz")],
+                "orders": list(ada.scan("a", "zz")),
                 "leader": ada.get("lock/2").create_revision < ada.get("lock/1").create_revision,
                 "settings": (
                     orders.keyspace.data_groups,
@@ -156,17 +159,17 @@ def test_everything_is_restored_into_a_cluster_of_another_size(old, size, tmp_pa
 
 
 def test_a_restore_that_is_interrupted_at_each_step_stays_closed_and_is_repeated(old, new, monkeypatch, capsys):
-    send, seen = restoring.Restore._send, []
+    send, seen = Target.send, []
 
-    def interrupted(self, action):
-        kind = type(action), getattr(action, "pairs", None), getattr(action, "roles", None)
-        if kind not in seen:
+    async def interrupted(self, action):
+        kind = self.keyspace, type(action), getattr(action, "pairs", None), getattr(action, "roles", None)
+        if kind not in seen and type(action) not in (Claim, ReportLag):
             seen.append(kind)
             raise OSError("interrupted")
-        send(self, action)
+        await send(self, action)
 
-    monkeypatch.setattr(restoring.Restore, "_send", interrupted)
-    for _ in range(10):
+    monkeypatch.setattr(Target, "send", interrupted)
+    for _ in range(20):
         if (code := new.run(f"backup restore {old.backup} {ROOT}")) != 3:
             break
         for line in (
@@ -186,7 +189,7 @@ def test_a_restore_that_is_interrupted_at_each_step_stays_closed_and_is_repeated
             new.notes.add("x")
         new.run(f"status {ROOT}")
         assert "restore is incomplete" in capsys.readouterr().out
-    assert code == 0 and len(seen) >= 6 and new.content() == old.saved
+    assert code == 0 and len(seen) >= 12 and new.content() == old.saved
 
 
 def test_a_restore_stops_when_another_one_has_taken_over(old, new, monkeypatch):

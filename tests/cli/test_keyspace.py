@@ -60,10 +60,10 @@ def test_a_restore_fits_each_value_into_a_request_and_says_what_an_error_has_lef
         yield etcd.KeyValue(key=b"b", value=bytes(1_400_000))
         yield etcd.KeyValue(key=b"c", value=bytes(1_600_000))
 
-    monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.lease_ttls", lambda file: [])
-    monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.open_backup", lambda file: None)
-    monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.summary", lambda file: Summary(0, 1, 0, 0))
-    monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.newest_pairs", pairs)
+    monkeypatch.setattr("ostraka.admin.backup.keyspaces.lease_ttls", lambda file: [])
+    monkeypatch.setattr("ostraka.admin.backup.keyspaces.open_backup", lambda file: None)
+    monkeypatch.setattr("ostraka.admin.backup.keyspaces.summary", lambda file: Summary(0, 1, 0, 0))
+    monkeypatch.setattr("ostraka.admin.backup.keyspaces.newest_pairs", pairs)
     assert run("keyspace", "create", "large", "--sharded")[0] == 0
     code, shown = run("keyspace", "restore", "large", "backup")
     assert "request is too large" in shown and "2 keys of the backup were written before" in shown
@@ -138,10 +138,10 @@ def test_of_two_restores_into_one_keyspace_only_one_writes(run: Run, monkeypatch
         assert run("put", "--keyspace", "twice", "other", "")[0] == 0
         yield etcd.KeyValue(key=b"a")
 
-    monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.lease_ttls", lambda file: [])
-    monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.open_backup", lambda file: None)
-    monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.summary", lambda file: Summary(0, 1, 0, 0))
-    monkeypatch.setattr("ostraka.cli.commands.admin.keyspace.newest_pairs", pairs)
+    monkeypatch.setattr("ostraka.admin.backup.keyspaces.lease_ttls", lambda file: [])
+    monkeypatch.setattr("ostraka.admin.backup.keyspaces.open_backup", lambda file: None)
+    monkeypatch.setattr("ostraka.admin.backup.keyspaces.summary", lambda file: Summary(0, 1, 0, 0))
+    monkeypatch.setattr("ostraka.admin.backup.keyspaces.newest_pairs", pairs)
     assert run("keyspace", "create", "twice", "--sharded")[0] == 0
     code, shown = run("keyspace", "restore", "twice", "backup")
     assert code == 1 and "has keys already" in shown
@@ -216,6 +216,11 @@ def test_a_backup_of_a_keyspace_has_one_revision_and_can_be_restored(run: Run, t
     assert run("get", "--keyspace", "new", "--prefix", "") == (0, "a\n2\nz\n\n")
     code, shown = run("keyspace", "restore", "new", file)
     assert code == 1 and "has keys already" in shown and "nothing was written" in shown
+    assert run("keyspace", "create", "closed", "--sharded", "--mirror", "--split", "m")[0] == 0
+    for name in ("closed", "unused"):
+        assert run("keyspace", "restore", name, file) == (0, f"2 keys are restored to the keyspace {name}\n")
+        assert json.loads(run("get", "--keyspace", name, "z", "-o", "json")[1])["kvs"][0]["mod_revision"] == revision
+        assert run("put", "--keyspace", name, "open", "")[0] == 0 and run("keyspace", "restore", name, file)[0] == 1
     assert main(["snapshot", "restore", file, "--data-dir", str(tmp_path / "data"), "--bump-revision", "0"]) == 0
     found = summary(open_backup(tmp_path / "backup"))
     assert found.total_key == 2

@@ -8,14 +8,18 @@ import tempfile
 import time
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from itertools import count
 from random import Random
 
 import pytest
 
+from ostraka.admin.backup import saving
+from ostraka.admin.backup.regular import save_regular
+from ostraka.admin.undo import plan, writing
 from ostraka.api import etcd
+from ostraka.backup.whole.schedule import BackupJob
 from ostraka.cli import times
 from ostraka.cli.__main__ import main
-from ostraka.cli.undo import plan, writing
 from ostraka.client import Client, unique
 from ostraka.errors import AlreadyExists, Unavailable
 from tests.process.recorder import until
@@ -127,7 +131,7 @@ def test_an_interrupted_undo_continues_without_the_history_and_keeps_later_write
     client.put("k1", "later")
     client.put("k7", "later")
     client.compact(revision(client))
-    assert "or --backup; nothing was written" in ostraka("undo", "k", "--rev", good, "--yes")[1]
+    assert "add --backup LOCATION" in ostraka("undo", "k", "--rev", good, "--yes")[1]
     plan = re.search(r"--continue (\S+)", shown)[1]
     code, shown = ostraka("undo", "--continue", plan)
     assert code == 1 and "skipped b'k7'" in shown and state(client) == wanted | {"k1": "later", "k7": "later"}
@@ -142,6 +146,34 @@ def test_a_deleted_collection_returns_from_a_backup(client, ostraka, node, tmp_p
     client.delete(prefix="users/")
     assert ostraka("undo", "--collection", "users", "--backup", tmp_path / "saved", "--yes")[0] == 0
     assert state(client) == wanted
+
+
+def test_a_backup_is_of_this_cluster_and_from_before_the_mistake(client, ostraka, node, tmp_path):
+    def save(member, cluster=""):
+        job = BackupJob(str(place), 9, member, str(tmp_path / member), next(times), [], node, "")
+        with pytest.MonkeyPatch.context() as patch:
+            if cluster:
+                patch.setattr(saving, "cluster_of", lambda client: cluster)
+            save_regular(job)
+
+    place, times = tmp_path / "backups", count(10**9)
+    client.put("real", "stale")
+    save("rehearsal", "abc")
+    code, shown = ostraka("undo", "--all", "--backup", place, "--yes")
+    assert code == 1 and "only of abc" in shown
+    client.put("real", "good")
+    save("a")
+    good, then = revision(client), datetime.now(UTC).isoformat()
+    client.delete("real")
+    save("a")
+    client.compact(revision(client))
+    code, shown = ostraka("undo", "--all", "--backup", place, "--yes")
+    assert code == 1 and "after the mistake: add --to" in shown
+    for options, value in (("--to", then), "good"), (("--from-cluster", "abc"), "stale"), (("--rev", good), "good"):
+        assert ostraka("undo", "--all", "--backup", place, *options, "--yes")[0] == 0
+        assert state(client) == {"real": value}
+    code, shown = ostraka("undo", "--all", "--backup", place, "--to", "1d", "--yes")
+    assert code == 1 and "no backup is old enough" in shown
 
 
 @pytest.mark.parametrize("damaged", ["nothing", "users/@row/", "users/@index/mail"])

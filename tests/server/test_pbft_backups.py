@@ -7,7 +7,9 @@ import asyncio
 import pytest
 from msgspec import msgpack
 
-from ostraka.cli.backup import certified, commands
+from ostraka.admin import Catalog
+from ostraka.admin.backup import certified
+from ostraka.cli.backup import commands
 from ostraka.database import mvcc
 from ostraka.database.commands import VERSION_13, Put, ReadStatus
 from tests.server.machines import Machines, kill, ostraka, start, until
@@ -70,6 +72,7 @@ async def test_a_running_cluster_certifies_a_backup_against_false_rows_and_signa
         assert "unconfirmed" not in capsys.readouterr().err
         await asyncio.to_thread(commands.save, [f"{tmp_path}/plain", *options])
         assert "unconfirmed" in capsys.readouterr().err
+        assert len({Catalog(tmp_path / each).choose().cluster for each in ("whole", "plain")}) == 1
         async with members[0].client() as client:
             await client.save_backup(tmp_path / "plain.db")
         assert "plain.db: it is unconfirmed" in caplog.text

@@ -55,7 +55,7 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
     "watch": Command("commands.data.watch.watch", "print each change of a key or a range of keys"),
     "export": Command("commands.data.json_lines.export_keys", "print keys and values as JSON Lines"),
     "import": Command("commands.data.json_lines.import_keys", "put keys and values from JSON Lines"),
-    "undo": Command("undo.command.undo", "return keys to an earlier time, or to their state in a backup"),
+    "undo": Command("commands.data.undo.undo", "return keys to an earlier time, or to their state in a backup"),
     "compaction": Command("commands.data.kv.compaction", "delete the history of keys before a revision"),
     "keyspace": Group(
         "create, list and show sharded keyspaces",
@@ -160,6 +160,7 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
         "save, verify and restore a whole cluster, in a directory or in S3",
         {
             "save": Command("backup.commands.save", "save all keyspaces, buckets, replicated objects and users"),
+            "list": Command("backup.commands.list_backups", "list the backups in a location, with their clusters"),
             "verify": Command("backup.commands.verify", "check that a backup can be restored"),
             "restore": Command("backup.commands.restore", "restore a backup into a running new cluster of any size"),
         },

@@ -6,18 +6,18 @@ import argparse
 import getpass
 import re
 import ssl
-from collections.abc import Coroutine, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 from nacl.bindings import crypto_core_ed25519_is_valid_point
 
 from ostraka.cli.paths import path_text
 from ostraka.client import Client
-from ostraka.client.connections.calls import Calls
+from ostraka.client.access import calls_of as calls_of
+from ostraka.client.access import wait_for as wait_for
 from ostraka.client.connections.login import Login
 from ostraka.client.connections.tls import Tls
 from ostraka.client.environment import VARIABLES, option
-from ostraka.client.threads import Answer
 
 KEY_OPTIONS: Final = ("--key", "--cert-key")
 SECRET_OPTIONS: Final = ("--user", "--password", "--new-user-password", "--auth-jwt-token")
@@ -123,16 +123,6 @@ def open_client(options: argparse.Namespace, endpoints: Sequence[str] = (), keys
     if len(endpoints) == 1 and not options.user_key:  # The command asks one member about itself.
         del arguments["cluster_keys"]
     return Client(endpoints or options.endpoints, **arguments)
-
-
-def calls_of(client: Client) -> Calls:
-    """The connections of a blocking client, for a coroutine that `wait_for` runs."""
-    return client._wrapped._calls
-
-
-def wait_for(client: Client, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
-    """Run a coroutine in the event loop of a blocking client, and return its result."""
-    return client._thread.wait(coroutine)
 
 
 def client_arguments(options: argparse.Namespace) -> dict[str, Any]:

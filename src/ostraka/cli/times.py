@@ -5,19 +5,16 @@ from __future__ import annotations
 import argparse
 import re
 import sys
-from collections.abc import Sequence
 from datetime import UTC, date, datetime, time, timedelta
-from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from ostraka.api import etcd
 from ostraka.cli.connection import open_client
 from ostraka.cli.request import call_when_ready, integer
-from ostraka.errors import NotExecuted, OstrakaError, Refused
+from ostraka.client.history import revision_at, shown
+from ostraka.errors import Compacted, Refused
 from ostraka.model.durations import parse_duration
-from ostraka.model.faults import faulty
 from ostraka.model.ids import SECOND
-from ostraka.transport.keys import read_cluster_keys
 
 MAX_CLOCK_ERROR: Final = timedelta(minutes=1)  # A time further in the future is a mistake, usually of the zone.
 
@@ -64,7 +61,7 @@ def past_time(text: str) -> datetime:
         forms = "90s, 10m, 2d, 14:05 or '2026-03-01 14:05'"
         raise argparse.ArgumentTypeError(f"{text!r} is no time: write {forms}") from None
     if found > now + MAX_CLOCK_ERROR:
-        raise argparse.ArgumentTypeError(f"{_shown(found)} is in the future: check the date and the zone")
+        raise argparse.ArgumentTypeError(f"{shown(found)} is in the future: check the date and the zone")
     return found
 
 
@@ -104,39 +101,16 @@ def _with_zone(moment: datetime) -> datetime:
     return moment.astimezone()
 
 
-def _shown(moment: datetime) -> str:
-    return moment.isoformat(" ", "seconds") + (f" ({moment:%Z})" if f"{moment:%Z}".isalpha() else "")
-
-
 def chosen_revision(options: argparse.Namespace) -> int:
     """The revision that the options choose; 0: the present one. Reports that of a time. Raises OstrakaError."""
     if options.time is None:
         return int(options.rev)
-    found = _median_record(options) if options.cluster_keys else _record(options)
-    wanted, marked = _shown(options.time), _shown(datetime.fromtimestamp(found.time / SECOND, options.time.tzinfo))
-    if not found.revision:
-        known = f"the earliest known time is {marked}" if found.time else "it has recorded no times yet"
-        raise Refused(f"the keyspace knows no revision for {wanted}; {known}: give a later time, or --rev")
-    print(f"{wanted}: using revision {found.revision}, which the keyspace had at {marked}", file=sys.stderr)
-    return int(found.revision)
-
-
-def _record(options: argparse.Namespace, endpoints: Sequence[str] = ()) -> Any:
-    request = etcd.HistoryFindRequest(time=max(0, int(options.time.timestamp() * SECOND)))
-    with open_client(options, endpoints) as client:
-        return call_when_ready(client, "/ostraka.v1.History/Find", request, options.timeout)
-
-
-def _median_record(options: argparse.Namespace) -> Any:
-    """With PBFT, each member has its own records. The median of 2f + 1 lies between those of correct members."""
-    tolerated = faulty(len(read_cluster_keys(Path(options.cluster_keys))))
-    records, failures = [], []
-    for endpoint in dict.fromkeys(options.endpoints):
+    with open_client(options) as client:
+        if not options.cluster_keys:  # The server may still be starting.
+            call_when_ready(client, "/etcdserverpb.Maintenance/Status", etcd.StatusRequest(), options.timeout)
         try:
-            records.append(_record(options, [endpoint]))
-        except OstrakaError as error:
-            failures.append(str(error))
-        if len(records) > 2 * tolerated:
-            return sorted(records, key=lambda each: each.revision)[tolerated]
-    advice = f"{2 * tolerated + 1} members must look up a time: give the endpoints of all, or --rev"
-    raise NotExecuted("; ".join([*failures, advice]))
+            found = revision_at(client, options.time)
+        except Compacted as error:
+            raise Refused(f"{error}: give a later time, or --rev") from None
+    print(found, file=sys.stderr)
+    return found.revision

@@ -46,6 +46,8 @@ if TYPE_CHECKING:
 
 MEMBERS: Final = "/etcdserverpb.Cluster/MemberList"
 STATUS: Final = "/etcdserverpb.Maintenance/Status"
+_SETTINGS: Final = "timeout keyspace cluster_keys user_key ca_cert cert cert_key server_name verify user password token"
+"""The arguments that `access.another_client` passes on."""
 
 
 class AsyncClient(AsyncKV):
@@ -118,6 +120,7 @@ class AsyncClient(AsyncKV):
         )
         self._commit_sessions: Final = CommitSessions(self._calls)
         self._sync_every: Final = sync_every
+        self._arguments: Final = {name: value for name, value in locals().items() if name in _SETTINGS.split()}
 
     @property
     def endpoints(self) -> list[str]:

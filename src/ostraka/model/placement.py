@@ -16,6 +16,8 @@ from ostraka.model.ids import SECOND, Duration, GroupId, NodeId
 
 DEFAULT_REPLICAS: Final = 3
 MAX_REPLICAS: Final = 7
+MAX_FIRST_GROUPS: Final = 300  # Maximum number of groups of a new keyspace. Their nodes are chosen in one turn.
+
 MAX_GROUPS: Final = 64
 """Maximum number of groups on a node, with the default one. Each group costs CPU and memory."""
 REPAIR_AFTER: Final[Duration] = 300 * SECOND

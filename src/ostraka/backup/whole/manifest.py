@@ -10,6 +10,7 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
 from ostraka.backup.whole.locations import Location
 from ostraka.errors import Corruption, NewerFormat
@@ -43,6 +44,14 @@ class Part(msgspec.Struct, omit_defaults=True):
         return "default keyspace" if self.kind == "default" else f"{self.kind} {self.name}"
 
 
+class Origin(msgspec.Struct):
+    """The fields that 0.5.0 has added. They have their own digest, so that earlier releases still read a manifest."""
+
+    cluster: str  # Its hexadecimal id.
+    loading: list[str] = []  # The keyspaces that were left out, since they were mirrors with a part of their keys.
+    sha256: str = ""
+
+
 class _Format(msgspec.Struct):
     ostraka_backup: int
 
@@ -57,17 +66,26 @@ class Manifest(_Format):
     missing: dict[str, str] | UnsetType = UNSET  # The reason for each part that could not be saved, by its title.
     earlier: list[str] | UnsetType = UNSET  # See `series`.
     is_empty: bool | UnsetType = UNSET  # True for a regular backup of a cluster that has never had data.
+    origin: Origin | UnsetType = UNSET
 
     @property
     def failures(self) -> str:
         return "; ".join([f"the {title} failed: {reason}" for title, reason in (self.missing or {}).items()])
 
-    def digest(self) -> str:
-        """The SHA-256 of all other fields, whatever the layout of their text is."""
-        return sha256(msgspec.json.encode(msgspec.structs.replace(self, sha256=""))).hexdigest()
+    def sealed(self) -> Manifest:
+        """A copy with the right digests. They don't depend on the layout of the text."""
+        digest = _digest(replace(self, sha256="", origin=UNSET))
+        if not self.origin:
+            return replace(self, sha256=digest)
+        origin = replace(self.origin, sha256=_digest(replace(self.origin, sha256=digest)))
+        return replace(self, sha256=digest, origin=origin)
 
     def encode(self) -> bytes:
-        return msgspec.json.format(msgspec.json.encode(msgspec.structs.replace(self, sha256=self.digest()))) + b"\n"
+        return msgspec.json.format(msgspec.json.encode(self.sealed())) + b"\n"
+
+
+def _digest(fields: msgspec.Struct) -> str:
+    return sha256(msgspec.json.encode(fields)).hexdigest()
 
 
 def read_manifest(location: Location, name: str) -> Manifest:
@@ -80,7 +98,7 @@ def read_manifest(location: Location, name: str) -> Manifest:
         manifest = msgspec.json.decode(text, type=Manifest)
     except (msgspec.DecodeError, RecursionError) as error:
         raise Corruption(f"{name} is damaged, or belongs to no backup: {error}; use another backup") from None
-    if manifest.sha256 != manifest.digest():
+    if manifest != manifest.sealed():
         raise Corruption(f"{name} was changed or damaged: its SHA-256 is wrong; use another backup")
     return manifest
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import datetime
 from typing import Final
 from urllib.parse import quote
 
@@ -29,7 +29,6 @@ from ostraka.errors import StorageError
 WHOLE: Final = ".manifest.json"
 INCOMPLETE: Final = ".incomplete.json"
 UNFINISHED: Final = ".unfinished"
-MAX_CLOCK_ERROR: Final = timedelta(hours=1)  # A backup with a later date is not taken for the newest one.
 
 _FILE: Final = re.compile(r"([^@]+)(?:@.+)?(-\d{8}T\d{6}Z)[-.].+")
 
@@ -44,7 +43,7 @@ def file_name(backup: str, part: Part, revision: int) -> str:
     return f"{stem}.jsonl" if part.kind == "bucket" else f"{stem}-{revision}.db"
 
 
-def _time_of(backup: str) -> str:
+def time_of(backup: str) -> str:
     return backup.rpartition("-")[2]
 
 
@@ -59,26 +58,13 @@ class Series:
 
     def _having(self, suffix: str) -> list[str]:
         """The backups with such a file, the oldest first."""
-        return sorted([each for each, files in self.files.items() if each + suffix in files], key=_time_of)
+        return sorted([each for each, files in self.files.items() if each + suffix in files], key=time_of)
 
     def _manifest(self, backup: str) -> Manifest | None:
         for name in {backup + WHOLE, backup + INCOMPLETE}.intersection(self.files.get(backup, ())):
             with suppress(StorageError):
                 return read_manifest(self._location, name)
         return None
-
-    def newest(self, suffix: str = WHOLE) -> str:
-        """The name of the manifest that a restore should take; "" if there is none.
-
-        A new cluster with the flags of the lost one saves a backup at its start, before anybody can restore.
-        """
-        limit = _time_of(backup_name("", datetime.now(UTC) + MAX_CLOCK_ERROR))
-        found = sorted(self._having(suffix), key=lambda each: (_time_of(each) <= limit, _time_of(each)), reverse=True)
-        for backup in found:
-            manifest = self._manifest(backup)
-            if manifest is None or not manifest.is_empty:  # Damage is for the caller to report.
-                return backup + suffix
-        return found[0] + suffix if found else ""
 
     def ancestors(self, recorded: list[str], heard: Iterable[str]) -> list[str]:
         """The backups of this cluster's past: those of a record, those of other members, and their earlier ones."""
@@ -102,10 +88,10 @@ class Series:
     def delete_old(self, name: str, new: Manifest, keep: int) -> None:
         """Keep this many whole backups among a new one and its ancestors. Incomplete ones never replace those."""
         # A later date shows that a clock is wrong, or was. The wrong one may be the present one.
-        own = {each for each in (*(new.earlier or ()), name) if _time_of(each) <= _time_of(name)}
+        own = {each for each in (*(new.earlier or ()), name) if time_of(each) <= time_of(name)}
         whole, incomplete = [[each for each in self._having(kind) if each in own] for kind in (WHOLE, INCOMPLETE)]
-        oldest = _time_of(whole[-keep]) if len(whole) >= keep else ""
-        outdated = [each for each in incomplete if _time_of(each) < oldest or each in incomplete[:-keep]]
+        oldest = time_of(whole[-keep]) if len(whole) >= keep else ""
+        outdated = [each for each in incomplete if time_of(each) < oldest or each in incomplete[:-keep]]
         replaced = {(part.kind, part.id) for part in new.parts}
         for backup, suffix in [(each, WHOLE) for each in whole[:-keep]] + [(each, INCOMPLETE) for each in outdated]:
             if backup != name and (old := self._manifest(backup)) is not None:

@@ -1,1 +1,1 @@
-"""`ostraka backup`: saves, verifies and restores a whole cluster. `backup.whole` has the format."""
+"""`ostraka backup`: the command line and the progress. `admin.backup` does the work."""

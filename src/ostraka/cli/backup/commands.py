@@ -1,22 +1,22 @@
-"""The commands `ostraka backup save`, `verify` and `restore`: their options and output."""
+"""The commands `ostraka backup save`, `list`, `verify` and `restore`: their options and output."""
 
 from __future__ import annotations
 
 import argparse
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from rich.filesize import decimal
 
-from ostraka.backup.whole.locations import location_of
-from ostraka.backup.whole.manifest import Manifest
+from ostraka.admin import Backup, Catalog, restore_backup, save_backup
+from ostraka.api import etcd
 from ostraka.cli.backup import progress
-from ostraka.cli.backup.restoring import Restore
-from ostraka.cli.backup.saving import save_cluster
-from ostraka.cli.backup.verifying import VerifiedBackup
+from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import FORMATS, print_as
-from ostraka.cli.request import DONE, Subcommand, command_parser, print_error
+from ostraka.cli.request import DONE, NOT_DONE, Subcommand, call_when_ready, command_parser, print_error
+from ostraka.cli.times import past_time
 from ostraka.errors import NotExecuted, OstrakaError, Refused
 
 _LOCATION: Final = "a directory, or s3://BUCKET/PREFIX"
@@ -37,18 +37,40 @@ def save(arguments: Sequence[str]) -> int:
     parser = command_parser("backup save", "Save all keyspaces, buckets, replicated objects and users of a cluster.")
     parser.add_argument("location", help=f"{_LOCATION}, without a backup")
     options = parser.parse_args(arguments)
-    return _print_result(options, save_cluster(options, location_of(options.location)), "is saved")
+    with open_client(options) as client:
+        backup = save_backup(client, options.location, reporter=TERMINAL)
+    if backup.missing:
+        raise Refused(backup._incompleteness())
+    return _print_result(options, backup, "is saved")
+
+
+def list_backups(arguments: Sequence[str]) -> int:
+    """Run `ostraka backup list LOCATION`. Returns the exit code."""
+    options = _offline_parser("list", "List the backups in a location, the oldest first.", _LOCATION).parse_args(
+        arguments
+    )
+    catalog = Catalog(options.location)
+    columns = ("ended", "cluster", "size", "state", "manifest")
+    rows = [
+        (f"{each.ended:%Y-%m-%d %H:%M:%S}Z", each.cluster, each.size, _state(each), each.path)
+        for each in catalog.backups
+    ]
+    print_as(options.output or "table", [], columns, rows, [dict(zip(columns, row, strict=True)) for row in rows])
+    for name, error in catalog.unreadable.items():
+        TERMINAL.warn(f"{name} can't be read: {error}")
+    if not (rows or catalog.unreadable):
+        raise Refused(f"{options.location} has no backup: check the location")
+    return NOT_DONE if catalog.unreadable else DONE
 
 
 def verify(arguments: Sequence[str]) -> int:
     """Run `ostraka backup verify LOCATION`. Returns the exit code."""
-    parser = argparse.ArgumentParser(
-        prog="ostraka backup verify", description="Read a whole backup as a restore does, without a cluster."
-    )
-    parser.add_argument("location", help=_SAVED)
-    parser.add_argument("-o", "--output", choices=FORMATS, help="output format; default: plain lines")
+    parser = _offline_parser("verify", "Read a whole backup as a restore does, without a cluster.", _SAVED)
+    _add_choice_options(parser)
     options = parser.parse_args(arguments)
-    return _print_result(options, VerifiedBackup(options.location).manifest, "can be restored")
+    backup = _chosen(options)
+    backup.verify(reporter=TERMINAL)
+    return _print_result(options, backup, "can be restored")
 
 
 def restore(arguments: Sequence[str]) -> int:
@@ -60,32 +82,54 @@ def restore(arguments: Sequence[str]) -> int:
     )
     parser.add_argument("location", help=_SAVED)
     parser.add_argument("--incomplete", action="store_true", help="accept a backup that lacks keyspaces or buckets")
+    _add_choice_options(parser)
     options = parser.parse_args(arguments)
     with open_client(options) as client:
-        backup = VerifiedBackup(options.location)
-        if backup.manifest.missing and not options.incomplete:
-            raise Refused(f"{_incomplete(backup.manifest)}; nothing was done")
-        Restore(options, client, backup).run()
-    return _print_result(options, backup.manifest, "is restored")
+        backup = _chosen(options)
+        backup.verify(incomplete=options.incomplete, reporter=TERMINAL)
+        with suppress(OstrakaError):  # The new cluster may still be starting. The restore has the better refusals.
+            members = etcd.MemberListRequest(linearizable=True)
+            call_when_ready(client, "/etcdserverpb.Cluster/MemberList", members, options.timeout)
+        restore_backup(client, backup, incomplete=options.incomplete, reporter=TERMINAL)
+    return _print_result(options, backup, "is restored")
 
 
-def _incomplete(manifest: Manifest) -> str:
-    return (
-        f"the backup is incomplete, since {manifest.failures}. Its other parts can be restored with --incomplete, and "
-        "another save needs a new location"
+def add_cluster_option(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--from-cluster", default="", metavar="ID", help="use the backups of this cluster: see `ostraka backup list`"
     )
 
 
-def _print_result(options: argparse.Namespace, manifest: Manifest, result: str) -> int:
-    if manifest.missing:
-        if "incomplete" not in options:
-            raise Refused(_incomplete(manifest))
-        result += f", without the {' and the '.join(manifest.missing)}"
-    size = decimal(sum(part.size for part in manifest.parts))
-    line = f"{options.location}: the backup of {manifest.began:%Y-%m-%d %H:%M:%S} UTC, {size}, {result}"
+def _add_choice_options(parser: argparse.ArgumentParser) -> None:
+    add_cluster_option(parser)
+    parser.add_argument(
+        "--to", type=past_time, metavar="TIME", help="use the last backup before this time, such as 2h or 14:05"
+    )
+
+
+def _offline_parser(name: str, description: str, location: str) -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(prog=f"ostraka backup {name}", description=description)
+    parser.add_argument("location", help=location)
+    parser.add_argument("-o", "--output", choices=FORMATS, help="output format")
+    return parser
+
+
+def _chosen(options: argparse.Namespace) -> Backup:
+    return Catalog(options.location).choose(cluster=options.from_cluster, before=options.to, reporter=TERMINAL)
+
+
+def _state(backup: Backup) -> str:
+    return "incomplete" if backup.missing else "empty" if backup.is_empty else "whole"
+
+
+def _print_result(options: argparse.Namespace, backup: Backup, result: str) -> int:
+    if backup.missing:
+        result += f", without the {' and the '.join(backup.missing)}"
+    line = f"{options.location}: the backup of {backup.began:%Y-%m-%d %H:%M:%S} UTC, {decimal(backup.size)}, {result}"
     columns = ("kind", "name", "size", "file")
-    rows = [(part.kind, part.name, part.size, part.file) for part in manifest.parts]
+    rows = [(part.kind, part.name, part.size, part.file) for part in backup._manifest.parts]
     parts = [dict(zip(columns, row, strict=True)) for row in rows]
     progress.clear()
-    print_as(options.output, [line], columns, rows, {"began": manifest.began.isoformat(), "parts": parts})
+    document = {"began": backup.began.isoformat(), "cluster": backup.cluster, "parts": parts}
+    print_as(options.output, [line], columns, rows, document)
     return DONE

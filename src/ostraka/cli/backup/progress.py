@@ -6,10 +6,11 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from typing import Final
+from typing import Final, Literal
 
 from rich.filesize import decimal
 
+from ostraka.admin.reporter import Reporter
 from ostraka.text import printable
 
 TERMINAL_INTERVAL: Final = 0.2  # Seconds between two updates.
@@ -18,12 +19,6 @@ LOG_INTERVAL: Final = 5.0
 
 def in_keys(count: int) -> str:
     return f"{count:,} keys"
-
-
-def report(text: str) -> None:
-    """Print a line that stays."""
-    clear()
-    print(printable(text), file=sys.stderr)
 
 
 def clear() -> None:
@@ -35,9 +30,9 @@ def clear() -> None:
 class Progress:
     """The progress of one step. Any thread may advance it."""
 
-    def __init__(self, title: str, total: int = 0, unit: Callable[[int], str] = decimal) -> None:
-        """`total`: 0 if it is not known. `unit`: formats an amount; default: as bytes."""
-        self.total = total
+    def __init__(self, title: str, total: int, unit: Callable[[int], str]) -> None:
+        """`total`: 0 if it is not known. `unit`: formats an amount."""
+        self._total: Final = total
         self._title: Final = title
         self._unit: Final = unit
         self._done = 0
@@ -45,14 +40,27 @@ class Progress:
         self._shown_at = time.monotonic()
         self._lock: Final = threading.Lock()
 
-    def advance(self, amount: int, remaining: int = 0) -> None:
-        """`remaining`: the amount that is still to come, if the total was not known at the start."""
+    def advance(self, amount: int) -> None:
         with self._lock:
             self._done += amount
-            self.total = self._done + remaining if remaining else self.total
             if time.monotonic() - self._shown_at >= (TERMINAL_INTERVAL if self._is_terminal else LOG_INTERVAL):
                 self._shown_at = time.monotonic()
-                share = f" of {self._unit(self.total)}, {100 * self._done // self.total} %" if self.total else ""
+                share = f" of {self._unit(self._total)}, {100 * self._done // self._total} %" if self._total else ""
                 clear()
                 line = f"  {self._title} {self._unit(self._done)}{share}"
                 print(line, end="" if self._is_terminal else "\n", file=sys.stderr, flush=True)
+
+
+class _Terminal(Reporter):
+    def say(self, text: str) -> None:
+        clear()
+        print(printable(text), file=sys.stderr)
+
+    def warn(self, text: str) -> None:
+        self.say(f"warning: {text}")
+
+    def progress(self, title: str, total: int, unit: Literal["bytes", "keys"]) -> Callable[[int], None]:
+        return Progress(title, total, in_keys if unit == "keys" else decimal).advance
+
+
+TERMINAL: Final[Reporter] = _Terminal()

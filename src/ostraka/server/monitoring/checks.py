@@ -84,6 +84,8 @@ class Checks:
 
     def _mirrors(self, time: float) -> Problems:
         mirrors = closed_mirrors(self._member)
+        if "" in mirrors and mirrors[""].restores:  # Its sharded keyspaces are mirrors, too, until it ends.
+            mirrors = {"": mirrors[""]}
         self._steps = {name: step for name, step in self._steps.items() if name in mirrors}
         for name, mirror in mirrors.items():
             for key, problem in self._mirror(name, mirror, time):

@@ -1,4 +1,4 @@
-"""Starts the process of each regular backup, `cli.backup.regular`, which is a client of this member.
+"""Starts the process of each regular backup, `admin.backup.regular`, which is a client of this member.
 
 It has no certificate or password. It gets a socket that only the member's user can reach, and a token for `root`.
 """
@@ -58,7 +58,7 @@ class RegularBackups:
                 own = config.name, str(self._record)
                 job = BackupJob(self._location, config.backups.keep, *own, time, heard, await self._listen(), token)
                 variables = {**os.environ, JOB_VARIABLE: msgspec.json.encode(job).decode()}
-                process = BackupProcess("cli.backup.regular", (), output.extend, ended.put_nowait, variables)
+                process = BackupProcess("admin.backup.regular", (), output.extend, ended.put_nowait, variables)
                 self._opened.callback(process.stop)
                 failure = await asyncio.wait_for(ended.get(), SAVE_TIMEOUT)
         except (OSError, UnicodeError) as error:

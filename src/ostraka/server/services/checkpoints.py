@@ -1,4 +1,4 @@
-"""Sends a stable checkpoint of PBFT to a client, which saves it as a backup: see `cli.backup.certified`."""
+"""Sends a stable checkpoint of PBFT to a client, which saves it as a backup: see `admin.backup.certified`."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, OutcomeUnknown, Refused
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import GroupId
-from ostraka.model.placement import DEFAULT_REPLICAS, MAX_GROUPS
+from ostraka.model.placement import DEFAULT_REPLICAS, MAX_FIRST_GROUPS, MAX_GROUPS
 from ostraka.node.placement.planner import first_nodes
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import feature_refusal, read_index_for_root, wait_for_feature
@@ -64,7 +64,6 @@ PackResult = Callable[[Rpc, Any], bytes]
 
 _SERVICE: Final = "/ostraka.v1.Keyspaces"
 DEFAULT_DATA_GROUPS: Final = 2  # Number of data groups of a new keyspace, if the request has none.
-MAX_FIRST_GROUPS: Final = 300  # Maximum number of groups of a new keyspace. Their nodes are chosen in one turn.
 MAX_LISTED: Final = 100  # Maximum number of transactions in the description of a group.
 MAX_SPLIT_KEY_BYTES: Final = 4096  # The map of all ranges is in memory, and is part of replies.
 NOT_SHARDED: Final[Refusal] = (

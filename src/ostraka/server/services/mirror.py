@@ -111,7 +111,7 @@ def _sharded_step(rpc: Rpc, step: MirrorStep) -> Steps[Result]:
     done = yield from reply_of(rpc, step, begin)
     if isinstance(done, Failure):
         return done
-    if (state := done.state).phase != before.state.phase:
+    if (state := done.state).phase != before.state.phase and not member.read(ReadMirror()).restores:
         text = _EVENTS[state.phase].format(f"the keyspace {rpc.keyspace.name}", state.source)
         member.host.timeline.record("mirror", text)
     return _pack_sharded(rpc, done, state.last_key)

@@ -6,8 +6,8 @@ import argparse
 from collections.abc import Sequence
 from typing import Any, Final
 
+from ostraka.admin.backup.buckets import LIST
 from ostraka.api import etcd
-from ostraka.cli.commands.admin.bucket_backup import LIST
 from ostraka.cli.commands.data.bucket_values import add_quorums
 from ostraka.cli.request import (
     Table,

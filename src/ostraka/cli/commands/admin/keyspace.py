@@ -8,12 +8,10 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
+from ostraka import admin
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
-from ostraka.backup.bbolt import BboltFile
-from ostraka.backup.contents import by_creation, lease_ttls, newest_pairs, open_backup, summary
-from ostraka.backup.revisions import next_revision
-from ostraka.cli.bulk_puts import put_all, put_with_leases
+from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.command_table import KEYSPACE_KINDS
 from ostraka.cli.connection import open_client
 from ostraka.cli.paths import path_argument
@@ -27,8 +25,7 @@ from ostraka.cli.request import (
     print_error,
     send_request,
 )
-from ostraka.client import Client, Transaction
-from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
+from ostraka.errors import OstrakaError
 from ostraka.model.placement import DEFAULT_REPLICAS, MAX_REPLICAS
 
 _REPLICAS = integer(1, MAX_REPLICAS)
@@ -154,19 +151,19 @@ def restore(arguments: Sequence[str]) -> int:
     """Run `ostraka keyspace restore NAME FILE`. Returns the exit code."""
     parser = command_parser(
         "keyspace restore",
-        "Put all keys of a backup into a keyspace without keys. The backup may be one of a keyspace, of a cluster, or "
-        "of etcd. The keys get new revisions, and the leases their full time to live.",
+        "Restore a snapshot of a keyspace, of a cluster or of etcd as a new sharded keyspace. The keys keep their "
+        "revisions, and the leases get their full time to live.",
     )
-    parser.add_argument("keyspace", metavar="NAME", help="an existing sharded keyspace")
+    parser.add_argument(
+        "keyspace",
+        metavar="NAME",
+        help="a new name, or a keyspace that was created with --mirror. Another empty one gives the keys new revisions",
+    )
     parser.add_argument("file", type=path_argument, help="made by ostraka snapshot save, or etcdctl snapshot save")
     options = parser.parse_args(arguments)
     try:
-        file = open_backup(options.file)
-        revision = summary(file).revision
         with open_client(options) as client:
-            _require_empty(client, options.keyspace)
-            _raise_revision(client, options.keyspace, next_revision(revision))
-            count = _put_all(client, options.keyspace, file)
+            count = admin.restore_keyspace(client, options.keyspace, options.file, reporter=TERMINAL)
     except OSError as error:
         print(f"ostraka keyspace restore: {error}; nothing was written", file=sys.stderr)
         return NOT_DONE
@@ -174,44 +171,6 @@ def restore(arguments: Sequence[str]) -> int:
         return print_error(error)
     print(f"{count} keys are restored to the keyspace {options.keyspace}")
     return DONE
-
-
-def _require_empty(reader: Client | Transaction, name: str) -> None:
-    if reader.range(prefix="", limit=1).kvs:
-        raise Refused(f"the keyspace {name} has keys already: create a new one; nothing was written")
-
-
-def _raise_revision(client: Client, name: str, revision: int) -> None:
-    """Let the keyspace continue above the revisions of the saved one. Warn if the user or the cluster can't do that."""
-    try:
-        client.call("/ostraka.v1.Keyspaces/Raise", etcd.KeyspaceRaiseRequest(name=name, revision=revision))
-    except Refused as error:
-        print(
-            f"warning: the keys may get lower revisions than clients have seen, so restart these clients: {error}",
-            file=sys.stderr,
-        )
-
-
-def _put_all(client: Client, name: str, file: BboltFile) -> int:
-    """Put all keys in several transactions. Returns their number. Raises OutcomeUnknown if only a part was written."""
-    count, ttls = 0, dict(lease_ttls(file))
-    try:
-        # Of two restores at the same time, only one may begin.
-        for written in put_all(
-            client, (pair for pair in newest_pairs(file) if not pair.lease), lambda t: _require_empty(t, name)
-        ):
-            count += written
-        if ttls:
-            leased = by_creation(pair for pair in newest_pairs(file) if pair.lease in ttls)
-            for written in put_with_leases(client, ttls, leased):
-                count += written
-    except OstrakaError as error:
-        if not count:
-            raise
-        raise OutcomeUnknown(
-            f"{error}; {count} keys of the backup were written before, so restore it into a new keyspace"
-        ) from error
-    return count
 
 
 def _range_parser(name: str, description: str, key: str) -> argparse.ArgumentParser:

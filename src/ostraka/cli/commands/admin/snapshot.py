@@ -9,11 +9,11 @@ from typing import Final
 
 import msgspec
 
+from ostraka.admin.backup.certified import save_certified
 from ostraka.backup.contents import DIGEST_BYTES, open_backup, summary
 from ostraka.backup.etcd_directory import require_whole_database
 from ostraka.backup.revisions import first_bump
-from ostraka.cli.backup.certified import save_certified
-from ostraka.cli.connection import calls_of, open_client, wait_for
+from ostraka.cli.connection import open_client
 from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import FORMATS, print_as
 from ostraka.cli.request import (
@@ -26,6 +26,7 @@ from ostraka.cli.request import (
     print_error,
 )
 from ostraka.cli.serve.command import configure
+from ostraka.client.access import calls_of, wait_for
 from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import ConfigurationError, OstrakaError

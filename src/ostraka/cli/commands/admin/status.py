@@ -12,9 +12,10 @@ from rich.filesize import decimal
 
 from ostraka.api import etcd
 from ostraka.api.services import BUILD, DATA_NODE, ENGINE, HELD_VERSION, VERSION
-from ostraka.cli.connection import calls_of, open_client, wait_for
+from ostraka.cli.connection import open_client
 from ostraka.cli.printing import as_dict, print_as
 from ostraka.cli.request import DONE, NOT_DONE, command_parser
+from ostraka.client.access import calls_of, wait_for
 from ostraka.errors import OstrakaError
 
 _STATUS = "/etcdserverpb.Maintenance/Status"

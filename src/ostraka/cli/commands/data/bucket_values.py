@@ -7,8 +7,8 @@ import os
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from ostraka.admin.backup.buckets import find_bucket
 from ostraka.api import etcd
-from ostraka.cli.commands.admin.bucket_backup import find_bucket
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import Cell, Exact, key_cell, print_as
 from ostraka.cli.request import DONE, Subcommand, command_parser, integer, print_error

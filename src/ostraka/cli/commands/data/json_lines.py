@@ -6,6 +6,7 @@ import argparse
 import asyncio
 import os
 import shutil
+import sqlite3
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing
@@ -14,19 +15,21 @@ from typing import Any, BinaryIO, Final
 
 import msgspec
 
+from ostraka.admin.bulk_puts import put_all
+from ostraka.admin.undo.plan import PAGE, Kind, Plan, PlannedWrite, kind_of
+from ostraka.admin.undo.writing import write_plan
 from ostraka.api import etcd
-from ostraka.cli.bulk_puts import put_all
+from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import client_arguments, open_client
 from ostraka.cli.paths import path_text
 from ostraka.cli.request import DONE, NOT_DONE, add_keyspace_option, command_parser, print_error
 from ostraka.cli.times import add_past_options, chosen_revision
-from ostraka.cli.undo.command import FAILURES, PAGE, write_and_report
-from ostraka.cli.undo.plan import Kind, Plan, PlannedWrite, kind_of
 from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
 from ostraka.text import read_lines
 
 MAX_LINE_CHARACTERS: Final = 64 << 20
+FAILURES: Final = (OstrakaError, OSError, sqlite3.Error)
 
 
 class Line(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
@@ -82,10 +85,11 @@ def import_keys(arguments: Sequence[str]) -> int:
             collections = stack.enter_context(closing(Plan()))
             leased, planned = _plan_collections(_pairs(copy, name), collections)
             plain = (pair for pair in _pairs(copy, name) if pair is not None and kind_of(pair.key) is Kind.PLAIN)
-            for written in put_all(stack.enter_context(open_client(options)), plain):
+            client = stack.enter_context(open_client(options))
+            for written in put_all(client, plain):
                 count += written
             try:
-                refused = asyncio.run(write_and_report(collections, options))
+                refused = write_plan(client, collections, TERMINAL)
             except FAILURES as error:
                 return print_error(OutcomeUnknown(f"{error}; the import is incomplete: import the file again"))
             count += planned - refused

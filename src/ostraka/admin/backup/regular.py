@@ -5,13 +5,12 @@ A slow or full backup disk therefore delays no request. The output is the text f
 
 from __future__ import annotations
 
-import io
 import os
 import shutil
 import sys
 import tempfile
 import threading
-from contextlib import redirect_stderr, suppress
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -19,12 +18,13 @@ from typing import Final
 
 import msgspec
 
+from ostraka.admin.backup.saving import ClusterSave
+from ostraka.admin.reporter import Reporter
 from ostraka.backup.low_priority import lower_priority
 from ostraka.backup.whole.locations import location_of
 from ostraka.backup.whole.manifest import NEWEST_FORMAT
 from ostraka.backup.whole.schedule import JOB_VARIABLE, BackupJob, read_record
 from ostraka.backup.whole.series import INCOMPLETE, UNFINISHED, WHOLE, Series, backup_name, file_name
-from ostraka.cli.backup.saving import ClusterSave
 from ostraka.client import Client
 from ostraka.errors import NotExecuted, OstrakaError, Refused
 from ostraka.model.paths import is_url
@@ -33,11 +33,33 @@ MIN_FREE_RATIO: Final = 0.1  # A backup leaves this part of the disk free, since
 CALL_TIMEOUT: Final = 15.0  # Seconds. An election must not end a backup.
 
 
+class RegularSave(ClusterSave):
+    """A save that leaves a part of the disk free."""
+
+    def _require_space(self, directory: Path, size: int) -> None:
+        disk = shutil.disk_usage(directory)
+        if disk.free < (needed := size + MIN_FREE_RATIO * disk.total):
+            raise OSError(
+                f"the backup must leave {MIN_FREE_RATIO:.0%} of the disk free: this needs {int(needed) >> 20} MiB, and "
+                f"{directory} has {disk.free >> 20} MiB; make room, or lower --backup-keep"
+            )
+
+
+class _Warnings(Reporter):
+    """Collects the warnings for the backup's event."""
+
+    def __init__(self) -> None:
+        self.texts: Final[list[str]] = []
+
+    def warn(self, text: str) -> None:
+        self.texts.append(text)
+
+
 def save_regular(job: BackupJob) -> str:
     """Returns a description of the backup. Raises OstrakaError or OSError, also if it is incomplete."""
     location, path = location_of(job.location), Path(job.record)
     name, owner = backup_name(job.member, datetime.fromtimestamp(job.time, UTC)), path.name.encode()
-    record, series = read_record(path, job.location), Series(location)
+    record, series, warnings = read_record(path, job.location), Series(location), _Warnings()
     if name in series.files:
         raise Refused(f"{job.location} has a backup {name} already: give each cluster its own --backup-dir")
     with suppress(OSError):  # The store may forbid deletions.
@@ -47,9 +69,9 @@ def save_regular(job: BackupJob) -> str:
     try:
         record.own = [*earlier, name]
         record.write(path)  # Before the manifest, or a crash would leave a backup that nobody deletes.
-        connect = partial(Client, [job.endpoint], timeout=CALL_TIMEOUT, token=job.token)
-        save = ClusterSave(connect, location, partial(file_name, name), MIN_FREE_RATIO)
-        manifest = save.run()
+        with Client([job.endpoint], timeout=CALL_TIMEOUT, token=job.token) as client:
+            save = RegularSave(client, location, partial(file_name, name), warnings)
+            manifest = save.run()
         manifest.ostraka_backup, manifest.earlier, manifest.is_empty = NEWEST_FORMAT, earlier, save.is_empty
         location.create(name + (INCOMPLETE if manifest.missing else WHOLE), manifest.encode())
     finally:
@@ -57,7 +79,7 @@ def save_regular(job: BackupJob) -> str:
             Series(location).delete_unfinished(owner)
     record.newest, record.saved_at = name, record.saved_at if manifest.missing else job.time
     record.write(path)
-    notes = [f"{name} in {job.location}, {sum(part.size for part in manifest.parts)} bytes", *save.warnings]
+    notes = [f"{name} in {job.location}, {sum(part.size for part in manifest.parts)} bytes", *warnings.texts]
     try:
         series = Series(location)
         series.delete_old(name, manifest, job.keep)
@@ -84,8 +106,7 @@ def main() -> int:
             tempfile.tempdir = f"{tempfile.gettempdir()}/ostraka-backup-{Path(job.record).name}"
             shutil.rmtree(tempfile.tempdir, ignore_errors=True)
             os.mkdir(tempfile.tempdir, 0o700)
-        with redirect_stderr(io.StringIO()):  # Nobody reads the progress.
-            sys.stdout.write(save_regular(job))
+        sys.stdout.write(save_regular(job))
     except (OstrakaError, OSError) as error:
         sys.stderr.write(str(error))
         return 1

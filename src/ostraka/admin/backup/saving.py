@@ -5,9 +5,7 @@ Each save has its own file names, and only one can create the manifest. So saves
 
 from __future__ import annotations
 
-import argparse
 import secrets
-import shutil
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -18,25 +16,39 @@ from typing import Any, Final
 import msgspec
 from msgspec import UNSET
 
+from ostraka.admin.backup.buckets import LIST, save_bucket
+from ostraka.admin.backup.catalog import Backup
+from ostraka.admin.backup.certified import save_certified
+from ostraka.admin.backup.holds import HistoryHolds
+from ostraka.admin.backup.verifying import left_out
+from ostraka.admin.clusters import cluster_of
+from ostraka.admin.reporter import LOG, Reporter
 from ostraka.api import etcd
 from ostraka.api.services import AT_REVISION, KEYSPACE, UNCONFIRMED, VERSION, WITH_MOMENT
 from ostraka.backup.bbolt import BboltFile
 from ostraka.backup.contents import lease_ttls, revision_of
 from ostraka.backup.own_buckets import OBJECTS
-from ostraka.backup.whole.locations import Location
-from ostraka.backup.whole.manifest import FORMAT, MANIFEST, NEWEST_FORMAT, PART_FILE, Manifest, Part, size_and_digest
+from ostraka.backup.whole.locations import Location, location_of
+from ostraka.backup.whole.manifest import (
+    FORMAT,
+    MANIFEST,
+    NEWEST_FORMAT,
+    PART_FILE,
+    Manifest,
+    Origin,
+    Part,
+    size_and_digest,
+)
 from ostraka.backup.whole.moment import MOMENT_BUCKET, KeyspaceMoment, Moment
-from ostraka.cli.backup.certified import save_certified
-from ostraka.cli.backup.holds import HistoryHolds
-from ostraka.cli.backup.progress import Progress, in_keys, report
-from ostraka.cli.commands.admin.bucket_backup import LIST, save_bucket
-from ostraka.cli.connection import calls_of, open_client, wait_for
 from ostraka.client import Client
+from ostraka.client.access import another_client, calls_of, wait_for
 from ostraka.client.backup import NOT_CONFIRMED, download_backup
 from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.database.cluster.keyspaces import MAX_SPLITS
+from ostraka.database.mirror.actions import Phase
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Refused
 from ostraka.files import WholeFile
+from ostraka.mirror.clusters import Side
 from ostraka.model.consistency import CONSISTENCY, Consistency
 
 MAX_SPLIT_KEY_BYTES: Final = 512  # The saved beginning of a split key. All of them must fit into one request.
@@ -47,33 +59,38 @@ _NO_MOMENT: Final = "its keyspaces are from different moments, since not all nod
 _TAKEN: Final = f"this location has a backup already, with its {MANIFEST}: give a new one"
 
 
-def save_cluster(options: argparse.Namespace, location: Location) -> Manifest:
-    """Raises NotExecuted if no backup was saved, or OutcomeUnknown."""
-    prefix = f"ostraka-{secrets.token_hex(8)}-"
+def save_backup(client: Client, location: str | Path, *, reporter: Reporter = LOG) -> Backup:
+    """Save the client's cluster to a directory or `s3://BUCKET/PREFIX` that has no backup yet. It needs the role root.
+
+    If sharded keyspaces or buckets fail, the rest is still saved: see `Backup.missing`. Raises NotExecuted if no backup
+    was saved, or OutcomeUnknown.
+    """
+    place, prefix = location_of(str(location)), f"ostraka-{secrets.token_hex(8)}-"
 
     def file_name(part: Part, revision: int) -> str:
         return f"{prefix}{part.name}.{'jsonl' if part.kind == 'bucket' else 'db'}"
 
-    _require_free(location)
+    _require_free(place)
     try:
-        endpoints = [] if options.cluster_keys else [_usable_endpoint(options)]
-        manifest = ClusterSave(partial(open_client, options, endpoints), location, file_name).run()
-        _require_free(location)
+        endpoints = [] if isinstance(calls_of(client), QuorumCalls) else [_usable_endpoint(client)]
+        with another_client(client, endpoints, keyspace="") as member:
+            manifest = ClusterSave(member, place, file_name, reporter).run()
+        _require_free(place)
     except BaseException as error:
-        _delete_parts(location, lambda name: name.startswith(prefix))
+        _delete_parts(place, lambda name: name.startswith(prefix))
         if isinstance(error, NotExecuted | OutcomeUnknown | OSError):
             raise NotExecuted(f"no backup was saved: {error}") from error
         raise
     for part in manifest.parts:
         part.id = 0  # The first format has none.
     try:
-        location.create(MANIFEST, manifest.encode())
+        place.create(MANIFEST, manifest.encode())
     except FileExistsError:
         raise Refused(f"no backup was saved: {_TAKEN}") from None
     except OSError as error:
         raise OutcomeUnknown(f"{error}; `ostraka backup verify` shows if the backup was saved") from error
-    _delete_parts(location, lambda name: not name.startswith(prefix))  # They are left from saves that were killed.
-    return manifest
+    _delete_parts(place, lambda name: not name.startswith(prefix))  # They are left from saves that were killed.
+    return Backup(f"{str(location).rstrip('/')}/{MANIFEST}", place, manifest.sealed())
 
 
 def _require_free(location: Location) -> None:
@@ -88,11 +105,11 @@ def _delete_parts(location: Location, is_unused: Callable[[str], bool]) -> None:
                 location.delete(name)
 
 
-def _usable_endpoint(options: argparse.Namespace) -> str:
+def _usable_endpoint(cluster: Client) -> str:
     """The first endpoint that runs this version, reaches a majority, and has all data."""
     failures = []
-    for endpoint in options.endpoints:
-        with open_client(options, [endpoint]) as client:
+    for endpoint in cluster.endpoints:
+        with another_client(cluster, [endpoint], keyspace="") as client:
             try:
                 _, trailers = client.call_with_trailers("/etcdserverpb.Maintenance/Status", etcd.StatusRequest())
                 if VERSION not in trailers:  # Its snapshot would silently lack objects and permissions.
@@ -107,18 +124,19 @@ def _usable_endpoint(options: argparse.Namespace) -> str:
 
 
 class ClusterSave:
-    """The save of all parts, for the command and for regular backups. The caller stores the manifest."""
+    """The save of all parts, for `save_backup` and for regular backups. The caller stores the manifest."""
+
+    _metadata: tuple[tuple[str, str], ...] = _LINEARIZABLE  # For each snapshot.
 
     def __init__(
-        self, connect: Callable[..., Client], location: Location, name: Callable[[Part, int], str], spare: float = 0
+        self, client: Client, location: Location, name: Callable[[Part, int], str], reporter: Reporter
     ) -> None:
-        """`name` names the file of a part with a revision. `spare`: the part of the disk that must stay free."""
+        """`name` names the file of a part with a revision."""
         self.is_empty = False  # True if the cluster has never had data.
-        self.warnings: Final[list[str]] = []
-        self._connect: Final = connect
+        self._client: Final = client
         self._location: Final = location
         self._name: Final = name
-        self._spare: Final = spare
+        self._reporter: Final = reporter
         self._listed: dict[str, int] = {}  # The id of each sharded keyspace.
         self._states: dict[str, KeyspaceMoment | str] = {}  # As in a `Moment`. The revision 0 means the newest one.
         self._parts: Final[list[Part]] = []
@@ -126,24 +144,28 @@ class ClusterSave:
 
     def run(self) -> Manifest:
         """Raises OstrakaError or OSError if the default keyspace can't be saved: it has the users of all parts."""
-        began = datetime.now(UTC)
-        with self._connect() as client:
-            if isinstance(calls := calls_of(client), QuorumCalls):  # PBFT has no other parts.
-                self._save(Part("default", "default", ""), partial(_write_certified, client, calls))
-                return Manifest(FORMAT, began, datetime.now(UTC), self._parts)
-            self._listed, holds = _keyspace_ids(client), HistoryHolds(client._wrapped)
-            try:
-                wait_for(client, holds.begin(*self._listed))
-                self._save(Part("default", "default", ""), partial(self._write_default, client))
-                for name in sorted(self._states):
-                    self._try(Part("keyspace", name, ""), partial(self._write_keyspace, client))
-                    wait_for(client, holds.end(name))
-            finally:
-                wait_for(client, holds.end())
-            for each in client.call(LIST, etcd.BucketListRequest()).buckets:
-                self._try(Part("bucket", each.name, "", id=each.id), partial(self._write_bucket, client, each))
+        client, began = self._client, datetime.now(UTC)
+        origin = Origin(cluster_of(client))
+        if isinstance(calls := calls_of(client), QuorumCalls):  # PBFT has no other parts.
+            self._save(Part("default", "default", ""), partial(_write_certified, client, calls))
+            return Manifest(FORMAT, began, datetime.now(UTC), self._parts, origin=origin)
+        self._listed, holds = _keyspace_ids(client), HistoryHolds(client._wrapped)
+        try:
+            wait_for(client, holds.begin(*self._listed))
+            self._save(Part("default", "default", ""), partial(self._write_default, client))
+            for name in sorted(self._states):
+                self._try(part := Part("keyspace", name, ""), partial(self._write_keyspace, client))
+                wait_for(client, holds.end(name))
+                if part.title in self._missing and _is_loading(client, name):  # Its source has the keys.
+                    del self._missing[part.title]
+                    origin.loading.append(name)
+                    self._reporter.warn(left_out(name))
+        finally:
+            wait_for(client, holds.end())
+        for each in client.call(LIST, etcd.BucketListRequest()).buckets:
+            self._try(Part("bucket", each.name, "", id=each.id), partial(self._write_bucket, client, each))
         version = NEWEST_FORMAT if self._missing else FORMAT
-        return Manifest(version, began, datetime.now(UTC), self._parts, missing=self._missing or UNSET)
+        return Manifest(version, began, datetime.now(UTC), self._parts, missing=self._missing or UNSET, origin=origin)
 
     def _try(self, part: Part, write: Callable[[Part, Path], int]) -> None:
         self.is_empty = False
@@ -154,13 +176,13 @@ class ClusterSave:
 
     def _save(self, part: Part, write: Callable[[Part, Path], int]) -> None:
         """`write` writes the file, completes the part's settings, and returns its revision."""
-        report(f"saving the {part.title}")
+        self._reporter.say(f"saving the {part.title}")
         with self._location.staging() as directory:
             path = directory / f"{self._name(part, 0)}.new"
             try:
                 part.file = self._name(part, write(part, path))
                 part.size, part.sha256 = size_and_digest(path)
-                self._location.store(path, part.file, Progress("uploaded", part.size).advance)
+                self._location.store(path, part.file, self._reporter.progress("uploaded", part.size, "bytes"))
             finally:
                 path.unlink(missing_ok=True)
         self._parts.append(part)
@@ -174,7 +196,7 @@ class ClusterSave:
             return self._write_default(client, part, path)
         elif listed:
             self._states = {name: KeyspaceMoment(number, 0, {}) for name, number in listed.items()}
-            self._warn(_NO_MOMENT)
+            self._reporter.warn(_NO_MOMENT)
         revision = revision_of(file)
         self.is_empty = revision == 1 and not any(file.rows(OBJECTS))
         return revision
@@ -184,7 +206,7 @@ class ClusterSave:
         if isinstance(state, str):
             raise NotExecuted(state)
         part.id, metadata = state.id, [(AT_REVISION, str(state.revision))] if state.revision else []
-        with self._connect(keyspace=part.name) as inner:
+        with another_client(client, keyspace=part.name) as inner:
             file = self._download(inner, path, *metadata)
         described = client.call("/ostraka.v1.Keyspaces/Describe", etcd.KeyspaceDescribeRequest(name=part.name))
         if described.keyspace.id != part.id:
@@ -196,36 +218,37 @@ class ClusterSave:
     def _write_bucket(self, client: Client, bucket: Any, part: Part, path: Path) -> int:
         def on_keys(count: int) -> None:
             self._require_space(path.parent, 0)
-            progress.advance(count)
+            advance(count)
 
-        progress = Progress("read", unit=in_keys)
+        advance = self._reporter.progress("read", 0, "keys")
         save_bucket(client, bucket, path, on_keys=on_keys)
         return 0
 
     def _download(self, client: Client, path: Path, *metadata: tuple[str, str]) -> BboltFile:
+        advance: Callable[[int], None] | None = None
+
         def on_data(size: int, remaining: int) -> None:
+            nonlocal advance
             self._require_space(path.parent, remaining)
             new.sync_evenly()
-            progress.advance(size, remaining)
+            advance = advance or self._reporter.progress("received", size + remaining, "bytes")
+            advance(size)
 
-        progress = Progress("received")
         with WholeFile(path) as new:
-            trailers = wait_for(client, download_backup(calls_of(client), new.file, on_data, _LINEARIZABLE + metadata))
+            trailers = wait_for(client, download_backup(calls_of(client), new.file, on_data, self._metadata + metadata))
             new.finish()
         if UNCONFIRMED in trailers:
-            self._warn(NOT_CONFIRMED)
+            self._reporter.warn(NOT_CONFIRMED)
         return BboltFile(path)
 
-    def _warn(self, text: str) -> None:
-        self.warnings.append(text)
-        report(f"warning: {text}")
-
     def _require_space(self, directory: Path, size: int) -> None:
-        if self._spare and (disk := shutil.disk_usage(directory)).free < (needed := size + self._spare * disk.total):
-            raise OSError(
-                f"the backup must leave {self._spare:.0%} of the disk free: this needs {int(needed) >> 20} MiB, and "
-                f"{directory} has {disk.free >> 20} MiB; make room, or lower --backup-keep"
-            )
+        """Called while a file grows, with its remaining bytes as far as they are known. Raises OSError."""
+
+
+def _is_loading(client: Client, keyspace: str) -> bool:
+    with suppress(OstrakaError):
+        return bool(wait_for(client, Side(calls_of(client)).in_keyspace(keyspace).read_status()).phase == Phase.LOADING)
+    return False
 
 
 def _write_certified(client: Client, calls: QuorumCalls, part: Part, path: Path) -> int:

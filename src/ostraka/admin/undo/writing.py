@@ -14,8 +14,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from ostraka.cli.undo.plan import Kind, Plan, PlannedWrite, kind_of
-from ostraka.client import AsyncClient, AsyncTransaction, KeyValue
+from ostraka.admin.reporter import Reporter
+from ostraka.admin.undo.plan import Kind, Plan, PlannedWrite, kind_of
+from ostraka.client import AsyncClient, AsyncTransaction, Client, KeyValue
+from ostraka.client.access import wait_for
 from ostraka.client.collections.indexes import IndexEntries, Schema
 from ostraka.client.collections.keys import lacks_field
 from ostraka.errors import AlreadyExists, Refused, TooLarge
@@ -28,14 +30,20 @@ Skipped = tuple[bytes, str]
 """A key that was not written, and the reason."""
 
 
-async def write_plan(client: AsyncClient, plan: Plan) -> AsyncIterator[Skipped]:
-    """Write all changes, and remove them from the plan. A batch may be repeated. Raises OstrakaError, sqlite3.Error."""
+def write_plan(client: Client, plan: Plan, reporter: Reporter) -> int:
+    """Write all changes, and remove them from the plan. A batch may be repeated. Returns the number of skipped keys.
+
+    Raises OstrakaError, sqlite3.Error.
+    """
+    count = 0
     while batch := plan.next_batch():
-        for skipped in await _commit(client, plan, batch):
-            yield skipped
+        for key, reason in wait_for(client, _commit(client._wrapped, plan, batch)):
+            reporter.warn(f"skipped {key!r}: {reason}")
+            count += 1
         for write in batch:
             plan.remove(write.key)
         plan.save()
+    return count
 
 
 async def _commit(client: AsyncClient, plan: Plan, batch: Sequence[PlannedWrite]) -> list[Skipped]:

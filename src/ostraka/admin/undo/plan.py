@@ -11,6 +11,7 @@ from enum import IntEnum
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
+PAGE: Final = 150  # Keys in one read. With the largest values, the reply is still below the limit of a range.
 BATCH_KEYS: Final = 100
 BATCH_BYTES: Final = 256 << 10  # Maximum size of a batch, unless it has only one key.
 
@@ -57,7 +58,7 @@ class Plan:
 
     def __init__(self, path: str = "") -> None:
         """`path`: "" for a file that ends with the process."""
-        self._file: Final = sqlite3.connect(path)
+        self._file: Final = sqlite3.connect(path, check_same_thread=False)  # The client's thread takes turns.
 
     def close(self) -> None:
         self._file.close()

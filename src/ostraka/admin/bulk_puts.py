@@ -7,8 +7,8 @@ from contextlib import suppress
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.cli.connection import wait_for
 from ostraka.client import AsyncTransaction, Client, Transaction
+from ostraka.client.access import wait_for
 from ostraka.errors import LeaseExists, LeaseNotFound, TooLarge
 
 BATCH_BYTES: Final = 256 << 10  # Maximum size of the pairs in one transaction, unless it has only one pair.

@@ -8,7 +8,6 @@ Evidence: tests/backup/test_whole.py.
 
 from __future__ import annotations
 
-import argparse
 import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -16,61 +15,71 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from ostraka.admin.backup.buckets import LIST, create_bucket, put_values
+from ostraka.admin.backup.catalog import Backup, Catalog
+from ostraka.admin.backup.keyspaces import KEYSPACES, ClosedKeyspace, load_keys, raise_revision, write_keys
+from ostraka.admin.reporter import LOG, Reporter
 from ostraka.api import etcd
 from ostraka.api.services import COPIER
 from ostraka.backup import bucket_file
 from ostraka.backup.bbolt import BboltFile
-from ostraka.backup.contents import by_creation, newest_pairs
+from ostraka.backup.contents import lease_ttls
 from ostraka.backup.own_buckets import restored_objects
 from ostraka.backup.revisions import next_revision
 from ostraka.backup.whole.manifest import Part
-from ostraka.cli.backup.progress import Progress, in_keys, report
-from ostraka.cli.backup.verifying import VerifiedBackup
-from ostraka.cli.bulk_puts import put_all, put_with_leases
-from ostraka.cli.commands.admin.bucket_backup import LIST, create_bucket, put_values
-from ostraka.cli.connection import calls_of, open_client, wait_for
-from ostraka.cli.request import call_when_ready
 from ostraka.client import Client
+from ostraka.client.access import another_client, arguments_of, calls_of, wait_for
 from ostraka.database.access.users import is_stored_key
+from ostraka.database.features import Feature
 from ostraka.database.mirror import actions
 from ostraka.database.mirror.actions import OPEN, Action, Phase
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, Refused
 from ostraka.mirror.clusters import Target
-from ostraka.mirror.snapshots import SourceSnapshot, batches, send_leases
-from ostraka.model.placement import DEFAULT_REPLICAS, MAX_GROUPS
-from ostraka.server.services.keyspaces import MAX_FIRST_GROUPS
+from ostraka.model.placement import DEFAULT_REPLICAS, MAX_FIRST_GROUPS, MAX_GROUPS
 
 CONFIRM_INTERVAL: Final = 1.0  # Seconds between two checks that no other restore has taken over.
 TAKEOVER_PAUSE = 6.0  # Seconds in which an earlier restore notices its end, and its last requests time out.
 
-_KEYSPACES: Final = "/ostraka.v1.Keyspaces"
+
+def restore_backup(
+    client: Client, backup: Backup | str | Path, *, incomplete: bool = False, reporter: Reporter = LOG
+) -> None:
+    """Verify a backup, and restore it into the client's cluster, which must be new. It needs the role root.
+
+    `backup`: also a location, for `Catalog.choose`. `incomplete`: accept `Backup.missing` parts.
+    Raises OutcomeUnknown if it is interrupted: call it again. After other errors, the cluster is unchanged.
+    """
+    chosen = backup if isinstance(backup, Backup) else Catalog(backup).choose(reporter=reporter)
+    chosen.verify(incomplete=incomplete, reporter=reporter)
+    with another_client(client, keyspace="") as own:
+        Restore(own, chosen, reporter).run()
 
 
 class Restore:
     """One attempt to restore a backup."""
 
-    def __init__(self, options: argparse.Namespace, client: Client, backup: VerifiedBackup) -> None:
-        self._options: Final = options
+    def __init__(self, client: Client, backup: Backup, reporter: Reporter) -> None:
         self._client: Final = client
         self._backup: Final = backup
+        self._parts: Final = backup._manifest.parts
+        self._contents: Final = backup._verified(reporter)
+        self._reporter: Final = reporter
         self._target: Final = Target(calls_of(client))
+        # Earlier releases take the first digits. They also load deleted keys, so their restores can't be continued.
+        self._source: Final = int(backup._manifest.sha256[-16:], 16)
+        self._closed: Final[list[ClosedKeyspace]] = []
         self._confirmed_at = 0.0  # When the last accepted step was sent.
 
     def run(self) -> None:
         """Raises NotExecuted if the cluster is unchanged, ConfigurationError, or OutcomeUnknown."""
-        options, backup = self._options, self._backup
-        needs_keys = backup.users.enabled and any(is_stored_key(each.password) for each in backup.users.users)
-        if needs_keys or options.cluster_keys:
+        login, users, source = arguments_of(self._client), self._contents.users, self._source
+        if login["cluster_keys"] or (users.enabled and any(is_stored_key(each.password) for each in users.users)):
             raise Refused(
                 "a PBFT cluster, and its users with keys, need another command: give the backup's file "
-                f"{backup.manifest.parts[0].file} to `ostraka snapshot restore --consensus pbft`; nothing was done"
+                f"{self._parts[0].file} to `ostraka snapshot restore --consensus pbft`; nothing was done"
             )
-        if backup.users.enabled and not (options.user or options.cert):
+        if users.enabled and not (login["user"] or login["cert"] or not isinstance(login["verify"], bool)):
             raise ConfigurationError("the backup requires a login: give one of its users with the role root in --user")
-        # Earlier releases take the first digits. They also load deleted keys, so their restores can't be continued.
-        source, revision = int(backup.manifest.sha256[-16:], 16), backup.revisions[backup.manifest.parts[0].name]
-        members = etcd.MemberListRequest(linearizable=True)  # The new cluster may still be starting.
-        call_when_ready(self._client, "/etcdserverpb.Cluster/MemberList", members, options.timeout)
         status = wait_for(self._client, self._target.read_status())
         if status.phase != Phase.NONE and status.source != source:
             raise Refused("this cluster has data of another backup or cluster: start a new one; nothing was done")
@@ -79,14 +88,14 @@ class Restore:
                 "this cluster has the whole backup already, and clients may have changed it since: to restore it "
                 "again, start a new cluster; nothing was done"
             )
-        if wait_for(self._client, self._target.auth_version())[1] and not backup.users.enabled:
+        if wait_for(self._client, self._target.auth_version())[1] and not users.enabled:
             raise Refused("the backup requires no login: start a new cluster without --require-users; nothing was done")
         wait_for(self._client, self._target.begin(actions.Claim(source, status.epoch + 1, restores=True)))
         try:
             if status.phase != Phase.NONE:
                 self._take_over()
             self._load_parts()
-            self._send(actions.Restored(next_revision(revision)))
+            self._send(actions.Restored(next_revision(self._contents.revisions[self._parts[0].title])))
         except (OstrakaError, OSError) as error:
             raise OutcomeUnknown(f"the restore was interrupted, so run it again. Its last request: {error}") from error
 
@@ -109,72 +118,71 @@ class Restore:
         return [each for each in listed.nodes if each.state != "draining"]
 
     def _take_over(self) -> None:
-        report("continuing an earlier restore")
+        self._reporter.say("continuing an earlier restore")
         time.sleep(TAKEOVER_PAUSE)
-        saved = {part.name for part in self._backup.manifest.parts}
-        for each in self._call(f"{_KEYSPACES}/List", etcd.KeyspaceListRequest()).keyspaces:
+        saved = {part.name for part in self._parts}
+        for each in self._call(f"{KEYSPACES}/List", etcd.KeyspaceListRequest()).keyspaces:
             if each.name in saved:
-                self._call(f"{_KEYSPACES}/Delete", etcd.KeyspaceDeleteRequest(name=each.name))
+                self._call(f"{KEYSPACES}/Delete", etcd.KeyspaceDeleteRequest(name=each.name))
         for each in self._call(LIST, etcd.BucketListRequest()).buckets:
             if each.name in saved:
                 self._call("/ostraka.v1.Buckets/Delete", etcd.BucketDeleteRequest(name=each.name))
 
     def _load_parts(self) -> None:
         """Users come first, since they protect the keys. They get access to sharded keyspaces when those are whole."""
-        backup = self._backup
+        users, whole_users = self._contents.users, self._contents.whole_users
         revision, has_root = wait_for(self._client, self._target.auth_version())
-        self._send(replace(backup.users, revision=max(backup.users.revision, revision + has_root)))
+        self._send(replace(users, revision=max(users.revision, revision + has_root)))
         loaders = {"default": self._load_default, "keyspace": self._load_keyspace, "bucket": self._load_bucket}
-        for part in backup.manifest.parts:
-            report(f"restoring the {part.title}")
-            with backup.reading(part) as path:
-                loaders[part.kind](part, path, Progress("wrote", backup.counts[part.name], in_keys))
-        if backup.whole_roles != backup.users.roles:
+        for part in self._parts:
+            self._reporter.say(f"restoring the {part.title}")
+            with self._backup._reading(part, self._reporter) as path:
+                advance = self._reporter.progress("wrote", self._contents.counts[part.title], "keys")
+                for count in self._confirmed(loaders[part.kind](part, path)):
+                    advance(count)
+        if whole_users != users:
             revision, _ = wait_for(self._client, self._target.auth_version())
-            self._send(replace(backup.users, roles=backup.whole_roles, revision=revision + 1))
+            self._send(replace(whole_users, revision=revision + 1))
+        for each in self._confirmed(self._closed):  # Last, since their leases begin to expire.
+            each.open()
 
-    def _load_default(self, part: Part, path: Path, progress: Progress) -> None:
+    def _load_default(self, part: Part, path: Path) -> Iterator[int]:
         file = BboltFile(path)
-        snapshot = SourceSnapshot(file)
         self._send(actions.LoadObjects(list(restored_objects(file))))
-        wait_for(self._client, send_leases(self._target, self._backup.ttls, []))
-        for pairs in batches(snapshot.present_pairs()):
-            if missing := [pair for pair in pairs if pair.mod_revision > self._target.revision]:
-                self._send(actions.Load(missing, missing[-1].mod_revision))
-            progress.advance(len(pairs))
+        yield from load_keys(self._client, self._target, file, lease_ttls(file))
 
-    def _load_keyspace(self, part: Part, path: Path, progress: Progress) -> None:
-        nodes = self._nodes()
-        groups = _fitted(part, "groups", part.groups, room_for_groups(part, self._backup.manifest.parts, len(nodes)))
+    def _load_keyspace(self, part: Part, path: Path) -> Iterator[int]:
+        file, revision = BboltFile(path), self._contents.revisions[part.title]
+        groups = self._fitted(part, "groups", part.groups, room_for_groups(part, self._parts, len(self._nodes())))
         request = etcd.KeyspaceCreateRequest(
             name=part.name, sharded=True, data_groups=groups, replicas=part.replicas, splits=part.splits
         )
-        self._call(f"{_KEYSPACES}/Create", request)
-        revision = next_revision(self._backup.revisions[part.name])
-        self._call(f"{_KEYSPACES}/Raise", etcd.KeyspaceRaiseRequest(name=part.name, revision=revision))
-        with open_client(self._options, keyspace=part.name) as client:
+        request.mirror = Feature.SHARDED_MIRRORS.is_in(self._target.status.command_version)
+        self._call(f"{KEYSPACES}/Create", request)
+        if request.mirror:
+            self._closed.append(ClosedKeyspace(self._client, part.name))
+            yield from self._closed[-1].load(self._source, file, part.leases.items(), revision)
+            return
+        self._reporter.warn(f"the keys of the {part.title} get new revisions, since this cluster is not upgraded")
+        raise_revision(self._client, part.name, revision)
+        with another_client(self._client, keyspace=part.name) as client:
             calls_of(client).metadata = (*calls_of(client).metadata, (COPIER, "1"))
-            file = BboltFile(path)
-            for count in put_all(client, (pair for pair in self._confirmed(newest_pairs(file)) if not pair.lease)):
-                progress.advance(count)
-            if part.leases:
-                self._load_leases(client, part.leases, file, progress)
+            yield from write_keys(client, file, part.leases)
 
-    def _load_leases(self, client: Client, ttls: dict[int, int], file: BboltFile, progress: Progress) -> None:
-        leased = by_creation(pair for pair in newest_pairs(file) if pair.lease in ttls)
-        for count in self._confirmed(put_with_leases(client, ttls, leased)):
-            progress.advance(count)
-
-    def _load_bucket(self, part: Part, path: Path, progress: Progress) -> None:
+    def _load_bucket(self, part: Part, path: Path) -> Iterator[int]:
         settings, pairs = bucket_file.read(path)
         members = self._call("/etcdserverpb.Cluster/MemberList", etcd.MemberListRequest(linearizable=True)).members
         machines = {each.machine for each in self._nodes()} - {each.ID for each in members if each.isLearner}
-        settings.replicas = _fitted(part, "replicas", settings.replicas, len(machines))
+        settings.replicas = self._fitted(part, "replicas", settings.replicas, len(machines))
         for quorum in ("read", "write", "durable_write"):  # Quorums that have overlapped still do.
             setattr(settings, quorum, min(getattr(settings, quorum), settings.replicas))
         create_bucket(self._client, part.name, settings)
-        for count in put_values(self._client, part.name, self._confirmed(pairs), is_root=True):
-            progress.advance(count)
+        yield from put_values(self._client, part.name, self._confirmed(pairs), is_root=True)
+
+    def _fitted(self, part: Part, what: str, saved: int, room: int) -> int:
+        if saved > room:
+            self._reporter.warn(f"the {part.title} had {saved} {what}, but this cluster has room for {room}")
+        return min(saved, room)
 
     def _confirmed(self, items: Iterable[Any]) -> Iterator[Any]:
         for item in items:
@@ -188,9 +196,3 @@ def room_for_groups(part: Part, parts: list[Part], nodes: int) -> int:
     free = (MAX_GROUPS - 1) * nodes - sum(replicas for _, replicas in keyspaces)
     wanted = sum((groups - 1) * replicas for groups, replicas in keyspaces)
     return min(1 + (part.groups - 1) * max(free, 0) // max(wanted, 1), MAX_FIRST_GROUPS)
-
-
-def _fitted(part: Part, what: str, saved: int, room: int) -> int:
-    if saved > room:
-        report(f"warning: the {part.title} had {saved} {what}, but this cluster has room for {room}")
-    return min(saved, room)

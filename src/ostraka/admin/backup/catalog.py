@@ -1,0 +1,188 @@
+"""The backups in a location, and the choice of one. A choice between clusters is never guessed.
+
+Evidence: tests/backup/test_choice.py. Design: docs/decisions/0064-a-backup-names-its-cluster.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Final
+
+from ostraka.admin.backup.verifying import Contents, read_contents
+from ostraka.admin.reporter import LOG, Reporter
+from ostraka.backup.whole.locations import Location, location_of
+from ostraka.backup.whole.manifest import MANIFEST, Manifest, Part, read_manifest, size_and_digest
+from ostraka.backup.whole.series import INCOMPLETE, WHOLE, time_of
+from ostraka.errors import Corruption, Refused, StorageError
+
+MAX_CLOCK_ERROR: Final = timedelta(hours=1)  # A backup with a later date is not taken for the newest one.
+
+
+class Backup:
+    """A saved backup of a whole cluster. `save_backup` and `Catalog` return it."""
+
+    def __init__(self, path: str, location: Location, manifest: Manifest) -> None:
+        self.path: Final = path
+        """The path or URL of its manifest."""
+        self.cluster: Final[str] = manifest.origin.cluster if manifest.origin else ""
+        """The hexadecimal id of the saved cluster; "" if a release before 0.5.0 has saved it."""
+        self.began: Final[datetime] = manifest.began
+        """It has all writes that were acknowledged before this time."""
+        self.ended: Final[datetime] = manifest.ended
+        """It has no write from after this time."""
+        self.size: Final[int] = sum(part.size for part in manifest.parts)
+        """The size of its files, in bytes."""
+        self.missing: Final[dict[str, str]] = manifest.missing or {}
+        """The keyspaces and buckets that could not be saved, each with the reason."""
+        self.is_empty: Final[bool] = bool(manifest.is_empty)
+        """True for a regular backup of a cluster that has never had data."""
+        self._location: Final = location
+        self._manifest: Final = manifest
+        self._name: Final = Path(path).name.removesuffix(WHOLE).removesuffix(INCOMPLETE)
+        self._contents: Contents | None = None
+
+    def verify(self, *, incomplete: bool = False, reporter: Reporter = LOG) -> None:
+        """Read all files as a restore does. Raises OstrakaError or OSError unless the backup can be restored.
+
+        `incomplete`: accept `missing` parts.
+        """
+        self._verified(reporter)
+        if self.missing and not incomplete:
+            raise Refused(self._incompleteness())
+
+    def _incompleteness(self) -> str:
+        return (
+            f"the backup is incomplete, since {self._manifest.failures}. Its other parts can be restored with "
+            "--incomplete, and another save needs a new location"
+        )
+
+    def _verified(self, reporter: Reporter) -> Contents:
+        if self._contents is None:
+            names = self._location.names()
+            if absent := [part.file for part in self._manifest.parts if part.file not in names]:
+                raise Corruption(f"the backup lacks {', '.join(absent)}: copy it again, or use another one")
+            self._contents = read_contents(self._manifest, lambda part: self._reading(part, reporter), reporter)
+        return self._contents
+
+    @contextmanager
+    def _reading(self, part: Part, reporter: Reporter) -> Iterator[Path]:
+        """The file of a part, if it is still the saved one."""
+        with self._location.reading(part.file, reporter.progress("downloaded", part.size, "bytes")) as path:
+            if size_and_digest(path) != (part.size, part.sha256):
+                raise Corruption(f"{part.file} is damaged: its SHA-256 is wrong; copy it again, or use another backup")
+            yield path
+
+    def _contradicts(self, other: Backup) -> bool:
+        """True if the two are of different clusters.
+
+        Clusters with equal flags have equal ids. But a member's backups descend from each other: see `series`.
+        """
+        if self.cluster and other.cluster and self.cluster != other.cluster:
+            return True
+        member, other_member = (each._name.rpartition("-")[0] for each in (self, other))
+        is_related = other._name in (self._manifest.earlier or ()) or self._name in (other._manifest.earlier or ())
+        return member == other_member and self._name != other._name and not is_related
+
+
+class Catalog:
+    """The backups that a location has now. All methods raise OstrakaError, OSError."""
+
+    def __init__(self, location: str | Path) -> None:
+        """`location`: a directory, `s3://BUCKET/PREFIX`, or a manifest in one of them."""
+        text = str(location)
+        named = Path(text).name if names_manifest(text) else ""
+        self._text: Final = text.removesuffix(named) or "."
+        place = location_of(self._text)
+        names = sorted([name for name in place.names() if names_manifest(name) and named in ("", name)])
+        self.backups: Final[list[Backup]] = []
+        """The oldest first."""
+        self.unreadable: Final[dict[str, StorageError]] = {}
+        """The manifests that are damaged or of a newer release, by their names."""
+        for name in names:
+            try:
+                self.backups.append(Backup(f"{self._text.rstrip('/')}/{name}", place, read_manifest(place, name)))
+            except StorageError as error:
+                self.unreadable[name] = error
+            except OSError:
+                if name in place.names():  # Otherwise a member has just deleted an old backup.
+                    raise
+        self.backups.sort(key=lambda each: each.began)
+        self._wanted: Final = named or MANIFEST
+        self._is_series: Final = not named and any(name != MANIFEST for name in names)
+
+    def choose(self, *, cluster: str = "", before: datetime | None = None, reporter: Reporter = LOG) -> Backup:
+        """The newest whole backup, or else the newest incomplete one. Raises Refused if several clusters have some.
+
+        `cluster`: only those of the cluster with this hexadecimal id. `before`: only those that ended by this time.
+        """
+        return self._choose(cluster, before, None, reporter)
+
+    def _choose(
+        self, cluster: str, before: datetime | None, is_early: Callable[[Backup], bool] | None, reporter: Reporter
+    ) -> Backup:
+        """`is_early`: a further condition, which may be expensive."""
+        if not self.backups:
+            for error in self.unreadable.values():
+                raise error
+            raise Refused(f"this location has no {self._wanted}: it is no backup, or its save has not finished")
+        own = self._of_cluster(cluster.lower().lstrip("0"))
+        latest = datetime.now(UTC) + MAX_CLOCK_ERROR
+        prefers_manual = before is None and is_early is None
+
+        def rank(each: Backup) -> tuple[bool, bool, bool, datetime]:
+            return prefers_manual and each._name == MANIFEST, not each.missing, each.began <= latest, each.began
+
+        early = [each for each in own if before is None or each.ended <= before.astimezone()]
+        chosen = next(filter(is_early, sorted(early, key=rank, reverse=True)), None)
+        if chosen is None:
+            raise Refused(f"no backup is old enough: the oldest one has ended at {_shown(own[0].ended)}")
+        if rival := next((each for each in reversed(own) if each._contradicts(chosen)), None):
+            option = "" if rival.cluster == chosen.cluster else "--from-cluster ID, or "
+            raise Refused(
+                f"{self._text} has backups of several clusters, such as {chosen._name} and {rival._name}: see "
+                f"`ostraka backup list`, and give {option}the path of a manifest"
+            )
+        self._require_readable(chosen.began, min(latest, (before or latest).astimezone()))
+        self._report(chosen, own, reporter)
+        return chosen
+
+    def _of_cluster(self, cluster: str) -> list[Backup]:
+        # A new cluster with the location of the lost one saves a backup at its start, before anybody can restore.
+        filled = [each for each in self.backups if not each.is_empty] or self.backups
+        if found := [each for each in filled if not cluster or each.cluster in (cluster, "")]:
+            return found
+        others = ", ".join(sorted({each.cluster for each in filled}))
+        raise Refused(
+            f"{self._text} has no backup with data of the cluster {cluster}, only of {others}: check the location, or "
+            "give --from-cluster ID"
+        )
+
+    def _require_readable(self, start: datetime, end: datetime) -> None:
+        """An unreadable manifest from this period might be the right one, so nothing older is taken in silence."""
+        for name, error in self.unreadable.items():
+            if name == MANIFEST or _stamp(start) < time_of(name.removesuffix(WHOLE)) <= _stamp(end):
+                raise error
+
+    def _report(self, chosen: Backup, own: list[Backup], reporter: Reporter) -> None:
+        if self._is_series:
+            name = Path(chosen.path).name
+            reporter.say(f"using {name} of {_shown(chosen.began)}; for another backup, give the path of its manifest")
+        if chosen._name == MANIFEST and own[-1] is not chosen:
+            reporter.warn(f"{own[-1].path} is newer")
+        elif own[-1].missing and own[-1] is not chosen:
+            reporter.say(f"the newest incomplete backup is {own[-1].path}")
+
+
+def names_manifest(text: str) -> bool:
+    return Path(text).name == MANIFEST or text.endswith((WHOLE, INCOMPLETE))
+
+
+def _shown(time: datetime) -> str:
+    return f"{time:%Y-%m-%d %H:%M:%S} UTC"
+
+
+def _stamp(time: datetime) -> str:
+    return f"{time.astimezone(UTC):%Y%m%dT%H%M%SZ}"

@@ -1,0 +1,130 @@
+"""Loads the keys of a snapshot into a keyspace of a running cluster.
+
+A restore sends the steps of a mirror, for both kinds of keyspace. So keys keep their revisions, versions and leases,
+and clients see no key before all are there. Only a keyspace that is open already gets ordinary writes.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+from ostraka.admin.bulk_puts import put_all, put_with_leases
+from ostraka.admin.reporter import LOG, Reporter
+from ostraka.api import etcd
+from ostraka.api.services import COPIER
+from ostraka.backup.bbolt import BboltFile
+from ostraka.backup.contents import by_creation, lease_ttls, newest_pairs, open_backup, summary
+from ostraka.backup.revisions import next_revision
+from ostraka.client import Client, Transaction
+from ostraka.client.access import another_client, calls_of, wait_for
+from ostraka.database.mirror.actions import ClaimSharded, FailOver, Load, Loaded, Phase
+from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
+from ostraka.mirror.clusters import Target
+from ostraka.mirror.snapshots import SourceSnapshot, batches, send_leases
+
+KEYSPACES: Final = "/ostraka.v1.Keyspaces"
+
+
+def load_keys(client: Client, target: Target, file: BboltFile, ttls: Iterable[tuple[int, int]]) -> Iterator[int]:
+    """Send the leases, and the keys that a claimed mirror lacks. Yields the number of keys after each step."""
+    wait_for(client, send_leases(target, list(ttls), []))
+    for pairs in batches(SourceSnapshot(file).present_pairs()):
+        if missing := [pair for pair in pairs if pair.mod_revision > target.revision]:
+            wait_for(client, target.send(Load(missing, missing[-1].mod_revision)))
+        yield len(pairs)
+
+
+class ClosedKeyspace:
+    """A sharded keyspace that was created as a mirror, and gets the keys of a snapshot."""
+
+    def __init__(self, client: Client, name: str) -> None:
+        self._client: Final = client
+        self.target: Final = Target(calls_of(client)).in_keyspace(name)
+        self.target.calls.metadata = (*self.target.calls.metadata, (COPIER, "1"))
+
+    def load(self, source: int, file: BboltFile, ttls: Iterable[tuple[int, int]], revision: int) -> Iterator[int]:
+        """See `load_keys`. It continues an earlier load with the same `source`."""
+        client, target = self._client, self.target
+        status = wait_for(client, target.read_status())
+        wait_for(client, target.begin(ClaimSharded(source, status.epoch + 1)))
+        yield from load_keys(client, target, file, ttls)
+        wait_for(client, target.send(Loaded(revision, revision)))
+
+    def open(self) -> None:
+        """Let clients in, and let the leases expire."""
+        wait_for(self._client, self.target.begin(FailOver(next_revision(self.target.revision))))
+
+
+def restore_keyspace(client: Client, name: str, file: str | os.PathLike[str], *, reporter: Reporter = LOG) -> int:
+    """Restore a snapshot of any keyspace, or of etcd, as a new sharded keyspace. Returns the number of its keys.
+
+    An existing keyspace must be empty, and gives the keys new revisions, unless it was created as a mirror.
+    Raises OutcomeUnknown if a part was written; OstrakaError, OSError.
+    """
+    snapshot, closed = open_backup(Path(file)), ClosedKeyspace(client, name)
+    found, ttls = summary(snapshot), lease_ttls(snapshot)
+    source, revision = found.hash, max(found.revision, 1)
+    if not _is_closed_for(client, closed.target, source):
+        with another_client(client, keyspace=name) as inner:
+            return _fill_open_keyspace(inner, name, snapshot, revision, reporter)
+    advance = reporter.progress("wrote", found.total_key, "keys")
+    try:
+        for count in closed.load(source, snapshot, ttls, revision):
+            advance(count)
+        closed.open()
+    except (OstrakaError, OSError) as error:
+        raise OutcomeUnknown(f"the restore was interrupted, so run it again. Its last request: {error}") from error
+    return found.total_key
+
+
+def _is_closed_for(client: Client, target: Target, source: int) -> bool:
+    """True if the keyspace waits for this snapshot, or for any. One that does not exist is created like that."""
+    try:
+        exists = not target.keyspace or wait_for(client, target.exists())
+    except Refused:  # The cluster has no such mirrors yet, or the user may only write some keys.
+        return False
+    if not exists:
+        client.call(f"{KEYSPACES}/Create", etcd.KeyspaceCreateRequest(name=target.keyspace, sharded=True, mirror=True))
+        return True
+    status = target.status
+    return bool(status.phase in (Phase.LOADING, Phase.FOLLOWING) and (not status.epoch or status.source == source))
+
+
+def _fill_open_keyspace(client: Client, name: str, file: BboltFile, revision: int, reporter: Reporter) -> int:
+    def require_empty(reader: Client | Transaction) -> None:
+        if reader.range(prefix="", limit=1).kvs:
+            raise Refused(f"the keyspace {name} has keys already: give a new name; nothing was written")
+
+    require_empty(client)
+    try:
+        raise_revision(client, name, revision)
+    except Refused as error:
+        reporter.warn(f"the keys may get lower revisions than clients have seen, so restart these clients: {error}")
+    count = 0
+    try:  # Of two restores at the same time, only one may begin.
+        for written in write_keys(client, file, dict(lease_ttls(file)), require_empty):
+            count += written
+    except OstrakaError as error:
+        if not count:
+            raise
+        raise OutcomeUnknown(
+            f"{error}; {count} keys of the backup were written before, so restore it into a new keyspace"
+        ) from error
+    return count
+
+
+def raise_revision(client: Client, name: str, saved: int) -> None:
+    """Let an open keyspace continue above the revisions of the saved one."""
+    client.call(f"{KEYSPACES}/Raise", etcd.KeyspaceRaiseRequest(name=name, revision=next_revision(saved)))
+
+
+def write_keys(
+    client: Client, file: BboltFile, ttls: dict[int, int], check: Callable[[Transaction], None] | None = None
+) -> Iterator[int]:
+    """Put the keys into an open keyspace. See `put_all`."""
+    yield from put_all(client, (pair for pair in newest_pairs(file) if not pair.lease), check)
+    if ttls:
+        yield from put_with_leases(client, ttls, by_creation(pair for pair in newest_pairs(file) if pair.lease in ttls))

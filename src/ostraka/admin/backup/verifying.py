@@ -1,0 +1,70 @@
+"""Verifies a backup: reads all its files with the code of the restore."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import NamedTuple
+
+from ostraka.admin.reporter import Reporter
+from ostraka.backup import bucket_file
+from ostraka.backup.bbolt import BboltFile
+from ostraka.backup.contents import open_backup, summary
+from ostraka.backup.own_buckets import restored_objects
+from ostraka.backup.whole.manifest import Manifest, Part
+from ostraka.database.commands import encode
+from ostraka.database.mirror.actions import MAX_ACTION_BYTES, Action, Load, LoadObjects, SetUsers
+from ostraka.errors import TooLarge
+from ostraka.mirror.snapshots import SourceSnapshot, batches
+
+
+class Contents(NamedTuple):
+    """The facts about a backup that a restore needs before it loads the files."""
+
+    users: SetUsers  # Without the permissions for sharded keyspaces.
+    whole_users: SetUsers
+    counts: dict[str, int]  # The keys of each part, by its title.
+    revisions: dict[str, int]  # By the title of a keyspace.
+
+
+def read_contents(
+    manifest: Manifest, reading: Callable[[Part], AbstractContextManager[Path]], reporter: Reporter
+) -> Contents:
+    """Raises OstrakaError, OSError."""
+    counts, revisions = {}, {}
+    for part in manifest.parts:
+        reporter.say(f"verifying the {part.title}")
+        with reading(part) as path:
+            if part.kind == "bucket":
+                _, counts[part.title] = bucket_file.check(path)
+                continue
+            found = summary(file := open_backup(path))
+            counts[part.title], revisions[part.title] = found.total_key, max(found.revision, 1)
+            if part is manifest.parts[0]:
+                users = _read_default(file, reporter.progress("read", found.total_key, "keys"))
+    for name in manifest.origin.loading if manifest.origin else ():
+        reporter.warn(left_out(name))
+    return Contents(*users, counts, revisions)
+
+
+def left_out(keyspace: str) -> str:
+    return f"the backup lacks the keyspace {keyspace}, a mirror that was loading the keys of its source"
+
+
+def _read_default(file: BboltFile, advance: Callable[[int], None]) -> tuple[SetUsers, SetUsers]:
+    snapshot = SourceSnapshot(file)
+    snapshot.ttls()
+    _require_size(LoadObjects(list(restored_objects(file))), "the replicated objects")
+    for pairs in batches(snapshot.present_pairs()):
+        _require_size(Load(pairs, snapshot.compact_revision), "the keys of one revision")
+        advance(len(pairs))
+    return snapshot.users(), snapshot.whole_users()
+
+
+def _require_size(action: Action, what: str) -> None:
+    if len(encode(action)) > MAX_ACTION_BYTES:
+        raise TooLarge(
+            f"{what} exceed {MAX_ACTION_BYTES >> 20} MiB: restore the backup's files one by one, beginning with "
+            "`ostraka snapshot restore`"
+        )

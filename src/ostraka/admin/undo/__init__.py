@@ -1,0 +1,1 @@
+"""Returns keys to an earlier state, in the running cluster. (docs/decisions/0055)"""

@@ -1,1 +1,0 @@
-"""`ostraka undo`: returns keys to an earlier state, in the running cluster. (docs/decisions/0055)"""

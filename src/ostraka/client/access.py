@@ -1,0 +1,30 @@
+"""Access to the inside of a blocking client, for Ostraka's own tools."""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine, Sequence
+from typing import Any
+
+from ostraka.client.blocking import Client
+from ostraka.client.connections.calls import Calls
+from ostraka.client.threads import Answer
+
+
+def calls_of(client: Client) -> Calls:
+    """The connections of a client, for a coroutine that `wait_for` runs."""
+    return client._wrapped._calls
+
+
+def wait_for(client: Client, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+    """Run a coroutine in the event loop of a client, and return its result."""
+    return client._thread.wait(coroutine)
+
+
+def arguments_of(client: Client) -> dict[str, Any]:
+    """The keyword arguments that a client was created with, completed from its configuration."""
+    return dict(client._wrapped._arguments)
+
+
+def another_client(client: Client, endpoints: Sequence[str] = (), **changes: Any) -> Client:
+    """A new client with the same settings and login, except for these."""
+    return Client(endpoints or client.endpoints, **arguments_of(client) | changes)

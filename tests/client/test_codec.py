@@ -1,11 +1,13 @@
 """A value returns as its class validates it, and the fields of other versions are kept."""
 
 import json
+from base64 import b64decode, b64encode
 from collections import Counter, deque
 from dataclasses import dataclass, field, is_dataclass, make_dataclass
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from enum import Enum, StrEnum
+from functools import partial
 from typing import Annotated, Any, Literal, TypedDict
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
@@ -112,6 +114,9 @@ def test_a_union_of_equal_classes_needs_tags():
     credit, debit = record("model", "Credit", cents=int), record("model", "Debit", cents=int)
     with pytest.raises(ValueError, match=r"Debit at `\$.entry` would return as Credit"):
         again(record("model", entry=credit | debit)(entry=debit(cents=1)))
+    other = record("model", "Other", text=str)
+    row = record("model", entries=Annotated[list[credit | other], pydantic.AfterValidator(partial(sorted, key=repr))])
+    assert again(row.model_construct(entries=[other(text=""), credit(cents=1)])).entries[0] == credit(cents=1)
     credit, debit = (record("model", name, kind=(Literal[name], name)) for name in ("Credit", "Debit"))
     row = record("model", entry=credit | debit)(entry=debit())
     assert again(row) == row
@@ -194,6 +199,14 @@ def test_a_correction_ends_with_its_value(kind):
     assert Codec(type(row)).decode(data.replace(b"2026-", b"2027-")).at.year == 2027
     assert Codec(record(kind, at=str)).decode(data).at == TWICE.isoformat()
     assert b"@" not in Codec(type(row)).encode(type(row)(at=TWICE.astimezone(UTC)), data)
+
+
+def test_a_time_whose_zone_is_missing_keeps_its_offset(kind):
+    row = record(kind, at=datetime)(at=TWICE)
+    json_of_row = json.loads(Codec(type(row)).encode(row))
+    correction = json_of_row["at@python"]
+    correction[1] = b64encode(b64decode(correction[1]).replace(b"Berlin", b"Gondor")).decode()
+    assert Codec(type(row)).decode(json.dumps(json_of_row).encode()).at.isoformat() == TWICE.isoformat()
 
 
 def test_unknown_fields_follow_their_items(kind):

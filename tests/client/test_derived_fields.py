@@ -1,9 +1,10 @@
 """Fields that a class sets itself: what a program assigns stays, and the others follow their inputs."""
 
 import copy
+import itertools
 import json
 from dataclasses import dataclass, field
-from datetime import date, timedelta
+from datetime import date, datetime, timedelta
 from enum import Enum
 
 import msgspec
@@ -88,6 +89,26 @@ def test_a_date_follows_its_inputs_but_not_the_clock(world, caplog):
     assert world.change(days=5).due == date(2001, 3, 16)
     assert set(world.seen) == {(10, "spring", 3), (10, "fall", 3), (10, "fall", 5)}, "no value is invented"
     assert caplog.text.count("Row sets its field due again") == 1
+
+
+def test_a_time_from_a_running_clock_follows_its_inputs():
+    ticks = itertools.count()
+
+    @dataclass
+    class Token:
+        hours: int
+        note: str = ""
+        expires: datetime = datetime.min
+
+        def __post_init__(self):
+            self.expires = datetime(2001, 1, 1) + timedelta(hours=self.hours, microseconds=next(ticks))
+
+    codec = Codec(Token)
+    token = codec.decode(stored := codec.encode(first := Token(1)))
+    token.note = "changed"
+    assert codec.decode(codec.encode(token, stored)).expires == first.expires
+    for token.hours in (5, 0):
+        assert codec.decode(codec.encode(token, stored)).expires.hour == token.hours
 
 
 def test_an_outdated_value_is_no_assignment(world):

@@ -19,7 +19,7 @@ from ostraka.client.typed_json.corrections import SUFFIX, add_corrections, apply
 from ostraka.client.typed_json.derived import derived_fields, hooks_of, source_of
 from ostraka.client.typed_json.losses import changes, is_loss
 from ostraka.client.typed_json.nodes import Node, node_of
-from ostraka.client.typed_json.origins import Origin, Verdicts, origin_of, remember
+from ostraka.client.typed_json.origins import Verdicts, origin_of, remember
 from ostraka.client.typed_json.unknown_fields import UnknownField, unknown_fields
 from ostraka.model.declarations import DeclaredField, Types, classes_of, fields_of, records_in, types_of
 from ostraka.model.differences import Difference, Steps, differences, is_same_data, with_part
@@ -82,8 +82,6 @@ class Codec:
         given = node_of(value)
         result = self._validated(data := msgspec.json.encode(given.json))
         found = list(changes(value, result, self._types))
-        for each in filter(is_loss, found):
-            raise ValueError(str(each))
         old = None
         with suppress(ValueError):
             old = node_of(self.decode(stored)) if stored and self._has_derived else None
@@ -91,12 +89,15 @@ class Codec:
         kept: list[Difference] = []
         verdicts: Verdicts = {}
         for each in found:
-            path = each.path
-            stays = is_same_data(each.before, each.after) or path in unstable or bool(path and path[0] in self._key)
-            if not stays and (field := _derived_field(given, path)):
-                stays = _stays(field, given, computed, old, data)
+            path, field = each.path, _derived_field(given, each.path)
+            if not field and is_loss(each, value, result):
+                raise ValueError(str(each))
+            stays = is_same_data(each.before, each.after) or bool(path and path[0] in self._key)
+            if field and not stays:
+                stays = _stays(field, given, computed, old, data, path in unstable)
                 verdicts.setdefault(id(given.along(field)[-2].value), {})[str(field[-1])] = stays
-            kept += [each] * stays
+            if stays or (path in unstable and not field):
+                kept.append(each)
         if self._has_derived:
             remember(value, verdicts)
         for each in kept:
@@ -265,31 +266,36 @@ def _derived_field(given: Node, path: Steps) -> Steps:
     return ()
 
 
-def _stays(path: Steps, given: Node, computed: Node, old: Node | None, data: bytes) -> bool:
+def _stays(path: Steps, given: Node, computed: Node, old: Node | None, data: bytes, is_unstable: bool) -> bool:
     """True if a derived field is stored as the program has it, although its class gives another value.
 
     `given`: the program's value, whose JSON is `data`. `computed`: the class's result. `old`: the stored value.
     """
     *_, record, part = given.along(path)
     kind, name, result = type(record.value), str(path[-1]), computed.at(path)
-    if result is None:
-        return False
+    may_move = _moment(part.json) is not None and source_of(kind, name) != "fields"
+    if result is None or (is_unstable and not may_move):
+        return is_unstable
     # A copy has no origin. The stored record then shows what is unchanged, but not what was assigned.
     own = origin_of(record.value)
     origin = own or (origin_of(stored.value) if old and (stored := old.at(path[:-1])) else None)
-    may_move = _moment(part.json) is not None and source_of(kind, name) != "fields"
-    has_same_inputs = origin is not None and _computed(origin, name) == result.json
+    has_same_inputs = origin is not None and (original := _computed(kind, origin.data, name)) == result.json
+    if origin is not None and may_move and not has_same_inputs and _is_later(original, result.json):
+        # Perhaps only the clock has moved between the two runs. Then a third one gives no earlier time.
+        has_same_inputs = not _is_later(original, _computed(kind, plain.encode(record.value), name))
     if origin and msgspec.json.decode(origin.data).get(part.slot, record.fields[name].default) == part.json:
         return has_same_inputs and origin.stays.get(name, may_move)
+    if is_unstable:
+        return True
     # If the inputs have changed, too, the program may just have updated a total by hand, and forgotten the tax.
     _warn_of_derived(kind, name)
     return bool(own and has_same_inputs and derived_fields(kind)[name]) or (may_move and _is_today(result, data))
 
 
-def _computed(origin: Origin, name: str) -> Any:
-    """The JSON of a derived field, as the class now computes it from the original inputs."""
+def _computed(kind: type, data: bytes, name: str) -> Any:
+    """The JSON of a derived field, as its class now computes it for this record."""
     with suppress(ValueError, msgspec.DecodeError, KeyError):
-        return node_of(plain.decode(origin.data, type(origin.record))).parts[name].json
+        return node_of(plain.decode(data, kind)).parts[name].json
     return None
 
 

@@ -28,13 +28,14 @@ def changes(value: Any, decoded: Any, types: Types, path: Steps = ()) -> Iterato
             yield each
 
 
-def is_loss(change: Difference) -> bool:
+def is_loss(change: Difference, value: Any, decoded: Any) -> bool:
     """True for a secret, a float that JSON lacks, the fields of a subclass, and the choice between two classes."""
     before, after = change.before, change.after
-    if fields_of(type(after)) is not None:
-        return isinstance(before, dict) or (fields_of(type(before)) is not None and type(before) is not type(after))
-    if isinstance(before, Enum) and isinstance(after, Enum):
-        return type(before) is not type(after)
+    if isinstance(before, dict) and fields_of(type(after)) is not None:
+        return True
+    if all(isinstance(each, Enum) or fields_of(type(each)) is not None for each in (before, after)):
+        own, returned = (sum(type(part) is type(before) for part in parts_of(each)) for each in (value, decoded))
+        return type(before) is not type(after) and returned < own  # A validator may have sorted a list.
     if isinstance(before, dict) and len({*map(str, before)}) < len(before):  # Such as the keys 1 and "1".
         return True
     if any(hasattr(part, "get_secret_value") for part in parts_of(before)):

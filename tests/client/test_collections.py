@@ -335,6 +335,10 @@ def test_row_and_index_agree_after_a_new_default_or_validator(client):
     assert second.find(name="ann") + second.find(name="BOB") == list(second.scan())
     second.rewrite("lower")
     assert ids(second.find(name="bob")) == [2] and ids(second.find(name="ann")) == [1]
+    older.put(old(id=3))
+    third, _ = version(client, "name", name=(str, "eve"), count=(int, 1))
+    assert third.get(3).name == "ann" and third.rewrite("defaults") == 3
+    assert json.loads(client.get("orders/@row/p500:3#").value) == {"id": 3, "name": "ann", "count": 1}
 
 
 @pytest.mark.parametrize("interruption", [ZeroDivisionError, KeyboardInterrupt])

@@ -6,6 +6,7 @@ import json
 from dataclasses import dataclass, field
 from datetime import date, datetime, timedelta
 from enum import Enum
+from typing import Annotated
 
 import msgspec
 import pydantic
@@ -109,6 +110,23 @@ def test_a_time_from_a_running_clock_follows_its_inputs():
     assert codec.decode(codec.encode(token, stored)).expires == first.expires
     for token.hours in (5, 0):
         assert codec.decode(codec.encode(token, stored)).expires.hour == token.hours
+
+
+def test_an_assignment_is_stored_only_as_its_serializer_shows_it():
+    class Card(pydantic.BaseModel):
+        number: Annotated[str, pydantic.PlainSerializer(lambda text: text[-2:])] = ""
+        rate: float | None = None
+
+        def model_post_init(self, context):
+            self.number, self.rate = "", 1.0
+
+    codec = Codec(Card)
+    card = codec.decode(b"{}")
+    card.number = "1234"
+    assert codec.decode(codec.encode(card)).number == "34"
+    card.rate = float("nan")
+    with pytest.raises(ValueError, match="can't represent nan"):
+        codec.encode(card)
 
 
 def test_an_outdated_value_is_no_assignment(world):

@@ -37,7 +37,9 @@ class RowType(Generic[Row]):
         self._fields: Final = fields_of(row_class) or {}
         searched = {name: SearchField(row_class, name) for each in (key, *indexes) for name in as_tuple(each)}
         self.searched: Final = {each.stored.name: each for each in searched.values()}  # By their names in JSON.
-        self._searched_fields: Final = [each.stored for each in searched.values()]
+        self._defaulted: Final = [
+            each.stored for each in searched.values() if each.has_default or each.is_optional or each.may_be_computed
+        ]
         self.key: Final = self.key_fields(key)
         self.key_names: Final = as_tuple(key)
         self._codec: Final = Codec(row_class, indexed=searched.keys(), key=self.key_names)
@@ -80,11 +82,12 @@ class RowType(Generic[Row]):
 
     def read(self, key: bytes, data: bytes) -> tuple[Row, bool]:
         """The row, and True if it needs no `decode`. Raises ValueError if it does not fit the class."""
-        with self._naming(key):
-            row, is_current, may_vary, needs_validation = self._codec.read(data)
-        omits_defaults = isinstance(row, msgspec.Struct) and row.__struct_config__.omit_defaults
-        lacks_searched = (omits_defaults or not is_current) and lacks_field(data, self._searched_fields)
-        return row, not (may_vary or needs_validation or lacks_searched)
+        try:
+            row, may_vary, needs_validation = self._codec.read(data)
+        except (ValueError, RecursionError):
+            with self._naming(key):  # Around each read, it would cost as much as the read.
+                raise
+        return row, not (may_vary or needs_validation or (self._defaulted and lacks_field(data, self._defaulted)))
 
     def decode(self, key: bytes, data: bytes, indexed: Sequence[KeyField], is_validated: bool) -> tuple[Row, bytes]:
         """The row, and the JSON that must be stored so that later reads and the indexes agree with it.

@@ -29,7 +29,6 @@ _CORRECTION: Final = f'{SUFFIX}"'.encode()
 
 class Decoded(NamedTuple):
     value: Any
-    is_current: bool = False  # The class would write just this JSON.
     may_vary: bool = False  # The JSON lacks a field whose default may differ at the next read: see `completed`.
     needs_validation: bool = False  # The value is right only if the writer has validated it: see `read`.
 
@@ -107,7 +106,12 @@ class Codec:
     def _corrected(self, value: Any, json: Any) -> bytes:
         """The JSON of a value, with the corrections that it needs."""
         decoded = self.decode(msgspec.json.encode(json))
-        add_corrections(Node(decoded, json), changes(value, decoded, self._types))
+        if found := list(changes(value, decoded, self._types)):
+            add_corrections(Node(decoded, json), found)
+            decoded = self.decode(msgspec.json.encode(json))
+            for each in changes(value, decoded, self._types):
+                if is_loss(each, value, decoded):
+                    raise ValueError(str(each))
         return msgspec.json.encode(json)
 
     def with_unknown_fields(self, data: bytes, stored: bytes, reader: Codec | None = None) -> bytes:
@@ -170,7 +174,7 @@ class Codec:
         value = self._validated(data)
         corrected: Verdicts = {}
         if (again := plain.encode(value)) == data:
-            decoded = Decoded(value, is_current=True)
+            decoded = Decoded(value)
         else:
             json, added = msgspec.json.decode(data), dict[str, Any]()
             is_changed = _compare(json, msgspec.json.decode(again), added) or not added.keys() <= self._names
@@ -185,7 +189,7 @@ class Codec:
                     needs_validation |= if_validated
             if _CORRECTION in data:
                 corrected = apply_corrections(Node(value, json), _unvalidated)
-            decoded = Decoded(value, False, may_vary, needs_validation)
+            decoded = Decoded(value, may_vary, needs_validation)
         if self._has_derived:
             remember(value, corrected)
         return decoded

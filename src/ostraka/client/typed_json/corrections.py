@@ -25,31 +25,30 @@ from ostraka.model.shapes import set_field
 
 SUFFIX: Final = "@python"
 
-_AS_STORED: Final = encode_corrections([])  # For an assigned value whose class a correction can't name.
+_AS_STORED: Final = encode_corrections([])  # For an assigned value that a correction can't contain, such as an enum.
 
 
 def add_corrections(decoded: Node, found: Iterable[Difference]) -> None:
     """Add corrections to the JSON of a decoded value. A part that can't have one returns as its class reads it."""
     by_field: dict[tuple[Node, Node], list[Difference]] = {}
-    for each in list(found):
+    for each in found:
         nodes = decoded.along(each.path)
         depths = [depth for depth, node in enumerate(nodes[:-1]) if node.fields]
-        is_assigned = not is_same_data(each.before, each.after)
-        # Other contents get none: a serializer may hide a secret, and indexes see only the JSON.
-        if not depths or (
-            is_assigned and not any(each.path[at] in derived_fields(type(nodes[at].value)) for at in depths)
-        ):
-            continue
-        with suppress(ValueError):
-            if not is_assigned:
-                encode_corrections([each])
-            field = (nodes[depths[-1]], nodes[depths[-1] + 1])
-            by_field.setdefault(field, []).append(each._replace(path=each.path[depths[-1] + 1 :]))
-    for (record, part), parts in by_field.items():
-        corrections = _AS_STORED
-        with suppress(ValueError):
-            corrections = encode_corrections(parts)
-        record.json[f"{part.slot}{SUFFIX}"] = [_checksum(part), b64encode(corrections).decode()]
+        is_same = is_same_data(each.before, each.after)
+        if depths and (is_same or any(each.path[at] in derived_fields(type(nodes[at].value)) for at in depths)):
+            part = each._replace(path=each.path[depths[-1] + 1 :])
+            # A correction must not reveal what a serializer has hidden.
+            is_named = _can_encode(part) and (is_same or is_same_data(each.before, nodes[-1].json))
+            if is_named or not is_same:
+                by_field.setdefault((nodes[depths[-1]], nodes[depths[-1] + 1]), []).extend([part] * is_named)
+    for (record, field), parts in by_field.items():
+        record.json[f"{field.slot}{SUFFIX}"] = [_checksum(field), b64encode(encode_corrections(parts)).decode()]
+
+
+def _can_encode(part: Difference) -> bool:
+    with suppress(ValueError):
+        return bool(encode_corrections([part]))
+    return False
 
 
 def apply_corrections(decoded: Node, as_stored: Callable[[Node, Types], Any]) -> Verdicts:

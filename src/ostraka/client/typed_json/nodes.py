@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.client.typed_json import plain
-from ostraka.model.declarations import DeclaredField, fields_of
+from ostraka.model.declarations import DeclaredField, fields_of, is_model
 from ostraka.model.differences import SEQUENCES, SETS, Steps
 from ostraka.model.shapes import Shape, TooDeep
 
@@ -79,15 +79,14 @@ class Node:
 
 
 def node_of(value: Any) -> Node:
-    """A value with its own JSON. That has all fields despite `omit_defaults`, because a default may change."""
+    """A value with its own JSON. That has all fields, because a default may change."""
     root = Node(value, msgspec.json.decode(plain.encode(value)))
-    if not may_omit_defaults(value):
-        return root
-    for _, record in root.records():
-        if isinstance(record.value, msgspec.Struct):
-            for name, field in record.fields.items():
-                if field.stored_name not in record.json and (part := getattr(record.value, name)) is not msgspec.UNSET:
-                    record.json[field.stored_name] = msgspec.json.decode(plain.encode(part))
+    # Besides `omit_defaults`, msgspec omits the defaults of a dataclass that it has decoded without them.
+    for _, record in root.records() if may_omit_defaults(value) else [((), root)]:
+        for name, field in record.fields.items() if not is_model(type(record.value)) else ():
+            part = getattr(record.value, name, msgspec.UNSET)
+            if field.stored_name not in record.json and part is not msgspec.UNSET:
+                record.json[field.stored_name] = msgspec.json.decode(plain.encode(part))
     return root
 
 

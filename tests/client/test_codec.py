@@ -98,7 +98,7 @@ def test_another_class_is_refused_only_if_data_would_vanish(kind):
     returned = again(payments(parts=[subclass(payment, "Cash")(at=TWICE)]))
     assert repr(returned) == repr(payments(parts=[payment(at=TWICE)]))
     size = Enum("Size", {"small": "s"}).small
-    row = anything(parts=[size, {size: (size,)}, record(kind, cents=int)(cents=1), (1, 2)])
+    row = anything(parts=[size, {"s": (size,)}, record(kind, cents=int)(cents=1), (1, 2)])
     assert again(row).parts == ["s", {"s": ["s"]}, {"cents": 1}, (1, 2)]
     for lost in (record("dataclass", score=float)(score=float("nan")), (size, float("inf")), {1: size, "1": size}):
         with pytest.raises(ValueError, match=r"at `\$.parts\[0\]`"):

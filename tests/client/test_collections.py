@@ -546,7 +546,7 @@ def test_rows_of_a_release_without_validation_open(client):
 
 
 def test_reads_store_only_defaults_that_vary_and_never_in_their_transaction(client):
-    older, old = version(client)
+    older, old = version(client, text=(str, "x" * 650_000))  # Together, the rows are too large for one commit.
     for number in range(4):
         older.put(old(id=number))
     pairs = client.get_prefix("").kvs

@@ -1,8 +1,8 @@
 """Reads of rows that another version of their class has written.
 
 A row is incomplete if it lacks a field whose default varies, such as with `default_factory=uuid4`. Its first reader
-stores that value, so that all later readers and the indexes have the same one. This write is never a part of the
-program's transaction, and no read fails because of it.
+stores that value, so that all later readers and the indexes have the same one. No read fails because of this
+write. It is a part of the program's transaction only if that one looks the row up by this field.
 """
 
 from __future__ import annotations

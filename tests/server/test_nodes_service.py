@@ -106,6 +106,9 @@ def test_a_keyspace_has_three_replicas_until_that_is_changed():
         ("Create", {"name": "new", "sharded": True, "data_groups": (1 << 32) - 1}, Status.RESOURCE_EXHAUSTED),
         ("SetReplicas", {"name": "placed"}, Status.INVALID_ARGUMENT),
         ("SetReplicas", {"name": "place", "replicas": 1}, Status.NOT_FOUND),
+        ("SetLeaderZones", {"name": "place"}, Status.NOT_FOUND),
+        ("SetLeaderZones", {"name": "placed", "zones": ["nowhere"]}, Status.INVALID_ARGUMENT),
+        ("SetLeaderZones", {"name": "placed", "zones": [""]}, Status.INVALID_ARGUMENT),
     ],
 )
 def test_impossible_numbers_are_refused(method, fields, status):

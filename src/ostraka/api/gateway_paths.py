@@ -31,7 +31,18 @@ OTHER_PATHS: Final = {
     "/v3/lock/unlock": "/v3lockpb.Lock/Unlock",
     **{
         f"/v3/keyspaces/{name.lower()}": f"/ostraka.v1.Keyspaces/{name}"
-        for name in ("Create", "Delete", "List", "Describe", "Split", "Merge", "Move", "Raise", "SetReplicas")
+        for name in (
+            "Create",
+            "Delete",
+            "List",
+            "Describe",
+            "Split",
+            "Merge",
+            "Move",
+            "Raise",
+            "SetReplicas",
+            "SetLeaderZones",
+        )
     },
     **{f"/v3/nodes/{name.lower()}": f"/ostraka.v1.Nodes/{name}" for name in ("List", "Drain", "Remove")},
     **{

@@ -61,7 +61,7 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
         "create, list and show sharded keyspaces",
         {
             "create": Command("commands.admin.keyspace.create", "create a sharded keyspace"),
-            "update": Command("commands.admin.keyspace.update", "change the number of replicas"),
+            "update": Command("commands.admin.keyspace.update", "change the replicas, or the zones of the leaders"),
             "delete": Command("commands.admin.keyspace.delete", "delete a sharded keyspace with all its keys"),
             "list": Command("commands.admin.keyspace.list_keyspaces", "list the sharded keyspaces"),
             "status": Command(

@@ -703,6 +703,13 @@ class SetReplicas(Command, frozen=True, tag=101):
     learners: tuple[Unsigned, ...] = ()
 
 
+class SetLeaderZones(Command, frozen=True, tag=106):
+    """Set `Replication.leader_zones`. Errors: no such placed keyspace; a zone without nodes. Since version 14."""
+
+    name: str
+    zones: tuple[str, ...]
+
+
 class BeginPlacement(Command, frozen=True, tag=102):
     """Move a group to these nodes. Errors: its placement has another version; a new node is not active."""
 
@@ -743,6 +750,7 @@ PlacementCommand = (
     CreatePlacedKeyspace
     | CreateMirrorKeyspace
     | SetReplicas
+    | SetLeaderZones
     | BeginPlacement
     | EndPlacement
     | AddDataGroup

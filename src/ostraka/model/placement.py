@@ -87,6 +87,11 @@ class Replication(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid
 
     replicas: int
     first_groups: int  # The number of groups with which the keyspace began. Later groups begin without ranges.
+    leader_zones: tuple[str, ...] = ()  # The zones that should have its leaders, the best one first.
+
+    def zone_priority(self, zone: str) -> int:
+        """A number that is higher for a better zone of leaders. 0: the zone is not listed."""
+        return len(self.leader_zones) - self.leader_zones.index(zone) if zone in self.leader_zones else 0
 
 
 class Placements(msgspec.Struct, frozen=True):

@@ -127,6 +127,49 @@ def test_new_nodes_get_their_share_of_groups_and_leaders(at_once):
     assert sorted(each.leader for each in catalog.groups) == [*range(1, 13)]
 
 
+def prefer(catalog, zones, name="orders"):
+    assert keyspaces.set_leader_zones(catalog.table, c.SetLeaderZones(name, tuple(zones))) == c.Done()
+    return catalog.settle()
+
+
+def leader_zones(catalog):
+    return {catalog.zones[each.leader] for each in catalog.groups}
+
+
+def test_leaders_are_even_within_their_zone_and_spread_again_without_one():
+    catalog = Catalog("aabbcc").create(6)
+    assert prefer(catalog, "ba") == 0 and Counter(each.leader for each in catalog.groups) == {3: 3, 4: 3}
+    assert prefer(catalog, "") == 0 and len({each.leader for each in catalog.groups}) == 6
+
+
+def test_leaders_go_to_the_next_zone_while_the_first_one_is_dead():
+    catalog = Catalog("aabbcc").create(4)
+    prefer(catalog, "cb")
+    catalog.contact = dict.fromkeys((5, 6), Contact.DEAD)
+    catalog.settle()
+    assert leader_zones(catalog) == {"b"}
+    catalog.contact = {}
+    catalog.settle()
+    assert leader_zones(catalog) == {"c"} and catalog.zone_counts() == {3}
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_each_group_gets_a_replica_in_the_zone_for_leaders_and_new_groups_do_too(replicas):
+    catalog = Catalog("abcde", GROWTH_BYTES).create(5, replicas)
+    prefer(catalog, "e")
+    keyspaces.set_replicas(catalog.table, c.SetReplicas("orders", replicas, ()))
+    catalog.join("abe")
+    catalog.settle()
+    assert leader_zones(catalog) == {"e"} and catalog.zone_counts() == {replicas} and len(catalog.groups) == 8
+
+
+def test_a_keyspace_without_zones_keeps_the_row_of_earlier_releases():
+    catalog = Catalog("abc").create(2)
+    for zones in ("a", ""):
+        prefer(catalog, zones)
+    assert catalog.table.get(b"zq" + (1).to_bytes(8, "big")) == bytes.fromhex("920302")
+
+
 def test_an_unused_keyspace_gains_no_groups():
     assert not Catalog("abcabc").create(2).plan()
 
@@ -238,6 +281,7 @@ def test_all_movement_ends_with_all_replicas_after_any_changes(seed):
         catalog.plan()
         catalog.set_state(dice.choice([*catalog.zones]), c.NodeState.DRAINING)
         keyspaces.set_replicas(catalog.table, c.SetReplicas("x", dice.randint(1, 5), ()))
+        keyspaces.set_leader_zones(catalog.table, c.SetLeaderZones("y", tuple(dice.sample("abc", seed % 3))))
     catalog.join("abcd")
     catalog.settle()
     overview = catalog.overview()

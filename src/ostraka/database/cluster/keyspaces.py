@@ -33,6 +33,7 @@ from ostraka.database.commands import (
     KeyspaceCreated,
     NodeState,
     RemoveDataGroup,
+    SetLeaderZones,
     SetReplicas,
 )
 from ostraka.database.digest import TrackedTable
@@ -119,8 +120,25 @@ def set_replicas(table: TrackedTable, command: SetReplicas) -> Done | Failure:
         replicas += [PlacedReplica(node, state=ReplicaState.LEAVING) for node in command.learners]
         for group in keyspace.groups:
             placement.place(table, group, keyspace.voters, replicas)
-    first_groups = len(keyspace.groups) if before is None else before.first_groups
-    placement.set_replication(table, keyspace, Replication(command.replicas, first_groups))
+    replication = before or Replication(command.replicas, len(keyspace.groups))
+    placement.set_replication(table, keyspace, msgspec.structs.replace(replication, replicas=command.replicas))
+    return Done()
+
+
+def set_leader_zones(table: TrackedTable, command: SetLeaderZones) -> Done | Failure:
+    """Name the zones that should have a keyspace's leaders."""
+    keyspace = next((each for each in known(table.table) if each.name == command.name), None)
+    if keyspace is None:
+        return unknown(command.name)
+    before = placement.known(table.table).keyspaces.get(keyspace.number)
+    if before is None:
+        reason = f"the keyspace is on every member: first run `ostraka keyspace update {keyspace.name} --replicas N`"
+        return Failure(Code.FAILED_PRECONDITION, f"ostraka: {reason}; nothing was done")
+    zones = sorted({each.zone for each in nodes.known(table.table) if each.state is not NodeState.REMOVED} - {""})
+    if not set(zones).issuperset(command.zones) or len(set(command.zones)) < len(command.zones):
+        reason = f"give each zone once, and only zones of nodes: {', '.join(zones) or 'no node has a --zone'}"
+        return Failure(Code.INVALID_ARGUMENT, f"ostraka: {reason}; nothing was done")
+    placement.set_replication(table, keyspace, msgspec.structs.replace(before, leader_zones=command.zones))
     return Done()
 
 

@@ -35,6 +35,7 @@ _COMMANDS_OF: Final[dict[Feature, tuple[type[Command], ...]]] = {
     Feature.SHARDED_MIRRORS: (commands.CreateMirrorKeyspace,),
     Feature.LINEAGE: (commands.SetForked,),
     Feature.KEYSPACE_URLS: (commands.SetKeyspaceUrls,),
+    Feature.LEADER_ZONES: (commands.SetLeaderZones,),
     Feature.REPAIRS: (commands.ReportHashOfCopy,),
 }
 """The commands that each feature adds. Until all members know it, they are refused as older members refuse them."""
@@ -74,7 +75,9 @@ def choose(context: Context) -> None:
     if context.state.knows(Feature.ACTIVE_RINGS):
         context.handlers[commands.ChangeRing] = partial(cluster.notify_if_done, buckets.change_ring_of_active_nodes)
     if is_fenced:
-        context.handlers |= dict.fromkeys((commands.DeleteBucket, commands.SetReplicas), _refuse_as_corrupt)
+        context.handlers |= dict.fromkeys(
+            (commands.DeleteBucket, commands.SetReplicas, commands.SetLeaderZones), _refuse_as_corrupt
+        )
     if full or context.alarms.has(AlarmKind.CORRUPT):
         context.handlers[commands.Calls] = _refuse_for_space if full else _refuse_as_corrupt
     if context.auth.enabled:
@@ -146,6 +149,7 @@ def _member_handlers() -> dict[type[Command], Handler]:
         commands.CreatePlacedKeyspace: partial(cluster.create, keyspaces.create_placed),
         commands.CreateMirrorKeyspace: partial(cluster.create, keyspaces.create_placed),
         commands.SetReplicas: partial(cluster.notify_if_done, keyspaces.set_replicas),
+        commands.SetLeaderZones: partial(cluster.notify_if_done, keyspaces.set_leader_zones),
         commands.RemoveDataGroup: partial(cluster.notify_if_done, keyspaces.remove_group),
         commands.AddDataGroup: partial(cluster.notify_if_done, keyspaces.add_group),
         commands.BeginPlacement: partial(cluster.notify_if_done, placement.begin),

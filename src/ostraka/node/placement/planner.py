@@ -5,9 +5,10 @@ Departs:  it counts replicas and leaders, and does not weigh them. `sharding.bal
           similar data and load. So even counts mean even nodes, and a changing load moves no replica.
 Evidence: tests/node/placement/test_planner.py.
 
-The goals, in this order: enough replicas on different machines; free disk; different zones; enough groups; even
-replicas; even leaders. No change harms an earlier goal. A change for an even count lowers a sum of squares: that of a
-keyspace's counts on the nodes, or else that of the nodes' totals. So all movement ends.
+The goals, in this order: enough replicas on different machines; free disk; different zones, among them the first
+zone for leaders; enough groups; even replicas; leaders in their zones; even leaders. No change harms an earlier goal. A
+change for an even count lowers a sum of squares: that of a keyspace's counts on the nodes, or else that of the nodes'
+totals. So all movement ends.
 """
 
 from __future__ import annotations
@@ -233,19 +234,24 @@ class _Plan:
 
     def _need_to_leave(self, placement: Placement, node: NodeId) -> tuple[object, ...]:
         is_gone, is_down = node not in self._nodes, not self._overview.alive([node])
-        count = self._replicas.of(self._keyspace_of[placement.group], node)
-        return is_gone, bool(self._flaw(node, placement.nodes)), is_down, self._in_zone(node, placement.nodes), count
+        number = self._keyspace_of[placement.group]
+        crowding = self._crowding(number, node, [each for each in placement.nodes if each != node])
+        return is_gone, bool(self._flaw(node, placement.nodes)), is_down, crowding, self._replicas.of(number, node)
 
     # Zones, groups, and even counts.
 
     def _spread_over_zones(self, placement: Placement) -> None:
         crowded = max(placement.nodes, key=lambda node: self._need_to_leave(placement, node))
         others = [node for node in placement.nodes if node != crowded]
-        neighbours = self._in_zone(crowded, others)
-        if neighbours and any(self._in_zone(node, others) < neighbours for node in self._targets):
+        number = self._keyspace_of[placement.group]
+        neighbours = self._crowding(number, crowded, others)
+        if not neighbours and not self._leader_zones(number):
+            return
+        if any(self._crowding(number, node, others) < neighbours for node in self._targets):
             targets = self._best_targets(placement, others, ROOMY_SHARE, self._healthy)
-            better = [node for node in targets if self._in_zone(node, others) < neighbours]
-            self._move(placement, others, better, "two replicas are in one zone")
+            better = [node for node in targets if self._crowding(number, node, others) < neighbours]
+            reason = "two replicas are in one zone" if neighbours else "no replica is in the zone for leaders"
+            self._move(placement, others, better, reason)
 
     def _grow(self, keyspace: Keyspace) -> None:
         """Add groups to a keyspace that is in use, until each node can lead one."""
@@ -268,16 +274,24 @@ class _Plan:
             for placement in self._idle(keyspace.groups) if emptier else ():
                 if source in placement.nodes:
                     others = [node for node in placement.nodes if node != source]
-                    neighbours = self._in_zone(source, others)
-                    allowed = [node for node in emptier if self._in_zone(node, others) <= neighbours]
+                    neighbours = self._crowding(number, source, others)
+                    allowed = [node for node in emptier if self._crowding(number, node, others) <= neighbours]
                     targets = self._best_targets(placement, others, ROOMY_SHARE, allowed)
                     if self._move(placement, others, targets, f"{self._overview.name(source)} has more than its share"):
                         break
 
     def _even_out_leaders(self) -> None:
         for keyspace in self._keyspaces:
+            if self._leader_zones(keyspace.number):
+                self._move_leaders_to_their_zones(keyspace)
             while self._pass_leadership(keyspace):
                 pass
+
+    def _move_leaders_to_their_zones(self, keyspace: Keyspace) -> None:
+        for placement in self._idle(keyspace.groups):
+            fit = self._fit_to_lead(keyspace.number, placement.nodes)
+            if fit and placement.leader not in fit:
+                self._prefer(placement, min(fit, key=lambda node: self.leaders.of(keyspace.number, node)))
 
     def _pass_leadership(self, keyspace: Keyspace) -> bool:
         """Let a busy node lead one group less, and an idle one a group more. False: that is not possible.
@@ -297,7 +311,7 @@ class _Plan:
                         self._prefer(placement, leader)
                     return True
                 for placement in led[node]:
-                    for other in [each for each in placement.nodes if each not in paths and each in self._healthy]:
+                    for other in [each for each in self._fit_to_lead(number, placement.nodes) if each not in paths]:
                         paths[other] = [*paths[node], (placement, other)]
                         reached.append(other)
         return False
@@ -321,7 +335,8 @@ class _Plan:
                     key=lambda node: (node not in self._targets, bool(self._flaw(node)), node not in self._healthy),
                 )
             )
-        nodes.sort(key=lambda node: (node not in self._healthy, self.leaders.of(keyspace, node)))
+        fit = self._fit_to_lead(keyspace, nodes)
+        nodes.sort(key=lambda node: (node not in fit, self.leaders.of(keyspace, node)))
         self._count(keyspace, nodes, 1)
         self._held.update(nodes)
         return tuple(nodes)
@@ -334,7 +349,7 @@ class _Plan:
         fitting = [node for node in among if not self._refusal(placement, node, free_share)]
         ranked = self._ranked(keyspace, others, fitting)
         ranked = [node for node in ranked if node not in self._overview.sick] or ranked
-        ranks = [(self._in_zone(node, others), self._replicas.of(keyspace, node)[0]) for node in ranked]
+        ranks = [(self._crowding(keyspace, node, others), self._replicas.of(keyspace, node)[0]) for node in ranked]
         return [node for node, rank in zip(ranked, ranks, strict=True) if rank == ranks[0]]
 
     def _refusal(self, placement: Placement, node: NodeId, free_share: float) -> str:
@@ -359,15 +374,32 @@ class _Plan:
 
         def rank(node: NodeId) -> tuple[object, ...]:
             shared = sum(self._shared[node, other] for other in others)
-            return self._in_zone(node, others), self._replicas.of(keyspace, node), -shared
+            return self._crowding(keyspace, node, others), self._replicas.of(keyspace, node), -shared
 
         machines = {self._nodes[node].node.machine for node in others if node in self._nodes}
         return sorted([node for node in among if self._nodes[node].node.machine not in machines], key=rank)
 
-    def _in_zone(self, node: NodeId, others: Iterable[NodeId]) -> int:
-        """The number of the others that are in this node's zone."""
-        zones = [self._nodes[each].node.zone for each in others if each in self._nodes]
-        return zones.count(self._nodes[node].node.zone) if node in self._nodes else 0
+    def _crowding(self, keyspace: int, node: NodeId, others: Iterable[NodeId]) -> int:
+        """The number of the others that are in this node's zone. -1: only it is in the first zone for leaders."""
+        if node not in self._nodes:
+            return 0
+        zone, zones = (
+            self._nodes[node].node.zone,
+            [self._nodes[each].node.zone for each in others if each in self._nodes],
+        )
+        return zones.count(zone) or -(zone in self._leader_zones(keyspace)[:1])
+
+    def _leader_zones(self, keyspace: int) -> tuple[str, ...]:
+        replication = self._overview.placements.keyspaces.get(keyspace)
+        return () if replication is None else replication.leader_zones
+
+    def _fit_to_lead(self, keyspace: int, nodes: Sequence[NodeId]) -> list[NodeId]:
+        """The healthy ones of these nodes: those in the best zone for leaders that has any, or else all."""
+        healthy = [node for node in nodes if node in self._healthy]
+        for zone in self._leader_zones(keyspace):
+            if found := [node for node in healthy if self._nodes[node].node.zone == zone]:
+                return found
+        return healthy
 
     # Commands.
 

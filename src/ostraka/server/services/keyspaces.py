@@ -19,6 +19,7 @@ from ostraka.database.commands import (
     ListKeyspaces,
     ListPlacements,
     ReadStatus,
+    SetLeaderZones,
     SetReplicas,
 )
 from ostraka.database.error_messages import CORRUPT
@@ -91,6 +92,7 @@ class Keyspaces:
         methods.unary(f"{_SERVICE}/Create", self.create)
         methods.unary(f"{_SERVICE}/Delete", self.delete)
         methods.unary(f"{_SERVICE}/SetReplicas", self.set_replicas)
+        methods.unary(f"{_SERVICE}/SetLeaderZones", self.set_leader_zones)
         methods.unary(
             f"{_SERVICE}/List", self.list, lambda rpc, _: ServedBy.LEARNERS if _is_eventual(rpc) else ServedBy.VOTERS
         )
@@ -149,6 +151,14 @@ class Keyspaces:
         members = member.group.meta.members
         done = yield Propose(SetReplicas(ask.name, ask.replicas, members.voters, members.learners))
         return done if isinstance(done, Failure) else member.packer.header(0)
+
+    def set_leader_zones(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+        """Name the zones that should have a keyspace's leaders."""
+        if refused := (yield from wait_for_feature(rpc, Feature.LEADER_ZONES)):
+            return refused
+        yield from read_index_for_root(rpc)
+        done = yield Propose(SetLeaderZones(ask.name, tuple(ask.zones)))
+        return done if isinstance(done, Failure) else self.member.packer.header(0)
 
     def delete(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Delete a sharded keyspace."""
@@ -246,9 +256,11 @@ def _move(coordinator: Coordinator, ask: Any) -> Work[RangeChanged]:
 
 
 def _message(member: Member, keyspace: Keyspace) -> Any:
-    replication = member.read(ListPlacements()).keyspaces.get(keyspace.number)
-    replicas = 0 if replication is None else replication.replicas
-    return etcd.Keyspace(name=keyspace.name, id=keyspace.number, data_groups=len(keyspace.data), replicas=replicas)
+    message = etcd.Keyspace(name=keyspace.name, id=keyspace.number, data_groups=len(keyspace.data))
+    if (replication := member.read(ListPlacements()).keyspaces.get(keyspace.number)) is not None:
+        message.replicas = replication.replicas
+        message.leader_zones.extend(replication.leader_zones)
+    return message
 
 
 def _describe(coordinator: Coordinator, _: Any) -> Work[tuple[Snapshot, dict[GroupId, tuple[TxnId, ...]]]]:

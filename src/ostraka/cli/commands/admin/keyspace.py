@@ -75,15 +75,27 @@ def create(arguments: Sequence[str]) -> int:
 
 
 def update(arguments: Sequence[str]) -> int:
-    """Run `ostraka keyspace update NAME --replicas N`. Returns the exit code."""
-    parser = command_parser("keyspace update", "Change the number of replicas. Clients can use the keyspace meanwhile.")
+    """Run `ostraka keyspace update NAME`. Returns the exit code."""
+    parser = command_parser(
+        "keyspace update", "Change the replicas or leaders. Clients can use the keyspace meanwhile."
+    )
     parser.add_argument("name")
-    parser.add_argument("--replicas", type=_REPLICAS, required=True, metavar="N", help=_REPLICAS_HELP)
+    change = parser.add_mutually_exclusive_group(required=True)
+    change.add_argument("--replicas", type=_REPLICAS, metavar="N", help=_REPLICAS_HELP)
+    change.add_argument(
+        "--leader-zones", metavar="ZONE,...", help="zones that should have the leaders, the best one first; '': any"
+    )
     options = parser.parse_args(arguments)
-    request = etcd.KeyspaceSetReplicasRequest(name=options.name, replicas=options.replicas)
+    if options.replicas is not None:
+        method, column, value = "SetReplicas", "replicas", options.replicas
+        request = etcd.KeyspaceSetReplicasRequest(name=options.name, replicas=value)
+    else:
+        method, column, value = "SetLeaderZones", "leader zones", options.leader_zones
+        zones = [each.strip() for each in value.split(",") if each.strip()]
+        request = etcd.KeyspaceSetLeaderZonesRequest(name=options.name, zones=zones)
     lines = ["the change has begun; ostraka nodes --groups shows its progress"]
-    table: Table = (("name", "replicas"), lambda reply: [(options.name, options.replicas)])
-    return send_request(options, "/ostraka.v1.Keyspaces/SetReplicas", request, lambda reply: lines, table)
+    table: Table = (("name", column), lambda reply: [(options.name, value)])
+    return send_request(options, f"/ostraka.v1.Keyspaces/{method}", request, lambda reply: lines, table)
 
 
 def delete(arguments: Sequence[str]) -> int:
@@ -191,6 +203,8 @@ def _change(options: argparse.Namespace, method: str, text: str, **fields: int) 
 def _status_lines(reply: Any) -> list[object]:
     """A line for each group, followed by the lines of its ranges."""
     lines: list[object] = [f"keyspace {reply.keyspace.name}, revision {reply.header.revision}"]
+    if reply.keyspace.leader_zones:
+        lines.append(f"leaders prefer the zones {', '.join(reply.keyspace.leader_zones)}")
     for group in reply.groups:
         role = "ledger and data" if group.ledger else "data"
         leader = f"leader {group.leader:x}" if group.leader else "no leader"

@@ -182,7 +182,8 @@ def to_repeat(replica: Replica, transfer: Transfer, lacking: list[Entry]) -> lis
         lacking = [entry for entry in lacking if entry.index > replica.executed]  # `catch_up` sends the others.
     if not lacking or not transfer.may_send(lacking[0].index - 1, replica.now):
         return []
-    has, part, size = lacking[0].index - 1, list[Entry](), 0
+    has, size = lacking[0].index - 1, 0
+    part: list[Entry] = []
     for entry in lacking:
         if size < min(transfer.window.size, replica.settings.max_append):
             part.append(entry)

@@ -19,20 +19,26 @@ from tests.process.stored import program
 from tests.process.stored.make import ask
 from tests.process.stored.make_cluster import KEYSPACES, ZONES, MovableCluster, list_nodes, run
 from tests.process.stored.program import CUSTOMER, ORDERS, UNDECLARED, VISIT, Order
+from tests.releases import since
 from tests.timeouts import WHILE_STARTING
 
-STORED = Path(__file__).with_name("stored") / "77ad1288"
+STORED = Path(__file__).with_name("stored")
+
+
+@pytest.fixture(params=since("77ad1288"))
+def release(request):
+    return request.param
 
 
 @pytest.fixture
-def start_stored(tmp_path, monkeypatch):
+def start_stored(release, tmp_path, monkeypatch):
     """Starts a copy of the stored cluster with this name."""
     monkeypatch.chdir(tmp_path)
     with ExitStack() as stack:
 
         def start(name):
             cluster = stack.enter_context(MovableCluster(Path(name), 1, consensus="raft", flags=FAST, zones=ZONES))
-            shutil.copytree(STORED / name, name, dirs_exist_ok=True)
+            shutil.copytree(STORED / release / name, name, dirs_exist_ok=True)
             cluster.start()
             return cluster
 
@@ -89,35 +95,48 @@ def empty_queue(client):
         assert queue.length() == 1 and not queue.failed()
 
 
-def continue_program(node, keyspaces):
+def use_additions_of_0_4(client):
+    assert repr(program.meetings(client).find(at=program.MEETING.at)) == repr([program.MEETING])
+    with pytest.raises(Undone, match="cancelled"):
+        program.trial_saga().run(client, "cancelled")
+    program.trial_saga().forget(client, "cancelled")
+
+
+def mirrored_keyspaces(release):
+    return KEYSPACES if release in since("8eb561a8") else [""]
+
+
+def continue_program(release, node, keyspaces):
     assert ask(node, "auth/user/get", name="ann")["roles"] == ["reader"]
     for keyspace in keyspaces:
         with Client([node.endpoint], keyspace=keyspace, timeout=WHILE_STARTING) as client:
+            if release in since("8eb561a8"):
+                use_additions_of_0_4(client)
             use_collections(client)
             finish_runs(client)
             empty_queue(client)
 
 
-def test_data_nodes_continue(start_stored):
+def test_data_nodes_continue(release, start_stored):
     cluster = start_stored("cluster")
     cluster.await_ready(nodes=[cluster.add_data_node() for _ in range(2)])
-    continue_program(cluster.data_nodes[0], KEYSPACES)
+    continue_program(release, cluster.data_nodes[0], KEYSPACES)
     with Client(cluster.endpoints, timeout=WHILE_STARTING) as client:
         assert client.bucket("cart").set("alice").value() == {b"apple"}
         nodes = [(each.name, each.zone, each.replicas > 0, each.stores_buckets) for each in list_nodes(client).nodes]
         assert nodes == [("n1", "a", False, False), ("d1", "b", True, True), ("d2", "c", True, True)]
 
 
-def test_a_whole_backup_is_restored(start):
-    assert main(["backup", "verify", str(STORED / "backup")]) == 0
+def test_a_whole_backup_is_restored(release, start):
+    assert main(["backup", "verify", str(STORED / release / "backup")]) == 0
     cluster = start(1, "raft")
-    run(cluster, "backup", "restore", str(STORED / "backup"))
-    continue_program(cluster.nodes[0], KEYSPACES)
+    run(cluster, "backup", "restore", str(STORED / release / "backup"))
+    continue_program(release, cluster.nodes[0], KEYSPACES)
     with Client(cluster.endpoints) as client:
         assert client.bucket("cart").set("alice").value() == {b"apple"}
 
 
-def test_a_mirror_catches_up_and_is_switched_to(start_stored):
+def test_a_mirror_catches_up_and_is_switched_to(release, start_stored):
     source, mirror = start_stored("cluster"), start_stored("mirror")
     source.await_ready(nodes=[source.add_data_node() for _ in range(2)])
     with Client(source.endpoints) as old, Client(mirror.endpoints) as new:
@@ -126,12 +145,12 @@ def test_a_mirror_catches_up_and_is_switched_to(start_stored):
         revision = old.put("later", "yes").revision
         run(mirror, "mirror", "switch", "--force", "--from", *source.endpoints, "--max-pause", "60")
         assert new.get("later").mod_revision == revision
-    continue_program(mirror.nodes[0], [""])
+    continue_program(release, mirror.nodes[0], mirrored_keyspaces(release))
 
 
-def test_a_mirror_fails_over(start_stored):
+def test_a_mirror_fails_over(release, start_stored):
     mirror = start_stored("mirror")
     run(mirror, "mirror", "failover", "--source-is-down")
     with Client(mirror.endpoints) as client:
         assert client.get("followed").value == b"yes"
-    continue_program(mirror.nodes[0], [""])
+    continue_program(release, mirror.nodes[0], mirrored_keyspaces(release))

@@ -5,7 +5,9 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import Enum
+from typing import Any
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pydantic
@@ -51,6 +53,16 @@ class Customer(pydantic.BaseModel):
     tags: set[str]
 
 
+@dataclass
+class Meeting:
+    """Since 0.4.0, its JSON has corrections for the zone and the tuple."""
+
+    id: int
+    at: datetime
+    room: Any
+
+
+MEETING = Meeting(1, datetime(2020, 3, 1, 12, tzinfo=ZoneInfo("Europe/Berlin")), ("east", 2))
 ORDERS = [
     Order(-1, "Zoë #1"),
     Order(9, "ann", "2020-9", State.PAID, [Line("tea", Decimal("2.50"))], b"\0\xff"),
@@ -67,6 +79,10 @@ def collections(client):
         client.collection("visits", Visit, key=("shop_name", "time"), indexes=["spent"]),
         client.collection("customers", Customer, key="id", indexes=["born"]),
     )
+
+
+def meetings(client):
+    return client.collection("meetings", Meeting, key="id", indexes=["at"])
 
 
 @dataclass
@@ -110,6 +126,7 @@ def write(client):
     for collection, rows in zip(collections(client), (ORDERS, [VISIT], [CUSTOMER]), strict=True):
         for row in rows:
             collection.insert(row)
+    meetings(client).insert(MEETING)
     write_runs(client)
     return write_items(client)
 
@@ -124,6 +141,8 @@ def write_runs(client):
     saga.resume(client)
     with suppress(ConnectionError):
         trial_saga(can_undo=False).run(client, "undoing", Trial("undoing", 0, order, is_possible=False))
+    saga.start(client, "cancelled", Trial("cancelled", 0, order))
+    saga.cancel(client, "cancelled")
     saga.start(client, "started", Trial("started", 0, order))
 
 

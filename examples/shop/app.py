@@ -1,7 +1,6 @@
 """A shop that keeps its data and its background work in Ostraka. Run any number of replicas: see README.md."""
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict, dataclass
@@ -15,7 +14,7 @@ from pydantic import NonNegativeInt, PositiveInt
 
 from ostraka.client import AsyncClient, AsyncLeadership, AsyncTransaction
 from ostraka.errors import AlreadyExists, OstrakaError, Undone
-from ostraka.recipes import AsyncElection, AsyncQueue, Impossible, Saga, Step
+from ostraka.recipes import AsyncElection, AsyncItem, AsyncQueue, Impossible, Saga, Step
 
 TTL = 3  # Seconds after the death of a replica until the others continue its work.
 CARD_LIMIT = 10_000  # Cents. The bank declines larger payments.
@@ -61,7 +60,7 @@ products = client.collection("products", Product, key="name")
 orders = client.collection("orders", Order, key="id", indexes=["customer"])
 payments = client.collection("payments", Payment, key="request")  # A simulated bank, outside of our transactions.
 outbox = client.collection("outbox", Mail, key="id")
-mails = AsyncQueue(client, "mails", ttl=TTL, timeout=None)
+mails = AsyncQueue(client, "mails", ttl=TTL)
 checkout = Saga("checkout", ttl=TTL, data_type=Purchase)
 
 
@@ -105,17 +104,12 @@ async def confirm(step: Step[Purchase], t: AsyncTransaction) -> None:
     await mails.put(str(step.data.id), transaction=t)
 
 
-async def write_mails() -> None:
-    while True:
-        try:
-            async with mails.take() as item, client.transaction() as t:
-                if order := await orders.within(t).get(UUID(item.value.decode())):
-                    text = f"Dear {order.customer}, your order is {order.state}."
-                    await outbox.within(t).insert(Mail(uuid4(), order.id, text))
-                await item.done(transaction=t)
-        except Exception:
-            logging.exception("a mail has failed; the queue tries it again")
-            await asyncio.sleep(1)
+async def write_mail(item: AsyncItem) -> None:
+    async with client.transaction() as t:
+        if order := await orders.within(t).get(UUID(item.value.decode())):
+            text = f"Dear {order.customer}, your order is {order.state}."
+            await outbox.within(t).insert(Mail(uuid4(), order.id, text))
+        await item.done(transaction=t)
 
 
 async def report_nightly(leadership: AsyncLeadership) -> None:
@@ -134,7 +128,7 @@ async def report_nightly(leadership: AsyncLeadership) -> None:
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     async with client, mails, asyncio.TaskGroup() as group:
         nightly = AsyncElection(client, "nightly", ttl=TTL).lead(report_nightly)
-        tasks = [group.create_task(work) for work in (checkout.work(client), write_mails(), nightly)]
+        tasks = [group.create_task(work) for work in (checkout.work(client), mails.work(write_mail), nightly)]
         yield
         for task in tasks:
             task.cancel()

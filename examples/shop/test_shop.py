@@ -9,17 +9,17 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from random import Random
-from uuid import UUID
+from uuid import UUID, uuid4
 
 import pytest
 
 from ostraka.recipes import Queue
-from shop.app import Mail, Order, Payment, Product, checkout
+from shop.app import Mail, Order, Payment, Product, Purchase, checkout
 
 STOCK = {"tea": 100_000, "cups": 10}
 CUSTOMERS = 4
@@ -38,14 +38,35 @@ SECOND_VERSION = {
     "orders.find(customer=customer)\n": INVOICE,
 }
 """The text that the second version adds after these parts of app.py. `buyer` is the new name of `customer`."""
+SLOW_STEP = """
+import os, time
+
+def log(step, event):
+    with open("events", "a") as file:
+        print(step.data.id, event, os.getpid(), file=file)
+
+@checkout.step(attempts=1)
+def pack(step):
+    log(step, "begin")
+    time.sleep(TTL + 1)
+    log(step, "end")
+
+pack.undo(lambda step: log(step, "undo"))
+
+@checkout.step
+def ship(step):
+    if step.data.customer == "abroad":
+        raise Impossible("no delivery")
+"""
+RESTARTS = int(os.environ.get("SHOP_RESTARTS", "2"))
 
 
 class Replica:
-    def __init__(self, endpoints):
+    def __init__(self, endpoints, version=FIRST_VERSION):
         self.socket = socket.create_server(("127.0.0.1", 0))
         self.environment = os.environ | {"OSTRAKA_ENDPOINTS": ",".join(endpoints)}
         self.orders = []  # The orders in its answers.
-        self.start()
+        self.start(version)
 
     def start(self, version=FIRST_VERSION):
         port = self.socket.fileno()
@@ -55,6 +76,10 @@ class Replica:
     def kill(self):
         self.process.kill()
         self.process.wait()
+
+    def close(self):
+        self.kill()
+        self.socket.close()
 
     def post(self, path, **body):
         """The status of the answer. None: there is none."""
@@ -71,8 +96,7 @@ def replicas(ostraka_cluster, request):
     started = [Replica(ostraka_cluster.endpoints) for _ in range(getattr(request, "param", 3))]
     yield started
     for replica in started:
-        replica.kill()
-        replica.socket.close()
+        replica.close()
 
 
 def until(condition):
@@ -172,6 +196,30 @@ def test_a_deploy_and_its_rollback_lose_no_field_and_skip_no_step(ostraka_cluste
             assert (invoice.value.decode(), invoice.version) == (order.id.hex, 1)
     found = {order.id: buyer for buyer in set(renamed.values()) for order in orders.find(buyer=buyer)}
     assert found.items() >= renamed.items()
+
+
+def test_a_slow_step_overlaps_neither_itself_nor_its_undo_during_restarts(ostraka_cluster, tmp_path):
+    def events():
+        return [line.split() for line in (tmp_path / "events").read_text().splitlines()]
+
+    (tmp_path / "app.py").write_text((FIRST_VERSION / "app.py").read_text() + SLOW_STEP)
+    (tmp_path / "events").touch()
+    client, expected = ostraka_cluster.client(), {}
+    client.collection("products", Product, key="name").put(Product("tea", 1, 100_000))
+    with ExitStack() as stack:
+        replicas = [stack.enter_context(closing(Replica(ostraka_cluster.endpoints, tmp_path))) for _ in range(2)]
+        for _ in range(RESTARTS):
+            for customer, ending in (("at home", []), ("abroad", ["undo"])):
+                expected[key := str(uuid4())] = ["begin", "end", *ending]
+                checkout.start(client, key, Purchase(UUID(key), customer, "tea", 1))
+            until(lambda: expected.keys() <= {key for key, _, _ in events()})
+            owner = next(int(process) for run, _, process in events() if run == key)
+            [replica] = [each for each in replicas if each.process.pid == owner]
+            replica.process.terminate()
+            replica.process.wait()
+            replica.start(tmp_path)
+        until(lambda: {run.state for run in checkout.runs(client)} <= {"done", "undone"})
+    assert {key: [event for run, event, _ in events() if run == key] for key in expected} == expected
 
 
 def require_agreement(client, answers):

@@ -6,14 +6,19 @@ import signal
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
+from enum import Enum
+from typing import Annotated
 
+import pydantic
 import pytest
 
+from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.client import AsyncClient, Client
 from ostraka.client.locks import wait_for_any
 from ostraka.errors import ConfigurationError, KeyNotFound, Refused, Undone
-from ostraka.recipes import Impossible, Queue, Saga, saga_calls
+from ostraka.recipes import Impossible, Queue, Saga, saga_worker, user_calls
 
 from .test_background_work import clock as clock
 from .test_background_work import member as member
@@ -29,7 +34,8 @@ async def run_and_die(endpoint, saga, log, run_id="1"):
     async with AsyncClient(endpoint) as client:
         before, running = len(log), asyncio.create_task(saga.run(client, run_id))
         await until(lambda: len(log) > before or running.done())
-    assert running.cancel()
+        await client._calls.close()
+        assert running.cancel()
     await asyncio.wait([running])
     async with AsyncClient(endpoint) as client:
         await client.delete(prefix="saga-locks/")
@@ -108,12 +114,12 @@ def test_an_async_step_that_blocks_stops_neither_the_client_nor_other_runs(membe
         Queue(client, "q").put("", transaction=t)
 
     saga, meeting, loops = saga_of(pay, attempts=1), threading.Barrier(2, timeout=60), []
-    monkeypatch.setattr(saga_calls, "BLOCKED_AFTER", 600)
+    monkeypatch.setattr(user_calls, "BLOCKED_AFTER", 600)
     with ThreadPoolExecutor() as threads, Client(member) as client:
         saga.run(client, "1")
         blocked = threads.submit(saga.run, client, "2", "blocks")
         meeting.wait()
-        monkeypatch.setattr(saga_calls, "BLOCKED_AFTER", 0.01)
+        monkeypatch.setattr(user_calls, "BLOCKED_AFTER", 0.01)
         saga.run(client, "3")
         meeting.wait(), blocked.result()
         assert Queue(client, "q").length() == 3 and loops[0] is loops[1] is not loops[2]
@@ -271,3 +277,76 @@ def test_the_command_shows_and_cancels_one_run(member, capsys):
         for arguments, text in ((["a"], "no run"), (["a/1", "--retry"], "undone"), (["other", "--cancel"], "not the")):
             code, output = command(*arguments)
             assert code and text in output
+
+
+def test_a_failure_has_its_traceback_in_the_log_the_error_and_the_run(member, clock, caplog):
+    def pay(step):
+        clock.seconds += 7
+        return step.data["customer"]
+
+    saga = saga_of(pay, attempts=2)
+    with Client(member) as client:
+        with pytest.raises(Undone) as first:
+            saga.run(client, "1", {})
+        with pytest.raises(Undone) as again:
+            saga.run(client, "1")
+        run = saga.status(client, "1")
+    line = 'step.data["customer"]'
+    assert type(first.value.__cause__) is KeyError and line in again.value.__notes__[0] and line in run.traceback
+    assert caplog.text.count(line) == 2 and (run.ended_at - run.started_at).seconds == 14
+
+
+def test_finished_runs_expire_with_few_leases(endpoint):
+    saga = Saga("trip", keep_finished=86_400)
+    saga.step(lambda step: step.sleep_after(step.data))
+    with Client(endpoint) as client:
+        saga.start(client, "sleeping", 3600)
+        saga.resume(client)
+        for number in range(12):
+            saga.run(client, str(number), 0)
+        *finished, sleeping = [each.lease for each in client.get_prefix("sagas/").kvs]
+        assert all(finished) and len(set(finished)) < 12 and not sleeping
+        lease = client.call("/etcdserverpb.Lease/LeaseTimeToLive", etcd.LeaseTimeToLiveRequest(ID=finished[0]))
+        assert lease.grantedTTL == 86_400
+
+
+async def test_a_worker_keeps_only_the_runs_that_are_due_soon(member, clock, monkeypatch):
+    async def resume(run_id):
+        return await saga._resume(client, run_id)
+
+    saga = saga_of(lambda step: step.sleep_after(step.data))
+    monkeypatch.setattr(saga_worker, "MAX_PAUSE", 0.01)
+    async with AsyncClient(member) as client:
+        worker = saga_worker.SagaWorker(client, "sagas/trip/", resume, 4)
+
+        async def count(state):
+            return len(await saga.runs(client, state))
+
+        async def has(state, number):
+            return await count(state) == number
+
+        async def check():
+            for seconds in (60, 86_400, 2 * 86_400):
+                await saga.start(client, str(seconds), seconds)
+            await until(lambda: has("sleeping", 3))
+            await until(lambda: [*worker.pairs] == [*worker._tasks] == [b"sagas/trip/60"])
+            clock.seconds += 86_400
+            await until(lambda: has("done", 2))
+            await saga.cancel(client, str(2 * 86_400))
+            await until(lambda: has("undone", 1))
+
+        await wait_for_any(worker.work(), check())
+
+
+class Receipt(pydantic.BaseModel):
+    details: dict
+    at: Annotated[datetime, pydantic.PlainSerializer(lambda at: int(at.timestamp()))]
+
+
+def test_a_model_whose_json_changes_its_fields_does_not_undo_a_run(member):
+    def pay(step) -> Receipt:
+        return Receipt(details={"signal": signal.SIGINT, "state": Enum("State", "PAID").PAID}, at=datetime.now(UTC))
+
+    with Client(member) as client:
+        results = saga_of(pay, lambda step: step.results["pay"].details).run(client, "1")
+    assert results["<lambda>"] == {"signal": 2, "state": 1}

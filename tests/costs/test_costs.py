@@ -128,3 +128,22 @@ def test_each_method_and_recipe_is_counted_or_has_a_reason():
     names = {path.rpartition(".")[2] for path in METHODS}
     names |= {name.removeprefix("Async") for name in recipes.__all__ if name.startswith("Async")}
     assert not [name for name in names - counted if not name.startswith(tuple(" ".join(NOT_COUNTED.values()).split()))]
+
+
+def test_a_step_of_a_saga_is_one_request():
+    def step_named(name):
+        async def step(_): ...
+
+        step.__name__ = name
+        return step
+
+    async def program():
+        async with AsyncClient("n1:2379") as client:
+            client._calls.on_attempt = lambda *attempt: requests.update([len(saga._steps)]) or (lambda outcome: None)
+            for number in range(11):
+                saga.step(step_named(f"step_{number}"))
+                await saga.run(client, str(number))
+
+    saga, requests = recipes.Saga("trip"), Counter()
+    simulate(program())
+    assert requests[11] - requests[1] == 10

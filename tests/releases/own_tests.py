@@ -7,10 +7,12 @@ each with its reason. This file is also the plugin that applies these rules.
 """
 
 import builtins
-import fnmatch
 import importlib
+import itertools
 import os
+import re
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -28,6 +30,7 @@ MOVED = {
     "ostraka.cli.cluster": "ostraka.harness.cluster",
     "ostraka.cli.proxies": "ostraka.harness.proxies",
     "ostraka.cli.kv": "ostraka.cli.commands.data.kv",
+    "ostraka.recipes.saga_calls": "ostraka.recipes.user_calls",
 }
 """Internal modules with which the tests start their servers, and their present names."""
 
@@ -35,6 +38,7 @@ MOVED = {
 def main(arguments):
     from tests.releases import RELEASES, ROOT, check_out, git
 
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # In the background, the tests would inherit SIG_IGN.
     end = arguments.index("--") if "--" in arguments else len(arguments)
     failed = []
     for release in arguments[:end] or RELEASES:
@@ -64,6 +68,8 @@ class Gone:
 
     def __sub__(self, other):
         return self
+
+    __ge__ = __rtruediv__ = __call__
 
     def __getattr__(self, name):
         return object.__getattribute__(self, name) if name.startswith("_") else self()
@@ -96,13 +102,12 @@ class Rules:
             return Gone(f"{module}.{name}")
 
     def pytest_collection_modifyitems(self, items):
-        for item in items:
-            for each in self.expected:
-                if any(fnmatch.fnmatchcase(item.name.replace("[", "(").replace("]", ")"), it) for it in each["tests"]):
-                    if "internal" in each:
-                        item.add_marker(pytest.mark.skip(reason=f"it needs {each['internal']}"))
-                    else:
-                        item.add_marker(pytest.mark.xfail(reason=f"corrected: {each['corrected']}", strict=True))
+        for item, each in itertools.product(items, self.expected):
+            if any(re.search(pattern, item.nodeid) for pattern in each["tests"]):
+                if "internal" in each:
+                    item.add_marker(pytest.mark.skip(reason=f"it needs {each['internal']}"))
+                else:
+                    item.add_marker(pytest.mark.xfail(reason=f"before, {each['corrected']}", strict=True))
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_call(self):

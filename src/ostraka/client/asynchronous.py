@@ -23,6 +23,7 @@ from ostraka.client.levels import Level
 from ostraka.client.locks import AsyncElection, AsyncLock
 from ostraka.client.operations import Key
 from ostraka.client.results import Member, Status
+from ostraka.client.running_work import RunningWork
 from ostraka.client.session import AsyncSession
 from ostraka.client.transactional import Transactional, TransactionParameter
 from ostraka.client.transactions import (
@@ -113,6 +114,7 @@ class AsyncClient(AsyncKV):
         _check_options(login, keyspace, cluster_keys, user_key)
         uses_tls = ca_cert or cert or cert_key or server_name or verify is not True
         tls = Tls(ca_cert, cert, cert_key, server_name, verify) if uses_tls else None
+        self._work = RunningWork()
         self._calls = (
             Calls(Endpoints(endpoints, tls), timeout, self._begin, login, keyspace)
             if cluster_keys is None
@@ -136,9 +138,13 @@ class AsyncClient(AsyncKV):
     async def close(self) -> None:
         """Close all connections: pending calls end, and no more can be made.
 
+        First, workers and runs of sagas stop, and this waits for their running functions.
         Leases are not renewed any more, and expire after their time to live.
         """
-        await self._calls.close()
+        try:
+            await self._work.stop()
+        finally:
+            await self._calls.close()
 
     def __del__(self) -> None:
         if hasattr(self, "_calls") and self._calls.open:

@@ -235,6 +235,7 @@ class Lock(QueuedKey[AsyncLock], BlockingContext[AsyncLock]):
 
     acquire = blocking(AsyncLock.acquire)
     release = blocking(AsyncLock.release)
+    locked = blocking(AsyncLock.locked)
 
 
 class Leadership(QueuedKey[AsyncLeadership], BlockingContext[AsyncLeadership]):
@@ -335,7 +336,7 @@ class Client(KV[AsyncClient]):
         return self._wrapped.endpoints
 
     def close(self) -> None:
-        """Close all connections: pending calls end, and no more can be made."""
+        """Stop workers, and close all connections: see `AsyncClient.close`."""
         if self._thread.leave.alive:
             self._thread.wait(self._wrapped.close())
             self._thread.leave()

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from functools import partial
@@ -76,7 +77,7 @@ async def wait_for_event(
 async def time_limit(seconds: float | None, name: bytes) -> AsyncIterator[None]:
     """`asyncio.timeout` with an error that names the awaited object."""
     try:
-        async with asyncio.timeout(seconds) as limit:
+        async with asyncio.timeout(None if seconds == math.inf else seconds) as limit:
             yield
     except TimeoutError:
         if limit.expired():
@@ -98,6 +99,10 @@ async def wait_for_any(*waits: Coroutine[Any, Any, object]) -> None:
         await asyncio.wait(tasks)
 
 
+class Taken(TimeoutError):
+    """Another client is the owner, and the caller does not want to wait."""
+
+
 class AsyncQueuedKey:
     """A key in the queue of a lock or election. Its client is the owner when there is no older key."""
 
@@ -115,6 +120,7 @@ class AsyncQueuedKey:
         self._shared_lease: Final = lease
         self._lease: AsyncLease | None = None
         self._value = as_bytes(value)
+        self._may_wait = True  # False during an attempt with a timeout of 0.
         self._changed_at = 0  # The revision of the key's last known change.
         self._turn: asyncio.Event | None = None  # With a shared lease: set when no other lock has the same key.
         self._enqueuing: asyncio.Task[None] | None = None
@@ -149,8 +155,9 @@ class AsyncQueuedKey:
                 f"{self.name!r} is already acquired with this object: release it first, or create another one"
             )
         self._lease = self._shared_lease or AsyncLease(self._calls, self._ttl)
+        self._may_wait = timeout != 0
         try:
-            async with time_limit(timeout, self.name):
+            async with time_limit(timeout if self._may_wait else self._calls.timeout, self.name):
                 if self._shared_lease is None:
                     await self._lease.__aenter__()
                 self.lost = AsyncLoss(self._lease.lost)
@@ -158,6 +165,7 @@ class AsyncQueuedKey:
                 if self._shared_lease is not None:
                     self._turn = self._lease._queue_for(self.key)
                     if not self._turn.is_set():
+                        self._require_time()
                         await wait_for_any(self._turn.wait(), self.lost.wait())
                         self._require_place()
                 self._enqueuing = asyncio.ensure_future(self._enqueue())
@@ -212,7 +220,12 @@ class AsyncQueuedKey:
             self._require_place()
             if not ahead:
                 return revision
+            self._require_time()
             await wait_for_any(wait_for_event(self._calls, revision, ahead[0].key), self.lost.wait())
+
+    def _require_time(self) -> None:
+        if not self._may_wait:
+            raise Taken(f"waiting for {self.name!r} took longer than 0 s")
 
     def _require_place(self) -> None:
         if self.lost.is_set():
@@ -389,13 +402,36 @@ class AsyncLock(AsyncQueuedKey):
             self._value = as_bytes(f"{gethostname()}, process {getpid()}")
         await super()._enqueue()
 
-    async def acquire(self, timeout: float | None = None) -> None:
-        """Wait for the lock, and acquire it. Raises TimeoutError after `timeout` seconds; None: that of the lock.
+    async def acquire(self, timeout: float | bool | None = None, *, blocking: bool = True) -> bool:
+        """Wait for the lock, acquire it, and return True. `blocking=False`: return False instead of waiting for others.
 
+        Raises TimeoutError after `timeout` seconds. None: that of the lock; 0: if the lock is not free; -1: never.
         Raises Lost if the lease is lost while waiting, NotExecuted, OutcomeUnknown. After an error the lock is not
         held.
         """
-        await self._acquire(timeout)
+        if type(timeout) is bool:  # In `threading`, the first argument is `blocking`.
+            timeout, blocking = None, bool(timeout)
+        if blocking:
+            await self._acquire(math.inf if timeout == -1 else timeout)
+            return True
+        if timeout not in (None, -1):
+            raise ValueError("an acquire with blocking=False does not wait: omit the timeout")
+        if self._lease is None:
+            with contextlib.suppress(Taken):
+                await self._acquire(0)
+                return True
+        return False
+
+    async def locked(self) -> bool:
+        """True if `acquire` would have to wait now."""
+        return await self._is_locked()
+
+    async def _is_locked(self) -> bool:
+        found, _ = await read_first(self._read_once, Get(prefix=self._blockers, limit=1, keys_only=True), self._blocks)
+        return bool(found)
+
+    async def _read_once(self, get: Get) -> RangeResult:
+        return results.range_result(await self._calls.unary(RANGE, get.message(), writes=False))
 
     async def release(self) -> None:
         """Release the lock."""

@@ -25,6 +25,7 @@ from functools import wraps
 from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar, cast
 
 from ostraka.client.connections import forks
+from ostraka.client.tracing import NO_SPAN
 from ostraka.errors import NotExecuted
 
 Arguments = ParamSpec("Arguments")
@@ -256,7 +257,11 @@ class BlockingContext(BlockingWrapper[Context]):
 
     def __enter__(self) -> Self:
         self._thread.wait(self._wrapped.__aenter__())
+        getattr(self._wrapped, "_span", NO_SPAN).activate()  # The call has changed only its own context.
         return self
 
     def __exit__(self, *exception: Any) -> None:
-        self._thread.wait(self._wrapped.__aexit__(*exception))
+        try:
+            self._thread.wait(self._wrapped.__aexit__(*exception))
+        finally:
+            getattr(self._wrapped, "_span", NO_SPAN).deactivate()

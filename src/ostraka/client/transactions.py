@@ -29,6 +29,7 @@ from ostraka.client.levels import Level
 from ostraka.client.operations import LAST_KEY, Key, as_bytes
 from ostraka.client.results import KeyValue, Order, SortBy, key_value
 from ostraka.client.session import AsyncSession
+from ostraka.client.tracing import NO_SPAN
 from ostraka.client.ttl_leases import write_with_ttls
 from ostraka.errors import (
     Compacted,
@@ -201,6 +202,7 @@ class AsyncTransaction(AsyncBasicKV):
         self._afterwards: Final[dict[bytes, Any]] = {}  # Writes of collections that follow a successful end, by key.
         self._exclusive: Final = asyncio.Lock()  # For changes that take several calls, if tasks share the transaction.
         self._outside_writes: Final = outside_writes.OutsideWrites(calls)
+        self._span = NO_SPAN
         self.revision = 0
         """The revision of the transaction's writes, after its commit. 0: it has written nothing."""
         forks.register(self)
@@ -218,10 +220,21 @@ class AsyncTransaction(AsyncBasicKV):
         if granted is not None:
             self._snapshot, self._reservation = granted.header.revision, granted.reservation
             self._granted = {pair.key: pair for pair in granted.kvs}
+        self._span = self._calls.span("Transaction")
+        self._span.activate()
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *exception: object) -> None:
         """Commit, unless the block has raised an exception."""
+        try:
+            await self._leave(kind)
+        except BaseException as error:
+            kind = type(error)
+            raise
+        finally:
+            self._span.__exit__(kind)
+
+    async def _leave(self, kind: type[BaseException] | None) -> None:
         if kind is None:
             self._check_open()
         self._open = keeps_reservation = False

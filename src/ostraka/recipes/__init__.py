@@ -11,6 +11,7 @@ Each class for asyncio, such as `AsyncLock`, has a version for threads, such as 
 - `saga`           work that crosses systems, as steps that can be undone; with the modules `saga_…`
 - `blocking`       the versions for threads
 - `clients`        checks that a recipe gets the right kind of client
+- `user_calls`     runs the functions of steps and items
 - `base`, `mirror` parts that the recipes share
 """
 

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 import logging
+import threading
 import time
-from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+import traceback
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Any, Final, TypeVar
 
 from ostraka.client import AsyncClient, Txn, TxnResult
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.outcomes import is_temporary
+from ostraka.client.running_work import Stopped
 from ostraka.errors import LeaseNotFound, Lost, NoSpace, NotExecuted, OstrakaError, OutcomeUnknown
 from ostraka.model.ids import SECOND
 
@@ -21,10 +25,26 @@ RETRY_PAUSE: Final = 0.1  # Seconds before a failed transaction is repeated.
 RESTART_PAUSE: Final = 1.0  # Seconds before work in the background begins again.
 MAX_DELAY: Final = 3_000_000_000  # Maximum seconds of a delay. So times keep their 19 digits, and sort as text.
 MAX_FAILURE_BYTES: Final = 1000  # Maximum length of a stored error. JSON's escapes may double it.
+MAX_TRACEBACK_BYTES: Final = 4000
 
 Answer = TypeVar("Answer")
+Function = TypeVar("Function", bound=Callable[..., Any])
 
 log = logging.getLogger("ostraka.recipes")
+
+
+class Cancellation(threading.Event):
+    """An event that asks a function to return. If the function has not seen it, its result is complete."""
+
+    was_seen = False
+
+    def is_set(self) -> bool:
+        return self.wait(0)
+
+    def wait(self, timeout: float | None = None) -> bool:
+        if found := super().wait(timeout):
+            self.was_seen = True
+        return found
 
 
 def time_after(seconds: float) -> int:
@@ -53,6 +73,24 @@ def error_text(error: BaseException, prefix: str = "") -> str:
     return text.encode()[:MAX_FAILURE_BYTES].decode(errors="ignore")
 
 
+def traceback_text(error: BaseException) -> str:
+    """The end of an error's traceback, with its causes, in at most `MAX_TRACEBACK_BYTES`."""
+    text = "".join(traceback.format_exception(error))
+    return text.encode(errors="backslashreplace")[-MAX_TRACEBACK_BYTES:].decode(errors="ignore")
+
+
+def require_ordinary(act: Function) -> Function:
+    """Return a user's function. Raises TypeError for a generator."""
+    if inspect.isgeneratorfunction(act) or inspect.isasyncgenfunction(act):
+        raise TypeError(f"{act.__name__} would never be executed, because it has `yield`: return the result")
+    return act
+
+
+def is_async(act: Callable[..., Any]) -> bool:
+    """True for a coroutine function, also behind a decorator."""
+    return inspect.iscoroutinefunction(act) or inspect.iscoroutinefunction(inspect.unwrap(act))
+
+
 async def await_user(work: Awaitable[Answer]) -> Answer:
     """Await a user's function. If it has awaited a cancelled task, that is its failure, and not the end of ours."""
     try:
@@ -68,9 +106,21 @@ def may_pass(error: OstrakaError) -> bool:
     return is_temporary(error) or isinstance(error, Lost | LeaseNotFound | OutcomeUnknown)
 
 
+@contextlib.contextmanager
+def ended_by_close(calls: Calls) -> Iterator[None]:
+    """Let work in the background end without an error when its client or queue is closed."""
+    try:
+        yield
+    except Stopped:
+        pass
+    except asyncio.CancelledError:
+        if not calls.endpoints.closed:  # The last client for threads ends its event loop, too.
+            raise
+
+
 async def through_outages(calls: Calls, attempt: Callable[[], Awaitable[Answer]]) -> Answer | None:
     """Repeat an attempt after each error that may pass, without a time limit. None: the client was closed."""
-    try:
+    with ended_by_close(calls):
         while not calls.endpoints.closed:
             try:
                 return await attempt()
@@ -80,9 +130,6 @@ async def through_outages(calls: Calls, attempt: Callable[[], Awaitable[Answer]]
                 await asyncio.sleep(RESTART_PAUSE)
                 if not calls.endpoints.closed:
                     log.warning("work in the background begins again after an error: %s", error)
-    except asyncio.CancelledError:
-        if not calls.endpoints.closed:  # The last client for threads ends its event loop, too.
-            raise
     return None
 
 

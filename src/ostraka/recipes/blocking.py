@@ -11,6 +11,7 @@ import inspect
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import Any, TypeVar
 
 from ostraka.client import Client, blocking
@@ -185,6 +186,11 @@ class Queue(BlockingContext[queue.AsyncQueue]):
     def take(self) -> Item:
         """The next item. Enter it to wait for it."""
         return Item(self._wrapped.take(), self._thread)
+
+    def work(self, function: Callable[[Item], object], *, concurrency: int = 16) -> None:
+        """Call a function for each item, until the queue or its client is closed: see `AsyncQueue.work`."""
+        wrap = partial(Item, thread=self._thread)
+        self._thread.wait(self._wrapped._work_on(function, concurrency, self._thread, wrap))
 
     close = as_blocking(queue.AsyncQueue.close)
     put = as_blocking(queue.AsyncQueue.put)

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Awaitable, Callable
+from operator import attrgetter
 from typing import Final
 
 from ostraka.client import AsyncClient, AsyncLeadership, CreateRevision, Delete, Get, Put, RangeResult, Txn, locks
@@ -109,6 +110,11 @@ class AsyncSemaphore(AsyncLock):
 
     async def _await_turn(self) -> int:
         """Wait to be the first in the queue, and then for a free slot."""
+        while not self._may_wait:
+            if (spare := await self._spare_slot()) is None:
+                self._require_time()
+            elif await self._take(spare):
+                return self.token
         while True:
             await super()._await_turn()
             found = await self._read(Get(prefix=self.name + b"/slots/"))
@@ -121,6 +127,17 @@ class AsyncSemaphore(AsyncLock):
                 if self.lost.is_set():
                     raise NotOwner(f"a slot of {self.name!r} was lost: {self.lost.reason}")
                 return self.token
+
+    async def _is_locked(self) -> bool:
+        return await self._spare_slot() is None
+
+    async def _spare_slot(self) -> bytes | None:
+        """A free slot that the clients before this one in the queue don't need."""
+        found = (await self._read_once(Get(prefix=self.name + b"/", keys_only=True))).kvs
+        queue = [pair.key for pair in sorted(found, key=attrgetter("create_revision")) if self._blocks(pair.key)]
+        ahead = queue.index(self.key) if self.key in queue else len(queue)
+        taken = {pair.key for pair in found}
+        return next(iter([slot for slot in self._slots if slot not in taken][ahead:]), None)
 
     async def _take(self, slot: bytes) -> bool:
         """Exchange the place in the queue for a slot. Returns False if one of them is gone."""

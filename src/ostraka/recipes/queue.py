@@ -19,7 +19,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import Final, Self
+import math
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final, Self
 
 import msgspec
 
@@ -33,9 +36,10 @@ from ostraka.client import (
     Put,
     Transaction,
     Txn,
+    tracing,
 )
 from ostraka.client.connections import forks
-from ostraka.client.lease import REVOKE_TIMEOUT
+from ostraka.client.lease import REVOKE_TIMEOUT, AsyncLease
 from ostraka.client.locks import (
     _range,
     time_limit,
@@ -43,13 +47,29 @@ from ostraka.client.locks import (
     wait_for_event,
 )
 from ostraka.client.operations import Key, Operation, ValueData, as_bytes
+from ostraka.client.running_work import RunningWork, is_stopping
+from ostraka.client.threads import ThreadShare
+from ostraka.client.ttl_leases import write_with_ttls
 from ostraka.errors import Compacted, Interrupted, Lost, NoSpace, NotOwner, OstrakaError
-from ostraka.recipes.base import MAX_DELAY, WAIT_TIMEOUT, backoff, commit, error_text, log, may_pass
+from ostraka.recipes.base import (
+    MAX_DELAY,
+    WAIT_TIMEOUT,
+    Cancellation,
+    backoff,
+    commit,
+    ended_by_close,
+    error_text,
+    log,
+    may_pass,
+    require_ordinary,
+)
 from ostraka.recipes.clients import async_client, own_transaction
 from ostraka.recipes.queue_keys import ItemSearch, QueueKeys, count_items, failures_of, is_item, name_of
 from ostraka.recipes.queue_worker import FULL_PAUSE, QueueWorker, TakenItem
+from ostraka.recipes.user_calls import UserCall
 
 FAILED_PAGE: Final = 20  # Failed items in one request. Each may have a megabyte.
+TRACE_TTL: Final = 3600  # Seconds for which a due item keeps its trace.
 MAX_RETRY_DELAY: Final = 300.0  # Seconds. The delay after a failure doubles up to this limit.
 
 
@@ -107,6 +127,7 @@ class AsyncQueue:
         self._worker: QueueWorker | None = None
         self._closings = 0  # The number of calls of `close`. A take that has begun before one of them ends.
         self._unclaimed: dict[bytes, TakenItem] = {}  # Items in the queue that this object must skip, by key.
+        self._work = RunningWork()
         self._taking = asyncio.Lock()  # One task at a time takes an item.
         forks.register(self)
 
@@ -120,7 +141,14 @@ class AsyncQueue:
         await self.close()
 
     async def close(self) -> None:
-        """Take no more items. Those that are not done return to the queue, and waiting takes raise Lost."""
+        """Take no more items. Those that are not done return to the queue, and waiting takes raise Lost.
+
+        First, `work` stops, and this waits for its running functions.
+        """
+        try:
+            await self._work.stop()
+        finally:
+            self._work = RunningWork()
         self._closings += 1
         for taken in self._unclaimed.values():
             taken.lost.set("its queue is closed")
@@ -144,10 +172,27 @@ class AsyncQueue:
         `delay`: seconds until a worker can take it. `transaction`: add it when this transaction commits.
         """
         item = self.item(value, delay=delay)
-        if transaction is None:
-            await self._client.commit(Txn().then(item))
-        else:
-            await own_transaction(self._client, transaction).put(item.key, value)
+        joined = None if transaction is None else own_transaction(self._client, transaction)
+        with self._new_span("send", "PRODUCER"):
+            await self._save_trace(as_bytes(item.key), delay)
+            await (self._client.commit(Txn().then(item)) if joined is None else joined.put(item.key, value))
+
+    def _new_span(self, operation: str, kind: str, parent: str = "") -> tracing.Span:
+        name = self.name.decode(errors="replace")
+        attributes = {"system": "ostraka", "destination.name": name, "operation.name": operation}
+        attributes["operation.type"] = operation
+        return tracing.span(f"{operation} {name}", kind, {f"messaging.{k}": v for k, v in attributes.items()}, parent)
+
+    async def _save_trace(self, item: bytes, delay: float) -> None:
+        """Leave the current span for the item's worker. It expires, since workers without tracing don't delete it."""
+        if parent := tracing.traceparent():
+            key, ttl = self._keys.trace(item), TRACE_TTL + math.ceil(delay)
+            with contextlib.suppress(OstrakaError):
+                await write_with_ttls(
+                    self._client._calls,
+                    {ttl: [self._keys.ready]},
+                    lambda leases: self._client.put(key, parent, lease=leases[ttl]),
+                )
 
     async def length(self) -> int:
         """The number of items that are ready, delayed or taken, at one revision."""
@@ -190,6 +235,43 @@ class AsyncQueue:
     def take(self) -> AsyncItem:
         """The next item. Enter it to wait for it."""
         return AsyncItem(self)
+
+    async def work(self, function: Callable[[AsyncItem], object], *, concurrency: int = 16) -> None:
+        """Call a function for each item, until this call is cancelled, or the queue or its client is closed.
+
+        The item is done when the function returns. After an exception, it is logged and tried again later. An ordinary
+        function runs in a thread, and keeps its item until it has ended. `concurrency`: maximum items at a time.
+        This raises only lasting errors, such as PermissionDenied.
+        """
+        await self._work_on(function, concurrency, None, lambda item: item)
+
+    async def _work_on(
+        self, function: Callable[[Any], object], concurrency: int, thread: ThreadShare | None, wrap: Callable[..., Any]
+    ) -> None:
+        """`thread`: that of a `Client`. `wrap`: converts an item to the function's argument."""
+        if concurrency < 1:
+            raise ValueError(f"concurrency must be 1 or more, not {concurrency!r}")
+        require_ordinary(function)
+        client, own_work = self._client, self._work
+
+        async def serve(call: UserCall) -> None:
+            while not (is_stopping() or own_work.is_stopped or client._work.is_stopped):
+                item = AsyncItem(self)
+                await item.wait(math.inf)
+                await item._process(partial(call.result, function, (wrap(item),)))
+
+        async def serve_until_closed() -> None:
+            """Both the queue and its client must wait for the function before they close."""
+            loops = None if thread is None else thread.thread
+            call = UserCall(client._calls, loops, f"an item of {self.name!r}", Cancellation())
+
+            async def serve_queue() -> None:
+                await own_work.run(serve(call))
+
+            await client._work.run(serve_queue(), lambda: call.is_in_thread)
+
+        with ended_by_close(client._calls):
+            await wait_for_any(*(serve_until_closed() for _ in range(concurrency)))
 
     async def _take(self) -> TakenItem:
         """Wait for an item, also through outages, and take it."""
@@ -282,6 +364,8 @@ class AsyncItem:
         self.token = 0
         self.lost = AsyncLoss()
         self._queue: Final = queue
+        self._span = tracing.NO_SPAN
+        self._trace = b""  # The key with the span that has added the item, if there is one.
         self._taken: TakenItem | None = None
         self._transaction: AsyncTransaction | None = None  # The item is done if this transaction commits.
         forks.register(self)
@@ -292,7 +376,20 @@ class AsyncItem:
 
     async def __aenter__(self) -> Self:
         await self.wait()
+        await self._begin_span()
         return self
+
+    async def _begin_span(self) -> None:
+        if tracing.is_on():
+            queue, found = self._queue, None
+            try:
+                with contextlib.suppress(OstrakaError):
+                    found = await queue._client.get(queue._keys.trace(self._held().pair.key))
+            except asyncio.CancelledError:
+                await self._give_back()
+                raise
+            self._trace, parent = (found.key, found.value.decode(errors="replace")) if found else (b"", "")
+            self._span = queue._new_span("process", "CONSUMER", parent).__enter__()
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         try:
@@ -307,8 +404,34 @@ class AsyncItem:
             error = raised
             raise
         finally:
-            if self._is_held():  # A cancellation is not the item's fault.
-                await self._give_back(error_text(error) if isinstance(error, Exception) else "")
+            await self._leave(error)
+
+    async def _leave(self, error: BaseException | None) -> None:
+        failure = error if isinstance(error, Exception) else None  # A cancellation is not the item's fault.
+        if failure is not None:
+            log.warning("attempt %d of an item of %r has failed", self.attempt, self._queue.name, exc_info=failure)
+        try:
+            if self._is_held():
+                await self._give_back(error_text(failure) if failure else "")
+            elif self._trace:
+                with contextlib.suppress(OstrakaError):
+                    await self._queue._client.delete(self._trace)
+        finally:
+            self._span.__exit__(None if error is None else type(error))
+
+    async def _process(self, call: Callable[[AsyncLease | None], Awaitable[object]]) -> None:
+        """Be the block of this item. `call`: runs the user's function, which needs this lease."""
+        worker = self._held().worker
+        await self._begin_span()
+        try:
+            await call(None if worker is None else worker._lease)
+        except BaseException as error:
+            await self._leave(error)
+            if not isinstance(error, Exception):
+                raise
+        else:
+            with contextlib.suppress(OstrakaError, ValueError):  # It is logged.
+                await self.__aexit__(None, None, None)
 
     async def wait(self, timeout: float | None = None) -> None:
         """Wait for the item. Raises TimeoutError after `timeout` seconds; None: that of the queue."""
@@ -368,9 +491,10 @@ class AsyncItem:
     async def _give_back(self, error: str = "") -> None:
         queue, taken = self._queue, self._held()
         self._end("it was given back")
+        self._trace = b""  # The next attempt needs it.
         failures = failures_of(taken.pair.key) + bool(error)
         delay = backoff(queue._retry_delay, failures, MAX_RETRY_DELAY) if error else 0.0
-        place, in_background = queue._keys.new(delay, failures), queue._client._calls.in_background
+        place, in_background = queue._keys.new(delay, failures, taken.pair.key), queue._client._calls.in_background
         if delay and not taken.is_moved:
             queue._unclaimed[taken.pair.key] = taken
             in_background(queue._return_later(taken, delay))

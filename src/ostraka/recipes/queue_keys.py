@@ -38,15 +38,20 @@ class QueueKeys:
         self.workers: Final = own + b"/workers"
         self.waiting: Final = own + b"/waiting"
         self.taking: Final = own + b"/taking/"
+        self._traces: Final = own + b"/traces/"
 
-    def new(self, delay: float = 0.0, failures: int = 0) -> bytes:
-        """A key at the end of the queue, or for the end of this delay in seconds."""
-        name = b"%d-%s" % (time_after(delay), secrets.token_hex(4).encode())
+    def new(self, delay: float = 0.0, failures: int = 0, former: bytes = b"") -> bytes:
+        """A key at the end of the queue, or for the end of this delay in seconds. `former`: the item's last key."""
+        name = b"%d-%s" % (time_after(delay), _random_part(former) or secrets.token_hex(4).encode())
         return (self.delayed if delay else self.ready) + with_failures(name, failures)
 
     def claim(self, item: bytes) -> bytes:
         """The key that exists while a worker has an item that is too large to move."""
         return self.claims + name_of(item)
+
+    def trace(self, item: bytes) -> bytes:
+        """The key with the span that has added an item. The item's value is the user's, so it has no room for that."""
+        return self._traces + _random_part(item)
 
     def is_due(self, key: bytes) -> bool:
         """True for the key of an item that is ready, or whose delay has ended."""
@@ -66,6 +71,11 @@ def is_item(prefix: bytes, key: bytes) -> bool:
 def name_of(key: bytes) -> bytes:
     """The name of the item with this key."""
     return key.rpartition(b"/")[2]
+
+
+def _random_part(key: bytes) -> bytes:
+    """The part of an item's name that stays when it moves. Empty for the items of Go."""
+    return name_of(key).partition(b".")[0].partition(b"-")[2]
 
 
 def time_of(key: bytes) -> int:

@@ -18,8 +18,9 @@ from typing import Any, Final, Generic, overload
 
 from ostraka.client import AsyncClient, AsyncLock, AsyncTransaction, Client, Delete, ModRevision, Transaction
 from ostraka.client.connections.outcomes import after_effect
+from ostraka.client.lease import check_ttl
 from ostraka.errors import Interrupted, Refused, Undone
-from ostraka.recipes.base import through_outages
+from ostraka.recipes.base import ended_by_close, is_async, through_outages
 from ostraka.recipes.clients import for_both_clients, own_transaction, unwrapped
 from ostraka.recipes.saga_records import (
     DONE,
@@ -44,7 +45,6 @@ from ostraka.recipes.saga_steps import (
     Step,
     StepDefinition,
     StepLimits,
-    is_async,
     takes_transaction,
 )
 from ostraka.recipes.saga_store import Busy, LockOrNothing, StoredRun
@@ -75,14 +75,26 @@ class Saga(Generic[Data]):
     With a `Client` for threads, call the same methods without `await`.
     """
 
-    def __init__(self, name: str, *, attempts: int = 5, ttl: int = 10, data_type: type[Data] | None = None) -> None:
+    def __init__(
+        self,
+        name: str,
+        *,
+        attempts: int = 5,
+        ttl: int = 10,
+        data_type: type[Data] | None = None,
+        keep_finished: int | None = None,
+    ) -> None:
         """`attempts`: maximum number of attempts of a step, before the saga is undone.
 
         `ttl`: seconds after the death of a process until another one can continue its runs.
         `data_type`: the type of the runs' data, as an annotation.
+        `keep_finished`: seconds after which the record of a finished run is deleted; None: only by `forget`.
         """
         if not name or "/" in name:
             raise ValueError(f"the name of a saga must not be empty, or contain a slash: {name!r}")
+        if keep_finished is not None:
+            check_ttl(keep_finished)
+        self._keep_finished: Final = keep_finished
         self.name: Final = name
         self._attempts: Final = max(attempts, 1)
         self._ttl: Final = ttl
@@ -152,19 +164,27 @@ class Saga(Generic[Data]):
         """
         self._require_usable(client)
         run = self._run(client, run_id)
-        async with run.locked():
+
+        async def begin() -> None:
             if not await run.stored.load():
-                await run.stored.save(run.first(data), has_grown=True)
+                await run.begin(data)
             await run.advance()
+
+        async def go_on() -> None:
+            if not await run.stored.load():
+                raise Interrupted(f"another process has finished and forgotten {run.stored.key}")
+            await run.advance()
+
+        await run.with_lock(begin)
         while not run.progress.is_finished:
             with after_effect(f"{run.stored.key} is not finished: run it again, or resume it"):
                 await run.stored.sleep()
-                async with run.locked():
-                    if not await run.stored.load():
-                        raise Interrupted(f"another process has finished and forgotten {run.stored.key}")
-                    await run.advance()
+                await run.with_lock(go_on)
         if run.progress.state == UNDONE:
-            raise Undone(f"the saga {self.name} {run_id} was undone: {run.progress.failure}")
+            undone = Undone(f"the saga {self.name} {run_id} was undone: {run.progress.failure}")
+            if run.cause is None and run.progress.failure_traceback:
+                undone.add_note(run.progress.failure_traceback)
+            raise undone from run.cause
         return run.values.results(run.progress)
 
     @for_both_clients
@@ -192,12 +212,16 @@ class Saga(Generic[Data]):
 
         Any number of processes may call it. `concurrency`: maximum runs at a time in this one. Errors of runs and
         outages are logged. It raises only lasting errors, such as PermissionDenied.
+
+        When it is cancelled or its client closes, it begins nothing new. Running steps keep their locks until they end.
         """
         self._require_usable(client)
         if concurrency < 1:
             raise ValueError(f"concurrency must be 1 or more, not {concurrency!r}")
         inner, resume = unwrapped(client), partial(self._resume, client, suspects=asyncio.Lock())
-        await through_outages(inner._calls, lambda: SagaWorker(inner, self._records, resume, concurrency).work())
+        work = through_outages(inner._calls, lambda: SagaWorker(inner, self._records, resume, concurrency).work())
+        with ended_by_close(inner._calls):
+            await inner._work.run(work)
 
     @for_both_clients
     async def runs(self, client: AsyncClient | Client, state: str = "") -> list[RunStatus]:
@@ -265,10 +289,13 @@ class Saga(Generic[Data]):
     async def _resume(self, client: AsyncClient | Client, run_id: str, suspects: asyncio.Lock | None = None) -> bool:
         """Continue a run. Returns False if another process has it. `suspects`: see `Run.advance`."""
         run = self._run(client, run_id, LockOrNothing)
+
+        async def go_on() -> None:
+            if await run.stored.load():  # Another process may have finished and forgotten it.
+                await run.advance(suspects)
+
         try:
-            async with run.locked():
-                if await run.stored.load():  # Another process may have finished and forgotten it.
-                    await run.advance(suspects)
+            await run.with_lock(go_on)
         except Busy:
             return False
         return True
@@ -276,7 +303,8 @@ class Saga(Generic[Data]):
     def _run(self, client: AsyncClient | Client, run_id: str, kind: type[AsyncLock] = AsyncLock) -> Run:
         inner, thread = unwrapped(client), client._thread if isinstance(client, Client) else None
         lock = kind(inner._calls, f"saga-locks/{self.name}/{run_id}", self._ttl, None)
-        return Run(StoredRun(inner, f"{self._records}{run_id}", lock), self._steps, self._data_type, thread)
+        stored = StoredRun(inner, f"{self._records}{run_id}", lock, self._keep_finished)
+        return Run(stored, self._steps, self._data_type, thread)
 
     def _require_usable(self, client: AsyncClient | Client) -> None:
         for each in self._steps.values() if isinstance(client, AsyncClient) else ():

@@ -21,7 +21,7 @@ SLEEPING, WAITING, UNREADABLE = "sleeping", "waiting", "unreadable"  # Only a `R
 STATES: Final = (RUNNING, SLEEPING, WAITING, UNDOING, DONE, UNDONE, UNREADABLE)
 CANCELLED: Final = "the run was cancelled"
 
-_NOT_WAITING: Final[dict[str, Any]] = {"error": "", "is_waiting": False, "needs_retry": False}
+_NOT_WAITING: Final[dict[str, Any]] = {"error": "", "error_traceback": "", "is_waiting": False, "needs_retry": False}
 _FENCE: Final = msgspec.msgpack.encode([":of a newer Ostraka (upgrade this program)"])
 """Tagged data of a class that no program has. So release 77ad1288 leaves the run alone: see decision 0045."""
 _FENCED_DATA: Final = "/"  # The name of the real tagged data beside the fence.
@@ -47,6 +47,11 @@ class Progress(msgspec.Struct):
     began_at: int = 0  # The time of the first of these attempts. 0: the step has had no effect.
     is_waiting: bool = False  # The last program that has tried could not continue the run.
     needs_retry: bool = False  # The present step has succeeded, but could not be encoded.
+    error_traceback: str = ""  # That of `error`.
+    failure_traceback: str = ""  # That of `failure`.
+    started_at: int = 0  # The time of the first record. 0: an older release has written this one.
+    ended_at: int = 0
+    trace: str = ""  # The span that has started the run: see `tracing.traceparent`.
 
     @property
     def is_finished(self) -> bool:
@@ -131,6 +136,12 @@ class RunDetails(RunStatus, frozen=True):
     """The run's data."""
     results: dict[str, Any] = {}
     """The results of the steps that are completed and not undone."""
+    traceback: str = ""
+    """The traceback of `error`, if a step has raised it."""
+    started_at: datetime | None = None
+    """The time of `run` or `start`. None: a release before 0.5.0 has worked on the run."""
+    ended_at: datetime | None = None
+    """The time at which it was done or undone."""
 
 
 def status_of(record: KeyValue) -> RunStatus:
@@ -151,4 +162,8 @@ def details_of(record: KeyValue) -> RunDetails:
     status = status_of(record)
     found = Progress() if status.state == UNREADABLE else decode(record.value)
     details = {name: getattr(found, name) for name in ("steps", "attempts", "failure", "data", "results")}
+    details["traceback"] = found.error_traceback if found.error else found.failure_traceback
+    for name in ("started_at", "ended_at"):
+        with contextlib.suppress(ValueError, OverflowError, OSError):
+            details[name] = datetime.fromtimestamp(at / SECOND, UTC) if (at := getattr(found, name)) else None
     return RunDetails(**asdict(status), **details)

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable, Mapping
+import logging
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
-from ostraka.client import AsyncTransaction, Put, Transaction
+from ostraka.client import AsyncTransaction, Put, Transaction, tracing
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.outcomes import after_effect
 from ostraka.client.lease import REVOKE_TIMEOUT
+from ostraka.client.running_work import Stopped, is_stopping
 from ostraka.client.threads import ThreadShare
 from ostraka.errors import (
     ConfigurationError,
+    Interrupted,
+    NotExecuted,
     NotOwner,
     NotSupported,
     OstrakaError,
@@ -23,12 +27,12 @@ from ostraka.errors import (
     SelfConflict,
     TooLarge,
 )
-from ostraka.recipes.base import error_text, seconds_until, time_after
-from ostraka.recipes.saga_calls import ForwardedCalls, StepCall
-from ostraka.recipes.saga_records import DATA, DONE, RUNNING, UNDOING, UNDONE, Progress
-from ostraka.recipes.saga_steps import Impossible, Step, StepDefinition, is_async, takes_transaction
+from ostraka.recipes.base import error_text, is_async, log, seconds_until, time_after, traceback_text
+from ostraka.recipes.saga_records import DATA, DONE, RECORDS, RUNNING, UNDOING, UNDONE, Progress
+from ostraka.recipes.saga_steps import Impossible, Step, StepDefinition, takes_transaction
 from ostraka.recipes.saga_store import StoredRun
 from ostraka.recipes.saga_values import RecordValues
+from ostraka.recipes.user_calls import ForwardedCalls, UserCall
 
 MAX_LOCKED_PAUSE: Final = 10.0  # Seconds. In a longer pause between attempts, the run sleeps without its lock.
 CRASHED: Final = "its process has ended, or has lost the run's lock"
@@ -63,8 +67,10 @@ class Run:
         self.stored: Final = stored
         self._steps: Final = steps
         self._thread: Final = thread
-        self._call: StepCall | None = None  # The last call of a step's function.
+        self._call: UserCall | None = None  # The last call of a step's function.
         self._attempt_change: str | None = None  # The record's `change` when this process began its last attempt.
+        self._is_prepared = False  # True if this process has saved the begin of an attempt that it has not made yet.
+        self.cause: Exception | None = None  # The error that has undone the run in this process.
 
     @property
     def progress(self) -> Progress:
@@ -72,28 +78,37 @@ class Run:
 
     def first(self, data: Any) -> Progress:
         """The first record. Raises TypeError or ValueError if the data can't be saved."""
-        return self._with_steps(self.values.first(data))
+        return self._with_steps(replace(self.values.first(data), started_at=time_after(0), trace=tracing.traceparent()))
+
+    async def begin(self, data: Any) -> None:
+        """Save the first record, unless another process is faster."""
+        if await self.stored.save(self._prepared(self.first(data)), has_grown=True):
+            self._note_saved()
 
     # The lock.
 
-    @contextlib.asynccontextmanager
-    async def locked(self) -> AsyncIterator[None]:
-        """Hold the lock. After a cancellation, it stays held in the background until the step's function has ended."""
-        await self.stored.lock.acquire()
+    async def with_lock(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Hold the lock during some work. After a cancellation, it stays held until the step's function has ended."""
+        has_lock = False
+
+        async def hold() -> None:
+            nonlocal has_lock
+            await self.stored.lock.acquire()
+            has_lock, self._is_prepared = True, False
+            try:
+                await work()
+            finally:
+                if (calls := self.stored.client._calls).open:  # Otherwise the lock expires.
+                    await asyncio.wait([calls.in_background(self._release())])
+
         try:
-            yield
-        finally:
-            calls, call = self.stored.client._calls, self._call
-            if calls.open:  # Otherwise the lock expires.
-                releasing = calls.in_background(self._release())
-                if call is None or not call.is_in_thread:
-                    await asyncio.wait([releasing])
+            await self.stored.client._work.run(hold(), lambda: self._call is not None and self._call.is_in_thread)
+        except Stopped:
+            if not has_lock:
+                raise NotExecuted("this client is closed") from None
+            raise Interrupted(f"this client stops, so another process must continue {self.stored.key}") from None
 
     async def _release(self) -> None:
-        if self._call is not None:
-            await asyncio.wait([self._call.task])
-            if self._call.is_in_thread:
-                return  # The event loop ends before the thread, so the lock must expire.
         if self.progress.change == self._attempt_change:  # A deploy must not use up the attempts that it interrupts.
             with contextlib.suppress(OstrakaError, TimeoutError):
                 async with asyncio.timeout(REVOKE_TIMEOUT):
@@ -109,7 +124,9 @@ class Run:
         runs, too. If they began together again, they would all fail with it.
         """
         while not self.progress.is_finished:
-            completed = await self._require_fitting()
+            if is_stopping():
+                raise asyncio.CancelledError
+            completed = self.progress if self._is_prepared else await self._require_fitting()
             if seconds_until(self.progress.wake_at):
                 return
             with after_effect(f"{self.stored.key} is not finished: run it again, or resume it"):
@@ -118,23 +135,25 @@ class Run:
     async def _go_on(self, progress: Progress, suspects: asyncio.Lock | None) -> None:
         """Make one attempt, or change the run's state."""
         name, is_running = self._next_step(progress), progress.state == RUNNING
+        is_prepared, self._is_prepared = self._is_prepared, False
         if is_running and progress.failure:
             await self._save(self._undoing(name, progress.failure))
+        elif is_prepared:
+            await self._attempt(name, self._steps[name].do)
         elif not name:
-            await self._save(replace(progress.without_attempts(), state=DONE if is_running else UNDONE))
+            now = time_after(0)
+            await self._save(replace(progress.without_attempts(), state=DONE if is_running else UNDONE, ended_at=now))
         elif is_running and progress.crashes and not self._steps[name].limits.allows_attempt(progress):
             await self._save(self._undoing(name, f"{name}: {CRASHED}, in attempt {progress.attempts}"))
         elif (act := self._steps[name].do if is_running else self._steps[name].compensation) is None:
             await self._save(_without_result(progress.without_attempts(), name))
         else:
-            begun = replace(progress, attempts=progress.attempts + 1, crashes=progress.crashes + 1, wake_at=0)
-            begun.began_at = progress.began_at or time_after(0)
+            begun = _begun(progress)
             is_suspect = progress.crashes and not self._steps[name].limits.allows_attempt(begun)
-            try:
-                async with suspects if suspects and is_suspect else contextlib.nullcontext():
-                    await self._attempt(name, act, begun)
-            except _Failed as failed:
-                await self._after_failure(name, failed)
+            async with suspects if suspects and is_suspect else contextlib.nullcontext():
+                if await self._save(begun):  # The attempt may kill the process.
+                    self._attempt_change = self.progress.change
+                    await self._attempt(name, act)
 
     def _next_step(self, progress: Progress) -> str:
         """The name of the step to execute or undo. Empty: there is none."""
@@ -142,12 +161,12 @@ class Run:
             return next((name for name in self._steps if name not in progress.results), "")
         return next(reversed(progress.results), "")
 
-    def _undoing(self, name: str, failure: str, is_impossible: bool = False) -> Progress:
+    def _undoing(self, name: str, failure: str, is_impossible: bool = False, traceback: str = "") -> Progress:
         """The record with which the undoing begins, after attempts of this step."""
         has_no_effect = not name or is_impossible or takes_transaction(self._steps[name].do)
         results = self.progress.results | ({} if has_no_effect else {name: None})
-        failure = self.progress.failure or failure
-        return replace(self.progress.without_attempts(), state=UNDOING, failure=failure, results=results)
+        undoing = replace(self.progress.without_attempts(), state=UNDOING, results=results)
+        return undoing if undoing.failure else replace(undoing, failure=failure, failure_traceback=traceback)
 
     # Runs of other versions.
 
@@ -199,26 +218,49 @@ class Run:
         )
 
     async def _save(self, progress: Progress) -> bool:
-        """Save a record without a new result. Its error is left out if there is no room. See `StoredRun.save`."""
+        """Save a record without a new result. Errors are left out if there is no room. See `StoredRun.save`."""
         try:
             return await self.stored.save(self._with_steps(progress))
         except TooLarge:
-            return await self.stored.save(self._with_steps(replace(progress, error="")))
+            return await self.stored.save(
+                self._with_steps(replace(progress, error="", error_traceback="", failure_traceback=""))
+            )
 
     # Attempts.
 
-    async def _attempt(self, name: str, act: Callable[..., Any], begun: Progress) -> None:
-        """Save the begin of an attempt, since it may kill the process, and make it. Raises `_Failed`."""
-        if await self._save(begun):
-            self._attempt_change = self.progress.change
-            self.stored.require_lock()
-            await (self._execute_in_transaction if takes_transaction(act) else self._execute)(name, act)
+    def _prepared(self, progress: Progress) -> Progress:
+        """The record with the begin of the next step, if that follows at once. So a step needs only one request."""
+        follows = progress.state == RUNNING and progress.following and not (progress.wake_at or is_stopping())
+        return _begun(progress) if follows else progress
+
+    def _note_saved(self) -> None:
+        """Call this after a result of `_prepared` is saved."""
+        if self.progress.attempts:
+            self._is_prepared, self._attempt_change = True, self.progress.change
+
+    async def _attempt(self, name: str, act: Callable[..., Any]) -> None:
+        """Make an attempt whose begin is saved."""
+        self.stored.require_lock()
+        progress, saga = self.progress, self.stored.key.removeprefix(RECORDS).partition("/")[0]
+        verb = "step" if progress.state == RUNNING else "undo"
+        attributes: dict[str, str | int] = {"ostraka.saga": saga, "ostraka.step": name}
+        attributes["ostraka.attempt"] = progress.attempts
+        with tracing.span(f"{verb} {saga}.{name}", "INTERNAL", attributes, progress.trace) as span:
+            try:
+                return await (self._execute_in_transaction if takes_transaction(act) else self._execute)(name, act)
+            except _Failed as error:
+                failed = error
+                span.fail(type(failed.error))
+        level = logging.INFO if isinstance(failed.error, Impossible) else logging.WARNING  # That is a step's decision.
+        what = f"attempt {progress.attempts} of the {verb} {name} of {self.stored.key}"
+        log.log(level, "%s has failed", what, exc_info=failed.error)
+        await self._after_failure(name, failed)
 
     async def _after_failure(self, name: str, failed: _Failed) -> None:
         """Pause, or begin to undo the run. Raises the error of an undo after its last attempt."""
         self.stored.require_lock()
         limits, error = self._steps[name].limits, failed.text(name)
-        progress = replace(self.progress, crashes=0, error=error)
+        progress = replace(self.progress, crashes=0, error=error, error_traceback=traceback_text(failed.error))
         if not failed.is_final and limits.allows_attempt(progress):
             pause = limits.pause(progress)
             if pause > MAX_LOCKED_PAUSE and not (progress.state == RUNNING and progress.failure):
@@ -228,10 +270,15 @@ class Run:
         elif isinstance(failed.error, Unencodable) and not progress.failure:  # Workers would repeat it without end.
             await self._save(replace(progress, is_waiting=True, needs_retry=True))
         elif progress.state == RUNNING:
-            while not await self._save(self._undoing(name, error, isinstance(failed.error, Impossible))):
+            while not await self._save(
+                self._undoing(name, error, isinstance(failed.error, Impossible), progress.error_traceback)
+            ):
                 continue
+            self.cause = failed.error if self.progress.failure == error else None
         else:
-            await self._save(replace(progress.without_attempts(), error=error))
+            await self._save(
+                replace(progress.without_attempts(), error=error, error_traceback=progress.error_traceback)
+            )
             raise failed.error from failed.error.__cause__
 
     async def _execute(self, name: str, act: Callable[..., Any]) -> None:
@@ -244,6 +291,7 @@ class Run:
         try:
             while not await self.stored.save(self._after(name, step, result), step._writes, has_grown):
                 continue  # The run was cancelled meanwhile. The step's undo needs its result.
+            self._note_saved()
         except OutcomeUnknown:
             raise
         except Exception as error:  # noqa: BLE001 - the results are the user's.
@@ -276,6 +324,7 @@ class Run:
                 raise  # An upgrade of the members can end this, so it is no reason to undo the saga.
             raise _Failed(error) from None
         stored.revision, stored.progress = committed.revision, progress
+        self._note_saved()
 
     async def _call_with_transaction(
         self, name: str, act: Callable[..., Any], step: Step, transaction: AsyncTransaction
@@ -292,8 +341,9 @@ class Run:
             transaction._calls = calls
 
     async def _call_function(self, name: str, act: Callable[..., Any], step: Step, *more: object) -> Any:
-        self._call = StepCall(None if self._thread is None else self._thread.thread, act, step, *more)
-        return await self._call.result(self._steps[name].limits.timeout)
+        thread = None if self._thread is None else self._thread.thread
+        self._call = UserCall(self.stored.client._calls, thread, step.id, step.cancelled)
+        return await self._call.result(act, (step, *more), self.stored.lock._lease, self._steps[name].limits.timeout)
 
     def _new_step(self, name: str) -> Step:
         progress, stored = self.progress, self.stored
@@ -308,9 +358,18 @@ class Run:
             return _without_result(progress, name)
         try:
             progress = self.values.with_value(self.values.with_value(progress, DATA, step.data), name, result)
+            for each in (DATA, name):
+                self.values.value(progress, each)  # The next step must be able to read them.
         except Exception as error:  # Serializers and validators are the user's.
             raise Unencodable(error_text(error)) from error
-        return self._with_steps(replace(progress, state=UNDOING, wake_at=0) if progress.failure else progress)
+        progress = replace(progress, state=UNDOING, wake_at=0) if progress.failure else progress
+        return self._prepared(self._with_steps(progress))
+
+
+def _begun(progress: Progress) -> Progress:
+    """The record with the begin of an attempt, which counts as a crash until its end is saved."""
+    began_at = progress.began_at or time_after(0)
+    return replace(progress, attempts=progress.attempts + 1, crashes=progress.crashes + 1, wake_at=0, began_at=began_at)
 
 
 def _without_result(progress: Progress, name: str) -> Progress:

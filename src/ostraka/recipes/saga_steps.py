@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-import threading
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, get_type_hints
 
 from ostraka.client import AsyncTransaction, Delete, Put, Transaction
 from ostraka.model.ids import SECOND
-from ostraka.recipes.base import MAX_DELAY, backoff, seconds_until, time_after
+from ostraka.recipes.base import MAX_DELAY, Cancellation, backoff, require_ordinary, seconds_until, time_after
 from ostraka.recipes.saga_records import Progress
 
 if TYPE_CHECKING:
@@ -48,8 +47,8 @@ class Step(Generic[Data]):
         """A key with which other systems execute a request once. It is the same in each attempt, but not in an undo."""
         self.attempt: Final = attempt
         """The number of this attempt, from 1."""
-        self.cancelled: Final = threading.Event()
-        """Set after the step's `timeout`, or when its caller is cancelled. An ordinary function should then return."""
+        self.cancelled: Final = Cancellation()
+        """Set after the step's `timeout`, or when its worker or caller stops. The function may then return."""
         self.data: Final[Data] = data
         """The saga's data, as given to `run` or `start`."""
         self.results: Final = results
@@ -120,12 +119,12 @@ class StepDefinition(Generic[Data]):
     def __init__(self, do: Action, limits: StepLimits | None = None) -> None:
         self.limits: Final = limits or StepLimits()
         self.name: Final[str] = getattr(do, "__name__", "")
-        self.do: Final = _checked(do)
+        self.do: Final = require_ordinary(do)
         self.compensation: Action | None = None
 
     def undo(self, compensation: Action[Data]) -> Action[Data]:
         """Register the function that undoes this step. It must also work if the step has done nothing."""
-        self.compensation = _checked(compensation)
+        self.compensation = require_ordinary(compensation)
         return compensation
 
     @property
@@ -134,17 +133,6 @@ class StepDefinition(Generic[Data]):
         with contextlib.suppress(NameError, TypeError):  # For example, it is imported only for type checkers.
             return get_type_hints(self.do, include_extras=True).get("return", Any)
         return Any
-
-
-def _checked(act: Action) -> Action:
-    if inspect.isgeneratorfunction(act) or inspect.isasyncgenfunction(act):
-        raise TypeError(f"{act.__name__} would never be executed, because it has `yield`: return the result")
-    return act
-
-
-def is_async(act: Callable[..., Any]) -> bool:
-    """True for a coroutine function, also behind a decorator."""
-    return inspect.iscoroutinefunction(act) or inspect.iscoroutinefunction(inspect.unwrap(act))
 
 
 def takes_transaction(act: Callable[..., Any]) -> bool:

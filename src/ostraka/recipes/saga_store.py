@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -26,13 +26,15 @@ from ostraka.client import (
     ModRevision,
     Put,
     Txn,
+    TxnResult,
     Value,
 )
 from ostraka.client.connections.outcomes import after_effect, is_temporary
 from ostraka.client.locks import wait_for_any, wait_for_event
+from ostraka.client.ttl_leases import write_with_ttls
 from ostraka.errors import Interrupted, KeyNotFound, NoSpace, OstrakaError, OutcomeUnknown, Refused
 from ostraka.recipes.base import MAX_FAILURE_BYTES, RESTART_PAUSE, RETRY_PAUSE, commit, seconds_until
-from ostraka.recipes.saga_records import RUNNING, Progress, decode, encode
+from ostraka.recipes.saga_records import RECORDS, RUNNING, Progress, decode, encode
 
 FAILURE_ROOM: Final = 2 * MAX_FAILURE_BYTES + 200  # Bytes by which a record must be able to grow, for a failure.
 
@@ -44,9 +46,9 @@ class Busy(Exception):
 class LockOrNothing(AsyncLock):
     """A lock that raises `Busy` instead of waiting. Otherwise all workers would wait for the same runs."""
 
-    async def acquire(self, timeout: float | None = None) -> None:
+    async def _acquire(self, timeout: float | None = None) -> None:
         await self._require_free()  # This saves the writes, unless two workers come at the same time.
-        await super().acquire(timeout)
+        await super()._acquire(timeout)
 
     async def _await_turn(self) -> int:
         await self._require_free()
@@ -61,7 +63,9 @@ class LockOrNothing(AsyncLock):
 class StoredRun:
     """The reads and writes of one record."""
 
-    def __init__(self, client: AsyncClient, key: str, lock: AsyncLock) -> None:
+    def __init__(self, client: AsyncClient, key: str, lock: AsyncLock, keep_finished: int | None = None) -> None:
+        """`keep_finished`: the TTL of a finished record."""
+        self._keep_finished: Final = keep_finished
         self.client: Final = client
         self.key: Final = key
         self.lock: Final = lock
@@ -140,11 +144,17 @@ class StoredRun:
         )
         if has_grown:  # Only the server knows its limit.
             txn = txn.when(Value(self.lock.key) != bytes(FAILURE_ROOM))
-        txn = txn.then(Put(self.key, value), *writes)
+        ttl = self._keep_finished if progress.is_finished else None
+
+        async def commit_with(leases: Mapping[int, int]) -> TxnResult:
+            return await txn.then(Put(self.key, value, leases.get(ttl or 0, 0)), *writes).commit()
+
         unknown: OutcomeUnknown | None = None
         while True:  # The repetition is safe, since it compares the record's revision.
             try:
-                done = await txn.commit()
+                # Runs that end at about the same time share a lease, since each lease needs the servers' memory.
+                shared = {ttl: [RECORDS.encode()]} if ttl else {}
+                done = await (write_with_ttls(self.client._calls, shared, commit_with) if ttl else commit_with({}))
                 found = None if done.succeeded else await self.client.get(self.key)
                 break
             except OstrakaError as error:

@@ -64,6 +64,8 @@ class RecordValues:
         if name in progress.tagged or not (is_exact or (replaced and _has_unknown_fields(codec, replaced))):
             with suppress(TypeError):  # One of its classes can't be named.
                 return _stored(progress, name, json, encode_tagged(value, self._home), _fits(value, codec, json))
+        if refusal is None and not is_exact and (models := _models(value)) and not _models(codec.decode(json)):
+            raise TypeError(f"declare {min(models)} with data_type=, or annotate the step's result")
         if refusal is None:
             return _stored(progress, name, json)
         if self._types.get(name, Any) is Any:
@@ -144,6 +146,11 @@ def _names_class(annotation: Any) -> bool:
     if isinstance(annotation, type):
         return typed_json.is_model(annotation) or field_names(annotation) is not None
     return any(map(_names_class, get_args(annotation)))
+
+
+def _models(value: Any) -> set[str]:
+    """The names of pydantic's models in a value. Steps could not use a dict in their place."""
+    return {kind.__name__ for level in Shape(value).types for kind in level if typed_json.is_model(kind)}
 
 
 def _lacks_classes(value: Any, declared: Any) -> bool:

@@ -1,7 +1,7 @@
 """The worker of a saga, which continues each unfinished run that no other process has.
 
-It reads all records once, and then follows their changes. So finished runs cost nothing later, and sleeping ones need
-no requests.
+It reads all records, keeps those that are due soon, and follows their changes. It reads them again only before one of
+the others wakes up. So finished and sleeping runs need no memory.
 """
 
 from __future__ import annotations
@@ -14,13 +14,14 @@ from typing import Final
 
 import msgspec
 
-from ostraka.client import AsyncClient, KeyValue
+from ostraka.client import AsyncClient, AsyncLoss, KeyValue
 from ostraka.errors import NotOwner
 from ostraka.recipes.base import RESTART_PAUSE, backoff, log, seconds_until
 from ostraka.recipes.mirror import AsyncMirror, Change
-from ostraka.recipes.saga_records import decode, is_finished
+from ostraka.recipes.saga_records import DONE, UNDONE, decode
 
 MAX_PAUSE: Final = 60.0  # Maximum seconds between two looks at a run that sleeps or fails.
+HORIZON: Final = 1200.0  # Seconds. A run that sleeps for longer is not kept in memory.
 FIRST_JITTER: Final = 0.01  # Maximum seconds of the random delay after a worker has lost its first race for a run.
 
 
@@ -37,22 +38,32 @@ class SagaWorker(AsyncMirror):
         self._tasks: Final[dict[bytes, asyncio.Task[None]]] = {}
         self._edited: Final[dict[bytes, asyncio.Event]] = {}  # Set when a run is cancelled or retried.
         self._jitter = 0.0  # Maximum seconds before a look at a run.
+        self._first_omitted = 0  # The earliest end of a sleep among the records that are not kept; 0: there is none.
 
     async def work(self) -> None:
         """Continue runs until the copy gets no more changes. Then raises Lost."""
         try:
-            async with self:
-                for key in self.pairs:
-                    self._attend(key)
-                await self.lost.wait()
-                raise NotOwner(f"the worker of {self.prefix!r} gets no more changes: {self.lost.reason}")
+            while True:
+                self.lost, self._first_omitted = AsyncLoss(), 0
+                async with self:
+                    for key in self.pairs:
+                        self._attend(key)
+                    while not self._first_omitted or seconds_until(self._first_omitted) > HORIZON / 4:
+                        if await self.lost.wait(MAX_PAUSE):
+                            raise NotOwner(f"the worker of {self.prefix!r} gets no more changes: {self.lost.reason}")
         finally:
             for task in self._tasks.values():
                 task.cancel()
             await asyncio.gather(*self._tasks.values(), return_exceptions=True)
 
     def _belongs(self, pair: KeyValue) -> bool:
-        return not is_finished(pair.value)
+        try:
+            progress = decode(pair.value)
+        except (ValueError, msgspec.DecodeError):
+            return True  # `_finish` reports it.
+        if is_far := seconds_until(progress.wake_at) > HORIZON:
+            self._first_omitted = min(self._first_omitted or progress.wake_at, progress.wake_at)
+        return not is_far and progress.state not in (DONE, UNDONE)
 
     def _notice(self, change: Change) -> None:
         key = self.prefix + change.key.encode()

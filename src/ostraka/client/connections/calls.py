@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
+from ostraka.client import tracing
 from ostraka.client.connections import forks
 from ostraka.client.connections.endpoints import Endpoint, Endpoints
 from ostraka.client.connections.login import AUTHENTICATE, Login, Tokens, explain
@@ -148,6 +149,7 @@ class Calls:
         self.endpoints: Final = endpoints
         self.login: Final = login
         self.metadata: Metadata = (("ostraka-keyspace", keyspace),) if keyspace else ()  # For all calls and streams.
+        self._keyspace: Final = keyspace
         self.is_sharded: Final = keyspace not in ("", "default")
         self._finds_keyspace = not keyspace  # True if the servers would not ignore the keyspace's name.
         self.timeout: Final = _positive(timeout)
@@ -193,8 +195,13 @@ class Calls:
 
         `timeout`: seconds for all attempts; None: the client's. Raises NotExecuted, OutcomeUnknown or a subclass.
         """
-        outcome = await self._successful_outcome(path, request, timeout, writes, repeatable, metadata)
+        with self.span(path):
+            outcome = await self._successful_outcome(path, request, timeout, writes, repeatable, metadata)
         return METHODS[path].response.FromString(outcome.body)
+
+    def span(self, operation: str) -> tracing.Span:
+        """Begin the span of a call or a transaction. A lease's renewals belong to no trace."""
+        return tracing.NO_SPAN if operation == KEEP_ALIVE else tracing.database_span(operation, self._keyspace)
 
     async def _successful_outcome(
         self, path: str, request: Any, timeout: float | None, writes: bool, repeatable: bool, metadata: Metadata
@@ -280,7 +287,8 @@ class Calls:
         metadata = level.metadata() if level.is_counted else [*level.metadata(), *UNCOUNTED]
         if not metadata:
             return await self.unary(path, request, timeout, writes=False)
-        outcome = await self._successful_outcome(path, request, timeout, False, False, metadata)
+        with self.span(path):
+            outcome = await self._successful_outcome(path, request, timeout, False, False, metadata)
         level.read_trailers(outcome.trailers)
         return METHODS[path].response.FromString(outcome.body)
 
@@ -329,7 +337,8 @@ class Calls:
         self, path: str, request: Any, timeout: float | None, metadata: Metadata = ()
     ) -> tuple[Any, Mapping[str, str]]:
         """As `call`, but also returns the server's metadata after the reply."""
-        outcome = await self._successful_outcome(path, request, timeout, path not in READS, False, metadata)
+        with self.span(path):
+            outcome = await self._successful_outcome(path, request, timeout, path not in READS, False, metadata)
         return METHODS[path].response.FromString(outcome.body), outcome.trailers
 
     def in_background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

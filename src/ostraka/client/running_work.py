@@ -1,0 +1,82 @@
+"""Work that must end before its client or queue closes, because it holds a lock or an item.
+
+Evidence: tests/client/test_stopping.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextvars import ContextVar, copy_context
+from typing import Any, Final, TypeVar
+
+from ostraka.client.connections import forks
+
+Answer = TypeVar("Answer")
+
+_callers: Final[ContextVar[tuple[object, ...]]] = ContextVar("callers", default=())
+"""A mark of each piece of work from which this code was called."""
+
+
+class Stopped(Exception):
+    """The work was cancelled or not begun, because its client or queue closes."""
+
+
+def is_stopping() -> bool:
+    """True if this task was cancelled. It may still be saving the result of a thread, but must begin nothing new."""
+    return (task := asyncio.current_task()) is not None and task.cancelling() > 0
+
+
+class RunningWork:
+    """Tasks that may take long to end after their cancellation, since they wait for a thread of the user."""
+
+    def __init__(self) -> None:
+        self._tasks: dict[asyncio.Task[Any], object] = {}  # Each with its mark.
+        self.is_stopped = False
+        forks.register(self)
+
+    def _after_fork(self) -> None:
+        self._tasks = {}
+
+    async def run(self, work: Coroutine[Any, Any, Answer], is_slow: Callable[[], bool] = bool) -> Answer:
+        """Await work that `stop` cancels. Raises Stopped.
+
+        If the caller is cancelled, so is the work. The caller then waits for its end, unless it `is_slow`.
+        """
+        if self.is_stopped:
+            work.close()
+            raise Stopped
+        context, mark = copy_context(), object()
+        context.run(_callers.set, (*_callers.get(), mark))
+        self._tasks[task := asyncio.create_task(work, context=context)] = mark
+        task.add_done_callback(self._forget)
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError:
+            _cancel_once(task)
+            if not is_slow():
+                await asyncio.wait([task])
+            raise
+        if task.cancelled():
+            raise Stopped
+        return task.result()
+
+    def _forget(self, task: asyncio.Task[Any]) -> None:
+        self._tasks.pop(task, None)
+        if not task.cancelled():
+            task.exception()  # Its caller may be gone.
+
+    async def stop(self) -> None:
+        """Refuse new work, cancel the present work, and wait for its end. The work that calls this goes on."""
+        forks.reset_if_forked()
+        self.is_stopped = True
+        if tasks := [task for task, mark in self._tasks.items() if mark not in _callers.get()]:
+            for task in tasks:
+                _cancel_once(task)
+            await asyncio.wait(tasks)
+
+
+def _cancel_once(task: asyncio.Task[Any]) -> None:
+    """A second cancellation would interrupt the work while it saves its result and releases its lock."""
+    if not task.cancelling():
+        task.cancel()

@@ -1,0 +1,155 @@
+"""Workers that are stopped begin nothing new, and keep their locks and items until their functions have ended."""
+
+import asyncio
+import subprocess
+import sys
+import threading
+
+import pytest
+
+from ostraka.client import AsyncClient, Client
+from ostraka.client.locks import wait_for_any
+from ostraka.errors import Interrupted
+from ostraka.recipes import AsyncQueue, Queue, Saga
+
+from .test_background_work import member as member
+from .test_recipes import keys, until
+from .test_saga import saga_of
+
+pytestmark = pytest.mark.process
+
+
+class Slow:
+    """A function for threads that ends when the test says so."""
+
+    __name__ = "slow"
+
+    def __init__(self):
+        self.calls, self.may_end = [], threading.Event()
+
+    def __call__(self, argument):
+        self.calls.append(argument)
+        assert self.may_end.wait(60)
+        return "paid"
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@pytest.mark.parametrize("way", ["work", "run"])
+async def test_a_client_closes_after_its_running_step_and_saves_the_result(member, way, is_cancelled):
+    saga = saga_of(slow := Slow(), lambda step: step.results["slow"], attempts=1)
+    async with AsyncClient(member) as other, AsyncClient(member) as client:
+        await saga.start(other, "1")
+        working = asyncio.create_task(saga.work(client) if way == "work" else saga.run(client, "1"))
+        await until(lambda: slow.calls)
+        if is_cancelled:
+            working.cancel()
+            await asyncio.wait([working])
+        closing = asyncio.create_task(client.close())
+        await saga.start(other, "2")
+        await asyncio.sleep(0.05)
+        assert not closing.done() and len(await keys(other, "saga-locks/")) == 1
+        slow.may_end.set()
+        await closing
+        [end] = await asyncio.gather(working, return_exceptions=True)
+        assert type(end) is (asyncio.CancelledError if is_cancelled else Interrupted if way == "run" else type(None))
+        assert not await keys(other, "saga-locks/") and (await saga.status(other, "1")).results == {"slow": "paid"}
+        assert (await saga.run(other, "1"))["<lambda>"] == "paid" and len(slow.calls) == 1
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_a_step_that_is_ended_early_is_repeated_and_uses_no_attempt(member, is_async):
+    def in_thread(step):
+        attempts.append(step.attempt)
+        return len(attempts) > 1 or (step.cancelled.wait(60) and "a part")
+
+    async def in_loop(step):
+        attempts.append(step.attempt)
+        return len(attempts) > 1 or await asyncio.Future()
+
+    saga, attempts = saga_of(in_loop if is_async else in_thread, attempts=1), []
+    async with AsyncClient(member) as client:
+        await saga.start(client, "1")
+        working = asyncio.create_task(saga.work(client))
+        await until(lambda: attempts)
+    await working
+    async with AsyncClient(member) as client:
+        assert [*(await saga.run(client, "1")).values()] == [True] and attempts == [1, 1]
+
+
+def test_a_function_can_close_its_own_client_or_queue(member):
+    with Client(member) as client:
+        queue = Queue(client, "jobs")
+        queue.put("")
+        queue.work(lambda item: queue.close(), concurrency=1)
+        saga = saga_of(lambda step: client.close())
+        saga.start(client, "1")
+        saga.work(client)
+
+
+@pytest.mark.parametrize("closed", ["queue", "client"])
+async def test_a_queue_works_on_several_items_and_closes_after_them(member, closed):
+    slow = Slow()
+    async with AsyncClient(member) as other, AsyncClient(member) as client, AsyncQueue(client, "jobs") as queue:
+        for value in "abcde":
+            await queue.put(value)
+        working = asyncio.create_task(queue.work(slow, concurrency=3))
+        await until(lambda: len(slow.calls) == 3)
+        closing = asyncio.create_task((queue if closed == "queue" else client).close())
+        await asyncio.sleep(0.05)
+        assert not closing.done() and len(await keys(other, "__jobs/taken/")) == 3
+        slow.may_end.set()
+        await asyncio.gather(closing, working)
+        assert len(slow.calls) == 3 and await AsyncQueue(other, "jobs").length() == 2
+
+
+async def test_the_work_of_a_queue_logs_failures_and_returns_cancelled_items(endpoint, caplog):
+    async def send(item):
+        attempts.append(item.attempt)
+        await ({}["address"] if item.attempt == 1 else asyncio.Future())
+
+    attempts = []
+    async with AsyncClient(endpoint) as client, AsyncQueue(client, "jobs", retry_delay=0) as queue:
+        await queue.put("a")
+        await wait_for_any(queue.work(send), until(lambda: len(attempts) == 2))
+        async with queue.take() as item:
+            assert item.attempt == 2 and "KeyError: 'address'" in caplog.text and "in send" in caplog.text
+
+
+PROGRAM = """
+import asyncio, signal, sys, time
+from ostraka.client import AsyncClient, Client
+from ostraka.recipes import Saga
+
+saga = Saga("trip", attempts=1, ttl=4)
+
+@saga.step
+def pay(step):
+    print("begin", flush=True)
+    return sys.stdin.readline().strip()
+
+async def main():
+    async with AsyncClient(sys.argv[1]) as client:
+        await saga.work(client)
+
+signal.signal(signal.SIGTERM, lambda *arguments: sys.exit())
+if sys.argv[2] == "threads":
+    with Client(sys.argv[1]) as client:
+        saga.work(client)
+else:
+    asyncio.run(main())
+"""
+
+
+@pytest.mark.parametrize("kind", ["threads", "asyncio"])
+def test_a_program_that_exits_at_sigterm_keeps_its_lock_for_longer_than_the_ttl(member, kind):
+    saga, command = Saga("trip"), [sys.executable, "-c", PROGRAM, member, kind]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with Client(member) as client, subprocess.Popen(command, text=True, **pipes) as program:
+        saga.start(client, "1")
+        assert program.stdout.readline() == "begin\n"
+        [held] = client.get_prefix("saga-locks/").kvs
+        program.terminate()
+        threading.Event().wait(5)
+        assert client.get(held.key) == held
+        assert program.communicate("paid\n") == ("", "")
+        assert saga.status(client, "1").results == {"pay": "paid"} and client.get(held.key) is None

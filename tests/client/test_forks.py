@@ -3,6 +3,7 @@
 import asyncio
 import multiprocessing
 import os
+import subprocess
 import sys
 import time
 from contextlib import ExitStack, contextmanager
@@ -126,3 +127,34 @@ def test_the_thread_of_the_clients_survives_an_exit_and_a_call_to_itself(endpoin
             with pytest.raises(error):
                 client._thread.wait(call(function))
         assert client.get("k") is None
+
+
+FIRST_USE = """
+import os, sys, threading
+from ostraka.client import Client
+
+client = Client(sys.argv[1].replace("127.0.0.1", "localhost"))
+
+def use():
+    client.put("k", ttl=60)
+    with client.lock("lock", ttl=60), client.session() as session, client.watch("k") as watch:
+        session.put("k")
+        next(watch)
+    client.bucket("b")
+
+(thread := threading.Thread(target=use)).start()
+if not (child := os.fork()):
+    loaded = set(sys.modules)
+    use()
+    print(*set(sys.modules) - loaded, end="", flush=True)
+    os._exit(0)
+thread.join()
+client.close()
+sys.exit(os.waitpid(child, 0)[1] != 0)
+"""
+
+
+def test_a_fork_during_the_first_call_finds_no_import_unfinished(endpoint, is_etcd):
+    if is_etcd:
+        pytest.skip("etcd has no sessions")
+    assert subprocess.check_output([sys.executable, "-c", FIRST_USE, endpoint], text=True) == ""

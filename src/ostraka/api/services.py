@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from functools import cached_property
+from functools import cache
 from typing import Any, Final
 
 import msgspec
@@ -19,36 +19,37 @@ class Method(msgspec.Struct, frozen=True):
     server_streaming: bool
 
 
+@cache
+def _all_methods() -> dict[str, Method]:
+    from ostraka.api import schema
+
+    methods = {}
+    for name in schema.FILES:
+        file = schema.pool.FindFileByName(name)
+        for service in file.services_by_name.values():
+            for method in service.methods:
+                path = f"/{service.full_name}/{method.name}"
+                methods[path] = Method(
+                    path,
+                    schema.message(method.input_type.full_name),
+                    schema.message(method.output_type.full_name),
+                    method.client_streaming,
+                    method.server_streaming,
+                )
+    return methods
+
+
 class _Methods(Mapping[str, Method]):
     """All methods by path. They are created at the first use, which also loads protobuf."""
 
-    @cached_property
-    def _all(self) -> dict[str, Method]:
-        from ostraka.api import schema
-
-        methods = {}
-        for name in schema.FILES:
-            file = schema.pool.FindFileByName(name)
-            for service in file.services_by_name.values():
-                for method in service.methods:
-                    path = f"/{service.full_name}/{method.name}"
-                    methods[path] = Method(
-                        path,
-                        schema.message(method.input_type.full_name),
-                        schema.message(method.output_type.full_name),
-                        method.client_streaming,
-                        method.server_streaming,
-                    )
-        return methods
-
     def __getitem__(self, path: str) -> Method:
-        return self._all[path]
+        return _all_methods()[path]
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._all)
+        return iter(_all_methods())
 
     def __len__(self) -> int:
-        return len(self._all)
+        return len(_all_methods())
 
 
 METHODS: Final = _Methods()

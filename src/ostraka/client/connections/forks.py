@@ -8,13 +8,25 @@ Evidence: tests/client/test_forks.py.
 
 from __future__ import annotations
 
+import concurrent.futures.thread  # noqa: F401 - it has hooks for forks, which must not be added during one.
 import itertools
 import os
 import threading
+from importlib import import_module
 from typing import Final, Protocol
 from weakref import WeakValueDictionary
 
 INHERITED: Final = "it belongs to the process from which this one was forked"
+LOADED_LATER: Final = (
+    *("ostraka.client.backup", "ostraka.client.blocking_buckets", "ostraka.client.collections.blocking"),
+    *(
+        "ostraka.client.bft.quorum_calls",
+        "ostraka.client.connections.channel",
+        "ostraka.client.connections.credentials",
+    ),
+    *("ostraka.api.schema", "ostraka.transport.keys", "encodings.idna", "yaml"),
+)
+"""The modules that a client imports at their first use."""
 
 
 class Resettable(Protocol):
@@ -49,5 +61,11 @@ def reset_if_forked() -> None:
             _process = process
 
 
+def _finish_imports() -> None:
+    """If another thread were importing a module at the fork, the child would wait for that import forever."""
+    for name in LOADED_LATER if _registered else ():
+        import_module(name)
+
+
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=reset_if_forked)
+    os.register_at_fork(before=_finish_imports, after_in_child=reset_if_forked)

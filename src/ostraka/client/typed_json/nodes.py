@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from functools import cached_property
 from typing import Any, Final
 
 import msgspec
@@ -21,6 +20,7 @@ class Node:
         self.value: Final = value
         self.json: Final = json
         self.slot: Final = slot  # The key or position of `json` in its parent.
+        self._parts: dict[str | int, Node] | None = None  # In Python 3.11, a fork may keep `cached_property` locked.
 
     @property
     def fields(self) -> dict[str, DeclaredField]:
@@ -36,12 +36,14 @@ class Node:
     def _is_root_model(self) -> bool:
         return getattr(self.value, "__pydantic_root_model__", False)
 
-    @cached_property
+    @property
     def parts(self) -> dict[str | int, Node]:
         """The direct parts that both the value and the JSON have, by their steps."""
-        if self._is_root_model:
-            return {"root": Node(self.value.root, self.json)}
-        return {step: Node(part, self.json[slot], slot) for step, part, slot in self._slots()}
+        if self._parts is None and self._is_root_model:
+            self._parts = {"root": Node(self.value.root, self.json)}
+        elif self._parts is None:
+            self._parts = {step: Node(part, self.json[slot], slot) for step, part, slot in self._slots()}
+        return self._parts
 
     def _slots(self) -> Iterator[tuple[str | int, Any, str | int]]:
         value, json = self.value, self.json

@@ -31,9 +31,12 @@ class RecordValues:
         self._key: Final = key
         self._types: Final = types
         self._home: Final = home
+        self._codecs: Final[dict[str, Codec]] = {}  # Each step reads all earlier results.
 
     def _codec(self, name: str) -> Codec:
-        return Codec(self._types.get(name, Any))
+        if name not in self._codecs:
+            self._codecs[name] = Codec(self._types.get(name, Any))
+        return self._codecs[name]
 
     # Writing.
 

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import shutil
 from functools import partialmethod
-from types import SimpleNamespace
 
 import pytest
 
 from ostraka.admin.backup.saving import ClusterSave
 from ostraka.database.commands import Put
-from tests.backup.saver import Saver, save_empty_files
+from tests.backup.saver import Saver, save_zeros
 from tests.backup.test_restore import saved
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
@@ -28,6 +27,6 @@ def backup_file(tmp_path):
 @pytest.fixture
 def saver(tmp_path, monkeypatch):
     saver = Saver(tmp_path)
-    monkeypatch.setattr(ClusterSave, "run", partialmethod(save_empty_files, saver))
-    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(total=1000, free=100))
+    monkeypatch.setattr(ClusterSave, "run", partialmethod(save_zeros, saver))
+    monkeypatch.setattr(shutil, "disk_usage", saver.disk_usage)
     return saver

@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
 from itertools import count
 
 import pytest
 
 from ostraka.admin import Catalog
+from ostraka.admin.backup.regular import save_regular
 from ostraka.admin.backup.saving import ClusterSave
 from ostraka.api import etcd
-from ostraka.backup.contents import newest_pairs, open_backup
+from ostraka.backup.contents import newest_pairs, open_backup, summary
+from ostraka.backup.whole.schedule import BackupJob
 from ostraka.cli.__main__ import main
 from ostraka.database.commands import Put
 from ostraka.server.services.cluster import moment
 from ostraka.sharding import cleanup
 from ostraka.sharding.commands import ListHeldRanges
+from tests.backup.test_migration import TOOLS
 from tests.server.machines import Machines, keyspace_on, until
 from tests.server.test_listener import in_loop
 from tests.timeouts import WHILE_STARTING
@@ -100,6 +104,35 @@ async def test_neither_a_compaction_nor_the_end_of_a_lease_changes_a_backup(tmp_
             await until(lambda: not replica.query(ListHeldRanges()).retained)
     assert content(tmp_path / "saved")["orders"] == {b"key": b"value", b"owner": b"me"}
     assert parts_of(tmp_path / "saved")[1].leases == {7: 999}
+
+
+@in_loop
+async def test_a_regular_backup_has_the_present_keys_and_no_history(tmp_path):
+    """The member reads the sharded keyspace from a data node, and the data node from its own files."""
+    async with Machines(tmp_path) as machines:
+        [member] = await machines.found(1)
+        node = await machines.join("d", member)
+        await keyspace_on(node.id, member)
+        wanted = {}
+        for name in ("default", "orders"):
+            async with member.client(keyspace=name) as client:
+                for key in ["kept", "deleted"] * 5:
+                    await client.put(key, bytes(50_000))
+                last = (await client.delete("deleted")).revision
+                wanted[name] = (
+                    last,
+                    [(each.key, each.mod_revision, each.version) async for each in client.scan(prefix="")],
+                )
+        for place, saver in ((tmp_path / "remote", member), (tmp_path / "local", node)):
+            job = BackupJob(str(place), 1, "m", str(tmp_path / "record"), 0, [], saver.url, "")
+            await asyncio.to_thread(save_regular, job)
+            for part in parts_of(place):
+                file, (last, pairs) = open_backup(place / part.file), wanted.get(part.name)
+                assert sorted((each.key, each.mod_revision, each.version) for each in newest_pairs(file)) == pairs
+                assert part.size < 200_000 and summary(file).revision >= last
+                etcd_directory = place / f"etcd-{part.name}"
+                command = [TOOLS / "etcdutl", "snapshot", "restore", file.path, "--data-dir", etcd_directory]
+                await asyncio.to_thread(subprocess.run, command, check=True)
 
 
 @in_loop

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import shutil
-from types import SimpleNamespace
 
 import pytest
 
+from ostraka.admin.backup import regular
 from ostraka.backup.whole.locations import Directory
 from ostraka.errors import NotExecuted, Refused
 
@@ -75,8 +75,29 @@ def test_only_its_own_member_deletes_the_files_of_a_killed_save(saver, monkeypat
     assert set(saver.hours("*")) == {2, 3}
 
 
-def test_a_backup_leaves_a_part_of_the_disk_free(saver, monkeypatch):
-    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(total=1000, free=99))
-    with pytest.raises(OSError, match="make room, or lower --backup-keep"):
+def test_a_backup_leaves_a_part_of_the_disk_free(saver):
+    saver.room = 99
+    with pytest.raises(OSError, match="make room"):
         saver.save(1)
     assert list(saver.place.iterdir()) == []
+
+
+@pytest.mark.parametrize(("shares_disk", "kept"), [(False, 8), (True, 4)])
+def test_backups_go_on_when_their_disk_is_full_and_leave_room_for_data(saver, monkeypatch, shares_disk, kept):
+    monkeypatch.setattr(regular, "_shares_disk", lambda *paths: shares_disk)
+    saver.keep, saver.size, saver.room = 24, 50, 900
+    assert "for lack of space, it has deleted 1 backups" in saver.save(*range(20))
+    assert saver.hours("*") == sorted([*range(20 - kept, 20)] * 3)
+
+
+def test_no_backup_is_deleted_in_vain_nor_the_newest_one_nor_a_foreign_one(saver):
+    saver.keep, saver.size, saver.room = 24, 10, 900
+    saver.save(1, member="b", disk="other")
+    saver.save(2, 3, 4)
+    saver.room = 130  # The two older ones free 40 bytes, and the next file needs 60.
+    with pytest.raises(OSError, match="make room"):
+        saver.save(5)
+    assert saver.hours() == [1, 2, 3, 4]
+    saver.room = 160
+    saver.save(6)
+    assert saver.hours() == [1, 4, 6]

@@ -26,6 +26,8 @@ EPOCH = 10**9  # The members' time at the start, in seconds.
 class Scheduled:
     """A member with a backup every 100 s, as far as the schedule sees it."""
 
+    shares_disk = False
+
     def __init__(self, cluster, number):
         self.id, self.cluster, self.failure, self.problems = number, cluster, "", {}
         self.mirror, self.saved, self.request_timeout = MirrorState(), BackupRecord(""), 7 * SECOND
@@ -45,7 +47,7 @@ class Scheduled:
         self.cluster.attempts.append(self.id)
         self.heard = heard
         if not self.failure:
-            self.saved = BackupRecord("", newest=f"of {self.id}", saved_at=time)
+            self.saved = BackupRecord("", newest=f"of {self.id}", saved_at=time, shares_disk=self.shares_disk)
         done(self.failure, "")
 
 
@@ -85,6 +87,15 @@ def test_the_next_member_repeats_a_failed_backup_soon():
     assert cluster.run(30) == [1, 2, 1] and first.problems["backup_failed"]
     second.failure = ""
     assert cluster.run(150) == [2, 2] and not first.problems["backup_failed"]
+
+
+def test_a_shared_disk_is_a_finding_until_another_member_saves():
+    cluster = Cluster(2)
+    first, second = cluster.members
+    first.shares_disk = True
+    assert cluster.run(10) == [1] and first.problems["backup_disk"] and not second.problems["backup_disk"]
+    first.failure = "no room"
+    assert cluster.run(120) == [1, 2] and not first.problems["backup_disk"]
 
 
 @pytest.mark.parametrize(("saved_at", "expected"), [(EPOCH - 50, []), (EPOCH - 90, [1]), (EPOCH + 999, [1])])
@@ -137,6 +148,7 @@ async def test_the_process_needs_no_login_and_saves_an_ordinary_backup(tmp_path,
         await start(first)
         await until(lambda: first.server.host.metrics.backups_saved)
         assert not first.server.member.access.backup_token
+        await until(lambda: "backup_disk" in first.server.host.problems)
     assert len(list(tmp_path.glob("saved/m0-*Z-2.db"))) == 1
     assert "can be restored" in await ostraka("backup", "verify", tmp_path / "saved")
 

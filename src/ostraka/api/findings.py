@@ -30,6 +30,7 @@ KINDS: Final = {
     "space": "a disk or quota is nearly full",
     "certificate": "a certificate ends soon, or has ended",
     "backup_failed": "the last regular backup has failed",
+    "backup_disk": "regular backups are on the disk of a member's data",
     "backup_overdue": "a regular backup is overdue",
     "restore": "a restore is incomplete",
     "mirror": "this mirror lags behind, or has stopped",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from hashlib import sha256
 from pathlib import Path
@@ -13,7 +13,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
-from ostraka.backup.bbolt import BboltFile
+from ostraka.backup.bbolt import BboltFile, Buckets, Row
 from ostraka.errors import Corruption, StorageError
 
 DIGEST_BYTES: Final = 32
@@ -73,10 +73,25 @@ def changes(file: BboltFile, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[Ke
 def newest_pairs(file: BboltFile) -> Iterator[Any]:
     """All keys that exist at the backup's revision, each as etcd's `KeyValue`. Raises Corruption."""
     positions = _newest_positions(changes(file, file.rows(b"key")))
+    return (change.pair for change in changes(file, _at_positions(file.rows(b"key"), positions)))
+
+
+def without_history(buckets: Callable[[], Buckets], revision: int) -> Buckets:
+    """The buckets of a backup with this revision, as after a compaction at it. Raises StorageError."""
+    history = (
+        KeyChange(0, 0, len(name) == 18, etcd.KeyValue.FromString(pair)) for name, pair in dict(buckets())[b"key"]
+    )
+    found, compacted = dict(buckets()), revision.to_bytes(8, "big") + b"_" + bytes(8)
+    meta = dict(found[b"meta"]) | {b"finishedCompactRev": compacted, b"scheduledCompactRev": compacted}
+    found[b"key"], found[b"meta"] = _at_positions(found[b"key"], _newest_positions(history)), sorted(meta.items())
+    return list(found.items())
+
+
+def _at_positions(rows: Iterable[Row], positions: Iterator[int]) -> Iterator[Row]:
     wanted = next(positions, None)
-    for position, change in enumerate(changes(file, file.rows(b"key"))):
+    for position, row in enumerate(rows):
         if position == wanted:
-            yield change.pair
+            yield row
             wanted = next(positions, None)
 
 
@@ -112,7 +127,7 @@ def _newest_positions(history: Iterator[KeyChange]) -> Iterator[int]:
 
 def _query(columns: tuple[str, ...], rows: Iterator[tuple[Any, ...]], query: str) -> Iterator[Any]:
     """Run a query on the table `given` with these rows. SQLite sorts in temporary files, so they need no memory."""
-    import sqlite3  # A server imports this module, too, but never comes here.
+    import sqlite3  # A server imports this module, too, but only its other processes come here.
 
     try:
         with closing(sqlite3.connect("", check_same_thread=False)) as database:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterator
+from functools import partial
 from hashlib import sha256
 from heapq import merge
 from pathlib import Path
@@ -24,6 +25,7 @@ import msgspec
 from ostraka.api.packing import varint
 from ostraka.backup import bbolt
 from ostraka.backup.bbolt import Buckets, Row
+from ostraka.backup.contents import without_history
 from ostraka.backup.history import change_rows, up_to
 from ostraka.backup.low_priority import lower_priority, paced
 from ostraka.backup.own_buckets import own_buckets
@@ -72,28 +74,32 @@ def state_at(applied: SnapshotMeta, table: Table) -> MemberState:
     return MemberState(applied, DatabaseState() if row is None else decode_state(row), table)
 
 
-def backup(state: MemberState, moment: bytes = b"") -> Iterator[bytes]:
+def backup(state: MemberState, moment: bytes = b"", has_history: bool = True) -> Iterator[bytes]:
     """The content of the backup, in pieces. Raises StorageError."""
     if stored_state(state.table).phase is Phase.LOADING:  # The file would look complete, and might replace a good one.
         raise StorageError(STILL_LOADING.message.removeprefix("ostraka: "))
     more = [(MOMENT_BUCKET, [(b"moment", moment)])] if moment else []
-    return with_digest(lambda: sorted([*buckets_of(state), *more], key=lambda bucket: bucket[0]))
+    compacted_at = 0 if has_history else state.database.revision
+    return with_digest(lambda: sorted([*buckets_of(state), *more], key=lambda bucket: bucket[0]), compacted_at)
 
 
-def backup_with_moment(directory: Path) -> Iterator[bytes]:
+def backup_with_moment(directory: Path, has_history: bool) -> Iterator[bytes]:
     """Ask the server for moments until it has not flushed again before the table is open. Raises StorageError."""
     pages = received_pages(sys.stdin.buffer, sys.stdout.buffer, "moment")
     while True:
         page = next(pages)
         state, limit = read_state(directory), msgspec.msgpack.decode(page, type=Moment).applied
         if limit is None or state.applied.index <= limit:
-            return backup(state, page)
+            return backup(state, page, has_history)
 
 
-def with_digest(buckets: Callable[[], Buckets]) -> Iterator[bytes]:
-    """A file of bbolt, and its SHA-256. `buckets`: see `bbolt.write`."""
+def with_digest(buckets: Callable[[], Buckets], compacted_at: int = 0) -> Iterator[bytes]:
+    """A file of bbolt, and its SHA-256. `buckets`: see `bbolt.write`.
+
+    `compacted_at`: their revision, for a file with only the present keys; 0: with their history.
+    """
     digest = sha256()
-    for piece in bbolt.write(buckets):
+    for piece in bbolt.write(partial(without_history, buckets, compacted_at) if compacted_at else buckets):
         digest.update(piece)
         yield piece
     yield digest.digest()
@@ -145,8 +151,10 @@ def _meta(applied: SnapshotMeta, database: DatabaseState) -> Iterator[Row]:
 
 def main() -> int:
     """Write the backup of the table in the given directory to the standard output."""
-    directory = Path(sys.argv[1])
-    return write_out(lambda: backup_with_moment(directory) if sys.argv[2:] else backup(read_state(directory)))
+    directory, has_history = Path(sys.argv[1]), "--without-history" not in sys.argv[2:]
+    if "--with-moment" in sys.argv[2:]:
+        return write_out(lambda: backup_with_moment(directory, has_history))
+    return write_out(lambda: backup(read_state(directory), has_history=has_history))
 
 
 def write_out(content: Callable[[], Iterator[bytes]]) -> int:

@@ -134,13 +134,15 @@ def _buckets(timestamp: Timestamp, compacted: Timestamp, changes: Iterator[Row],
     )
 
 
-def keyspace_backup(directory: Path, ledger: GroupId, timestamp: Timestamp, complete: Timestamp = 0) -> Iterator[bytes]:
+def keyspace_backup(
+    directory: Path, ledger: GroupId, timestamp: Timestamp, complete: Timestamp = 0, *, has_history: bool = True
+) -> Iterator[bytes]:
     """A backup from the table in this directory. `ledger` 0: from the standard input. Raises StorageError."""
     if ledger:
-        return with_digest(KeyspaceState(tables_in(directory), ledger, timestamp, (), complete).buckets)
-    return with_digest(
-        ReceivedHistory(received_pages(sys.stdin.buffer, sys.stdout.buffer, "keyspace"), timestamp).buckets
-    )
+        buckets = KeyspaceState(tables_in(directory), ledger, timestamp, (), complete).buckets
+    else:
+        buckets = ReceivedHistory(received_pages(sys.stdin.buffer, sys.stdout.buffer, "keyspace"), timestamp).buckets
+    return with_digest(buckets, 0 if has_history else timestamp)
 
 
 def tables_in(directory: Path) -> Callable[[GroupId], TableView]:
@@ -151,7 +153,8 @@ def tables_in(directory: Path) -> Callable[[GroupId], TableView]:
 
 def main() -> int:
     """Write the backup of a keyspace to the standard output. Arguments: those of `keyspace_backup`."""
-    return write_out(lambda: keyspace_backup(Path(sys.argv[1]), *map(int, sys.argv[2:])))
+    numbers, has_history = map(int, filter(str.isdecimal, sys.argv[2:])), "--without-history" not in sys.argv[2:]
+    return write_out(lambda: keyspace_backup(Path(sys.argv[1]), *numbers, has_history=has_history))
 
 
 if __name__ == "__main__":

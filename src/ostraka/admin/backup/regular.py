@@ -20,8 +20,9 @@ import msgspec
 
 from ostraka.admin.backup.saving import ClusterSave
 from ostraka.admin.reporter import Reporter
+from ostraka.api.services import WITHOUT_HISTORY
 from ostraka.backup.low_priority import lower_priority
-from ostraka.backup.whole.locations import location_of
+from ostraka.backup.whole.locations import Directory, Location, location_of
 from ostraka.backup.whole.manifest import NEWEST_FORMAT
 from ostraka.backup.whole.schedule import JOB_VARIABLE, BackupJob, read_record
 from ostraka.backup.whole.series import INCOMPLETE, UNFINISHED, WHOLE, Series, backup_name, file_name
@@ -34,15 +35,38 @@ CALL_TIMEOUT: Final = 15.0  # Seconds. An election must not end a backup.
 
 
 class RegularSave(ClusterSave):
-    """A save that leaves a part of the disk free."""
+    """A save without the history, which no restore loads. It leaves a part of the disk free."""
+
+    _metadata = (*ClusterSave._metadata, (WITHOUT_HISTORY, "1"))
+
+    def __init__(self, client: Client, location: Location, name: str, earlier: list[str], reporter: Reporter) -> None:
+        """`earlier`: the backups that it may delete for space."""
+        super().__init__(client, location, partial(file_name, name), reporter)
+        self.deleted = 0
+        self._backup: Final = name
+        self._earlier: Final = earlier
 
     def _require_space(self, directory: Path, size: int) -> None:
         disk = shutil.disk_usage(directory)
-        if disk.free < (needed := size + MIN_FREE_RATIO * disk.total):
+        needed = size + MIN_FREE_RATIO * disk.total
+        if disk.free >= needed:
+            return
+        is_local = isinstance(self._location, Directory)  # Deletions in S3 free nothing in `directory`.
+        count = Series(self._location).make_room(
+            self._earlier if is_local else (), self._backup, needed - disk.free, True
+        )
+        self.deleted += count
+        if not count:
             raise OSError(
                 f"the backup must leave {MIN_FREE_RATIO:.0%} of the disk free: this needs {int(needed) >> 20} MiB, and "
-                f"{directory} has {disk.free >> 20} MiB; make room, or lower --backup-keep"
+                f"{directory} has {disk.free >> 20} MiB; make room, or give --backup-dir a larger disk"
             )
+
+    def yield_to_data(self, directory: str) -> None:
+        """On the disk of the member's data, leave at least as much free as the backups take."""
+        own, series = [*self._earlier, self._backup], Series(self._location)
+        excess = series.size_of(own) - shutil.disk_usage(directory).free
+        self.deleted += series.make_room(own, self._backup, excess / 2, False)
 
 
 class _Warnings(Reporter):
@@ -70,7 +94,7 @@ def save_regular(job: BackupJob) -> str:
         record.own = [*earlier, name]
         record.write(path)  # Before the manifest, or a crash would leave a backup that nobody deletes.
         with Client([job.endpoint], timeout=CALL_TIMEOUT, token=job.token) as client:
-            save = RegularSave(client, location, partial(file_name, name), warnings)
+            save = RegularSave(client, location, name, earlier, warnings)
             manifest = save.run()
         manifest.ostraka_backup, manifest.earlier, manifest.is_empty = NEWEST_FORMAT, earlier, save.is_empty
         location.create(name + (INCOMPLETE if manifest.missing else WHOLE), manifest.encode())
@@ -78,18 +102,27 @@ def save_regular(job: BackupJob) -> str:
         with suppress(OSError):
             Series(location).delete_unfinished(owner)
     record.newest, record.saved_at = name, record.saved_at if manifest.missing else job.time
+    record.shares_disk = isinstance(location, Directory) and _shares_disk(Path(job.location), path)
     record.write(path)
     notes = [f"{name} in {job.location}, {sum(part.size for part in manifest.parts)} bytes", *warnings.texts]
     try:
         series = Series(location)
         series.delete_old(name, manifest, job.keep)
+        if record.shares_disk:
+            save.yield_to_data(job.location)
     except OSError as error:
         notes.append(f"old backups stay: {error}")
+    if save.deleted:
+        notes.append(f"for lack of space, it has deleted {save.deleted} backups that --backup-keep would keep")
     if manifest.missing:
         raise NotExecuted(f"{name}{INCOMPLETE} is saved, but {manifest.failures}")
     if foreign := sum(len(files) for each, files in series.files.items() if each not in record.own):
         notes.append(f"it never deletes {foreign} similar files, which may have other data")
     return "; ".join(notes)
+
+
+def _shares_disk(one: Path, other: Path) -> bool:
+    return one.stat().st_dev == other.stat().st_dev
 
 
 def _end_with_member() -> None:

@@ -32,6 +32,7 @@ class BackupRecord(msgspec.Struct):
     own: list[str] = []  # The names of the backups that are known to be of this cluster's past.
     newest: str = ""  # The last one that this member has saved.
     saved_at: float = 0.0  # The time of its last whole one.
+    shares_disk: bool = False  # True if it has saved the last one to the disk of its data.
 
     def write(self, path: Path) -> None:
         with WholeFile(path) as new:

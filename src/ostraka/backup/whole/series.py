@@ -92,10 +92,41 @@ class Series:
         whole, incomplete = [[each for each in self._having(kind) if each in own] for kind in (WHOLE, INCOMPLETE)]
         oldest = time_of(whole[-keep]) if len(whole) >= keep else ""
         outdated = [each for each in incomplete if time_of(each) < oldest or each in incomplete[:-keep]]
-        replaced = {(part.kind, part.id) for part in new.parts}
-        for backup, suffix in [(each, WHOLE) for each in whole[:-keep]] + [(each, INCOMPLETE) for each in outdated]:
+        for backup in whole[:-keep] + outdated:
             if backup != name and (old := self._manifest(backup)) is not None:
-                for part in old.parts:
-                    if (part.kind, part.id) in replaced:  # Otherwise the file may be all that is left of a keyspace.
-                        self._location.delete(part.file)
-                self._location.delete(backup + suffix)  # It goes last, so that the next round continues after a crash.
+                self._delete(backup, _replaced_parts(old, new))
+
+    def size_of(self, own: Iterable[str]) -> int:
+        """The bytes of these backups."""
+        return sum(part.size for manifest in map(self._manifest, own) if manifest for part in manifest.parts)
+
+    def make_room(self, own: Iterable[str], now: str, size: float, only_if_enough: bool) -> int:
+        """Delete the oldest of these backups until `size` bytes are freed, but never the newest whole one.
+
+        `now`: the name of the present backup. Returns the number of deleted backups.
+        """
+        past = {each for each in own if time_of(each) <= time_of(now)}
+        whole, incomplete = [[each for each in self._having(kind) if each in past] for kind in (WHOLE, INCOMPLETE)]
+        newest = self._manifest(whole[-1]) if whole else None
+        chosen: dict[str, list[Part]] = {}
+        for backup in sorted(whole[:-1] + incomplete[:-1], key=time_of):
+            if size > 0 and newest is not None and (old := self._manifest(backup)) is not None:
+                chosen[backup] = _replaced_parts(old, newest)
+                size -= sum(part.size for part in chosen[backup])
+        if size > 0 and only_if_enough:
+            return 0
+        for backup, parts in chosen.items():
+            self._delete(backup, parts)
+        return len(chosen)
+
+    def _delete(self, backup: str, parts: list[Part]) -> None:
+        for part in parts:
+            self._location.delete(part.file)
+        for name in {backup + WHOLE, backup + INCOMPLETE}.intersection(self.files[backup]):
+            self._location.delete(name)  # It goes last, so that the next round continues after a crash.
+
+
+def _replaced_parts(old: Manifest, new: Manifest) -> list[Part]:
+    """The parts that a newer backup has, too. Each other file may be all that is left of a keyspace."""
+    replaced = {(part.kind, part.id) for part in new.parts}
+    return [part for part in old.parts if (part.kind, part.id) in replaced]

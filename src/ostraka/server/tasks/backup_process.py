@@ -17,12 +17,12 @@ def start_export(
     on_end: Callable[[str], None],
     keyspace: Sequence[int] = (),
     with_moment: bool = False,
+    without_history: bool = False,
 ) -> BackupProcess:
     """Start a backup of the table in this directory: see `services.snapshot.StartBackup`."""
     module = "backup.export_keyspace" if keyspace else "backup.export"
-    return BackupProcess(
-        module, [str(directory), *map(str, keyspace), *["--with-moment"] * with_moment], on_data, on_end
-    )
+    flags = ["--with-moment"] * with_moment + ["--without-history"] * without_history
+    return BackupProcess(module, [str(directory), *map(str, keyspace), *flags], on_data, on_end)
 
 
 class BackupProcess(asyncio.SubprocessProtocol):

@@ -34,6 +34,10 @@ USUAL_MIRROR_LAG: Final[Duration] = 60 * SECOND  # A mirror with this lag is cur
 _FAILED: Final = Problem(
     "its regular backup fails", "read the reason in its log; until that is solved, run `ostraka backup save`"
 )
+_SHARES_DISK: Final = Problem(
+    "its regular backups are on the disk of its data, so they would be lost with it",
+    "give --backup-dir a shared directory, another disk or S3",
+)
 
 log = logging.getLogger("ostraka.server")
 
@@ -57,10 +61,12 @@ class BackupSchedule:
         self._saver: Final = saver
         self._states: Final[dict[NodeId, BackupState]] = {}  # The last one of each member, even if it has died.
         self._confirming: Instant | None = None  # The deadline of the present wait for a read index.
+        self._shares_disk = False  # As in the `BackupRecord`.
 
     def start(self) -> None:
         """Take part in the schedule until the host stops."""
         clock, record = self._member.host.clock, self._saver.record()
+        self._shares_disk = record.shares_disk
         self._publish(BackupState(record.newest, record.saved_at))
         is_alone = len(self._member.group.meta.members.everyone()) == 1
         clock.call_at(clock.now() + (0 if is_alone else START_DELAY), self._check)
@@ -85,6 +91,7 @@ class BackupSchedule:
         host.metrics.last_backup = saved_at
         if saved_at > own.failed_at:
             host.report("backup_failed", None)
+        host.report("backup_disk", _SHARES_DISK if self._shares_disk and own.saved_at >= saved_at else None)
         pause = max(min(self._interval // 10, MAX_RETRY_INTERVAL), SECOND)
         is_due = now >= max(saved_at + self._interval / SECOND, failed_at + pause / SECOND)
         is_first = member.id == min(running, key=lambda node: (running[node].failed_at, node))
@@ -134,6 +141,7 @@ class BackupSchedule:
 
     def _ended(self, failure: str, description: str) -> None:
         host, record = self._member.host, self._saver.record()
+        self._shares_disk = record.shares_disk
         self._publish(BackupState(record.newest, record.saved_at, self._wall_clock() / SECOND if failure else 0))
         host.report("backup_failed", _FAILED if failure else None)
         if failure:

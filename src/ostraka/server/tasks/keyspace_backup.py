@@ -96,8 +96,10 @@ class KeyspaceBackup(BackupProcess):
         timestamp: Timestamp,
         on_data: Callable[[bytes], None],
         on_end: Callable[[str], None],
+        without_history: bool = False,
     ) -> None:
-        super().__init__("backup.export_keyspace", ("", "0", str(timestamp)), partial(self._received, on_data), on_end)
+        arguments = ["", "0", str(timestamp), *["--without-history"] * without_history]
+        super().__init__("backup.export_keyspace", arguments, partial(self._received, on_data), on_end)
         self._keyspace: Final = keyspace
         self._pages: Final = BackupPages(keyspace.keyspace.ledger, timestamp)
         self._has_sent_all = False

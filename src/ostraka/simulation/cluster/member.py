@@ -288,6 +288,7 @@ class SimulatedPlatform(Platform):
         on_end: Callable[[str], None],
         keyspace: Sequence[int] = (),
         with_moment: bool = False,
+        without_history: bool = False,
     ) -> NoReturn:
         raise AssertionError(f"n{self._member.node} sends a backup, but only deleted users ask for one in a simulation")
 

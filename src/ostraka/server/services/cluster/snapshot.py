@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from ostraka.api.packing import pack_snapshot_part
-from ostraka.api.services import LEFT_OUT, LEFT_OUT_BUCKETS, UNCONFIRMED, WITH_MOMENT
+from ostraka.api.services import LEFT_OUT, LEFT_OUT_BUCKETS, UNCONFIRMED, WITH_MOMENT, WITHOUT_HISTORY
 from ostraka.backup.bbolt import size_of
 from ostraka.backup.pages import REQUEST
 from ostraka.database.commands import ReadStatus
@@ -61,6 +61,7 @@ class StartBackup(Protocol):
         on_end: Callable[[str], None],
         keyspace: Sequence[int] = (),
         with_moment: bool = False,
+        without_history: bool = False,
     ) -> Source:
         """`on_end` gets the reason if the backup has failed, else "".
 
@@ -89,13 +90,15 @@ class Snapshots:
             return CANCELLED
         if len(self.running) >= MAX_CONCURRENT_SNAPSHOTS:
             return TOO_MANY_REQUESTS
+        if WITHOUT_HISTORY in rpc.call.metadata:
+            begin = partial(begin, without_history=True)
         has_others = not rpc.keyspace.name and self.member.keyspaces.known()
         if (
             WITH_MOMENT in rpc.call.metadata
             and has_others
             and self.member.read(ReadStatus()).knows(Feature.BACKUP_MOMENTS)
         ):
-            begin = partial(_start_with_moment, rpc, self.member.start_backup)
+            begin = partial(_start_with_moment, rpc, begin)
         _Stream(self, rpc.call, begin, () if rpc.keyspace.name else left_out(self.member)).begin()
         return None
 

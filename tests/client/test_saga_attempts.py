@@ -279,7 +279,7 @@ def test_the_command_shows_and_cancels_one_run(member, capsys):
             assert code and text in output
 
 
-def test_a_failure_has_its_traceback_in_the_log_the_error_and_the_run(member, clock, caplog):
+def test_a_failure_has_its_traceback_in_the_log_the_error_and_the_run(member, clock, caplog, capsys):
     def pay(step):
         clock.seconds += 7
         return step.data["customer"]
@@ -294,6 +294,7 @@ def test_a_failure_has_its_traceback_in_the_log_the_error_and_the_run(member, cl
     line = 'step.data["customer"]'
     assert type(first.value.__cause__) is KeyError and line in again.value.__notes__[0] and line in run.traceback
     assert caplog.text.count(line) == 2 and (run.ended_at - run.started_at).seconds == 14
+    assert main(["saga", "trip", "1", "--endpoints", member]) == 0 and f"    return {line}\n" in capsys.readouterr().out
 
 
 def test_finished_runs_expire_with_few_leases(endpoint):

@@ -114,12 +114,11 @@ class AsyncClient(AsyncKV):
         _check_options(login, keyspace, cluster_keys, user_key)
         uses_tls = ca_cert or cert or cert_key or server_name or verify is not True
         tls = Tls(ca_cert, cert, cert_key, server_name, verify) if uses_tls else None
-        self._work = RunningWork()
-        self._calls = (
-            Calls(Endpoints(endpoints, tls), timeout, self._begin, login, keyspace)
-            if cluster_keys is None
-            else create_quorum_calls(Endpoints(endpoints, tls), timeout, cluster_keys, user_key)
-        )
+        if cluster_keys is None:
+            self._calls = Calls(Endpoints(endpoints, tls), timeout, self._begin, login, keyspace)
+        else:
+            self._calls = create_quorum_calls(Endpoints(endpoints, tls), timeout, cluster_keys, user_key)
+        self._work: Final = RunningWork()
         self._commit_sessions: Final = CommitSessions(self._calls)
         self._sync_every: Final = sync_every
         self._arguments: Final = {name: value for name, value in locals().items() if name in _SETTINGS.split()}

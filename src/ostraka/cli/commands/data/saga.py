@@ -15,6 +15,7 @@ from ostraka.client import Client
 from ostraka.errors import KeyNotFound, OstrakaError
 from ostraka.recipes.saga import Saga
 from ostraka.recipes.saga_records import RECORDS, STATES, status_of
+from ostraka.text import printable
 
 COLUMNS = ("saga", "id", "state", "step", "wakes at", "error")
 
@@ -54,9 +55,11 @@ def _show_run(client: Client, options: argparse.Namespace) -> None:
     rows = [
         (name.replace("_", " "), value if isinstance(value, str) else msgspec.json.encode(value).decode())
         for name, value in fields.items()
-        if value not in ("", None)
+        if value not in ("", None) and name != "traceback"
     ]
     print_as(options.output or "table", (), ("field", "value"), rows, fields)
+    if run.traceback and options.output in (None, "table"):
+        print("", *map(printable, run.traceback.splitlines()), sep="\n")
 
 
 def _list_runs(client: Client, options: argparse.Namespace) -> None:

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections import Counter
 
 import pytest
+from msgspec.structs import replace
 
 from ostraka.database.commands import Put, Range
 from ostraka.model.ids import SECOND
 from ostraka.sharding import balancing
 from ostraka.sharding.balancing import MAX_RANGE_BYTES, MAX_RANGES_PER_GROUP, next_change
 from ostraka.sharding.commands import BeginMove, Merge, OwnedRange, ReadClock, Split
+from ostraka.sharding.routing import owner_of
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
 
 MB = 1 << 20
@@ -70,3 +72,26 @@ def test_a_loaded_group_gives_half_of_its_keys_to_the_other(monkeypatch: pytest.
     of_right = [key for key in keys if [each for each in owned if each.start <= key][-1].owners[-1][1] == RIGHT]
     assert 5 <= len(of_right) <= 15, owned
     assert [pair.key for pair in keyspace.run(keyspace.coordinator.read(Range(b"\0", b"\0"))).kvs] == keys
+
+
+@pytest.mark.parametrize("direction", [1, -1])
+def test_sequential_keys_fill_both_groups_with_few_ranges(direction):
+    """Each decision follows 8 MB of new keys. The test carries out the changes itself."""
+    owned, written, sizes, earlier, stored = ranges(LEFT), Counter(), {LEFT: 0, RIGHT: 0}, [], []
+    for decision in range(100):
+        keys = sorted(b"%06d" % (500_000 + direction * (8 * decision + each)) for each in range(8))
+        stored += keys
+        for key in keys:
+            written[[each.start for each in owned if each.start <= key][-1]] += MB
+        sizes = {group: MB * [owner_of(owned, key) for key in stored].count(group) for group in sizes}
+        change, earlier = next_change(owned, (LEFT, RIGHT), [(key, MB) for key in keys], written, earlier, sizes), keys
+        if change is not None:
+            at = change.key if isinstance(change, Split) else change.start
+            place = sum(each.start <= at for each in owned) - 1
+            if isinstance(change, Split):
+                del written[owned[place].start]
+                owned[place : place + 1] = replace(owned[place], end=at), replace(owned[place], start=at)
+            else:
+                owned[place] = replace(owned[place], owners=((0, LEFT + RIGHT - owned[place].owners[-1][1]),))
+    assert len(owned) <= 2 + 800 * MB // MAX_RANGE_BYTES
+    assert abs(sizes[LEFT] - sizes[RIGHT]) <= 2 * MAX_RANGE_BYTES

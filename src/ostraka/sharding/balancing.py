@@ -3,6 +3,7 @@
 Each replica samples its writes and reads. The node that leads the ledger asks the leader of each group, so the
 samples need not be the same on all nodes. A wrong decision causes a useless move, but no wrong result.
 
+Ascending keys all go to one range, however it is split. So that range moves on to the group with the least data.
 While there are few writes, groups that had no range get their share of the stored data.
 """
 
@@ -10,7 +11,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter, deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from ostraka.database.commands import Command
@@ -89,6 +90,7 @@ class Balancer:
         self._rounds = 0
         self._written: Counter[bytes] = Counter()  # Bytes written to each range since its last split, by its first key.
         self._filling: set[GroupId] = set()  # Groups that had no range, and have less than their share.
+        self._earlier: list[bytes] = []  # The sampled keys of the last decision, in order.
 
     def run(self) -> Work[None]:
         """Run one round. Every tenth round proposes a change of the ranges if one is useful."""
@@ -100,14 +102,16 @@ class Balancer:
         if len(data) < 2:
             return
         self._filling |= set(data) - {owned.owners[-1][1] for owned in ranges}
-        query = ReadLoad(STORED_SAMPLES if self._filling else 0)
+        query = ReadLoad(STORED_SAMPLES if self._filling else 1)  # Without a sample, the answer has no size.
         loads: list[GroupLoad] = yield from all_of([ask(group, query) for group in data])
         samples = sorted([sample for load in loads for sample in load.written])
         starts = [owned.start for owned in ranges]
         for key, size in samples:
             self._written[starts[bisect_right(starts, key) - 1]] += size
         samples = sorted(samples + [sample for load in loads for sample in load.read])
-        command = next_change(ranges, data, samples, self._written)
+        sizes = {group: load.size for group, load in zip(data, loads, strict=True)}
+        command = next_change(ranges, data, samples, self._written, self._earlier, sizes)
+        self._earlier = [key for key, _ in samples]
         if command is None and self._filling and sum([size for _, size in samples]) < MIN_WRITTEN:
             command = self._fill(ranges, dict(zip(data, loads, strict=True)))
         if command is not None:
@@ -135,11 +139,13 @@ def next_change(
     data: Sequence[GroupId],
     samples: Sequence[tuple[bytes, int]],
     written: Counter[bytes],
+    earlier: Sequence[bytes] = (),
+    sizes: Mapping[GroupId, int] = {},
 ) -> Command | None:
     """The next useful change of the ranges, or None. There is at most one move at a time.
 
     `samples`: used keys and their weights, sorted by key. `written`: the bytes written to each range since its last
-    split, by its first key.
+    split, by its first key. `earlier`: the sorted keys of the last decision's samples. `sizes`: the stored bytes.
     """
     if any(owned.moving_to for owned in ranges):
         return None
@@ -151,7 +157,26 @@ def next_change(
     for owned, part in zip(ranges, parts, strict=True):
         if written[owned.start] > MAX_RANGE_BYTES and (split := _split_in_half(owned, part)):
             return split
-    return _balance(ranges, data, parts, loads) or _merge(ranges, data, loads)
+    change = _balance(ranges, data, parts, loads)
+    if isinstance(change, Split):
+        place = bisect_right(starts, change.key) - 1
+        if _is_sequential(ranges[place], parts[place], earlier):
+            change = _move_on(ranges[place], written[starts[place]], sizes)
+    return change or _merge(ranges, data, loads)
+
+
+def _is_sequential(owned: OwnedRange, part: Sequence[tuple[bytes, int]], earlier: Sequence[bytes]) -> bool:
+    """True if nine tenths of a range's load have passed all of its earlier keys. Then a split would share no load."""
+    before = [key for key in earlier if owned.start <= key and (not owned.end or key < owned.end)]
+    tenth = len(part) // 10
+    return bool(before) and (part[tenth][0] > before[-1] or part[-1 - tenth][0] < before[0])
+
+
+def _move_on(owned: OwnedRange, written: int, sizes: Mapping[GroupId, int]) -> BeginMove | None:
+    """Move a growing range to the group with the least data, if its group has more even without the range."""
+    least = min(sizes, key=sizes.__getitem__)
+    is_useful = sizes[owned.owners[-1][1]] - written > sizes[least] + MIN_STORED
+    return BeginMove(owned.start, owned.epoch, least) if is_useful else None
 
 
 def _balance(

@@ -396,3 +396,15 @@ def test_replicas_are_missing_also_if_there_is_no_machine_for_them():
     assert missing_replicas(catalog.overview()) == {2: 1}
     assert [each.what for each in problems(catalog.overview())] == ["replicas are missing in the keyspace orders"]
     assert not [*problems(Catalog("a").create(1).overview())], "a single server promises no redundancy"
+
+
+def test_a_group_without_a_leader_after_removals_is_lost():
+    catalog = Catalog("abc").create(1)
+    for node in (2, 3):
+        catalog.set_state(node, c.NodeState.REMOVED)
+    overview = catalog.overview()
+    overview.usage[2] = GroupUsage(leader=1)
+    assert "lost" not in [each.kind for each in problems(overview)], "removed members run while the group needs them"
+    overview.usage[2] = GroupUsage()
+    [finding] = problems(overview)
+    assert finding.outage and finding.what == "there is no quorum in the keyspace orders without the removed nodes"

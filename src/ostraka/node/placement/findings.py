@@ -64,7 +64,7 @@ def problems(overview: Overview) -> Iterator[Finding]:
     if down := [each for each in lost if _absent(overview, [each])]:
         advice = f"{_CHECK} {_absent(overview, down)}; if disks are lost, {REPLACE_KEYSPACE_ADVICE}"
         yield Finding("quorum", f"there is no quorum in {_keyspaces(overview, down)}", advice, outage=True)
-    if given_up := [each for each in lost if each not in down and overview.forked.intersection(groups[each].nodes)]:
+    if given_up := [each for each in lost if each not in down and not overview.nodes.keys() >= {*groups[each].nodes}]:
         what = f"there is no quorum in {_keyspaces(overview, given_up)} without the removed nodes"
         yield Finding("lost", what, REPLACE_KEYSPACE_ADVICE, outage=True)
     if weak := [each for each, count in missing_replicas(overview).items() if count and each not in lost]:
@@ -98,6 +98,10 @@ def _lacks_quorum(overview: Overview, placement: Placement) -> bool:
     group, joining = placement.group, placement.nodes_in(ReplicaState.JOINING)
     has_stalled = any((group, node) in overview.stalled for node in joining)
     has_leader = overview.alive([overview.usage_of(group).leader])
+    sides = placement.source, placement.target
+    needs_removed = all(2 * len(overview.intact(group, each)) <= len(each) for each in sides)
+    if needs_removed and not overview.usage_of(group).leader:  # If removed nodes still ran, there would be a leader.
+        return True
     return not overview.may_have_quorum(placement) or (has_stalled and not has_leader)
 
 

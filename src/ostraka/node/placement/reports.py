@@ -107,6 +107,10 @@ class Reports:
         nodes = {each.id: self._view(each, disks[each.machine]) for each in present}
         keyspaces, placements, known = query(ListKeyspaces()), query(ListPlacements()), query(ListBuckets())
         usage, stalled = dict(self._usage), self._find_stalled(placements)
+        long_ago = self._host.clock.now() - MISSED_REPORTS * self._interval
+        for group, report in self._usage.items():
+            if report.leader and report.leader not in nodes and self._last[report.leader][0] < long_ago:
+                usage[group] = GroupUsage(size=report.size)  # A removed member has led the group, and has stopped.
         forked = frozenset(forked_nodes(self._catalog.table))
         ring, sick = known.ring or NO_RING, self._host.health.avoided
         overview = Overview(nodes, keyspaces, placements, usage, stalled, known.buckets, ring, forked, sick)

@@ -7,10 +7,12 @@ from msgspec import msgpack
 
 from ostraka.consensus.multipaxos import MULTIPAXOS
 from ostraka.database import commands as c
+from ostraka.database.cluster import repairs
 from ostraka.errors import Corruption
 from ostraka.model.engine import Settings
 from ostraka.model.ids import SECOND
 from ostraka.server.process.config import CorruptionChecks
+from ostraka.server.tasks import corruption_check
 from ostraka.server.tasks.corruption_check import CorruptionCheck
 from tests.node.remote.test_torn_keyspaces import no_moves  # noqa: F401
 
@@ -157,3 +159,43 @@ def test_a_starting_node_that_has_missed_its_comparison_asks_again():
     cluster, served = Placed(), []
     miss_comparisons(cluster, 6, lambda: cluster.nodes[6].server.corruption_check.check_first(lambda: served.append(6)))
     assert cluster.until(lambda: served, 4)
+
+
+def two_wrong_nodes():
+    """Each has a wrong value in another group, so each finds that the others could do without it."""
+    cluster = Placed(((4, 6, SPARE), (5, 6, SPARE)))
+    change_value(cluster, 4, 0)
+    change_value(cluster, 5, 1)
+    start_checks(cluster, interval=SECOND)
+    cluster.until(lambda: failed(cluster))
+    cluster.wait(3)
+    [first] = failed(cluster)
+    assert not alarms(cluster)
+    return cluster, first, 4 + 5 - first
+
+
+def test_two_nodes_repair_one_after_the_other():
+    cluster, first, second = two_wrong_nodes()
+    assert any("repairs its table after" in each.advice for each in cluster.nodes[second].host.problems.values())
+    table = cluster.nodes[first].host.groups[cluster.orders.data[first - 4]].table
+    for key, row in list(table.scan(b"c", b"i")):
+        table.put(key, row.replace(b"999", b"100"))
+    cluster.restart(first)
+    cluster.nodes[first].server.corruption_check.start()
+    assert cluster.until(lambda: failed(cluster)) == [second] and not alarms(cluster)
+
+
+def test_a_node_raises_the_alarm_if_another_repair_never_ends(monkeypatch):
+    monkeypatch.setattr(corruption_check, "PERMIT_TIMEOUT", 6 * SECOND)
+    cluster, first, second = two_wrong_nodes()
+    assert cluster.until(lambda: alarms(cluster)) == [second] and failed(cluster) == [first]
+
+
+def test_only_its_own_end_or_the_removal_of_its_node_frees_a_permit():
+    cluster = Placed()
+    assert cluster.do(c.BeginRepair(SPARE, 1)) == cluster.do(c.BeginRepair(SPARE, 2)) == c.Done()
+    cluster.do(c.EndRepair(SPARE, 1))
+    assert repairs.permit(cluster.nodes[1].default.table) == c.BeginRepair(SPARE, 2)
+    cluster.do(c.SetNodeState(SPARE, c.NodeState.REMOVED))
+    cluster.wait(1)
+    assert repairs.permit(cluster.nodes[1].default.table) is None

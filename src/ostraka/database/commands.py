@@ -678,6 +678,20 @@ class SetForked(Command, frozen=True, tag=93):
     is_forked: bool
 
 
+class BeginRepair(Command, frozen=True, tag=94):
+    """Take the permit to repair a node's table. Since version 14. Error: another node has it."""
+
+    node: Unsigned
+    attempt: Unsigned  # A random number.
+
+
+class EndRepair(Command, frozen=True, tag=95):
+    """Give back the permit that this `BeginRepair` has taken. Since version 14."""
+
+    node: Unsigned
+    attempt: Unsigned
+
+
 class CreatePlacedKeyspace(Command, frozen=True, tag=100):
     """As `CreateKeyspace`, for a keyspace with this number of replicas. Since version 12, like the next five."""
 
@@ -1156,7 +1170,7 @@ class DueLeaseList(msgspec.Struct, frozen=True, gc=False):
 _KeyCommand = Put | Range | DeleteRange | Txn | Compact | Sweep | RaiseRevision | CommitTransaction | ReserveKeys
 _LeaseCommand = LeaseGrant | LeaseRevoke | LeaseRenew | LeaseExpire | LeasesOver | LeaseTimeToLive
 _MemberCommand = Publish | InitialMembers | AddMember | UpdateMember | MemberVersion | Alarm
-_CheckCommand = SetAlarm | CompareStates | ReportHash | ReportHashOfCopy | MarkTime
+_CheckCommand = SetAlarm | CompareStates | ReportHash | ReportHashOfCopy | MarkTime | BeginRepair | EndRepair
 _NodeCommand = AddNode | UpdateNode | SetNodeState | SetForked | SetKeyspaceUrls
 _BucketCommand = CreateBucket | DeleteBucket | ChangeRing | SetSessionKey
 _TokenCommand = TokenCreate | TokenRenew | TokenExpire

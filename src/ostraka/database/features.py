@@ -70,6 +70,7 @@ class Feature(Enum):
     RESTORED_USERS = VERSION_13, "restores into clusters that require users"
     CONSENT = VERSION_13, "PBFT's consents, users and signed handshakes"
 
+    REPAIR_PERMITS = VERSION_14, "permits for one repair at a time"
     LEADER_ZONES = VERSION_14, "preferred zones for leaders", "they have no sharded keyspaces"
     PLAIN_CALLS = VERSION_14, "plain calls for replicated objects that are older than version 13"
 

@@ -7,7 +7,7 @@ from typing import Final, get_args
 
 from ostraka.database import commands, error_messages, txn
 from ostraka.database.access.users import NOBODY
-from ostraka.database.cluster import buckets, keyspaces, lineage, members, nodes, placement
+from ostraka.database.cluster import buckets, keyspaces, lineage, members, nodes, placement, repairs
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import Command, Failure, Reply
 from ostraka.database.execution import byzantine, cluster, keys, leases, revisions, users
@@ -36,6 +36,7 @@ _COMMANDS_OF: Final[dict[Feature, tuple[type[Command], ...]]] = {
     Feature.LINEAGE: (commands.SetForked,),
     Feature.KEYSPACE_URLS: (commands.SetKeyspaceUrls,),
     Feature.LEADER_ZONES: (commands.SetLeaderZones,),
+    Feature.REPAIR_PERMITS: (commands.BeginRepair, commands.EndRepair),
     Feature.REPAIRS: (commands.ReportHashOfCopy,),
 }
 """The commands that each feature adds. Until all members know it, they are refused as older members refuse them."""
@@ -140,6 +141,8 @@ def _member_handlers() -> dict[type[Command], Handler]:
         commands.Alarm: partial(_then_choose, cluster.alarm),
         commands.SetAlarm: partial(_then_choose, cluster.set_alarm),
         **dict.fromkeys((commands.CompareStates, commands.ReportHash, commands.ReportHashOfCopy), Context.notify),
+        commands.BeginRepair: partial(cluster.notify_if_done, repairs.begin),
+        commands.EndRepair: partial(cluster.notify_if_done, repairs.end),
         commands.TokenCreate: users.create_token,
         commands.TokenRenew: users.renew_tokens,
         commands.TokenExpire: users.expire_tokens,

@@ -4,7 +4,8 @@ The members' leader asks each group for a comparison, at an interval or after co
 cover groups that lie only on data nodes. A node can also compare its replicas when it starts, before it serves clients.
 
 A node with a wrong replica marks its table as damaged, and stops. Its next start fills a new table from the log or from
-the other replicas. If that could lose data, or no majority agrees, the alarm CORRUPT is raised, as in etcd.
+the other replicas. Only one node does that at a time: see `database.cluster.repairs`. If a repair could lose data,
+or no majority agrees, the alarm CORRUPT is raised, as in etcd.
 
 Evidence: tests/server/test_corruption_check.py, tests/process/test_corruption.py.
 """
@@ -16,10 +17,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from ostraka.database.cluster import repairs
 from ostraka.database.cluster.alarms import AlarmKind
-from ostraka.database.commands import CompareStates, SetAlarm, encode
-from ostraka.errors import StorageError
-from ostraka.model.ids import SECOND, Duration, GroupId
+from ostraka.database.commands import BeginRepair, CompareStates, Done, EndRepair, ReadStatus, SetAlarm, encode
+from ostraka.database.features import Feature
+from ostraka.errors import OstrakaError, StorageError
+from ostraka.model.ids import SECOND, Duration, GroupId, Instant
 from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host_core import Problem
@@ -31,6 +34,9 @@ from ostraka.server.tasks.replica_comparison import ReplicaComparison, Verdict, 
 
 INITIAL_CHECK_TIMEOUT: Final[Duration] = 60 * SECOND
 """The time after which a node serves clients although its replicas could not be compared."""
+
+PERMIT_TIMEOUT: Final[Duration] = 600 * SECOND
+"""The time for which a node with a wrong replica waits for other nodes' repairs. Then it raises the alarm."""
 
 _ADVICE: Final = "writes are refused until `etcdctl alarm disarm`: see docs/operate/disks.md"
 
@@ -50,6 +56,7 @@ class CorruptionCheck:
         self._hashing: Final[set[ReplicaComparison]] = set()
         self._unchecked: Final[set[GroupId]] = set()  # The replicas for which `_on_checked` waits.
         self._on_checked: Callable[[], None] | None = None
+        self._wrong: Final[set[GroupId]] = set()  # The replicas for which this node wants a repair.
         member.served.observe_replicas(self._add)
 
     def _add(self, keyspace: ServedKeyspace, group: Group) -> None:
@@ -59,6 +66,7 @@ class CorruptionCheck:
     def start(self) -> None:
         """Start the regular checks. They stop when the host stops."""
         self._repeat(SECOND, self._forget_ended)
+        self._repeat(SECOND, self._end_repair)
         if self._times.interval:
             self._repeat(self._times.interval, partial(self._request, False))
         if self._times.after_compaction:
@@ -128,10 +136,11 @@ class CorruptionCheck:
     def _passed(self, group: Group) -> None:
         self._host.report(f"corruption {group.id}", None)
         self._unchecked.discard(group.id)
+        self._wrong.discard(group.id)
         self._serve_if_checked()
 
     def _judged(self, keyspace: ServedKeyspace, comparison: ReplicaComparison, verdict: Verdict) -> None:
-        host, group = self._host, comparison.group
+        group = comparison.group
         state = f"the state of group {group.id} of the keyspace {keyspace.name}" if keyspace.name else "the state"
         if verdict is Verdict.RIGHT:
             self._passed(group)
@@ -140,14 +149,57 @@ class CorruptionCheck:
         elif verdict is Verdict.NO_WITNESSES:
             reason = f"{state} differs from that of a majority, which may be copies of one damaged replica"
             self._raise_alarm(comparison, 0, reason)
-        elif self._can_refill():
-            reason = (
-                f"{state} after log entry {comparison.index} differs from that of {comparison.agreeing} other members"
-            )
+        elif group.id not in self._wrong:
+            self._wrong.add(group.id)
+            others = f"{comparison.agreeing} other members"
+            reason = f"{state} after log entry {comparison.index} differs from that of {others}"
+            self._try_repair(comparison, reason, self._host.clock.now() + PERMIT_TIMEOUT, has_permit=False)
+
+    # Repairs.
+
+    def _try_repair(self, comparison: ReplicaComparison, reason: str, deadline: Instant, has_permit: bool) -> None:
+        """Take the next step towards a repair: wait for another node's repair, ask for the permit, or stop."""
+        host, default, group = self._host, self._member.group, comparison.group
+        if group.id not in self._wrong:
+            return
+
+        def continue_after(delay: Duration, has_permit: bool) -> None:
+            step = partial(self._try_repair, comparison, reason, deadline, has_permit)
+            host.clock.call_at(host.clock.now() + delay, partial(host.attempt, step))
+
+        def answered(reply: bytes | None, error: OstrakaError | None) -> None:
+            is_given = reply == encode(Done())
+            continue_after(0 if is_given else SECOND, is_given)
+
+        taken, is_late = repairs.permit(default.table), host.clock.now() > deadline
+        if taken is not None and taken.node != self._member.id and not (is_late or has_permit):
+            advice = f"this node repairs its table after {host.timeline.name(taken.node)}, which must be started again"
+            host.report(f"corruption {group.id}", Problem(reason, advice))
+            continue_after(SECOND, False)
+        elif not self._can_refill() or (is_late and not has_permit):
+            self._wrong.discard(group.id)
+            self._raise_alarm(comparison, self._member.id, f"{reason}, and a repair would endanger other data")
+        elif has_permit or not default.query(ReadStatus()).knows(Feature.REPAIR_PERMITS):
             host.clock.call_soon(partial(host.attempt, lambda: host.fail(self._repair(reason))))
         else:
-            reason = f"{state} differs from that of a majority, and a repair would endanger other data on this node"
-            self._raise_alarm(comparison, self._member.id, reason)
+            default.propose(Request(encode(BeginRepair(self._member.id, host.dice.getrandbits(63)))), answered)
+
+    def _end_repair(self) -> None:
+        """Give this node's permit back once each of its replicas has caught up with its leader."""
+        default = self._member.group
+        taken = None if default.has_partial_entry else repairs.permit(default.table)
+        if taken is None or taken.node != self._member.id or self._wrong:
+            return
+        behind = set(self._host.groups)
+
+        def caught_up(group: GroupId, error: OstrakaError | None) -> None:
+            if error is None:
+                behind.remove(group)
+            if not behind and not self._wrong and not self._host.stopped:
+                default.propose(Request(encode(EndRepair(taken.node, taken.attempt))), lambda reply, error: None)
+
+        for group in list(self._host.groups.values()):
+            group.read_index(partial(caught_up, group.id))
 
     def _can_refill(self) -> bool:
         """True if the other nodes can do without this node's table, which all of its replicas share."""

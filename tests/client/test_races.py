@@ -11,7 +11,7 @@ from ostraka.api import etcd
 from ostraka.client import AsyncClient
 from ostraka.client.lease import GRANT, KEEP_ALIVE, REVOKE
 from ostraka.errors import OutcomeUnknown
-from tests.client.scripted import Server, found, put_done
+from tests.client.scripted import Server, found, header, put_done
 
 
 class Distant(Server):
@@ -142,6 +142,35 @@ async def test_an_endpoint_that_stalls_again_and_again_is_not_trusted_between_it
         stalling.cancel()
         await asyncio.wait([stalling])
         assert sum(each > 1 for each in took) == 1
+
+
+class Watching(Distant):
+    """It confirms watches, and sends an event to one that continues."""
+
+    def __init__(self):
+        super().__init__(work=0.002)
+        self.watches = []
+        self.router.stream("/etcdserverpb.Watch/Watch", lambda call: self.watches.append(call) or self)
+
+    def on_message(self, message):
+        responses = [etcd.WatchResponse(header=header(7), created=True)]
+        if revision := etcd.WatchRequest.FromString(message).create_request.start_revision:
+            responses.append(etcd.WatchResponse(header=header(9), events=[{"kv": {"mod_revision": revision}}]))
+        for response in responses:
+            self.watches[-1].send(response.SerializeToString())
+
+    on_half_close = on_cancel = on_drained = lambda self: None
+
+
+async def test_a_watch_stays_at_an_idle_endpoint_and_leaves_a_silent_one():
+    servers, clock = [Watching() for _ in range(3)], asyncio.get_running_loop().time
+    async with client_of(*servers) as client, client.watch("k") as changes:
+        reading = asyncio.create_task(anext(changes))
+        await asyncio.sleep(10)
+        (chosen,) = [each for each in servers for _ in each.watches]
+        assert not any(each.probes for each in servers)
+        chosen.silent, began = True, clock()
+        assert (await reading).revision == 8 and clock() - began < 2.5
 
 
 @pytest.mark.parametrize("endpoints", [1, 3])

@@ -327,7 +327,9 @@ class Calls:
     async def for_stream(self, deadline: float) -> StreamSource:
         """Wait for an endpoint that can open a new stream. `deadline`: by the loop's clock. Raises NotExecuted."""
         await self._check_keyspace(deadline)
-        return await self.endpoints.next(self.loop, deadline)
+        endpoint = await self.endpoints.next(self.loop, deadline)
+        self._races.guard_streams(endpoint)
+        return endpoint
 
     async def call(self, path: str, request: Any, timeout: float | None = None, metadata: Metadata = ()) -> Any:
         """As `unary`, but `writes` follows from the path: all methods but `READS` count as writes."""

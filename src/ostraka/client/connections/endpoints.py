@@ -90,6 +90,8 @@ class Endpoint:
         self.kept_up_at = float("-inf")
         self._pause = 0.0  # Seconds from the last lost race to the next one. 0: it has kept up in its last race.
         self._failures = 0
+        self._streams: list[ClientCall] = []  # Some may have ended.
+        self._open_count = 0  # Their number after the last ended ones were removed.
         self._draining: set[Channel] = set()  # Former connections with pending calls.
 
     @property
@@ -142,7 +144,17 @@ class Endpoint:
     def stream(self, path: str, caller: Caller, metadata: Metadata = ()) -> ClientCall:
         """Open a streaming call. The server ends it when it knows no leader, as no events would come then."""
         assert self.channel is not None, "the endpoint is connected"
-        return self.channel.stream(path, caller, [("hasleader", "true"), *metadata])
+        call = self.channel.stream(path, caller, [("hasleader", "true"), *metadata])
+        self._streams.append(call)
+        if len(self._streams) > 2 * self._open_count:  # Not each time, which would make many watches quadratic.
+            self.open_streams()
+        return call
+
+    def open_streams(self) -> list[ClientCall]:
+        """The calls of `stream` that have not ended. Their callers can continue at another endpoint."""
+        self._streams = [each for each in self._streams if not each.over]
+        self._open_count = len(self._streams)
+        return self._streams
 
     def _retire(self, channel: Channel) -> None:
         if not channel.gone.done():

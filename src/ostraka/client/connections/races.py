@@ -2,7 +2,8 @@
 
 Users' calls differ too much to compare endpoints by them. So a slow or failed call only starts a *race*: the same probe
 goes to its endpoint and to two others. Endpoints that are much slower than the fastest one lose, and get no calls until
-they keep up in a later race. If all are equally slow, none loses. A client whose calls are fast sends no probes.
+they keep up in a later race. If all are equally slow, none loses. A client whose calls are fast sends no probes,
+except on a connection with watches that is silent for seconds.
 
 Evidence: tests/client/test_races.py. Reasons: docs/decisions/0062-timeouts-follow-progress.md.
 """
@@ -34,7 +35,10 @@ MIN_RACE_INTERVAL: Final = 1.0  # Seconds between the starts of two races.
 SLOW_RACE_INTERVAL: Final = 4.0  # The same if calls were only slow, which is common under load.
 MAX_PAUSE: Final = 30.0  # Maximum seconds until an avoided endpoint is probed again.
 RACE_TIMEOUT: Final = 5.0  # Seconds for a race without a winner.
+MAX_STREAM_SILENCE: Final = 1.5  # Seconds without data after which a connection with watches is probed.
 RIVALS: Final = 2  # The number of endpoints in use that take part in a race.
+
+_SILENT: Final = "other endpoints answer, and this one does not"
 
 
 def slow_after(usual: float) -> float:
@@ -77,6 +81,7 @@ class Races:
         self._timer: asyncio.TimerHandle | None = None
         self._race: asyncio.Task[None] | None = None
         self._raced_at = float("-inf")
+        self._guards: Final[dict[Endpoint, asyncio.Task[None]]] = {}
 
     def begin(self, endpoint: Endpoint, path: str, token: Metadata, may_move: bool, now: float) -> Attempt:
         """Watch an attempt until `end`."""
@@ -101,6 +106,23 @@ class Races:
             if excess > STALL:  # A process that pauses now and then would win a race just now.
                 endpoint.avoid(now + min(STALL_PENALTY * excess, MAX_PAUSE))
 
+    def guard_streams(self, endpoint: Endpoint) -> None:
+        """Watch the streams of this endpoint, which is about to get one."""
+        if len(self._endpoints.each) > 1 and (endpoint not in self._guards or self._guards[endpoint].done()):
+            self._guards[endpoint] = self._start(self._guard(endpoint))
+
+    async def _guard(self, endpoint: Endpoint) -> None:
+        """A watch without changes is as silent as a dead server. So make a call, which starts a race if it stalls."""
+        loop = asyncio.get_running_loop()
+        await asyncio.sleep(MAX_STREAM_SILENCE)
+        while endpoint.open_streams() and (channel := endpoint.channel) is not None:
+            pause = channel.last_received + MAX_STREAM_SILENCE - loop.time()
+            if pause <= 0 and channel.usable:
+                attempt = self.begin(endpoint, "", self._token, False, loop.time())
+                await asyncio.wait([channel.probe()])
+                self.end(attempt, channel.usable, loop.time())
+            await asyncio.sleep(pause if pause > 0 else MAX_STREAM_SILENCE)
+
     def _check(self) -> None:
         """Avoid the endpoints of stalled calls, and start a race if one is due."""
         loop = asyncio.get_running_loop()
@@ -122,7 +144,7 @@ class Races:
         used = [each for each in connected if not each.is_avoided]
         if not used:
             return connected
-        due = [each for each in connected if each.is_avoided and each.probe_at <= now]
+        due = [each for each in connected if each.is_avoided and (each.probe_at <= now or _has_stuck_streams(each))]
         if self._slow in used and (due or now >= self._raced_at + SLOW_RACE_INTERVAL):
             due.append(used.pop(used.index(self._slow)))
         return due and [*due, *random.sample(used, min(RIVALS, len(used)))]
@@ -177,9 +199,15 @@ class Races:
             totals[endpoint] = loop.time() - began
 
     def _move_calls(self, endpoint: Endpoint) -> None:
-        """Give up the repeatable calls of an endpoint that has lost a race, unless their replies may be arriving."""
+        """Give up the streams and repeatable calls of a race's loser, unless their replies may be arriving."""
         channel, now = endpoint.channel, asyncio.get_running_loop().time()
         if channel is not None and channel.last_received < now - STALL / 2:
             for attempt in list(self._pending):
                 if attempt.endpoint is endpoint and attempt.may_move and attempt.call is not None:
-                    attempt.call.give_up(Status.DEADLINE_EXCEEDED, "other endpoints answer, and this one does not")
+                    attempt.call.give_up(Status.DEADLINE_EXCEEDED, _SILENT)
+            for stream in list(endpoint.open_streams()):
+                stream.give_up(Status.UNAVAILABLE, _SILENT)
+
+
+def _has_stuck_streams(endpoint: Endpoint) -> bool:
+    return endpoint.channel is not None and endpoint.channel.is_probed and bool(endpoint.open_streams())

@@ -212,3 +212,36 @@ def test_another_node_continues_or_cancels_a_move(keyspace, steps, cancel):
     tidy(keyspace, 4, 60 * SECOND)
     held = [each for group in (LEFT, RIGHT) for each in holdings(keyspace, group) if each[0] == b""]
     assert sorted(held) == [(b"", Holding.NOTHING), (b"", Holding.OWNED)]
+
+
+@pytest.mark.parametrize(("callers", "size"), [(16, 40_000), (150, 10)])
+def test_a_move_ends_while_callers_write_faster_than_small_pages_copy(keyspace, monkeypatch, callers, size):
+    monkeypatch.setattr(range_copy, "ROWS_PER_PAGE", 2000 if size > 10 else 150)
+    coordinator, is_moved = keyspace.coordinator, False
+
+    def write(key):
+        while not is_moved:
+            yield from coordinator.execute(Put(key, bytes(size)))
+
+    keyspace.run(coordinator.change_ranges(Split(b"c")))
+    keyspace.run(coordinator.change_ranges(BeginMove(b"c", 1, RIGHT)))
+    writers = [keyspace.start(write(b"f%d" % number)) for number in range(callers)]
+    keyspace.turn()
+    keyspace.run(coordinator.tidy())
+    began = keyspace.syncs
+    while owners(keyspace)[b"c"] != RIGHT:
+        assert keyspace.syncs - began < 100, "the copy does not catch up"
+        keyspace.turn()
+    is_moved = True
+    keyspace.finish(*writers)
+
+
+def test_an_idle_source_removes_a_moved_range(keyspace):
+    coordinator = keyspace.coordinator
+    keyspace.finish(*[keyspace.start(coordinator.execute(Put(b"f%d" % number, b"v"))) for number in range(1500)])
+    keyspace.run(coordinator.change_ranges(Split(b"c")))
+    keyspace.run(coordinator.change_ranges(BeginMove(b"c", 1, RIGHT)))
+    tidy(keyspace, 2)
+    tidy(keyspace, 8, 60 * SECOND)
+    assert holdings(keyspace, LEFT)[1] == (b"c", Holding.NOTHING)
+    assert not any(keyspace.groups[LEFT].table.scan(b"c", b"i"))

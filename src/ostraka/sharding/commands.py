@@ -1005,7 +1005,7 @@ class HeldRanges(msgspec.Struct, frozen=True, gc=False):
     ranges: tuple[HeldRange, ...]
     floor: Timestamp
     compacted: Timestamp
-    is_sweeping: bool = False  # True while compacted versions are being removed.
+    is_sweeping: bool = False  # True while compacted versions, or those of a moved range, are being removed.
     newest: Timestamp = 0  # The group has written no later version, counting removed ones.
     retained: int = 0  # As in `rows.ShardState`.
 

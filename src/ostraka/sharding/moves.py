@@ -50,10 +50,14 @@ from ostraka.sharding.steps import Ask, Pause, ReadIndex, Released, Start, Work,
 Expected = TypeVar("Expected", bound=Reply)
 
 PAGE_BYTES: Final = 256 << 10
-"""Approximate maximum number of bytes of versions in one `Load`."""
+MAX_PAGE_BYTES: Final = 4 << 20
+"""Approximate maximum number of bytes of versions in one `Load`: at first, and if the copy does not catch up."""
+
+MAX_FINAL_PAGES: Final = 4
+"""Maximum number of pages for which writers wait, if even the largest pages don't catch up with them."""
 
 PAGES_PER_WORK: Final = 20
-"""Maximum number of pages that one work copies. A work has a time limit, so a long copy consists of many works."""
+"""Maximum number of small pages that one work copies. A work has a time limit, so a long copy takes many works."""
 
 _start: Final = attrgetter("start")
 
@@ -68,6 +72,8 @@ class _Copy(msgspec.Struct):
     upto: Timestamp = 0  # The present pass copies the versions up to this timestamp.
     position: bytes = b""  # The position at which the next page begins.
     pages: int = 0  # The pages of the present pass so far.
+    earlier_pages: int = 0  # The pages of the previous pass.
+    page_bytes: int = PAGE_BYTES
     more: bool = False  # The present pass has more pages.
     loaded: Index = 0  # The entry with the newest `Load`.
 
@@ -105,12 +111,17 @@ class Moves:
             yield Start(self._continue(copy))
 
     def _copy_pages(self, copy: _Copy) -> Work[bool]:
-        """Copy some pages. Once a pass has only one page, make the target the owner, and return True."""
-        for _ in range(PAGES_PER_WORK):
+        """Copy some pages. Once the passes are as short as they get, make the target the owner, and return True."""
+        for _ in range(max(PAGES_PER_WORK * PAGE_BYTES // copy.page_bytes, 1)):
             if not copy.more:
-                if copy.pages == 1:
+                is_behind = 0 < copy.earlier_pages < 2 * copy.pages  # The writers refill most of what a pass copies.
+                is_fastest = copy.page_bytes == MAX_PAGE_BYTES
+                if copy.pages == 1 or (is_behind and is_fastest and copy.pages <= MAX_FINAL_PAGES):
                     yield from self._finish(copy)
                     return True
+                if is_behind:
+                    copy.page_bytes = min(4 * copy.page_bytes, MAX_PAGE_BYTES)
+                copy.earlier_pages = copy.pages
                 yield from self._begin_pass(copy)
             yield from self._copy_page(copy)
         return False
@@ -125,7 +136,7 @@ class Moves:
         copy.upto, copy.pages = min([snapshot.timestamp, *[holder.start for holder in holders]]), 0
 
     def _copy_page(self, copy: _Copy) -> Work[None]:
-        query = ReadVersions(copy.keys, copy.upto, PAGE_BYTES, copy.position)
+        query = ReadVersions(copy.keys, copy.upto, copy.page_bytes, copy.position)
         page: VersionPage = yield Ask(copy.source, query)
         if page.versions or not copy.loaded:
             load = Load(copy.keys, copy.epoch, page.versions, page.subs)

@@ -48,6 +48,11 @@ class Holdings:
             self._note_changes()
         self._ranges.save()
 
+    @property
+    def is_removing(self) -> bool:
+        """True while a dropped range has versions. Only further log entries remove them."""
+        return self._dropped is not None
+
     def all(self) -> tuple[HeldRange, ...]:
         return self._ranges.all()
 

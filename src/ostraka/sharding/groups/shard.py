@@ -234,6 +234,7 @@ class Shard(GroupMachine):
                 )
             case ListHeldRanges():
                 is_sweeping = state.sweep_from is not None and not self._holdings.are_copied
+                is_sweeping |= self._holdings.is_removing
                 newest = max(self._newest, state.floor)  # Only versions below the floor are ever removed.
                 return HeldRanges(
                     self._holdings.all(), state.floor, state.compacted, is_sweeping, newest, state.retained

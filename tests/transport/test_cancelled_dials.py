@@ -6,6 +6,7 @@ import asyncio
 import socket
 
 import pytest
+from tests.conftest import replaces_compiled_code
 from tests.transport.pairs import RecordingReceiver, hello, listening, pair, url
 
 from ostraka.client.connections.endpoints import Endpoint, parse_endpoint
@@ -35,6 +36,7 @@ async def turns(count):
         await asyncio.sleep(0)
 
 
+@replaces_compiled_code
 def test_a_link_that_comes_up_while_its_dial_is_cancelled_is_reported_as_down(monkeypatch):
     """The peer is so fast that its hello is read before the dialing task continues. Just then it is removed."""
 
@@ -62,6 +64,7 @@ def test_a_link_that_comes_up_while_its_dial_is_cancelled_is_reported_as_down(mo
     run_without_errors(scene)
 
 
+@replaces_compiled_code
 def test_a_link_whose_transport_refuses_a_write_is_opened_again():
     class Closed:
         def __getattr__(self, name):

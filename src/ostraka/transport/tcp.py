@@ -320,9 +320,9 @@ class TcpNetwork:
         async with asyncio.timeout(PEER_TIMEOUT):
             try:
                 await dial(url, self.credentials, lambda: connection)
-            except asyncio.CancelledError:
+            except asyncio.CancelledError as error:
                 connection.abandon()
-                raise
+                raise error
         return connection
 
     def _upgraded(self, url: str) -> str:

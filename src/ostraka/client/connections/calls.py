@@ -20,7 +20,7 @@ from ostraka.client.connections import forks
 from ostraka.client.connections.endpoints import Endpoint, Endpoints
 from ostraka.client.connections.login import AUTHENTICATE, Login, Tokens, explain
 from ostraka.client.connections.outcomes import error_of, is_about_one_attempt, is_retryable
-from ostraka.client.connections.races import Races
+from ostraka.client.connections.races import Attempt, Races
 from ostraka.client.connections.routing import Routing, routing_key
 from ostraka.client.levels import Level
 from ostraka.errors import (
@@ -231,22 +231,14 @@ class Calls:
                     raise unknown from None
                 await asyncio.sleep(FIRST_RETRY_PAUSE)
                 continue
-            assert endpoint.channel is not None, "`next` returns connected endpoints"
             began = loop.time()
             # A late renewal still counts, so its lease sends another one beside it.
             may_give_up = may_repeat and len(self.endpoints.each) > 1 and path != KEEP_ALIVE
-            until = now() + int(attempt_timeout(deadline - began, may_give_up) * SECOND)
             watched = self._races.begin(endpoint, path, token, may_give_up and failed is None, began)
-            attempt = endpoint.channel.unary(path, body, until, [*metadata, *token], watched.sent)
-            if self.on_attempt is not None:
-                attempt = observed(attempt, self.on_attempt(endpoint.name, path, request, [*metadata, *token]))
-            succeeded = False
-            try:
-                outcome = await (self._routed(attempt, endpoint, token) if key else attempt)
-                succeeded = outcome.status == Status.OK
-            finally:
-                self._races.end(watched, succeeded, loop.time())
-            if succeeded:
+            seconds = attempt_timeout(deadline - began, may_give_up)
+            attempt = self._attempt(watched, request, body, seconds, [*metadata, *token])
+            outcome = await (self._routed(attempt, endpoint, token) if key else attempt)
+            if outcome.status == Status.OK:
                 endpoint.report_success()
                 return outcome
             error = error_of(endpoint.name, outcome, writes, len(body))
@@ -271,6 +263,22 @@ class Calls:
             if outcome.answered or len(self.endpoints.each) == 1:
                 await asyncio.sleep(pause * random.uniform(0.5, 1.0))
                 pause = min(2 * pause, MAX_RETRY_PAUSE)
+
+    async def _attempt(
+        self, watched: Attempt, request: Any, body: bytes, seconds: float, metadata: Metadata
+    ) -> Outcome:
+        """Send a request to one endpoint, and let the races learn from its duration."""
+        endpoint, succeeded, loop = watched.endpoint, False, asyncio.get_running_loop()
+        assert endpoint.channel is not None, "`next` returns connected endpoints"
+        attempt = endpoint.channel.unary(watched.path, body, now() + int(seconds * SECOND), metadata, watched.sent)
+        try:
+            if self.on_attempt is not None:
+                attempt = observed(attempt, self.on_attempt(endpoint.name, watched.path, request, metadata))
+            outcome = await attempt
+            succeeded = outcome.status == Status.OK
+            return outcome
+        finally:
+            self._races.end(watched, succeeded, loop.time())
 
     async def _routed(self, attempt: Coroutine[Any, Any, Outcome], endpoint: Endpoint, token: Metadata) -> Outcome:
         """Make an attempt of a call with a key, and keep the endpoints' keys up to date."""

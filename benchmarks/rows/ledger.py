@@ -20,9 +20,9 @@ from ostraka.model.ids import MILLISECOND
 from ostraka.model.requests import Batch, Entry, Kind, Request, pack
 from ostraka.node.group import KEYSPACE_CACHE_BYTES
 from ostraka.sharding.commands import (
-    BatchOutcome,
+    BatchCommitted,
+    CommitBatch,
     Decide,
-    DecideBatch,
     OwnedRange,
     ReadClock,
     TxnId,
@@ -63,7 +63,7 @@ def decide(root: Path, entries: list[Entry], count: int) -> float:
         seconds = time.process_time() - start
         store.close()
     last = decode_reply(replies[-1])
-    assert isinstance(last, BatchOutcome) and not last.skipped and ledger.answer(ReadClock()).timestamp > count, (
+    assert isinstance(last, BatchCommitted) and not last.skipped and ledger.answer(ReadClock()).timestamp > count, (
         f"not committed: {last}"
     )
     return seconds
@@ -75,5 +75,5 @@ def entry(index: int, size: int, in_batch: int, has_ids: bool) -> Entry:
     for number in range(index * size, (index + 1) * size):
         ids = {place: (os.urandom(16), 1, 1) for place in range(in_batch * has_ids)}
         batch = Decide(TxnId(1, 1, 1, number), ((GROUP, index),))
-        requests.append(Request(encode(DecideBatch(batch, 0, in_batch, (), (), ids))))
+        requests.append(Request(encode(CommitBatch(batch, 0, in_batch, (), (), (), (), (), ids, {}, (), {}))))
     return Entry(index, 1, index * MILLISECOND, Kind.REQUESTS, (Batch(1, 1, index, pack(tuple(requests))),))

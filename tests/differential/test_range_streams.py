@@ -23,7 +23,7 @@ pytestmark = pytest.mark.process
 
 
 def transcript(writer, reader, metadata=()):
-    """Read after each write. Revisions are left out, since those of a sharded keyspace have gaps."""
+    """Read after each write. Revisions are left out, since a keyspace gets several transcripts."""
     found, options = [], {"metadata": metadata, "timeout": WHILE_STARTING}
     with grpc.insecure_channel(writer.endpoint) as writes, grpc.insecure_channel(reader.endpoint) as reads:
 

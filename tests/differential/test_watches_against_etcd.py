@@ -6,7 +6,7 @@ and compares them one by one, and also all other responses. The distribution of 
 `checkers.watch` checks it.
 
 `OSTRAKA_DIFFERENTIAL` is thirty times the number of requests. With OSTRAKA_TEST_SHARDED=1, our server uses a sharded
-keyspace, whose revisions may have gaps: once with all its replicas, and once with some on a data node.
+keyspace: once with all its replicas, and once with some on a data node.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ from __future__ import annotations
 import os
 import selectors
 import time
-from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
@@ -31,8 +30,8 @@ from ostraka.harness.cluster import SERVE, Cluster
 from ostraka.transport.http2.client import Outcome
 from tests.client.conftest import IS_SHARDED, create_keyspace
 
-from .streams import COMPACT, Ask, Rev, Stream, rendered
-from .test_sharded_against_etcd import SHARDED, Gaps
+from .streams import COMPACT, Ask, Rev, Stream
+from .test_sharded_against_etcd import SHARDED
 from .wire import Connection, settle
 
 STEPS = int(os.environ.get("OSTRAKA_DIFFERENTIAL", "30000")) // 30
@@ -46,19 +45,15 @@ STREAMS = 4
 class WatchStream(Connection):
     """A stream of watches on its own connection. It is the `Caller` of its call."""
 
-    def __init__(self, host: str, port: int, selector: selectors.BaseSelector, gaps: Gaps | None) -> None:
+    def __init__(self, host: str, port: int, selector: selectors.BaseSelector, metadata: Any) -> None:
         super().__init__(host, port, selector)
-        self.gaps = gaps
         self.answers: list[Any] = []  # Responses without events.
         self.watches: dict[int, Watch] = {}
         self.request: Request  # The request of the next watch.
-        self.call_ = self.http2.stream(
-            "/etcdserverpb.Watch/Watch", self, time.monotonic_ns(), None, SHARDED if gaps else ()
-        )
+        self.call_ = self.http2.stream("/etcdserverpb.Watch/Watch", self, time.monotonic_ns(), None, metadata)
         self.sock.sendall(self.http2.take())
 
     def ask(self, spec: dict[str, Any]) -> None:
-        spec = self.gaps.with_gaps(spec) if self.gaps else spec
         self.call_.send(etcd.WatchRequest(**spec).SerializeToString())
         self.sock.sendall(self.http2.take())
 
@@ -66,10 +61,6 @@ class WatchStream(Connection):
         response = etcd.WatchResponse.FromString(message)
         for name in ("cluster_id", "member_id", "raft_term"):
             response.header.ClearField(name)
-        if self.gaps:
-            for event in response.events:  # It may arrive before the reply to its write.
-                self.gaps.note(event.kv.mod_revision)
-            self.gaps.close_gaps(response)
         if response.created and not response.canceled:
             assert response.watch_id not in self.watches
             name = f"watch {response.watch_id}"
@@ -113,11 +104,11 @@ def response_of(response: Any) -> Response:
 class Server:
     """One of the two servers."""
 
-    def __init__(self, endpoint: str, selector: selectors.BaseSelector, gaps: Gaps | None = None) -> None:
+    def __init__(self, endpoint: str, selector: selectors.BaseSelector, metadata: Any = ()) -> None:
         host, _, port = endpoint.rpartition(":")
         self.writer = Connection(host, int(port), selector)
-        self.gaps, self.writer.metadata = gaps, SHARDED if gaps else ()
-        self.streams = [WatchStream(host, int(port), selector, gaps) for _ in range(STREAMS + 1)]
+        self.writer.metadata = metadata
+        self.streams = [WatchStream(host, int(port), selector, metadata) for _ in range(STREAMS + 1)]
         self.streams[-1].request = Request(b"", b"\0", 1, prev_kv=True)
         self.streams[-1].ask({"create_request": {"range_end": b"\0", "start_revision": 1, "prev_kv": True}})
 
@@ -142,7 +133,7 @@ def servers(request: Any, tmp_path: Path) -> Iterator[tuple[list[Server], select
                 ours.await_ready()
             create_keyspace(ours.nodes[0].endpoint, [b"w/a", b"w/ab", b"w/c"], replicas=1)
         both = [
-            Server(ours.nodes[0].endpoint, selector, Gaps() if IS_SHARDED else None),
+            Server(ours.nodes[0].endpoint, selector, SHARDED if IS_SHARDED else ()),
             Server(theirs.nodes[0].endpoint, selector),
         ]
         try:
@@ -194,18 +185,13 @@ class Comparison:
 
     def write(self, ask: Ask) -> None:
         for side, server in enumerate(self.servers):
-            sent = Ask(ask.path, server.gaps.with_gaps(rendered(ask.spec, side))) if server.gaps else ask
-            server.writer.call(ask.path, sent.message(side))
+            server.writer.call(ask.path, ask.message(side))
         settle([server.writer for server in self.servers], self.selector)
         outcomes = [server.writer.outcome for server in self.servers]
         assert outcomes[0] is not None and outcomes[1] is not None, "both are settled"
         assert outcomes[0].status == outcomes[1].status, f"request {self.asked}: {ask}"
         if outcomes[0].status == 0:
             ours, theirs = (METHODS[ask.path].response.FromString(each.body).header.revision for each in outcomes)
-            if gaps := self.servers[0].gaps:
-                if theirs > self.revision:
-                    gaps.note(ours)
-                ours = bisect_right(gaps.changes, ours)
             assert ours == theirs, f"request {self.asked}: {ask}"
             if ours > self.revision:
                 self.revision = ours
@@ -234,8 +220,6 @@ class Comparison:
         start: int = dice.choice((0, 0, self.revision, self.revision + dice.randrange(1, 5), dice.randrange(1, 9)))
         if dice.randrange(3) == 0:
             start = dice.randrange(max(1, self.compacted - 2), self.revision + 1)
-        if IS_SHARDED:  # The gaps before later revisions are not known yet.
-            start = min(start, self.revision + 1)
         spec: dict[str, Any] = {
             "key": keys.key(),
             "range_end": dice.choice((b"", keys.range_end(), keys.end)),

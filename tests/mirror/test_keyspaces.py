@@ -115,7 +115,7 @@ async def test_a_standby_switches_all_keyspaces_or_none(tmp_path, monkeypatch):
         old, ann = client(site, site.source.endpoints, "orders"), client(site, [address.endpoint], "orders", "ann")
         watch = await ann.watch("z")
         await old.put("z", "1")
-        await old.call("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=7, TTL=500))  # A gap in revisions.
+        await old.call("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=7, TTL=500))
         await copied(site, follower, old, "orders")
         await stop(follower)
 

@@ -89,11 +89,11 @@ def operations(dice, count):
         yield dice.choice([(PUT, put), (PUT, put), (RANGE, read), (DELETE, delete), (TXN, txn), (TXN, txn)])
 
 
-def without_revisions(answer):
-    """The answer without revisions, since those of a sharded keyspace have gaps."""
+def without_term(answer):
+    """The answer without the term, since each group has its own."""
     if isinstance(answer, tuple):
         return answer
-    lines = [line for line in str(answer).splitlines() if "revision: " not in line and "raft_term: " not in line]
+    lines = [line for line in str(answer).splitlines() if "raft_term: " not in line]
     return "\n".join(lines)
 
 
@@ -103,8 +103,8 @@ def test_random_requests_get_the_same_answers_as_in_the_default_keyspace(world, 
     failed = 0
     for path, make in operations(random.Random(seed), 150):
         request = make()
-        expected = without_revisions(world.end(path, request))
-        assert without_revisions(world.sharded(path, request)) == expected, f"{path} {request}"
+        expected = without_term(world.end(path, request))
+        assert without_term(world.sharded(path, request)) == expected, f"{path} {request}"
         failed += isinstance(expected, tuple)
     assert 0 < failed < 75
 

@@ -3,7 +3,7 @@
 import pytest
 
 from ostraka.api import etcd
-from ostraka.sharding.commands import DecideBatch
+from ostraka.sharding.commands import CommitBatch
 from ostraka.sharding.permissions import require
 from ostraka.sharding.writes.batches import MIN_TICKETS_TO_WAIT, Batches
 from tests.node.remote.test_torn_keyspaces import no_moves  # noqa: F401
@@ -13,6 +13,8 @@ from .placed import HOLDERS, MEMBERS, SPARE, Placed, Port
 from .sharded import ORDERS, ShardedWorld
 from .test_sharded_keyspaces import DENIED, PUT, RANGE, TXN, grant_orders
 from .users import enable, log_in
+
+ALL_KEYS = {"request_range": {"key": b"a", "range_end": b"z"}}
 
 
 @pytest.fixture
@@ -24,7 +26,6 @@ def works(monkeypatch):
 
 
 def begin_puts(caller, *keys, **metadata):
-    """The first put makes the node busy."""
     return [caller.call(PUT, etcd.PutRequest(key=key, value=b"new"), **ORDERS, **metadata) for key in keys]
 
 
@@ -37,18 +38,18 @@ def test_the_writes_of_a_turn_share_a_work(works):
     world, keys = ShardedWorld(), (b"n", b"a", b"x", b"y", b"x")
     replies = [etcd.PutResponse.FromString(world.finish(each).body) for each in begin_puts(world, *keys)]
     assert stored(world) == {key: reply.header.revision for key, reply in zip(keys, replies, strict=True)}
-    assert works[0] == 3
+    assert works == [5]
     assert not world.member.pending_calls and not world.open["orders"].coordinator.attempts.queues
 
 
-def test_a_false_comparison_tries_only_one_batch():
+def test_a_branch_that_no_batch_can_execute_tries_only_one(works):
     world = ShardedWorld()
-    begin_puts(world, b"n", *[b"x"] * 8)
-    then, otherwise = ([{"request_put": {"key": key}}] for key in (b"a", b"b"))
+    begin_puts(world, b"n", b"x")
+    then, otherwise = [{"request_put": {"key": b"a"}}], [{"request_put": {"key": b"b"}}, ALL_KEYS]
     txn = etcd.TxnRequest(compare=[{"key": b"a", "version": 1}], success=then, failure=otherwise)
     assert not world.sharded(TXN, txn).succeeded
     assert list(stored(world)) == [b"b", b"n", b"x"]
-    assert sum(len(each.own) for each in world.local.proposed if isinstance(each, DecideBatch)) == 1
+    assert works == [3] and world.local.kinds().count(CommitBatch) == 1
 
 
 def test_a_user_needs_permissions_for_the_key_and_the_lease():
@@ -79,7 +80,7 @@ def test_a_skipped_write_does_not_pass_an_alarm():
     world = ShardedWorld()
     begin_puts(world, b"n")
     txn = etcd.TxnRequest(compare=[{"key": b"a", "version": 1}], success=[{"request_put": {"key": b"a"}}])
-    txn.failure.extend(txn.success)
+    txn.failure.extend([*txn.success, etcd.RequestOp(**ALL_KEYS)])
     call = world.call(TXN, txn, **ORDERS)
     world.member.fence.alarms = (1,)
     assert "corrupt" in world.finish(call).message and b"a" not in stored(world)
@@ -105,6 +106,7 @@ def test_an_internal_error_in_a_batch_delays_no_later_write(monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(Batches, "_prepare", lambda *_: 1 // 0)
         statuses = [world.finish(each).status for each in begin_puts(world, *keys)]
+    world.settle()
     attempts = world.open["orders"].coordinator.attempts
     assert errors and all(statuses[1:])
     assert not attempts.batches.is_busy and not attempts.queues

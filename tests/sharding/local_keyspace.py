@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ostraka.consensus.raft import RAFT
-from ostraka.database.commands import COMMAND_VERSION, Keyspace
+from ostraka.database.commands import COMMAND_VERSION, VERSION_13, Keyspace
 from ostraka.errors import OstrakaError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import SECOND
@@ -70,6 +70,10 @@ class LocalKeyspace:
     def _record(self, entry, outcome):
         for batch in entry.batches:
             self.proposed += [decode_command(request.payload) for request in unpack(batch.requests)]
+
+    def use_general_way(self):
+        """Let the coordinator act as in a cluster that is held at command version 13: it makes no batches."""
+        self.coordinator = Coordinator(LEDGER, (LEFT, RIGHT), 1, 2, lambda: VERSION_13)
 
     def kinds(self):
         """The types of all commands."""

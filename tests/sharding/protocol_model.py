@@ -20,6 +20,7 @@ Each state must allow to remove every lock without its coordinator. After that, 
   wrote. This includes a last reader of all keys.
 - No request was executed twice.
 - No key has a lease that was removed.
+- Each timestamp belongs to a write, except in worlds with `gaps`.
 A client learns of its commit in the step that decides it, and begins in the step that takes its start timestamp. Other
 moments would only allow more orders.
 """
@@ -47,7 +48,7 @@ ABORTED = -1  # An outcome. 0 means undecided, and other outcomes are commit tim
 
 KINDS = {
     "rw": "interactive: reads at its start timestamp, one range at a time, and then prepares its writes",
-    "direct": "a request within one group, executed on the newest versions when it is prepared",
+    "direct": "a command that is executed on the newest versions when it is prepared",
     "ro": "only reads, at its start timestamp",
     "stale": "only reads, from one snapshot at any older timestamp, so without real-time order",
     "quick": "a write in one round, with a latch in the leader's memory: only for comparison, not part of the design",
@@ -71,6 +72,7 @@ class World(NamedTuple):
     lags: bool = False  # Replicas that may lag behind also answer reads.
     deposes: bool = False  # Group 1 gets another leader, once.
     joined: bool = False  # The ledger is also group 0, so group 0 needs no separate `prepare`.
+    gaps: bool = False  # Sweeps and moves advance the clock, as before command version 14.
 
 
 class Group(NamedTuple):
@@ -87,7 +89,7 @@ class Client(NamedTuple):
 
     stage: int
     start: int  # The start timestamp.
-    got: tuple  # The writer that was read, for each key; or (writer, holder of a lock) until the outcome is known.
+    got: tuple  # The writer that was read, for each key; or (writer, holders of a lock) until the outcome is known.
     yes: int  # The groups that have prepared the transaction, as bits.
     before: int  # The transactions whose clients had an answer when this one began, as bits.
     stamp: int  # A timestamp that was taken before the commit. Only `quick` writes and a mutant have one.
@@ -196,6 +198,8 @@ def steps(world: World, s: State, broken: str) -> Iterator[tuple[str, State]]:
             yield from quick(world, s, t, txn, broken)
         elif stage != ENDED:
             yield from prepare(world, s, t, txn, broken)
+            if world.joined and txn.batched and txn.kind == "direct":
+                yield from peek(world, s, t, txn)
             for label, after in decisions(world, s, t, txn, broken):
                 if after.outcome[t] <= 0 or not txn.batched:
                     yield label, after
@@ -204,12 +208,13 @@ def steps(world: World, s: State, broken: str) -> Iterator[tuple[str, State]]:
         yield "the lease begins to end", s._replace(ending=True)
     for g, group in enumerate(s.groups):
         for t, row in enumerate(group.rows):
-            if row == PREPARED and told(s, t):
+            is_next = not any(world.txns[u].batched and group.rows[u] == PREPARED for u in range(t))
+            if row == PREPARED and told(s, t) and (is_next or not world.txns[t].batched or told(s, t) < 0):
                 yield f"group {g} resolves T{t}: {told(s, t)}", resolve(world, s, t, g, broken)
         if world.lags and s.replicas[g] != group:
             yield f"a replica of group {g} catches up", s._replace(replicas=put(s.replicas, g, group))
     if world.cleans:
-        yield from clean(s, broken)
+        yield from clean(world, s, broken)
     if world.moves:
         yield from move(world, s, broken)
     if world.deposes and s.groups[1].term == 0:
@@ -219,35 +224,80 @@ def steps(world: World, s: State, broken: str) -> Iterator[tuple[str, State]]:
 def decisions(world: World, s: State, t: int, txn: Txn, broken: str) -> Iterator[tuple[str, State]]:
     """The outcomes that the ledger may record for a transaction now."""
     found = list(decide(world, s, t, txn, broken))
-    if world.joined and txn.kind == "rw":
+    if world.joined and txn.kind == "rw" and not txn.batched:
         found += prepare_and_decide(world, s, t, txn, broken)
     is_refused = txn.leased and s.ending and broken != "a lease that is ending gets keys"
     return ((label, after) for label, after in found if after.outcome[t] <= 0 or not is_refused)
 
 
+def peek(world: World, s: State, t: int, txn: Txn) -> Iterator[tuple[str, State]]:
+    """A part of the batch reads the ledger's own keys without locks."""
+    c, group = s.clients[t], s.groups[0]
+    reads, _ = part(txn, c.stage, 0)
+    is_locked = any(reads & writes for u, _, writes in holders(world, s, group, 0, "") if not world.txns[u].batched)
+    if not (is_locked or s.outcome[t]) and any(c.got[k] == UNREAD for k in reads):
+        got = tuple([group.keys[k][-1][1] if k in reads else each for k, each in enumerate(c.got)])
+        yield f"T{t} reads the ledger's keys without locks", changed(s, t, got=got)
+
+
+def with_own_keys(world: World, s: State, t: int, broken: str) -> State:
+    """The ledger checks the keys that a part has not locked there. If it passes, it counts as prepared."""
+    txn, c, group = world.txns[t], s.clients[t], s.groups[0]
+    reads, writes = part(txn, c.stage, 0)
+    if not (reads | writes) or group.rows[t] != ABSENT or not all(accepts(s, 0, k) for k in reads | writes):
+        return s
+    if any(blocks(world, u, (r, w), t, (reads, writes)) for u, r, w in holders(world, s, group, 0, broken)):
+        return s
+    is_checked = broken != "the ledger does not check the keys that a batch has read without locks"
+    if c.start < group.floor or (is_checked and any(group.keys[k][-1][0] > c.start for k in reads)):
+        return s
+    return changed(in_group(s, 0, rows=put(group.rows, t, PREPARED)), t, yes=c.yes | 1)
+
+
 def decide_batch(world: World, s: State, broken: str) -> Iterator[tuple[str, State]]:
-    """One entry gives each part of the batch the next timestamp. It skips the parts that a group has not prepared.
+    """The coordinator executes the prepared parts on top of each other, and one entry gives them their timestamps.
 
     The parts are prepared, aborted and resolved one by one here, which only allows more runs.
     """
     parts = [t for t, txn in enumerate(world.txns) if txn.batched]
     if not parts or any(s.clients[t].stage not in (PREPARING, REROUTED) or s.outcome[t] for t in parts):
         return
-    for t in parts[::-1] if broken == "the parts of a batch commit in any order" else parts:
+    executed: dict[int, bool] = {}  # True for the parts that have read a write of an earlier one.
+    written: dict[int, int] = {}
+    for t in parts:
         txn, c = world.txns[t], s.clients[t]
         if c.yes and broken == "a batch commits a part that one group has refused":
             s = changed(s, t, yes=asked(txn, c.stage))
-        skipped = changed(s, t, yes=0)._replace(clock=s.clock + 1, outcome=put(s.outcome, t, ABORTED))
-        s = next((after for _, after in decisions(world, s, t, txn, broken) if after.outcome[t] > 0), skipped)
+        is_ready = s.clients[t].yes | world.joined == asked(txn, c.stage) | world.joined
+        seen = written.keys() & set(wants(txn))
+        if not is_ready or any(c.got[k] == UNREAD for k in wants(txn)):
+            continue
+        if seen and txn.kind == "rw" and broken != "a part may have read what an earlier part writes":
+            continue
+        if txn.kind == "direct" and broken != "a part does not see the writes of earlier parts":
+            s = changed(s, t, got=tuple([written[k] if k in seen else each for k, each in enumerate(c.got)]))
+        executed[t] = bool(seen)
+        written |= dict.fromkeys(places(txn.writes), t + 1)
+    for t in executed if world.joined else ():
+        s = with_own_keys(world, s, t, broken)
+    has_refused = False
+    for t in parts[::-1] if broken == "the parts of a batch commit in any order" else parts:
+        clock = s.clock + (broken == "a skipped part takes a timestamp")
+        skipped = changed(s, t, yes=0)._replace(clock=clock, outcome=put(s.outcome, t, ABORTED))
+        if t in executed and not (executed[t] and has_refused):
+            s = next(
+                (after for _, after in decisions(world, s, t, world.txns[t], broken) if after.outcome[t] > 0), skipped
+            )
+        else:
+            s = skipped
+        has_refused |= t in executed and s is skipped and broken != "a part is built on one that the ledger refuses"
     yield f"the batch is decided: {s.outcome}", s
 
 
-def blocks(world: World, u: int, held: tuple, t: int, wanted: tuple, broken: str) -> bool:
+def blocks(world: World, u: int, held: tuple, t: int, wanted: tuple) -> bool:
     """True if the locks of T`u` conflict with those that T`t` wants. Both are the keys read, and the keys written."""
-    if not (world.txns[u].batched and world.txns[t].batched):
-        return bool(wanted[1] & (held[0] | held[1]) or wanted[0] & held[1])
-    earlier, later = (held, wanted) if u < t else (wanted, held)
-    return bool(earlier[1] & (later[0] | later[1])) and broken != "a part may use what an earlier part writes"
+    is_shared = world.txns[u].batched and world.txns[t].batched
+    return not is_shared and bool(wanted[1] & (held[0] | held[1]) or wanted[0] & held[1])
 
 
 def leased_keys(world: World, s: State, broken: str) -> tuple[int, ...]:
@@ -297,13 +347,13 @@ def read(world: World, s: State, t: int, txn: Txn, broken: str) -> Iterator[tupl
         got = c.got
         for k, each in enumerate(got):
             if type(each) is tuple:
-                value, holder = each
-                if s.clients[holder].start < s.forgotten and broken != "a forgotten record means aborted":
-                    value = UNREAD  # All groups have resolved the holder, so the key is read again.
-                elif 0 < told(s, holder) <= c.start:
-                    value = (
-                        holder + 1
-                    )  # An undecided holder will commit after this start timestamp, so no reader waits.
+                value, *met = each
+                for holder in met:  # Only parts of the batch share a key. They commit in this order.
+                    if s.clients[holder].start < s.forgotten and broken != "a forgotten record means aborted":
+                        value = UNREAD  # All groups have resolved the holder, so the key is read again.
+                        break
+                    if 0 < told(s, holder) <= c.start:  # An undecided holder will commit later, so no reader waits.
+                        value = holder + 1
                 got = put(got, k, value)
         yield from gone_on(s, t, txn, got, "asks the ledger")
         return
@@ -322,7 +372,7 @@ def read(world: World, s: State, t: int, txn: Txn, broken: str) -> Iterator[tupl
             for k in here:
                 seen = next((writer for ts, writer in reversed(group.keys[k]) if ts <= c.start), 0)
                 met = [u for u, _, writes in holders(world, s, group, g, "") if k in writes]
-                got = put(got, k, (seen, met[0]) if met and broken != "reads ignore locks" else seen)
+                got = put(got, k, (seen, *met) if met and broken != "reads ignore locks" else seen)
             yield from gone_on(s, t, txn, got, f"reads {''.join(KEYS[k] for k in here)} in group {g}")
 
 
@@ -363,7 +413,7 @@ def prepare(world: World, s: State, t: int, txn: Txn, broken: str) -> Iterator[t
         if latched(world, group, keys) and broken != "a latch stops no prepare":
             continue
         held = holders(world, s, group, g, broken)
-        if any(blocks(world, u, (r, w), t, (reads, writes), broken) for u, r, w in held if u != t):
+        if any(blocks(world, u, (r, w), t, (reads, writes)) for u, r, w in held if u != t):
             continue
         got, yes = c.got, c.yes if s.outcome[t] else c.yes | 1 << g  # After the decision, the answer does not matter.
         if txn.kind == "direct" and yes != c.yes:
@@ -391,7 +441,7 @@ def decide(world: World, s: State, t: int, txn: Txn, broken: str) -> Iterator[tu
         if broken == "requests are forgotten with their records" and s.clients[twin].start < s.forgotten:
             executed = False
         if not executed:
-            ts = c.stamp or s.clock + 1
+            ts = c.stamp or s.clock + (bool(txn.writes) or broken == "a commit without writes takes a timestamp")
             after = changed(s, t, yes=0)._replace(clock=max(s.clock, ts), outcome=put(s.outcome, t, ts))
             yield f"T{t} commits at {ts}", after
     held = [g for g, group in enumerate(s.groups) if group.rows[t] == PREPARED]
@@ -460,10 +510,10 @@ def quick(world: World, s: State, t: int, txn: Txn, broken: str) -> Iterator[tup
         yield f"T{t} is written at {c.stamp}", after._replace(outcome=put(s.outcome, t, c.stamp))
 
 
-def clean(s: State, broken: str) -> Iterator[tuple[str, State]]:
-    """The clock advances, all groups use this timestamp as their floor, and the ledger deletes older records."""
+def clean(world: World, s: State, broken: str) -> Iterator[tuple[str, State]]:
+    """All groups use a value of the clock as their floor, and the ledger deletes older records."""
     if not s.sweep:
-        yield "a sweep begins", s._replace(clock=s.clock + 1, sweep=s.clock + 1)
+        yield "a sweep begins", s._replace(clock=s.clock + world.gaps, sweep=s.clock + world.gaps)
         return
     for g, group in enumerate(s.groups):
         old = [t for t, c in enumerate(s.clients) if c.start < s.sweep]
@@ -478,15 +528,15 @@ def clean(s: State, broken: str) -> Iterator[tuple[str, State]]:
 
 def move(world: World, s: State, broken: str) -> Iterator[tuple[str, State]]:
     """A key moves: its group refuses new locks, the ledger records the new group, and this group adopts the copy."""
-    source = HOME[MOVED]
+    source, clock = HOME[MOVED], s.clock + world.gaps
     hasty = broken == "the target serves before the map says so"
     if s.move == STAYS:
         yield "the source freezes b", s._replace(move=FROZEN)
     locked = any(MOVED in r | w for _, r, w in holders(world, s, s.groups[source], source, ""))
     if s.move == FROZEN and not hasty and (not locked or broken == "a range moves with locks on it"):
-        yield "the ledger records the move", s._replace(move=RECORDED, clock=s.clock + 1, moved=s.clock + 1)
+        yield "the ledger records the move", s._replace(move=RECORDED, clock=clock, moved=s.clock + 1)
     if hasty and s.move == ADOPTED and not s.moved:
-        yield "the ledger records the move", s._replace(clock=s.clock + 1, moved=s.clock + 1)
+        yield "the ledger records the move", s._replace(clock=clock, moved=s.clock + 1)
     if (
         s.move == RECORDED
         or (hasty and s.move == FROZEN and not locked)
@@ -503,6 +553,9 @@ def verdict(world: World, s: State) -> str:
     """The violated rule after all coordinators have stopped and all locks were recovered; "": none."""
     last = last_writers(world, s)
     history = []
+    taken = {ts for ts, txn in zip(s.outcome, world.txns, strict=True) if txn.writes}
+    if not (world.gaps or any(c.stamp for c in s.clients)) and not taken.issuperset(range(2, s.clock + 1)):
+        return "a timestamp has no write"
     for t, (txn, c) in enumerate(zip(world.txns, s.clients, strict=False)):
         committed = s.outcome[t] > 0
         if committed and txn.retries is not None and s.outcome[txn.retries] > 0:
@@ -572,10 +625,20 @@ BLIND = (Txn("rw", (), "ab"), Txn("rw", ("b",), "ab"), Txn("stale", ("a", "b")))
 MIXED = (Txn("rw", ("b",), "ab"), Txn("direct", ("b",), "b"), Txn("ro", ("a", "b")))
 BATCH = (Txn("rw", ("b",), "ac", batched=True), Txn("rw", (), "b", batched=True), Txn("stale", ("a", "bc")))
 RIVALS = (Txn("rw", ("b",), "c", batched=True), Txn("rw", ("c",), "b", batched=True), Txn("direct", ("b",), "b"))
+CLEANED = (Txn("rw", ("a", "b"), "ab"), Txn("rw", ("b",), "b"), Txn("ro", ("a", "b")))
+STACKED = (
+    Txn("rw", (), "ab", batched=True, leased=True),
+    Txn("direct", ("a", "b"), "b", batched=True),
+    Txn("rw", ("b",), "a"),
+    Txn("rw", ends=True),
+)
 LEASE = (Txn("rw", (), "b", leased=True), Txn("rw", (), "b"), Txn("rw", ends=True), Txn("rw", ("b",), "b", ends=True))
 WORLDS = {
     "batch": World(BATCH, moves=True),
     "rivals": World(RIVALS, cleans=True),
+    "stacked": World(STACKED),
+    "swept": World(CLEANED, cleans=True, gaps=True),
+    "ticked": World(MIXED, moves=True, gaps=True),
     "lease": World(LEASE, moves=True),
     "skew": World(SKEW),
     "ring": World((Txn("rw", ("a",), "b"), Txn("rw", ("b",), "c"), Txn("rw", ("c",), "a"))),
@@ -586,7 +649,7 @@ WORLDS = {
     "lagging": World(MIXED, lags=True, moves=True),
     "stale": World(BLIND, lags=True),
     "moved": World(MIXED, moves=True),
-    "cleaned": World((Txn("rw", ("a", "b"), "ab"), Txn("rw", ("b",), "b"), Txn("ro", ("a", "b"))), cleans=True),
+    "cleaned": World(CLEANED, cleans=True),
     "retried": World((Txn("rw", ("b",), "ab"), Txn("rw", ("b",), "ab", 0), Txn("direct", ("b",), "b")), cleans=True),
     "quick": World((Txn("quick", (), "b"), Txn("rw", ("b",), "a"), Txn("ro", ("a", "b"))), deposes=True),
     "together": World(
@@ -616,7 +679,7 @@ MUTANTS = (  # Broken rules, each with the first world that shows an error.
     ("a range moves with locks on it", "moved"),
     ("a range is adopted twice", "moved"),
     ("the target serves before the map says so", "moved"),
-    ("groups have no floor", "cleaned"),
+    ("groups have no floor", "swept"),
     ("the ledger forgets before the groups", "cleaned"),
     ("a forgotten record means aborted", "cleaned"),
     ("a forgotten record is made anew", "retried"),
@@ -629,7 +692,12 @@ MUTANTS = (  # Broken rules, each with the first world that shows an error.
     ("a latch outlives its leader", "quick"),
     ("the parts of a batch commit in any order", "batch"),
     ("a batch commits a part that one group has refused", "batch"),
-    ("a part may use what an earlier part writes", "rivals"),
+    ("a part may have read what an earlier part writes", "rivals"),
+    ("a part does not see the writes of earlier parts", "stacked"),
+    ("a part is built on one that the ledger refuses", "stacked"),
+    ("the ledger does not check the keys that a batch has read without locks", "stacked+"),
+    ("a skipped part takes a timestamp", "rivals"),
+    ("a commit without writes takes a timestamp", "lease"),
     ("a lease that is ending gets keys", "lease"),
     ("the keys of a lease are listed without waiting for locks", "lease"),
     ("the ledger does not wait for the other groups", "skew+"),

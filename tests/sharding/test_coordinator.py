@@ -6,7 +6,6 @@ import contextlib
 from random import Random
 
 import pytest
-from msgspec.structs import replace
 
 from ostraka.database import mvcc
 from ostraka.database.commands import (
@@ -29,11 +28,12 @@ from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.sharding.commands import (
     Abort,
     BeginMove,
+    CommitBatch,
     Decide,
-    Execute,
     Floor,
     Forgotten,
     KeyRange,
+    LockBatch,
     Prepare,
     PrepareAndDecide,
     Prepared,
@@ -48,6 +48,7 @@ from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.groups import shard
 from ostraka.sharding.steps import Ask, Propose
 from ostraka.sharding.writes.interactive import Committed
+from ostraka.sharding.writes.key_queues import MAX_BURST
 from tests.database.dict_table import DictTable
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
 
@@ -93,15 +94,15 @@ def test_a_put_needs_two_rounds_before_its_answer_and_one_afterwards(keyspace):
     before = keyspace.syncs
     assert keyspace.run(keyspace.coordinator.execute(Put(b"z", b"1"))) == PutDone(2)
     assert keyspace.syncs == before + 2
-    assert keyspace.kinds() == [Execute, Decide]
+    assert keyspace.kinds() == [LockBatch, CommitBatch]
     keyspace.advance(MILLISECOND)
-    assert keyspace.kinds() == [Execute, Decide, Resolve] and keyspace.locks() == {LEFT: (), RIGHT: ()}
+    assert keyspace.kinds() == [LockBatch, CommitBatch, Resolve] and keyspace.locks() == {LEFT: (), RIGHT: ()}
 
 
 def test_a_put_to_the_ledgers_own_keys_needs_one_round(keyspace):
     before = keyspace.syncs
     assert keyspace.run(keyspace.coordinator.execute(Put(b"a", b"1"))) == PutDone(2)
-    assert keyspace.syncs == before + 1 and keyspace.kinds() == [PrepareAndDecide]
+    assert keyspace.syncs == before + 1 and keyspace.kinds() == [CommitBatch]
     assert isinstance(keyspace.run(keyspace.coordinator.execute(Put(b""))), Failure)
 
 
@@ -121,19 +122,25 @@ def test_a_command_that_fails_leaves_no_locks(keyspace):
     assert isinstance(reply, Failure) and keyspace.locks()[LEFT] == ()
 
 
-def test_writers_of_one_key_take_turns_without_refusals(keyspace):
-    """The next writer's command follows in the same log entry as the release of the lock."""
+def test_writers_of_one_key_share_a_batch(keyspace):
     before = keyspace.syncs
     started = [keyspace.start(keyspace.coordinator.execute(Put(b"z", b"%d" % number))) for number in range(10)]
     replies = keyspace.finish(*started)
     assert [reply.revision for reply in replies] == list(range(2, 12))
-    assert keyspace.syncs == before + 20
-    assert keyspace.kinds().count(Execute) == 10 and Abort not in keyspace.kinds()
+    assert keyspace.syncs == before + 2 and keyspace.kinds() == [LockBatch, CommitBatch]
 
 
 def test_a_busy_node_does_not_keep_a_key_for_itself(keyspace):
     """Its writers pass the key on among themselves, and yet a writer on another node gets its turn."""
-    busy = [keyspace.start(keyspace.coordinator.execute(Put(b"z", b"%d" % number))) for number in range(100)]
+
+    def write():
+        for _ in range(3 * MAX_BURST):
+            yield from keyspace.coordinator.execute(Put(b"z"))
+        return True
+
+    busy = [keyspace.start(write())]
+    keyspace.clock.run()
+    busy.append(keyspace.start(write()))
     other = keyspace.start(Coordinator(LEDGER, (LEFT, RIGHT), 2, 1).execute(Put(b"z", b"other")))
     keyspace.finish(other)
     assert not all(busy)
@@ -161,13 +168,15 @@ def test_reads_over_groups_equal_those_of_one_table(keyspace, monkeypatch, rows)
     """Limit, sorting, filters and counts are as in etcd, wherever the keys are."""
     monkeypatch.setattr("ostraka.sharding.groups.shard.MAX_ROWS_TO_READ", rows)
     dice, table = Random(rows), DictTable()
-    for revision in range(2, 40):
+    revision = 1
+    for _ in range(45):
         name = b"%c" % dice.choice(b"abkmyz")
         if dice.random() < 0.2:
             command = DeleteRange(name)
-            mvcc.delete_range(table, command, revision, 0)
+            revision += len(mvcc.delete_range(table, command, revision + 1, 0))
         else:
             command = Put(name, b"%d" % dice.randrange(9))
+            revision += 1
             mvcc.put(table, command, revision, 0)
         assert keyspace.run(keyspace.coordinator.execute(command)).revision == revision
     for _ in range(300):
@@ -184,7 +193,7 @@ def test_reads_over_groups_equal_those_of_one_table(keyspace, monkeypatch, rows)
             min_mod_revision=dice.choice((0, 0, 20)),
         )
         found = keyspace.run(with_older_nodes(keyspace.coordinator.read(query), dice))
-        assert found == read_range(table, query, 39, 0), query
+        assert found == read_range(table, query, revision, 0), query
 
 
 def test_a_read_at_a_timestamp_ignores_later_writes_and_refuses_the_future(keyspace):
@@ -248,7 +257,7 @@ def test_transactions_that_read_a_changed_key_give_up_before_they_lock_anything(
         keyspace.turn()
     assert [type(result) for [result] in works] == [Committed, *[Conflict] * 9]
     keyspace.advance(MILLISECOND)
-    assert keyspace.kinds() == [Prepare, PrepareAndDecide, Resolve]
+    assert keyspace.kinds() == [LockBatch, CommitBatch, Resolve]
 
 
 def test_a_repeated_request_is_executed_once(keyspace):
@@ -264,6 +273,7 @@ def test_a_repeated_request_is_executed_once(keyspace):
 
 
 def test_a_ledger_with_keys_needs_fewer_commands(keyspace):
+    keyspace.use_general_way()
     before = keyspace.syncs
     keyspace.run(keyspace.coordinator.commit(1, (key(b"a"),), (put(b"a", b"1"), put(b"b", b"1")), b"1"))
     assert keyspace.syncs == before + 1 and keyspace.kinds() == [PrepareAndDecide]
@@ -283,6 +293,7 @@ def test_locks_in_a_ledger_with_keys_end_before_a_commit(keyspace):
     If a younger transaction has locks in another group, its first attempt is aborted. The ledger records this, so that
     nothing can commit the attempt later.
     """
+    keyspace.use_general_way()
     dead = Prepare(TxnId(1, 9, 9, 1), 1, (), (put(b"a", b"dead"),))
     for attempt, names in enumerate((b"a", b"az"), start=1):
         keyspace.run(propose(LEDGER, dead))
@@ -375,23 +386,17 @@ def random_transaction(dice, depth=0):
     return Txn(tuple(compares), *branches)
 
 
-def without_revision(done):
-    """The result without the revisions of the store: only those of the keys are left."""
-    if isinstance(done, TxnDone):
-        return done.succeeded, [without_revision(each) for each in done.responses]
-    return replace(done, revision=0)
-
-
 def test_random_transactions_over_groups_give_the_same_results_as_in_one_table(keyspace):
-    dice, table, done = Random(2), DictTable(), 0
+    dice, table, done, revision = Random(2), DictTable(), 0, 1
     while done < 100:
         command = random_transaction(dice)
         if txn_error(command):
             continue
         done += 1
         found = keyspace.run(keyspace.coordinator.execute(command))
-        expected, _ = execute(table, command, found.revision - 1, 0)
-        assert without_revision(found) == without_revision(expected), command
+        expected, _ = execute(table, command, revision, 0)
+        assert found == expected, command
+        revision = expected.revision
     assert keyspace.run(keyspace.coordinator.read(ALL)).kvs == read_range(table, ALL, 1 << 40, 0).kvs
 
 
@@ -456,7 +461,7 @@ def test_the_clean_up_releases_old_locks_and_forgets_old_transactions(keyspace):
     for _ in range(5):
         keyspace.advance(40 * SECOND)
         keyspace.run(coordinator.tidy())
-    assert keyspace.groups[LEDGER].query(ReadClock()).forgotten > 2
+    assert keyspace.groups[LEDGER].query(ReadClock()).forgotten == 2
     del keyspace.proposed[:]
     keyspace.run(coordinator.tidy())
     assert keyspace.kinds() == []  # Nothing is left to be forgotten, so the keyspace is idle.
@@ -475,7 +480,7 @@ def test_a_compaction_refuses_old_reads_and_old_transactions(keyspace):
     assert keyspace.run(coordinator.read(ALL, 4)) == COMPACTED
     assert values(keyspace, at=5) == {"a": "3"} and values(keyspace) == {"a": "4"}
     with pytest.raises(Conflict):
-        keyspace.run(coordinator.commit(4, (), (put(b"a", b"1"),), b"r"))
+        keyspace.run(coordinator.commit(4, (key(b"b"),), (put(b"a", b"1"),), b"r"))
 
 
 # ---- An error that says "not executed" stays true --------------------------------------------------------------------
@@ -548,6 +553,7 @@ def test_no_attempt_with_locks_commits_after_a_conflict_of_its_retry(keyspace, m
 
 def test_no_call_commits_at_a_new_owner_after_a_conflict_at_the_former_one(keyspace):
     """The groups have different floors, for instance during a compaction."""
+    keyspace.use_general_way()
     run, coordinator = keyspace.run, keyspace.coordinator
     run(coordinator.execute(Put(b"b", b"1")))
     old = run(coordinator.snapshot())
@@ -574,6 +580,7 @@ def test_the_deletion_of_a_missing_key_is_no_conflict(keyspace):
 def test_a_refusal_after_a_lost_decision_does_not_mean_not_executed(refused):
     """The first decision is delayed, and its repetition meets a lock. Then a proposal finds no leader."""
     keyspace, delayed, refusals = LocalKeyspace(), [], []
+    keyspace.use_general_way()
     keyspace.run(propose(LEDGER, Prepare(TxnId(1, 0, 0, 0), 1, (), (put(b"a", b"dead"),))))
 
     def fail(error):
@@ -600,6 +607,7 @@ def test_a_refusal_after_a_lost_decision_does_not_mean_not_executed(refused):
 
 def test_a_write_that_waits_for_a_lock_in_the_ledger_was_not_executed(keyspace):
     """After the refusal, the disk completes no more syncs. So the lock's holder can't be aborted."""
+    keyspace.use_general_way()
     keyspace.run(propose(LEDGER, Prepare(TxnId(1, 9, 9, 1), 1, (), (put(b"a", b"dead"),))))
     result = keyspace.start(keyspace.coordinator.execute(Put(b"a", b"1")))
     while PrepareAndDecide not in keyspace.kinds():
@@ -613,6 +621,7 @@ def test_a_write_that_waits_for_a_lock_in_the_ledger_was_not_executed(keyspace):
 
 def test_a_request_without_an_answer_was_not_executed_unless_the_ledger_was_asked(keyspace):
     """The disk is stuck, either from the beginning or from the decision on."""
+    keyspace.use_general_way()
     works = [keyspace.start(keyspace.coordinator.execute(Put(b"y", b"1")))]
     keyspace.clock.run()
     keyspace.clock.advance(keyspace.clock.time + 6 * SECOND)
@@ -620,12 +629,12 @@ def test_a_request_without_an_answer_was_not_executed_unless_the_ledger_was_aske
     keyspace.advance(SECOND)
     del keyspace.proposed[:]
     result = keyspace.start(keyspace.coordinator.execute(Put(b"z", b"1")))
-    while Execute not in keyspace.kinds():
+    while Prepare not in keyspace.kinds():
         keyspace.turn()
     keyspace.clock.run()
     keyspace.clock.advance(keyspace.clock.time + 6 * SECOND)
     assert isinstance(result[0], OutcomeUnknown)
     keyspace.advance(SECOND)
     assert keyspace.locks() == {LEFT: (), RIGHT: ()}
-    [outcome] = keyspace.groups[LEDGER].query(ReadOutcomes((TxnId(1, 1, 1, 2),)))
+    [outcome] = keyspace.groups[LEDGER].query(ReadOutcomes((TxnId(1, 1, 2, 2),)))
     assert (b"z" in [each.encode() for each in values(keyspace)]) == (outcome.timestamp > 0)

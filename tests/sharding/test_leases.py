@@ -287,8 +287,8 @@ def test_a_lease_loses_the_keys_that_it_got_without_spans(versions):
     for life, version in enumerate(versions, 2):
         keyspace.coordinator = Coordinator(LEDGER, (LEFT, RIGHT), 1, life, lambda version=version: version)
         together(keyspace, keyspace.coordinator.execute(Put(b"z%d" % life, b"", 7)))
-        batch = [each for each in keyspace.proposed if isinstance(each, DecideBatch) and each.leases][-1]
-        assert (type(batch) is DecideBatch) == (version == 12)
+        decide = [each for each in keyspace.proposed if isinstance(each, DecideOnTerms)][-1]
+        assert (decide.terms.spans is None) == (version == 12)
     keyspace.run(keyspace.coordinator.leases.revoke(7))
     assert values(keyspace) == {}
 

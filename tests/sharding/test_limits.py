@@ -31,7 +31,7 @@ from ostraka.sharding.commands import (
     encode,
 )
 from ostraka.sharding.coordinator import Coordinator
-from ostraka.sharding.groups import overlay, shard, sorted_keys
+from ostraka.sharding.groups import earlier_commands, overlay, shard, sorted_keys
 from ostraka.sharding.groups.locks import Locks, contains, overlap
 from ostraka.sharding.groups.overlay import DELETION_TOO_LARGE
 from ostraka.sharding.groups.rows import PreparedTxn
@@ -168,7 +168,7 @@ def test_a_too_large_deletion_is_refused_and_smaller_ones_work(keyspace, end, mo
 
 
 def test_the_deletions_of_one_entry_are_limited_together(monkeypatch):
-    monkeypatch.setattr(shard, "MAX_ENTRY_DELETED_BYTES", 150_000)
+    monkeypatch.setattr(earlier_commands, "MAX_ENTRY_DELETED_BYTES", 150_000)
     group = group_with([(name + LARGE, b"") for name in (b"a", b"b", b"c")])
     commands = [ExecuteWithinLimits(txn(2, name), 2, DeleteRange(bytes([name]), bytes([name + 1]))) for name in b"abc"]
     assert [reply == TOO_MANY_REQUESTS for reply in group.submit(*commands)] == [False, False, True]
@@ -177,7 +177,7 @@ def test_the_deletions_of_one_entry_are_limited_together(monkeypatch):
 
 
 def test_large_deletions_wait_for_the_end_of_earlier_ones(monkeypatch):
-    monkeypatch.setattr(shard, "MAX_ENTRY_DELETED_BYTES", 150_000)
+    monkeypatch.setattr(earlier_commands, "MAX_ENTRY_DELETED_BYTES", 150_000)
     group = group_with([(b"a" + LARGE, b""), (b"b" + LARGE, b""), (b"c" + LARGE, b""), (b"d", b"")])
     commands = [ExecuteWithinLimits(txn(2, name), 2, DeleteRange(bytes([name]), bytes([name + 1]))) for name in b"abcd"]
     assert [group.do(command) == TOO_MANY_REQUESTS for command in commands] == [False, False, True, False]

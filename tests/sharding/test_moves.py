@@ -92,12 +92,12 @@ def test_a_range_moves_with_its_history_and_the_source_forgets_it_later(keyspace
     tidy(keyspace, 2)
     assert owners(keyspace) == {b"": LEFT, b"c": RIGHT, b"m": RIGHT}
     assert run(coordinator.execute(Put(b"f", b"3", prev_kv=True))).previous.value == b"2"
-    history = [run(coordinator.read(Range(b"f"), at)).kvs for at in range(1, 10)]
-    assert [pairs[0].value if pairs else None for pairs in history] == [None, None, b"0", b"0", b"1", b"1", *[b"2"] * 3]
+    history = [run(coordinator.read(Range(b"f"), at)).kvs for at in range(1, 9)]
+    assert [pairs[0].value if pairs else None for pairs in history] == [None, None, b"0", b"0", b"1", b"1", b"2", b"3"]
     assert holdings(keyspace, LEFT)[1] == (b"c", Holding.FROZEN)
     tidy(keyspace, 4, 60 * SECOND)
     assert holdings(keyspace, LEFT)[1] == (b"c", Holding.NOTHING)
-    assert [run(coordinator.read(Range(b"f"), at)).kvs for at in range(1, 10)] == history
+    assert [run(coordinator.read(Range(b"f"), at)).kvs for at in range(1, 9)] == history
     run(coordinator.change_ranges(Merge(b"m")))
     assert owners(keyspace) == {b"": LEFT, b"c": RIGHT}
 
@@ -145,7 +145,7 @@ def test_a_move_waits_for_the_locks_of_a_dead_coordinator_and_then_releases_them
     keyspace.run(work())
     keyspace.run(keyspace.coordinator.execute(Put(b"b", b"new")))  # It is resolved earlier than the other one.
     keyspace.run(keyspace.coordinator.change_ranges(BeginMove(b"", 1, RIGHT)))
-    keyspace.run(Moves(LEDGER).run())
+    keyspace.run(Moves(LEDGER, keyspace.coordinator.knows).run())
     keyspace.advance(3 * SECOND)
     assert owners(keyspace) == {b"": RIGHT, b"m": RIGHT}
     found = keyspace.run(keyspace.coordinator.read(Range(b"\0", b"\0"))).kvs
@@ -198,7 +198,7 @@ def test_another_node_continues_or_cancels_a_move(keyspace, steps, cancel):
     for number in range(5):
         run(coordinator.execute(Put(b"a", b"%d" % number)))
     epoch = run(coordinator.change_ranges(BeginMove(b"", 1, RIGHT))).epoch
-    run(interrupted(Moves(LEDGER).run(), [None] * steps))
+    run(interrupted(Moves(LEDGER, keyspace.coordinator.knows).run(), [None] * steps))
     if cancel and owners(keyspace)[b""] == LEFT:
         run(coordinator.change_ranges(EndMove(b"", epoch, cancel=True)))
     else:

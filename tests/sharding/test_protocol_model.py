@@ -15,6 +15,8 @@ def test_the_model_notices_each_broken_rule_of_a_ledger_with_keys(broken, world)
     assert explore(WORLDS[world], broken)[1]
 
 
-@pytest.mark.parametrize(("broken", "world"), [each for each in MUTANTS if each[1] in ("rivals", "lease")])
+@pytest.mark.parametrize(
+    ("broken", "world"), [each for each in MUTANTS if each[1] in ("rivals", "lease", "stacked", "stacked+")]
+)
 def test_the_model_notices_broken_rules_of_batches_and_leases(broken, world):
     assert explore(WORLDS[world], broken)[1]

@@ -9,6 +9,7 @@ import os
 from collections import Counter
 
 from .clients import Clients, check_order
+from .small_commands import SmallCommands
 from .workloads import Bank, HotKey, ListAppend, LongFork, Phantoms, Registers, Scattered, Together, Workload, WriteSkew
 from .worlds import Faults, World
 
@@ -25,7 +26,7 @@ FORGETFUL = Faults(
 
 def run(workload: type[Workload], seed: int, faults: Faults | None = None, crowd: int = 0) -> World:
     """Run a workload in a world, and check everything. `crowd`: additional clients, with one operation each."""
-    world = World(seed, workload.splits, faults=faults)
+    world = World(seed, workload.splits, faults=faults, held=(3, 0, 1)[seed % 3])
     try:
         load = workload(world.dice)
         clients = Clients(world, load.choose, crowd + world.dice.randint(2, 5), crowd + world.dice.randint(5, 25))
@@ -94,4 +95,15 @@ def test_queries_go_to_other_nodes():
 
 def test_batches_of_many_clients():
     counts = sum((run(Scattered, seed, crowd=30).counts for seed in range(SEEDS // 2)), Counter())
-    assert counts["DecideBatch"] > 2 * SEEDS, counts
+    assert counts["CommitBatch"] > 2 * SEEDS, counts
+
+
+def test_commands_on_the_same_keys_have_the_results_and_revisions_of_one_table():
+    counts: Counter[str] = Counter()
+    for seed in range(SEEDS):
+        world = World(seed)
+        commands = SmallCommands(world, clients=24, calls=80)
+        world.finish()
+        commands.check()
+        counts += world.counts
+    assert all(counts[each] > SEEDS for each in ("changed", "unchanged", "dependent", "unused")), counts

@@ -21,7 +21,7 @@ from itertools import pairwise
 from random import Random
 from typing import Any, NamedTuple
 
-from ostraka.database.commands import Range
+from ostraka.database.commands import COMMAND_VERSION, VERSION_13, Range
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, TimedOut
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Batch, Entry, Kind, Request, pack
@@ -36,6 +36,7 @@ from ostraka.sharding.commands import (
     OwnedRange,
     ReadClock,
     Split,
+    WithoutRevision,
     decode_reply,
     encode,
 )
@@ -109,8 +110,9 @@ class Replica:
 class Node:
     """A member. Each start gives it a new `life`, and results for earlier lives are dropped."""
 
-    def __init__(self, number: int, replicas: dict[int, Replica], data: list[int]) -> None:
+    def __init__(self, number: int, replicas: dict[int, Replica], data: list[int], version: int) -> None:
         self.number = number
+        self.version = version
         self.data = data
         self.replicas = replicas
         self.life = 0
@@ -119,7 +121,9 @@ class Node:
 
     def start(self) -> None:
         self.life += 1
-        self.coordinator = Coordinator(LEDGER, self.data, self.number, self.life * 1000 + self.number)
+        self.coordinator = Coordinator(
+            LEDGER, self.data, self.number, self.life * 1000 + self.number, lambda: self.version
+        )
         for replica in self.replicas.values():
             replica.restart()
 
@@ -164,8 +168,14 @@ class World:
     is_mirror = False
 
     def __init__(
-        self, seed: int, splits: tuple[bytes, ...] = (b"b",), groups: int = 2, faults: Faults | None = None
+        self,
+        seed: int,
+        splits: tuple[bytes, ...] = (b"b",),
+        groups: int = 2,
+        faults: Faults | None = None,
+        held: int = 0,
     ) -> None:
+        """`held`: the number of nodes that use command version 13, and so only the general way."""
         self.dice = Random(seed)
         self.faults = draw_faults(self.dice) if faults is None else faults
         self.now = 0
@@ -187,7 +197,12 @@ class World:
         self._events: list[tuple[int, int, Callable[[], None], Callable[[], bool]]] = []
         self._number = 0
         self.nodes = [
-            Node(number, {group: Replica(partial(self._machine, group)) for group in self.logs}, self.data)
+            Node(
+                number,
+                {group: Replica(partial(self._machine, group)) for group in self.logs},
+                self.data,
+                VERSION_13 if number <= held else COMMAND_VERSION,
+            )
             for number in (1, 2, 3)
         ]
         for _ in range(self.faults.crashes):
@@ -277,7 +292,7 @@ class World:
         batch = Batch(1, 1, index, pack((Request(encode(command)),)))
         log.append(Entry(index, 1, self.now + self.jumped, Kind.REQUESTS, (batch,)))
         self.note("entry", group, index, command)
-        self.counts[type(command).__name__] += 1
+        self.counts[type(command.command if isinstance(command, WithoutRevision) else command).__name__] += 1
         for node in self.nodes:
             if self.faults.stalls and self.dice.random() < self.faults.stalls:
                 node.replicas[group].stalled_until = self.now + int(self.dice.random() * 10 * SECOND)
@@ -392,6 +407,8 @@ class World:
                     self.soon(partial(resume, None))
                 else:
                     step.signal.listeners.append(partial(resume, None))
+                    if step.duration:
+                        self.at(self.now + step.duration, partial(resume, None), is_needed)
             case _:
                 raise TypeError(f"not a step: {step!r}")
 
@@ -537,8 +554,10 @@ class World:
 
     def state_at(self, timestamp: int) -> dict[bytes, bytes]:
         """All keys and values at a timestamp."""
-        found = self._without_delay(self.nodes[0].coordinator.read(Range(b"\0", b"\0"), timestamp))
-        return {each.key: each.value for each in found.kvs}
+        return {each.key: each.value for each in self.pairs_at(timestamp)}
+
+    def pairs_at(self, timestamp: int) -> Any:
+        return self._without_delay(self.nodes[0].coordinator.read(Range(b"\0", b"\0"), timestamp)).kvs
 
     def _without_delay(self, work: Generator[Any, Any, Any]) -> Any:
         """Run some work that only reads. All replicas have applied all entries."""

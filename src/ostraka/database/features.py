@@ -35,7 +35,6 @@ class Feature(Enum):
     RESULT_LIMITS = VERSION_12, "limits on results and long keys"
     DELETION_IN_STEPS = VERSION_12, "deletions and lease expiries in steps"
     STABLE_HASHES = VERSION_12, "stable hashes at a compacted revision"
-    BATCHES = VERSION_12, "batches of sharded writes"
     SHARDED_SESSIONS = VERSION_12, "leases, locks and sessions in sharded keyspaces"
     RESERVATIONS_WITHOUT_LOCKS = VERSION_12, "sharded reservations without locks"
     REQUEST_ABORTS = VERSION_12, "aborts of all attempts of a request"
@@ -72,6 +71,8 @@ class Feature(Enum):
 
     REPAIR_PERMITS = VERSION_14, "permits for one repair at a time"
     LEADER_ZONES = VERSION_14, "preferred zones for leaders", "they have no sharded keyspaces"
+    SHARDED_COMMITS = VERSION_14, "sharded revisions without gaps, and batches of all small writes"
+
     PLAIN_CALLS = VERSION_14, "plain calls for replicated objects that are older than version 13"
 
     def __init__(self, version: int, title: str, why_not_pbft: str = "") -> None:

@@ -7,10 +7,12 @@ transactions that began before a safe point. After that, the ledger forgets the 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 from ostraka.database.commands import CompactDone, Failure
 from ostraka.database.compaction import IDLE_SWEEPS
+from ostraka.database.features import Feature
 from ostraka.database.mvcc import revision_error
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.ids import GroupId
@@ -20,6 +22,7 @@ from ostraka.sharding.commands import (
     Floor,
     Floored,
     HeldRanges,
+    IsCrowded,
     ListHeldRanges,
     ListPrepared,
     Snapshot,
@@ -28,6 +31,7 @@ from ostraka.sharding.commands import (
     Swept,
     Timestamp,
     TxnId,
+    WithoutRevision,
 )
 from ostraka.sharding.reads import READ_CLOCK, fresh_snapshot
 from ostraka.sharding.recovery import propose, recover_old
@@ -39,14 +43,21 @@ SWEEPS_PER_ROUND: Final = 20
 RETAINING_ROUNDS = 5
 """Number of rounds for which compacted changes stay, since watching nodes may not have read them yet."""
 
+MAX_IDLE_RECORDS = 50_000
+"""Number of transactions without a change after which the clock skips a revision, so that they can be forgotten."""
+ROUNDS_PER_COUNT: Final = 60
+"""Number of rounds without a change between two counts of these transactions."""
+
 
 class Cleanup:
     """The clean-up of one keyspace. Any node can run it at any time; one at a time is enough."""
 
-    def __init__(self, ledger: GroupId) -> None:
+    def __init__(self, ledger: GroupId, knows: Callable[[Feature], bool]) -> None:
         self._ledger: Final = ledger
+        self._knows: Final = knows
         self._swept: Timestamp = 0  # The clock after the last sweep. A higher one shows new transactions.
-        self._newest: Timestamp = 0  # No transaction has committed after this timestamp.
+        self._newest: Timestamp = 0  # The clock after the last transaction.
+        self._idle_rounds = 0
         self._compacted: Final[dict[GroupId, deque[Timestamp]]] = {}  # The limit of each group in the last rounds.
 
     def run(self, kept: Timestamp = 0) -> Work[None]:
@@ -59,13 +70,27 @@ class Cleanup:
         yield Together(tuple([self._remove_compacted(group, kept) for group in snapshot.needed]))
         snapshot = yield Ask(self._ledger, READ_CLOCK)
         if snapshot.timestamp != self._swept:
-            self._newest = snapshot.timestamp
-        if snapshot.forgotten > self._newest:
+            self._newest, self._idle_rounds = snapshot.timestamp, 0
+        self._idle_rounds += 1
+        if self._knows(Feature.SHARDED_COMMITS) and (yield from self._is_crowded(snapshot)):
+            yield from propose(self._ledger, Sweep())
+        takes_revision = not self._knows(Feature.SHARDED_COMMITS)
+        has_moved = any(len(each.owners) > 1 for each in snapshot.ranges)
+        if snapshot.forgotten >= self._newest + takes_revision and not has_moved:
+            self._swept = snapshot.timestamp
             return
-        self._swept = snapshot.timestamp + 1
-        reply = yield from propose(self._ledger, Sweep())
+        self._swept = snapshot.timestamp + takes_revision
+        reply = yield from propose(self._ledger, Sweep() if takes_revision else WithoutRevision(Sweep()))
         if isinstance(reply, Swept) and reply.floor > snapshot.forgotten:
             yield Together(tuple([self._raise_floor(group, reply.floor) for group in snapshot.needed]))
+
+    def _is_crowded(self, snapshot: Snapshot) -> Work[bool]:
+        """True if too many transactions began at the present timestamp. Only older ones can be forgotten."""
+        if self._idle_rounds % ROUNDS_PER_COUNT:
+            return False
+        query = IsCrowded(snapshot.timestamp, MAX_IDLE_RECORDS)
+        answers = yield Together(tuple([ask(group, query) for group in snapshot.needed]))
+        return True in answers
 
     def _release_old_locks(self, group: GroupId) -> Work[None]:
         """Release the locks of transactions that make no progress, since their coordinators have probably crashed."""

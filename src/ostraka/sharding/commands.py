@@ -43,10 +43,10 @@ from ostraka.database.commands import (
     Unsigned,
 )
 from ostraka.database.mirror.actions import MirrorState
-from ostraka.model.ids import ClusterTime, Count, GroupId, Index
+from ostraka.model.ids import ClusterTime, Count, Duration, GroupId, Index
 
 Timestamp = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
-"""A value of the ledger's clock. The clock counts transactions, and is no time of day. Clients see it as a revision."""
+"""A value of the ledger's clock. The clock counts changes, and is no time of day. Clients see it as a revision."""
 
 Sub = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 """The number of a change among all changes of its transaction."""
@@ -133,11 +133,22 @@ MAX_PART_KEYS: Final = 16
 
 
 class Part(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The share of one group in one transaction of a batch: see `batches`."""
+    """The `BatchPart` of earlier releases."""
 
     place: Sub  # The number of the transaction in its batch, from 0.
     writes: list[Write]  # Each `sub` is increased by `place` * MAX_PART_KEYS.
     compares: list[Compare]  # Comparisons of single keys, which must be true.
+    reads: list[bytes]  # These keys must be unchanged since `start`.
+    start: Timestamp
+
+
+class BatchPart(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The share of one group in one transaction of a batch: see `batches`."""
+
+    place: Sub  # The number of the transaction in its batch, from 0.
+    writes: list[Write]  # Those of both branches. Each `sub` is increased by `place` * MAX_PART_KEYS.
+    wanted: list[bytes]  # The coordinator needs the pairs of these keys.
+    needs_values: bool
     reads: list[bytes]  # These keys must be unchanged since `start`.
     start: Timestamp
 
@@ -190,6 +201,7 @@ class Terms(msgspec.Struct, frozen=True, array_like=True, gc=False):
     sizes: tuple[tuple[LeaseId, int], ...] = ()  # The size of the keys that each lease gets. It must have room.
     spans: dict[LeaseId, Spans] | None = None  # The spans of these keys. None below command version 13.
     copied: CopiedChanges | None = None  # This step must be the next one. Then the leases in `sizes` need no room.
+    is_change: bool = True  # False: no other group than the ledger gets a version. Since command version 14.
 
 
 class DecideOnTerms(Decide, frozen=True, tag=15):
@@ -254,6 +266,26 @@ class DecideBatchWithSpans(DecideBatch, frozen=True, tag=35):
     """A `DecideBatch` with the `Terms.spans` of its leases. Since command version 13."""
 
     spans: dict[LeaseId, Spans] | None = None
+
+
+class CommitBatch(Command, frozen=True, tag=101):
+    """Commit the `count` transactions of a batch in their order. Since command version 14.
+
+    The ledger skips each one that it would refuse alone. Reply: `BatchCommitted`, or as for `Decide`.
+    """
+
+    decide: Decide
+    permissions: Unsigned  # The same as `DecideIfPermitted.version`.
+    count: Sub
+    skipped: tuple[int, ...]  # The places of the transactions that the coordinator has not executed.
+    unchanged: tuple[int, ...]  # The places of those that change no key.
+    dependent: tuple[int, ...]  # The places of those that have read a write of an earlier one.
+    unused: tuple[Sub, ...]  # The writes of the branches that were not taken.
+    own: tuple[BatchPart, ...]  # The ledger's parts without locks. Wanted keys must be unchanged since the batch began.
+    requests: dict[int, tuple[bytes, Timestamp, Timestamp]]  # By place: request id, start and first start.
+    sessions: dict[int, Terms]  # By place: the request of a session, and its result.
+    leases: tuple[tuple[LeaseId, tuple[int, ...], int], ...]  # Each with the places and the size of its puts.
+    spans: dict[LeaseId, Spans]  # As in `Terms`.
 
 
 class AddGroup(Command, frozen=True, tag=14):
@@ -341,6 +373,12 @@ class EndMove(Command, frozen=True, tag=8):
     loaded: Index = 0  # A `Load` of this move. Replicas of the target answer reads once they have executed it.
 
 
+class WithoutRevision(Command, frozen=True, tag=100):
+    """Execute a command, but don't advance the clock for it. Since command version 14."""
+
+    command: Sweep | ExpireLeases | EndMove
+
+
 class RaiseClock(Command, frozen=True, tag=90):
     """Set the clock to this timestamp, if that is later. Reply: `Outcome` with the clock. Since version 12."""
 
@@ -415,6 +453,16 @@ class PrepareBatch(Command, frozen=True, tag=32):
     parts: tuple[Part, ...]  # In the order of their places.
 
 
+class LockBatch(Command, frozen=True, tag=102):
+    """Lock the keys of each part that passes the checks of a `Prepare`, and read them. Since command version 14.
+
+    Parts may share keys. Reply: `BatchLocked` or `TooLate`. As a query, it locks nothing.
+    """
+
+    txn: TxnId
+    parts: tuple[BatchPart, ...]  # In the order of their places.
+
+
 class PrepareAndDecide(Command, frozen=True, tag=11):
     """Check a transaction's part in a ledger that is also a data group, commit the transaction, and write its versions.
 
@@ -470,7 +518,7 @@ class Resolve(Command, frozen=True, tag=22):
     or `StillPrepared` while a `DeletedRange` has keys left. Then repeat the command.
     """
 
-    outcomes: tuple[tuple[TxnId, Timestamp | BatchOutcome], ...]  # See `Outcome.for_groups`.
+    outcomes: tuple[tuple[TxnId, GroupOutcome], ...]  # See `Outcome.for_groups`.
 
 
 class Floor(Command, frozen=True, tag=23):
@@ -565,15 +613,27 @@ class Outcome(Reply, frozen=True, tag=50):
     timestamp: Timestamp
 
     @property
-    def for_groups(self) -> Timestamp | BatchOutcome:
+    def for_groups(self) -> GroupOutcome:
         """The outcome in the form that `Resolve` needs."""
-        return self if isinstance(self, BatchOutcome) else self.timestamp
+        return self if isinstance(self, BatchOutcome | BatchCommitted) else self.timestamp
 
 
 class BatchOutcome(Outcome, frozen=True, tag=56):
     """A batch has committed: each transaction at `timestamp` plus its place, unless this place is `skipped`."""
 
     skipped: tuple[int, ...]
+
+
+class BatchCommitted(Outcome, frozen=True, tag=104):
+    """The reply to `CommitBatch`. `timestamp`: that of its first change; `before` if it has none."""
+
+    before: Timestamp  # The clock before the batch.
+    skipped: tuple[int, ...]  # The places of the transactions that were not executed, in their order.
+    unchanged: tuple[int, ...]  # The places of the other ones without a change, in their order.
+    unused: tuple[Sub, ...]  # As in `CommitBatch`.
+
+
+GroupOutcome = Timestamp | BatchOutcome | BatchCommitted
 
 
 class Forgotten(Reply, frozen=True, tag=51):
@@ -672,6 +732,15 @@ class Busy(Reply, frozen=True, tag=62):
     first_start: Timestamp  # The holder's age: see `Prepare`.
 
 
+class BatchLocked(Reply, frozen=True, tag=103):
+    """A batch has its locks, except for the parts at the `refused` places. `index`: as in `Prepared`; 0: no locks."""
+
+    index: Index
+    refused: tuple[int, ...]
+    blocked: dict[int, tuple[bytes, Busy]]  # For the refused parts that have met a lock: its key and holder.
+    pairs: tuple[KeyValue, ...]  # The wanted keys of the other parts that exist.
+
+
 class Changed(Reply, frozen=True, tag=63):
     """This range was changed after the transaction had read it. So it must read again."""
 
@@ -759,6 +828,12 @@ class Snapshot(msgspec.Struct, frozen=True, gc=False):
     ranges: tuple[OwnedRange, ...]  # All ranges in their order. They cover all keys.
     forgotten: Timestamp = 0  # Outcomes of transactions that began earlier are forgotten.
     permissions: int = 0  # The oldest version of users and roles at which permissions may be checked.
+
+
+class KnownSnapshot(Snapshot, frozen=True):
+    """The snapshot of a weak read: see `reads`. `wait`: the time for each step that needs a majority."""
+
+    wait: Duration = 0
 
 
 class ReadOutcomes(msgspec.Struct, frozen=True, gc=False):
@@ -1047,23 +1122,38 @@ class HasLocks(msgspec.Struct, frozen=True, gc=False):
     txn: TxnId
 
 
+class ChangesNothing(msgspec.Struct, frozen=True, gc=False):
+    """Look up whether a transaction has locks in a group, and its commit would write no version. Since version 14."""
+
+    txn: TxnId
+
+
+class IsCrowded(msgspec.Struct, frozen=True, gc=False):
+    """Look up whether a group remembers `limit` transactions that began at this timestamp. Since command version 14."""
+
+    start: Timestamp
+    limit: int
+
+
 encode: Final = msgspec.msgpack.Encoder().encode
 """Encodes a command or reply."""
 
 _PermissionCommand = RequirePermissions | DecideIfPermitted
 _RangeCommand = AddGroup | RetireGroup | Split | Merge | BeginMove | EndMove
 _RegistryCommand = DecideOnTerms | RenewLeases | ExpireLeases | CorrectLeaseSize | DecideBatchWithSpans | BeginSession
-_DecisionCommand = _RegistryCommand | Decide | DecideBatch | PrepareAndDecide | Abort | AbortRequest
+_DecisionCommand = _RegistryCommand | Decide | DecideBatch | CommitBatch | PrepareAndDecide | Abort | AbortRequest
 _ClockCommand = RaiseClock | MirrorStep | MirrorCompacted | MarkTime | FindTime | PauseCommits | HoldHistory
-_LedgerCommand = _DecisionCommand | Sweep | Floored | _ClockCommand | _RangeCommand | _PermissionCommand
-_LockCommand = (
-    Prepare | LockFirst | PrepareBatch | Execute | ExecuteIfSmall | ExecuteWithinLimits | Reserve | ReserveKeys
+_LedgerCommand = (
+    _DecisionCommand | WithoutRevision | Sweep | Floored | _ClockCommand | _RangeCommand | _PermissionCommand
 )
+_EarlierCommand = PrepareBatch | Execute | ExecuteIfSmall | ExecuteWithinLimits
+_LockCommand = _EarlierCommand | Prepare | LockFirst | LockBatch | Reserve | ReserveKeys
 _DataCommand = _LockCommand | Resolve | Floor | CompactHistory | CloseHistory | BeginCopy | Freeze | Load | Adopt | Drop
 _CheckCommand = RequestComparison | CompareStates | ReportHash | ReportHashOfCopy
 _RegistryReply = Answered | EntryTime | LeaseRenewed | SessionBegun
-_LedgerReply = _RegistryReply | Outcome | BatchOutcome | Forgotten | ExecutedBefore | Swept | RangeChanged | TimeFound
-_LockReply = Prepared | LockedFirst | TooManyKeys | BatchPrepared | Executed | Reserved
+_Outcome = Outcome | BatchOutcome | BatchCommitted
+_LedgerReply = _RegistryReply | _Outcome | Forgotten | ExecutedBefore | Swept | RangeChanged | TimeFound
+_LockReply = Prepared | LockedFirst | TooManyKeys | BatchPrepared | BatchLocked | Executed | Reserved
 _DataReply = _LockReply | Busy | Changed | NotMine | TooLate | StillPrepared | Frozen | Loaded
 
 decode_command: Final[Callable[[bytes], Command]] = msgspec.msgpack.Decoder(

@@ -55,6 +55,7 @@ from ostraka.sharding.reads import (
 from ostraka.sharding.recovery import propose, recover
 from ostraka.sharding.retirement import retire
 from ostraka.sharding.steps import Work
+from ostraka.sharding.tickets import Ticket
 from ostraka.sharding.writes.attempts import Attempts
 from ostraka.sharding.writes.executor import Executor
 from ostraka.sharding.writes.interactive import Committed, Committer
@@ -81,8 +82,8 @@ class Coordinator:
         self._memory: Final = memory or ReadMemory()
         self._executor: Final = Executor(ledger, self.attempts, self.leases, self._memory)
         self._committer: Final = Committer(ledger, self.attempts, self.leases, self._memory)
-        self._cleanup: Final = Cleanup(ledger)
-        self._moves: Final = Moves(ledger)
+        self._cleanup: Final = Cleanup(ledger, self.attempts.knows)
+        self._moves: Final = Moves(ledger, self.attempts.knows)
         self._balancer: Final = Balancer(ledger)
 
     def knows(self, feature: Feature) -> bool:
@@ -98,7 +99,7 @@ class Coordinator:
     def read(self, query: Range, at: Timestamp = 0) -> Work[RangeDone | Failure]:
         """Answer a range query. `at`: read at this timestamp; 0: at `query.revision`, or the newest versions.
 
-        With `at`, the read needs no other member, unless this node lags behind.
+        With `at`, the read needs no other member, unless this node lags behind. `at` may also be `reads.KNOWN`.
         """
         return self._memory.run(partial(reads.read, self.ledger, query, at))
 
@@ -108,6 +109,10 @@ class Coordinator:
         """The same as `read`, as a `RangeResponse`. `header` packs its header for a revision."""
         return self._memory.run(partial(reads.read_packed, self.ledger, query, at, counting, header))
 
+    def query(self, command: Txn) -> Work[Response | Failure]:
+        """Answer a transaction without writes from the newest snapshot that this node has. It needs no majority."""
+        return self._memory.run(partial(self._executor.query, command))
+
     def complete_snapshot(self) -> Work[Snapshot]:
         """A fresh snapshot, as soon as this node's replicas have all of its versions. A backup needs this."""
         return reads.complete_snapshot(self.ledger)
@@ -115,13 +120,15 @@ class Coordinator:
     # ---- Writes ------------------------------------------------------------------------------------------------------
 
     def execute(
-        self, command: Put | DeleteRange | Txn, session: SessionRequest | None = None, may_batch: bool = True
+        self, command: Put | DeleteRange | Txn, session: SessionRequest | None = None, ticket: Ticket | None = None
     ) -> Work[Response | Failure]:
         """Execute a command on the newest versions. `session`: if this request was executed before, return its result.
 
+        `ticket`: that of an attempt which a batch has skipped.
+
         Raises NotExecuted if that is not possible now, and OutcomeUnknown if it may have been executed.
         """
-        return self._executor.execute(command, session, may_batch)
+        return self._executor.execute(command, session, ticket)
 
     def commit(
         self,

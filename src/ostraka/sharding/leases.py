@@ -17,6 +17,8 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from ostraka.database import results
 from ostraka.database.commands import (
     Failure,
@@ -56,6 +58,7 @@ from ostraka.sharding.commands import (
     Terms,
     Timestamp,
     Write,
+    encode,
 )
 from ostraka.sharding.footprints import Footprint
 from ostraka.sharding.groups import overlay, registry
@@ -63,7 +66,7 @@ from ostraka.sharding.groups.lease_spans import spans_by_lease
 from ostraka.sharding.groups.locks import intersection
 from ostraka.sharding.permissions import PermissionsChanged, permitted
 from ostraka.sharding.reads import MAX_MOVE_PAUSE, READ_CLOCK, fresh_snapshot, wait_for_versions
-from ostraka.sharding.recovery import RETRY_PAUSE, propose
+from ostraka.sharding.recovery import RETRY_PAUSE, propose, without_revision
 from ostraka.sharding.routing import parts_by_owner, parts_of, pieces_of
 from ostraka.sharding.steps import Ask, Pause, ReadIndex, Start, Work, all_of
 
@@ -271,7 +274,7 @@ class Leases:
 
     def _expire_due(self, leases: tuple[LeaseId, ...]) -> Work[int]:
         """Begin the end of those of these leases that are due. Returns the cluster time."""
-        reply = yield from propose(self._ledger, ExpireLeases(leases))
+        reply = yield from propose(self._ledger, without_revision(ExpireLeases(leases), self._knows))
         assert isinstance(reply, EntryTime), f"the ledger answered an expiry with {reply}"
         return reply.now
 
@@ -339,6 +342,12 @@ class Leases:
             return None
         states: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases(leases))
         return Footprint((), (), [DeletedRange(span, lease) for lease, state in states.items() for span in state.spans])
+
+
+def in_session(terms: Terms, session: SessionRequest | None, response: Response | Failure) -> Terms:
+    """The terms with a request of a session, and with its result unless that is too large."""
+    is_stored = session is not None and len(encode(response)) <= results.MAX_STORED_RESULT_BYTES
+    return replace(terms, session=session, result=response if is_stored else None)
 
 
 def leases_of(command: Operation) -> tuple[LeaseId, ...]:

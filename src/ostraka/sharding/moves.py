@@ -11,12 +11,14 @@ another one continues its moves.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections.abc import Callable
 from operator import attrgetter
 from typing import Final, TypeVar
 
 import msgspec
 
 from ostraka.database.commands import Command, Reply
+from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import GroupId, Index
 from ostraka.sharding.commands import (
@@ -44,7 +46,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.groups.holdings import EARLIER_COPY, READABLE
 from ostraka.sharding.reads import MOVE_PAUSE, READ_CLOCK, fresh_snapshot
-from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose, recover
+from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose, recover, without_revision
 from ostraka.sharding.steps import Ask, Pause, ReadIndex, Released, Start, Work, all_of, ask
 
 Expected = TypeVar("Expected", bound=Reply)
@@ -81,8 +83,9 @@ class _Copy(msgspec.Struct):
 class Moves:
     """The moves of a keyspace. Any node can run them at any time; one at a time is enough."""
 
-    def __init__(self, ledger: GroupId) -> None:
+    def __init__(self, ledger: GroupId, knows: Callable[[Feature], bool]) -> None:
         self._ledger: Final = ledger
+        self._knows: Final = knows
         self._is_copying = False
         self._settled: tuple[OwnedRange, ...] = ()  # The last range map that all data groups agreed with.
 
@@ -163,7 +166,8 @@ class Moves:
         yield from self._copy_page(copy)
         while copy.more:
             yield from self._copy_page(copy)
-        yield from propose(self._ledger, EndMove(copy.keys.start, copy.epoch, loaded=copy.loaded))
+        end = EndMove(copy.keys.start, copy.epoch, loaded=copy.loaded)
+        yield from propose(self._ledger, without_revision(end, self._knows))
         yield from self._settle()
 
     # ---- Ownership ---------------------------------------------------------------------------------------------------

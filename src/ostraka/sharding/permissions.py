@@ -25,7 +25,6 @@ from ostraka.sharding.commands import (
     Answered,
     Decide,
     DecideIfPermitted,
-    Execute,
     ExecutedBefore,
     Outcome,
     Prepare,
@@ -133,10 +132,10 @@ def permitted(ledger: GroupId, version: int, work: Work[T], is_local: bool = Fal
         elif type(value) in (ExecutedBefore, Answered):
             accepted = True  # An earlier call of the same client has executed the request, and only that is shown.
         elif type(ticket) is Ticket:
-            accepted = has_committed = ticket.timestamp != ABORTED
+            accepted = has_committed = ticket.result is not None
         elif decides:
             accepted = has_committed = type(value) is Outcome and value.timestamp != ABORTED
-        elif type(step) in (Propose, Together) or (type(step) is Ask and isinstance(step.query, Prepare | Execute)):
+        elif type(step) in (Propose, Together) or (type(step) is Ask and isinstance(step.query, Prepare)):
             accepted = False  # These steps see data that may be newer than the last clock.
         before = step
     # Compiled code that yields inside `except` leaves the exception set, and each later one then keeps it alive.

@@ -2,14 +2,17 @@
 
 An undecided transaction can only commit later than all timestamps that were read so far. So a reader waits only for
 transactions that have committed at or before its timestamp, until their writes are versions.
+
+That may need a majority of the group. So a weak read waits only briefly, and then goes back to an older timestamp.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from functools import partial
+from typing import Final, TypeVar
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from ostraka.database import error_messages
 from ostraka.database.commands import Code, Failure, Range, RangeDone
@@ -21,7 +24,7 @@ from ostraka.database.mvcc import (
 from ostraka.database.ranges.listing import Counting, Listing
 from ostraka.database.ranges.pages import Page
 from ostraka.errors import NotExecuted
-from ostraka.model.ids import MILLISECOND, Duration, GroupId
+from ostraka.model.ids import MILLISECOND, Duration, GroupId, Index
 from ostraka.sharding.commands import (
     ABORTED,
     CLOSED,
@@ -30,6 +33,8 @@ from ostraka.sharding.commands import (
     FoundBackwards,
     FoundKeys,
     FoundPacked,
+    HeldRanges,
+    KnownSnapshot,
     ListHeldRanges,
     ListPrepared,
     NotMine,
@@ -46,7 +51,9 @@ from ostraka.sharding.groups.locks import range_of
 from ostraka.sharding.read_memory import MAX_READ_BYTES, Share
 from ostraka.sharding.recovery import RESOLVE_TIMEOUT, resolve
 from ostraka.sharding.routing import first_piece
-from ostraka.sharding.steps import Applied, Ask, Pause, ReadIndex, Released, Work, all_of
+from ostraka.sharding.steps import Applied, Ask, Pause, ReadIndex, Released, Signal, Start, Wait, Work, all_of
+
+T = TypeVar("T")
 
 READ_CLOCK: Final = ReadClock()
 
@@ -59,6 +66,9 @@ MOVE_PAUSE: Final[Duration] = 2 * MILLISECOND
 MAX_MOVE_PAUSE: Final[Duration] = 64 * MILLISECOND
 """The maximum length of such a pause."""
 
+WEAK_READ_WAIT: Final[Duration] = 250 * MILLISECOND
+"""The time for which a weak read waits for a group, before it goes back to what the replica has."""
+
 ROWS_PER_TURN: Final = 2_000
 """The number of rows after which a request lets other requests run."""
 
@@ -70,6 +80,31 @@ RANGE_TOO_LARGE: Final = Failure(
     f"ostraka: this range has more than {MAX_READ_BYTES >> 20} MiB of keys and values: ask with a limit and without an "
     "order, and continue after the last key",
 )
+
+
+class _Incomplete(NotExecuted):
+    """A replica lacks versions of a `KnownSnapshot`. It has all up to `timestamp`."""
+
+    def __init__(self, timestamp: Timestamp) -> None:
+        super().__init__("a replica of this node is behind, and reaches no majority")
+        self.timestamp: Final = timestamp
+
+
+def at_known_snapshot(
+    ledger: GroupId, oldest: Timestamp, begin: Callable[[Snapshot], Work[T]], share: Share
+) -> Work[T]:
+    """Run a weak read on the newest snapshot that its replicas have. `oldest`: the revision that it names, or 0."""
+    snapshot = yield from snapshot_since(ledger, oldest)
+    known = KnownSnapshot(**asdict(snapshot), wait=WEAK_READ_WAIT)
+    while True:
+        try:
+            return (yield from begin(known))
+        except _Incomplete as incomplete:
+            timestamp = incomplete.timestamp
+        share.clear()
+        if timestamp < max(oldest, snapshot.forgotten):  # The range map no longer has the owners of that time.
+            return (yield from begin(snapshot))
+        known = replace(known, timestamp=timestamp, wait=MILLISECOND)
 
 
 def fresh_snapshot(ledger: GroupId) -> Work[Snapshot]:
@@ -116,8 +151,16 @@ def _list(
     """Choose a snapshot, and read all pages."""
     if refused := range_error(query):
         return refused
-    snapshot = yield from (snapshot_since(ledger, at) if at else fresh_snapshot(ledger))
-    chosen = max(at or query.revision, 0)
+    chosen = max(query.revision if at in (0, KNOWN) else at, 0)
+    begin = partial(_list_at, ledger, query, chosen, share, counting, packs)
+    if at == KNOWN:
+        return (yield from at_known_snapshot(ledger, chosen, begin, share))
+    return (yield from begin((yield from (snapshot_since(ledger, at) if at else fresh_snapshot(ledger)))))
+
+
+def _list_at(
+    ledger: GroupId, query: Range, chosen: Timestamp, share: Share, counting: Counting, packs: bool, snapshot: Snapshot
+) -> Work[Listing | Failure]:
     if chosen > snapshot.timestamp:
         return error_messages.FUTURE_REVISION
     while True:
@@ -203,14 +246,36 @@ def _read_piece(
     ledger: GroupId, group: GroupId, snapshot: Snapshot, query: ReadAt
 ) -> Work[FoundAt | NotMine | Failure]:
     """Read in one group, once all its versions up to the timestamp are there."""
-    if needed := snapshot.needed.get(group, 0):
-        yield Applied(group, needed)
+    yield from await_needed(group, snapshot, query.timestamp)
+    wait = snapshot.wait if isinstance(snapshot, KnownSnapshot) else 0
     while True:
         found: FoundAt | NotMine | Failure = yield Ask(group, query)
         if not isinstance(found, FoundAt) or not found.holders:
             return found
-        if (yield from are_versions(ledger, group, found.holders, query.timestamp)):
+        if (yield from are_versions(ledger, group, found.holders, query.timestamp, wait)):
             return found
+
+
+def await_needed(group: GroupId, snapshot: Snapshot, at: Timestamp) -> Work[None]:
+    """Wait until the replica has the locks or versions of all transactions up to a timestamp of the snapshot."""
+    needed = snapshot.needed.get(group, 0)
+    if not isinstance(snapshot, KnownSnapshot):
+        if needed:
+            yield Applied(group, needed)
+        return
+    applied = Signal()
+    yield Start(_signal_applied(group, needed, applied))
+    yield Wait(applied, snapshot.wait)
+    if not applied.happened:
+        # Each transaction gets its locks before it commits, and so before the versions of later ones are written.
+        held: HeldRanges = yield Ask(group, ListHeldRanges())
+        if (complete := max(held.newest, 1)) < at:
+            raise _Incomplete(complete)
+
+
+def _signal_applied(group: GroupId, index: Index, applied: Signal) -> Work[None]:
+    yield Applied(group, index)
+    applied.give()
 
 
 def read_keys(group: GroupId, query: ReadKeys) -> Work[FoundKeys]:
@@ -235,8 +300,13 @@ def wait_for_versions(ledger: GroupId, group: GroupId, snapshot: Snapshot) -> Wo
         yield from are_versions(ledger, group, holders, snapshot.timestamp)
 
 
-def are_versions(ledger: GroupId, group: GroupId, holders: tuple[TxnId, ...], at: Timestamp) -> Work[bool]:
-    """True if none of these transactions has committed at or before a timestamp. Otherwise wait for their versions."""
+def are_versions(
+    ledger: GroupId, group: GroupId, holders: tuple[TxnId, ...], at: Timestamp, wait: Duration = 0
+) -> Work[bool]:
+    """True if none of these transactions has committed at or before a timestamp. Otherwise wait for their versions.
+
+    `wait`: that of a `KnownSnapshot`.
+    """
     outcomes = yield Ask(ledger, ReadOutcomes(holders))
     complete = True
     for holder, outcome in zip(holders, outcomes, strict=True):
@@ -245,6 +315,13 @@ def are_versions(ledger: GroupId, group: GroupId, holders: tuple[TxnId, ...], at
             yield ReadIndex(group)
         elif outcome is not None and ABORTED < outcome.timestamp <= at:
             complete = False
-            if not (yield Released(group, holder, RESOLVE_TIMEOUT)):
-                yield from resolve(group, Resolve(((holder, outcome.for_groups),)))
+            if (yield Released(group, holder, min(wait or RESOLVE_TIMEOUT, RESOLVE_TIMEOUT))):
+                continue
+            resolving = resolve(group, Resolve(((holder, outcome.for_groups),)))
+            if not wait:
+                yield from resolving
+                continue
+            yield Start(resolving)
+            if not (yield Released(group, holder, wait)):
+                raise _Incomplete(outcome.timestamp - 1)
     return complete

@@ -7,15 +7,18 @@ Departs:  each holder gets a short time first, since most locks are released wit
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from ostraka.database.commands import Command, Reply
+from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, OutcomeUnknown, TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId
 from ostraka.sharding.commands import (
     Abort,
     Busy,
+    EndMove,
+    ExpireLeases,
     Forgotten,
     ListPrepared,
     Outcome,
@@ -23,8 +26,10 @@ from ostraka.sharding.commands import (
     ReadRemoval,
     Resolve,
     StillPrepared,
+    Sweep,
     Timestamp,
     TxnId,
+    WithoutRevision,
 )
 from ostraka.sharding.steps import Ask, Pause, Propose, ReadIndex, Released, Together, Work
 
@@ -63,6 +68,11 @@ def propose(group: GroupId, command: Command, persistent: bool = False, is_long:
             if not persistent:
                 raise
         yield Pause(RETRY_PAUSE)  # Within `except`, compiled code would raise that error again if the work is closed.
+
+
+def without_revision(command: Sweep | ExpireLeases | EndMove, knows: Callable[[Feature], bool]) -> Command:
+    """A command that changes no key, in the form that takes no revision if all nodes know it."""
+    return WithoutRevision(command) if knows(Feature.SHARDED_COMMITS) else command
 
 
 def resolve(group: GroupId, command: Resolve, persistent: bool = False) -> Work[None]:

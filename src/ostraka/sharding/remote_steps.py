@@ -16,7 +16,7 @@ from ostraka.model.ids import Duration, Epoch, GroupId, Index, NodeId
 from ostraka.sharding import commands as c
 
 ANSWER_TYPES: Final[dict[type, Any]] = {
-    c.ReadOutcomes: tuple[c.Outcome | c.BatchOutcome | c.Forgotten | None, ...],
+    c.ReadOutcomes: tuple[c.Outcome | c.BatchOutcome | c.BatchCommitted | c.Forgotten | None, ...],
     c.ReadRequest: c.ExecutedBefore | c.Forgotten | None,
     c.ReadAt: c.FoundAt | c.FoundBackwards | c.FoundPacked | c.NotMine | Failure,
     c.ReadKeys: c.FoundKeys,
@@ -41,6 +41,9 @@ ANSWER_TYPES: Final[dict[type, Any]] = {
     c.ReadMirrorProgress: c.MirrorProgress,
     c.ReadActionPart: bytes | None,
     c.ReadRemoval: tuple[c.DeletedRange, ...],
+    c.LockBatch: c.BatchLocked,
+    c.ChangesNothing: bool,
+    c.IsCrowded: bool,
 }
 """Each query that a work may `Ask`, except `ReadClock`, and the type of its answer. Its place here is its number."""
 

@@ -119,9 +119,10 @@ class Signal:
 
 # The next steps refer to works, and so to their node. With `gc=False`, such a cycle would never be freed.
 class Wait(msgspec.Struct, frozen=True):
-    """Wait until another work has given the signal. Result: None."""
+    """Wait until another work has given the signal, but not longer than `duration`, if that is set. Result: None."""
 
     signal: Signal
+    duration: Duration = 0
     subject: object = None  # For a work that wraps this one: see `permissions.permitted`.
 
 

@@ -1,7 +1,9 @@
-"""Tickets: small transactions in the form that `batches` need, as conditions and writes of single keys.
+"""Tickets: small transactions of single keys, which commit in `batches`.
 
-A ticket describes only the expected case of a request, such as the first branch of an etcd transaction. So its result
-is known in advance, and the groups need not execute anything.
+`ticket_of_command` and `ticket_of_commit` choose the way of each write: without a ticket, it takes the general one.
+
+A group gets the writes of both branches, and returns the pairs that the choice and the results depend on. Then the
+coordinator executes the tickets on top of each other. So the replicas execute nothing, and store no results.
 """
 
 from __future__ import annotations
@@ -9,72 +11,217 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from ostraka.database.commands import Compare, DeleteDone, DeleteRange, Put, PutDone, Response, Txn, TxnDone
-from ostraka.database.etcd_enums import CompareResult, CompareTarget
-from ostraka.database.txn import txn_error
-from ostraka.sharding.commands import ABORTED, MAX_PART_KEYS, KeyRange, Timestamp, Value, bytes_of, value_with
-from ostraka.sharding.groups.execution import is_blind
+from ostraka.database.commands import (
+    DeleteDone,
+    DeleteRange,
+    KeyValue,
+    Operation,
+    Put,
+    PutDone,
+    Range,
+    RangeDone,
+    Response,
+    Txn,
+    TxnDone,
+)
+from ostraka.database.etcd_enums import CompareTarget
+from ostraka.database.mvcc import is_point_read
+from ostraka.database.txn import holds, is_read_only, txn_error
+from ostraka.sharding.commands import (
+    MAX_PART_KEYS,
+    KeyRange,
+    Leased,
+    SessionRequest,
+    Timestamp,
+    Value,
+    value_with,
+)
+from ostraka.sharding.groups.execution import PROVISIONAL
 from ostraka.sharding.groups.locks import is_one_key
+from ostraka.sharding.steps import Signal
 
 MAX_TICKET_BYTES: Final = 64 << 10
 """Maximum size of the keys and values of a ticket. A larger transaction gains little from a batch."""
 
+BATCH_ATTEMPTS: Final = 3
+"""The number of batches that a command tries before it runs alone. Those in which it meets a lock don't count."""
+
+_REVISIONS: Final = (int(CompareTarget.CREATE), int(CompareTarget.MOD))
+_VALUE: Final = int(CompareTarget.VALUE)
+
+Pairs = dict[bytes, KeyValue | None]
+"""The keys that the tickets of a batch want. None: the key does not exist."""
+
 
 class Ticket:
-    """A transaction that waits for its batch."""
+    """A transaction, from its first batch to its last."""
 
-    def __init__(
-        self,
-        values: dict[bytes, Value],
-        compares: Sequence[Compare] = (),
-        reads: Sequence[bytes] = (),
-        request: tuple[bytes, Timestamp, Timestamp] = (b"", 0, 0),
-    ) -> None:
-        """`values`: those to write. `request`: the id, start and first start of an interactive transaction."""
-        self.values = values
-        self.compares = compares
-        self.reads = reads
-        self.request = request
+    def __init__(self, command: Put | DeleteRange | Txn, session: SessionRequest | None = None) -> None:
+        self.command = command
+        self.session = session
+        self.writes: list[tuple[bytes, Value]] = []  # Those of the first branch, then those of the second.
+        self.first_branch = 0  # The number of writes of the first branch.
+        self.has_second_branch = True  # False: only the general way can execute it.
+        self.wanted: list[bytes] = []  # The keys whose pairs it depends on.
+        self.needs_values = False
+        self.size = 0
+        self.reads: Sequence[bytes] = ()  # An interactive transaction has read these keys at its start.
+        self.request: tuple[bytes, Timestamp, Timestamp] = (b"", 0, 0)  # Its id, start and first start.
         self.permissions = 0  # The version of users and roles: see `permissions.permitted`.
-        self.timestamp: Timestamp = ABORTED  # The commit timestamp, once it is known.
+        self.result: Response | None = None  # None: it was not executed, unless it `is_in_doubt`.
         self.is_in_doubt = False  # True if the ledger was asked to commit it, and has not answered.
-        self.size = sum(map(len, reads)) if reads else 0
-        for key, value in values.items():
-            self.size += len(key) + len(bytes_of(value))
-        for compare in compares:
-            self.size += len(compare.key) + len(compare.value)
+        self.attempts_left = BATCH_ATTEMPTS
+        self.first_start: Timestamp = 0  # The start of its first batch.
+        self.unlocked: Signal | None = None  # It has met a lock, and the signal tells when to try again.
+
+    def add(self, operation: Put | DeleteRange | Range) -> None:
+        """Note what an operation reads and writes."""
+        self.size += len(operation.key)
+        if isinstance(operation, Put):
+            self.size += len(operation.value)
+            self.writes.append((operation.key, value_with(operation.value, operation.lease)))
+        elif isinstance(operation, DeleteRange):
+            self.writes.append((operation.key, None))
+        if isinstance(operation, Range) or operation.prev_kv:
+            self.needs_values = True
+        elif isinstance(operation, Put):
+            return
+        self.wanted.append(operation.key)
 
     @property
     def is_small(self) -> bool:
-        """True if it may join a batch."""
-        keys = max(len(self.values), len(self.compares), len(self.reads))
+        keys = max(len(self.writes), len(self.wanted) // 2, len(self.reads))
         return self.size <= MAX_TICKET_BYTES and keys <= MAX_PART_KEYS
 
 
-def ticket_of_command(command: Put | DeleteRange | Txn) -> Ticket | None:
-    """The ticket for the case that all comparisons are true and all deleted keys exist. None: it has no ticket."""
-    operations, compares = (command.success, [*command.compares]) if isinstance(command, Txn) else ((command,), [])
-    if isinstance(command, Txn) and (txn_error(command) or any(each.range_end for each in compares)):
+def ticket_of_command(command: Put | DeleteRange | Txn, session: SessionRequest | None = None) -> Ticket | None:
+    """The ticket of a small command that may write, and names only single keys. Its second branch may do anything."""
+    ticket = Ticket(command, session)
+    if not isinstance(command, Txn):
+        is_added = _add_branch(ticket, (command,))
+    elif len(command.success) > 2 * MAX_PART_KEYS or txn_error(command) or is_read_only(command):
         return None
-    values: dict[bytes, Value] = {}
+    else:
+        is_added = not any(each.range_end for each in command.compares) and _add_branch(ticket, command.success)
+    if not is_added:
+        return None
+    ticket.first_branch = len(ticket.writes)
+    if isinstance(command, Txn) and command.compares:
+        ticket.has_second_branch = _add_branch(ticket, command.failure)
+        for compare in command.compares:
+            ticket.wanted.append(compare.key)
+            ticket.needs_values |= compare.target == _VALUE
+            ticket.size += len(compare.key) + len(compare.value)
+    return ticket if ticket.is_small else None
+
+
+def _add_branch(ticket: Ticket, operations: Sequence[Operation | None]) -> bool:
+    """Add all these operations, or none."""
+    simple: list[Put | DeleteRange | Range] = []
     for each in operations:
-        if isinstance(each, Put) and is_blind(each):
-            values[each.key] = value_with(each.value, each.lease)
-        elif isinstance(each, DeleteRange) and not (each.range_end or each.prev_kv):
-            values[each.key] = None
-            compares.append(Compare(each.key, b"", CompareTarget.VERSION, CompareResult.GREATER, 0))
-    return Ticket(values, compares) if len(values) == len(operations) > 0 else None
+        if isinstance(each, Put):
+            is_simple = not (each.ignore_value or each.ignore_lease)
+        elif isinstance(each, DeleteRange):
+            is_simple = not each.range_end
+        elif isinstance(each, Range):
+            is_simple = is_point_read(each) and not each.revision
+        else:
+            return False
+        if not (is_simple and each.key):
+            return False
+        simple.append(each)
+    for operation in simple:
+        ticket.add(operation)
+    return True
 
 
 def ticket_of_commit(
     reads: Iterable[KeyRange], values: dict[bytes, Value], request: tuple[bytes, Timestamp, Timestamp]
 ) -> Ticket | None:
-    """The ticket of an interactive transaction. None: it has read a range."""
-    return Ticket(values, (), [each.start for each in reads], request) if all(map(is_one_key, reads)) else None
+    """The ticket of a small interactive transaction that has read no range. `values`: those to write."""
+    if len(values) > MAX_PART_KEYS or not all(map(is_one_key, reads)):
+        return None
+    operations = tuple([_operation(key, value) for key, value in values.items()])
+    ticket = Ticket(Txn((), operations))
+    for each in operations:
+        ticket.add(each)
+    ticket.first_branch, ticket.reads, ticket.request = len(values), [each.start for each in reads], request
+    ticket.size += sum(map(len, ticket.reads))
+    return ticket if ticket.is_small else None
 
 
-def expected_response(command: object, revision: Timestamp) -> Response:
-    """The result of a command whose ticket has committed."""
-    if isinstance(command, Txn):
-        return TxnDone(revision, True, tuple([expected_response(each, revision) for each in command.success]))
-    return PutDone(revision) if isinstance(command, Put) else DeleteDone(revision, 1)
+def _operation(key: bytes, value: Value) -> Put | DeleteRange:
+    if isinstance(value, Leased):
+        return Put(key, value.value or b"", value.lease)
+    return DeleteRange(key) if value is None else Put(key, value)
+
+
+class Execution:
+    """The tickets of a batch, executed on top of each other at `PROVISIONAL` revisions. See `CommitBatch`."""
+
+    def __init__(self, pairs: Pairs, start: Timestamp) -> None:
+        """`start`: a timestamp before the batch's commit."""
+        self.results: Final[dict[int, Response]] = {}  # By place. The other tickets are skipped.
+        self.unchanged: Final[list[int]] = []
+        self.dependent: Final[list[int]] = []
+        self.unused: Final[list[int]] = []
+        self.leased: Final[list[tuple[int, bytes, Leased]]] = []  # Each executed put with a lease, and its place.
+        self._pairs: Final = pairs
+        self._start: Final = start
+        self._written: Final[set[bytes]] = set()
+        self._revision = PROVISIONAL
+
+    def add(self, place: int, ticket: Ticket) -> None:
+        """Execute the next ticket, if that is possible."""
+        command, written, before = ticket.command, self._written, self._revision
+        if ticket.reads and not written.isdisjoint(ticket.reads):
+            return
+        is_dependent = bool(ticket.wanted) and not written.isdisjoint(ticket.wanted)
+        first, stop = 0, ticket.first_branch
+        if not isinstance(command, Txn):
+            self.results[place] = self._execute(command, before, place)
+        else:
+            # The true revisions of earlier tickets are only known to be above the start.
+            if is_dependent and any(
+                each.target in _REVISIONS and each.number > self._start for each in command.compares
+            ):
+                return
+            succeeded = all(holds(each, self._pairs[each.key]) for each in command.compares)
+            if not (succeeded or ticket.has_second_branch):
+                ticket.attempts_left = 0
+                return
+            responses = [
+                self._execute(each, before, place) for each in (command.success if succeeded else command.failure)
+            ]
+            self.results[place] = TxnDone(self._revision, succeeded, tuple(responses))
+            if not succeeded:
+                first, stop = stop, len(ticket.writes)
+        if is_dependent:
+            self.dependent.append(place)
+        if self._revision == before:
+            self.unchanged.append(place)
+        elif stop - first < len(ticket.writes):
+            self.unused.extend(
+                [place * MAX_PART_KEYS + at for at in range(len(ticket.writes)) if not first <= at < stop]
+            )
+
+    def _execute(self, operation: Operation | None, before: Timestamp, place: int) -> Response:
+        assert isinstance(operation, Put | DeleteRange | Range), "a ticket has only these operations"
+        key = operation.key
+        old = self._pairs.get(key)
+        found = () if old is None else (old,)
+        if isinstance(operation, Range):
+            return RangeDone(self._revision, found, False, len(found))
+        if isinstance(operation, DeleteRange) and old is None:
+            return DeleteDone(self._revision, 0)
+        revision = self._revision = before + 1
+        self._written.add(key)
+        if isinstance(operation, DeleteRange):
+            self._pairs[key] = None
+            return DeleteDone(revision, 1, found if operation.prev_kv else ())
+        if operation.lease:
+            self.leased.append((place, key, Leased(None, operation.lease)))
+        if key in self._pairs:
+            created, version = (revision, 0) if old is None else (old.create_revision, old.version)
+            self._pairs[key] = KeyValue(key, created, revision, version + 1, operation.value, operation.lease)
+        return PutDone(revision, old if operation.prev_kv else None)

@@ -5,14 +5,14 @@ put bob 50
 
 lag 2 G2
 lag 3 G2
-crash 1 after 1 Decide
+crash 1 after 1 CommitBatch
 transfer 30 alice bob at 1
 tidy 3
 locks
 ---
-G1: Prepare(T3, read alice, write alice = 70) → Prepared
-G2: Prepare(T3, read bob, write bob = 80) → Prepared
-ledger: Decide(T3) → committed at 4
+G1: LockBatch(T3, read alice, write alice = 70) → BatchLocked
+G2: LockBatch(T3, read bob, write bob = 80) → BatchLocked
+ledger: CommitBatch(T3) → committed at 4
 n1 crashes
 the client hears: the node has crashed
 … 1.0 s later
@@ -34,4 +34,4 @@ ledger: Floor → Done
 ledger: Floored → Done
 ledger: Floored → Done
 G2: Resolve(T3 committed at 4) → Done
-the client hears: alice = 70, bob = 80 at 6
+the client hears: alice = 70, bob = 80 at 4

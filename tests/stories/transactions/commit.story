@@ -6,9 +6,9 @@ put bob 50
 transfer 30 alice bob at 1
 read alice bob at 2
 ---
-G1: Prepare(T3, read alice, write alice = 70) → Prepared
-G2: Prepare(T3, read bob, write bob = 80) → Prepared
-ledger: Decide(T3) → committed at 4
+G1: LockBatch(T3, read alice, write alice = 70) → BatchLocked
+G2: LockBatch(T3, read bob, write bob = 80) → BatchLocked
+ledger: CommitBatch(T3) → committed at 4
 the client hears: committed at 4
 G1: Resolve(T3 committed at 4) → Done
 G2: Resolve(T3 committed at 4) → Done

@@ -2,11 +2,11 @@
 put alice 100
 put bob 50
 
-crash 1 after 1 Prepare
+crash 1 after 1 LockBatch
 transfer 30 alice bob at 1
 locks
 ---
-G1: Prepare(T3, read alice, write alice = 70) → Prepared
+G1: LockBatch(T3, read alice, write alice = 70) → BatchLocked
 n1 crashes
 the client hears: the node has crashed
 G1: locks of T3
@@ -22,8 +22,8 @@ the client hears: alice = 100, bob = 50 at 3
 repeat at 2
 read alice bob at 3
 ---
-G1: Prepare(T4, read alice, write alice = 70) → Busy(T3 has a lock)
-G2: Prepare(T4, read bob, write bob = 80) → Prepared
+G1: LockBatch(T4, read alice, write alice = 70) → refused
+G2: LockBatch(T4, read bob, write bob = 80) → BatchLocked
 G2: Resolve(T4 aborted) → Done
 … 1.0 s later
 ledger: Abort(T3) → aborted

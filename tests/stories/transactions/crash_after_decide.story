@@ -2,13 +2,13 @@
 put alice 100
 put bob 50
 
-crash 1 after 1 Decide
+crash 1 after 1 CommitBatch
 transfer 30 alice bob at 1
 locks
 ---
-G1: Prepare(T3, read alice, write alice = 70) → Prepared
-G2: Prepare(T3, read bob, write bob = 80) → Prepared
-ledger: Decide(T3) → committed at 4
+G1: LockBatch(T3, read alice, write alice = 70) → BatchLocked
+G2: LockBatch(T3, read bob, write bob = 80) → BatchLocked
+ledger: CommitBatch(T3) → committed at 4
 n1 crashes
 the client hears: the node has crashed
 G1: locks of T3
@@ -28,7 +28,7 @@ G2: no locks
 repeat at 2
 read alice bob at 3
 ---
-G1: Prepare(T4, read alice, write alice = 70) → Changed
-G2: Prepare(T4, read bob, write bob = 80) → Changed
+G1: LockBatch(T4, read alice, write alice = 70) → refused
+G2: LockBatch(T4, read bob, write bob = 80) → refused
 the client hears: committed at 4
 the client hears: alice = 70, bob = 80 at 4

@@ -2,13 +2,13 @@
 put alice 100
 put bob 50
 
-crash 1 after 2 Prepare
+crash 1 after 2 LockBatch
 transfer 30 alice bob at 1
 read alice bob at 2
 locks
 ---
-G1: Prepare(T3, read alice, write alice = 70) → Prepared
-G2: Prepare(T3, read bob, write bob = 80) → Prepared
+G1: LockBatch(T3, read alice, write alice = 70) → BatchLocked
+G2: LockBatch(T3, read bob, write bob = 80) → BatchLocked
 n1 crashes
 the client hears: the node has crashed
 the client hears: alice = 100, bob = 50 at 3
@@ -32,10 +32,10 @@ G2: no locks
 repeat at 2
 read alice bob at 3
 ---
-G1: Prepare(T4, read alice, write alice = 70) → Prepared
-G2: Prepare(T4, read bob, write bob = 80) → Prepared
-ledger: Decide(T4) → committed at 5
-the client hears: committed at 5
-G1: Resolve(T4 committed at 5) → Done
-G2: Resolve(T4 committed at 5) → Done
-the client hears: alice = 70, bob = 80 at 5
+G1: LockBatch(T4, read alice, write alice = 70) → BatchLocked
+G2: LockBatch(T4, read bob, write bob = 80) → BatchLocked
+ledger: CommitBatch(T4) → committed at 4
+the client hears: committed at 4
+G1: Resolve(T4 committed at 4) → Done
+G2: Resolve(T4 committed at 4) → Done
+the client hears: alice = 70, bob = 80 at 4

@@ -20,4 +20,4 @@ ledger: Floored → Done
 # n3 must not take the forgotten transaction for an aborted one. It reads again when its replica has caught up.
 read alice at 3
 ---
-the client hears: alice = 70 at 5
+the client hears: alice = 70 at 3

@@ -23,6 +23,7 @@ from ostraka.database.commands import Put, Range
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.sharding import commands as c
 from ostraka.sharding.coordinator import Coordinator
+from ostraka.sharding.groups.locks import range_of
 from tests.sharding.worlds import LEDGER, NO_FAULTS, Call, Node, Replica, World
 
 
@@ -167,13 +168,19 @@ class Stage(World):
                 reads = [each.start.decode() for each in said.reads]
                 writes = [f"{each.key.decode()} = {(each.value or b'').decode()}" for each in said.writes]
                 what = [self.name(said.txn), *(f"read {each}" for each in reads), *(f"write {each}" for each in writes)]
-            case c.Execute(command=Put(key, value)):
-                what = [self.name(said.txn), f"put {key.decode()} = {value.decode()}"]
+            case c.LockBatch(txn, [part]):
+                return self.words(c.Prepare(txn, 0, tuple(map(range_of, part.reads)), tuple(part.writes))).replace(
+                    "Prepare", "LockBatch"
+                )
+            case c.WithoutRevision(command):
+                return self.words(command)
+            case c.CommitBatch():
+                what = [self.name(said.decide.txn)]
+            case c.BatchLocked(refused=refused) if refused:
+                return "refused"
             case c.Resolve():
-                what = [
-                    f"{self.name(txn)} {f'committed at {timestamp}' if timestamp else 'aborted'}"
-                    for txn, timestamp in said.outcomes
-                ]
+                outcomes = [(txn, c.Outcome(each) if isinstance(each, int) else each) for txn, each in said.outcomes]
+                what = [f"{self.name(txn)} {self.words(outcome)}" for txn, outcome in outcomes]
             case c.Decide() | c.Abort():
                 what = [self.name(said.txn)]
             case c.Busy():

@@ -274,14 +274,14 @@ class Watchers:
             self._assign(watcher)
 
     def request_progress(
-        self, name: Hashable, watchers: Collection[Watcher], sink: Sink, answer: Callable[[int], None]
+        self, name: Hashable, watchers: Collection[Watcher], sink: Sink, answer: Callable[[int], None], newest: int = 0
     ) -> None:
         """Call `answer` with a revision once all these watchers have received exactly the changes up to it.
 
-        The revision is not below the present one, nor below any watcher's start. A later request with the same name
-        replaces this one.
+        The revision is not below the present one, nor below `newest` or any watcher's start. A later request with the
+        same name replaces this one.
         """
-        self._progress_requests[name] = ProgressRequest(watchers, sink, self.revision, answer)
+        self._progress_requests[name] = ProgressRequest(watchers, sink, max(self.revision, newest), answer)
 
     def cancel_progress(self, name: Hashable) -> None:
         """Cancel the progress request with this name."""

@@ -182,10 +182,13 @@ class _Run:
         self._turn += 1
         runner, turn = self._runner, self._turn
         match step:
-            case Wait(signal):
+            case Wait(signal, duration):
                 if signal.happened:
                     return None
-                signal.listeners.append(partial(self._on_result, turn, None))
+                resume = partial(self._on_result, turn, None)
+                if duration:
+                    signal.listeners.append(runner.clock.call_at(runner.clock.now() + duration, resume).cancel)
+                signal.listeners.append(resume)
             case Ask(group, query):
                 runner.routes.to(group).ask(query, 0, partial(self._on_answer, turn))
             case ReadIndex(group):

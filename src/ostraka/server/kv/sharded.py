@@ -44,6 +44,7 @@ from ostraka.sharding.permissions import PermissionsChanged, permitted, permitte
 from ostraka.sharding.reads import KNOWN, fresh_snapshot, read_keys, snapshot_since
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Work
+from ostraka.sharding.tickets import Ticket
 
 T = TypeVar("T")
 _Points = list[tuple[Rpc, Read]]
@@ -72,7 +73,14 @@ class ShardedKV(KeyspaceKV):
 
     def query(self, rpc: Rpc, txn: Txn, serializable: bool) -> Steps[Result]:
         rpc.check_size()
-        return coordinate(rpc, lambda: txn, partial(_execute, rpc, txn), response_of)
+        if not _may_be_old(rpc, serializable):
+            return coordinate(rpc, lambda: txn, partial(_execute, rpc, txn), response_of)
+        coordinator = rpc.sharded.coordinator
+
+        def begin(version: int) -> Work[Any]:
+            return permitted(coordinator.ledger, version, coordinator.query(txn), is_local=True)
+
+        return coordinate(rpc, lambda: txn, begin, response_of)
 
     def stream(self, rpc: Rpc, read: Read) -> Steps[Result]:
         query = read.as_range()
@@ -190,9 +198,13 @@ class ShardedKV(KeyspaceKV):
 
         They need a fresh snapshot even at an old revision, because the header shows the present one.
         """
-        may_be_old = read.serializable if rpc.level is None else rpc.level.consistency is Consistency.EVENTUAL
-        at = (max(read.revision, 0) or KNOWN) if may_be_old else 0
+        may_be_old = _may_be_old(rpc, read.serializable)
+        at = KNOWN if may_be_old else 0
         return lambda version: permitted(rpc.sharded.coordinator.ledger, version, read_at(at), may_be_old)
+
+
+def _may_be_old(rpc: Rpc, serializable: bool) -> bool:
+    return serializable if rpc.level is None else rpc.level.consistency is Consistency.EVENTUAL
 
 
 def _read_keys(group: GroupId, points: _Points, snapshot: Snapshot, done: Done) -> None:
@@ -203,26 +215,28 @@ def _read_keys(group: GroupId, points: _Points, snapshot: Snapshot, done: Done) 
     keyspace, newest = points[0][0].sharded, snapshot.timestamp
     keys, timestamps = [read.key for _, read in points], [read.revision or newest for _, read in points]
     query = ReadKeys(keys, timestamps, snapshot.needed.get(group, 0))
-    found = keyspace.routes.to(group).ask_now(query, query.needed)
-    if found is MUST_WAIT:
-        keyspace.run(read_keys(group, query), done, partial(_abort, points))
-    else:
+    route = keyspace.routes.to(group)
+    found = route.ask_now(query, query.needed)
+    if found is not MUST_WAIT:
         done(found, None)
+    elif points[0][1].serializable and route.local() is not None:  # The replica lags, and may reach no majority.
+        done(None, None)
+    else:
+        keyspace.run(read_keys(group, query), done, partial(_abort, points))
 
 
 def _abort(points: _Points, error: Exception) -> None:
     abort_all([rpc.call for rpc, _ in points if not rpc.call.over], error)
 
 
-def _execute(rpc: Rpc, command: Command, version: int, may_batch: bool = True) -> Work[Any]:
-    return work_of(rpc, caller_of(rpc), command, version, None, may_batch)
+def _execute(rpc: Rpc, command: Command, version: int, ticket: Ticket | None = None) -> Work[Any]:
+    return work_of(rpc, caller_of(rpc), command, version, None, ticket)
 
 
-def _retry_write(rpc: Rpc, command: Command, may_batch: bool) -> Steps[Result]:
+def _retry_write(rpc: Rpc, ticket: Ticket) -> Steps[Result]:
     rpc.begin_write()  # The `write_fence` has waited only for the first attempt.
-    return (
-        yield from coordinate(rpc, lambda: command, partial(_execute, rpc, command, may_batch=may_batch), response_of)
-    )
+    begin = partial(_execute, rpc, ticket.command, ticket=ticket)
+    return (yield from coordinate(rpc, lambda: ticket.command, begin, response_of))
 
 
 def _write_with_previous(rpc: Rpc, command: Command) -> Steps[Result]:

@@ -35,6 +35,7 @@ from ostraka.sharding.leases import leases_of
 from ostraka.sharding.permissions import PermissionsChanged, check, permitted, permitted_before
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.steps import Work
+from ostraka.sharding.tickets import Ticket
 from ostraka.sharding.writes.interactive import Committed
 
 NOT_UPGRADED: Final = Failure(
@@ -56,10 +57,10 @@ def work_of(
     command: Command,
     version: int,
     session: SessionRequest | None = None,
-    may_batch: bool = True,
+    ticket: Ticket | None = None,
 ) -> Work[Any]:
     """The work of a command whose own keys are permitted at this version of users and roles."""
-    work = _work_of(rpc.sharded, command, version, session, may_batch)
+    work = _work_of(rpc.sharded, command, version, session, ticket)
     if isinstance(command, DeleteRange | Txn):
         work = recording_deletions(rpc, caller, work)
     if caller is None and rpc.sharded.coordinator.knows(Feature.SHARDED_SESSIONS):
@@ -73,12 +74,12 @@ def work_of(
 
 
 def _work_of(
-    keyspace: OpenKeyspace, command: Command, version: int, session: SessionRequest | None, may_batch: bool
+    keyspace: OpenKeyspace, command: Command, version: int, session: SessionRequest | None, ticket: Ticket | None
 ) -> Work[Any]:
     coordinator, ledger = keyspace.coordinator, keyspace.coordinator.ledger
     match command:
         case Put() | Txn() | DeleteRange():
-            return permitted(ledger, version, coordinator.execute(command, session, may_batch))
+            return permitted(ledger, version, coordinator.execute(command, session, ticket))
         case Range():
             return permitted(ledger, version, coordinator.read(command))
         case LeaseGrant():

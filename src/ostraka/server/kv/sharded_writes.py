@@ -1,6 +1,6 @@
-"""Small writes at a busy node. Those of one turn share a work, which takes their tickets into one of the `batches`.
+"""Small writes. Those of one turn share a work, which takes their tickets into one of the `batches`.
 
-As with point reads, only the expected case is answered here. Each other write gets a work of its own.
+A write that its batch has skipped continues in a work of its own.
 
 Evidence: tests/server/test_small_writes.py.
 """
@@ -12,53 +12,48 @@ from functools import partial
 from typing import Final
 
 from ostraka.database.commands import DeleteRange, Put, Txn
+from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError, OutcomeUnknown
 from ostraka.server.kv.keyspace import response_of
 from ostraka.server.rpc.calls import PendingCall, Rpc
 from ostraka.server.rpc.runner import answer, refuse_sharded
 from ostraka.server.rpc.steps import Result, Steps
 from ostraka.sharding.leases import leases_of
-from ostraka.sharding.tickets import MAX_TICKET_BYTES, Ticket, expected_response, ticket_of_command
+from ostraka.sharding.tickets import MAX_TICKET_BYTES, Ticket, ticket_of_command
 from ostraka.sharding.writes.batches import UNDECIDED
-from ostraka.sharding.writes.executor import contended_key
 
 MAX_WRITES_PER_WORK: Final = 32
 """A work begins at once with this many writes, or with `MAX_TICKET_BYTES`, since all of them join the same batch."""
 
 
 class _SmallWrite(PendingCall):
-    __slots__ = ("command", "key", "ticket")
+    __slots__ = ("ticket",)
 
-    def __init__(self, rpc: Rpc, command: Put | DeleteRange | Txn, ticket: Ticket, key: bytes) -> None:
+    def __init__(self, rpc: Rpc, ticket: Ticket) -> None:
         super().__init__(rpc)
-        self.command = command
         self.ticket = ticket
-        self.key = key  # The write is the first in this key's queue.
 
 
 class SmallWrites:
     """The small writes of one keyspace."""
 
-    def __init__(self, retry: Callable[[Rpc, Put | DeleteRange | Txn, bool], Steps[Result]]) -> None:
-        """`retry` gets a write that its batch has skipped, and whether another batch is worth trying."""
+    def __init__(self, retry: Callable[[Rpc, Ticket], Steps[Result]]) -> None:
+        """`retry` gets a write that its batch has skipped."""
         self._retry: Final = retry
         self._waiting: list[_SmallWrite] = []
         self._size = 0
 
     def add(self, rpc: Rpc, command: Put | DeleteRange | Txn) -> bool:
         """Take over a call. False: it needs a work of its own."""
-        attempts, access, clock = rpc.sharded.coordinator.attempts, rpc.member.access, rpc.member.host.clock
-        ticket = ticket_of_command(command) if attempts.has_company(0) else None
-        if ticket is None or not ticket.is_small:
+        access, clock = rpc.member.access, rpc.member.host.clock
+        ticket = ticket_of_command(command) if rpc.sharded.coordinator.knows(Feature.SHARDED_COMMITS) else None
+        if ticket is None:
             return False
         # A user also needs permissions for the other keys of a lease, which only the groups know.
         if access.enabled and (leases_of(command) or access.command_refusal(rpc.call, command, rpc.keyspace.name)):
             return False
-        key = contended_key(command)
-        if not (key and attempts.queues.enter_if_empty(key)):
-            return False
         ticket.permissions = access.state.version
-        write = _SmallWrite(rpc, command, ticket, key)
+        write = _SmallWrite(rpc, ticket)
         write.start_timeout(clock.now())
         self._waiting.append(write)
         self._size += ticket.size
@@ -76,22 +71,20 @@ class SmallWrites:
             keyspace.run(work, partial(self._decided, writes), partial(_abort, writes))
 
     def _decided(self, writes: list[_SmallWrite], result: None, error: OstrakaError | None) -> None:
-        keyspace = writes[0].rpc.keyspace
-        queues, packer = keyspace.sharded.coordinator.attempts.queues, keyspace.packer
+        packer = writes[0].rpc.keyspace.packer
         for write in writes:
-            rpc, command, ticket = write.rpc, write.command, write.ticket
-            queues.leave(write.key, ticket.timestamp if isinstance(command, Put) else 0)
+            rpc, ticket = write.rpc, write.ticket
             if not write.stop_timeout():
                 continue
             try:
-                if ticket.timestamp:
-                    rpc.reply(response_of(packer, expected_response(command, ticket.timestamp)))
+                if ticket.result is not None:
+                    rpc.reply(response_of(packer, ticket.result))
                 elif ticket.is_in_doubt:
                     refuse_sharded(rpc, OutcomeUnknown(UNDECIDED))
                 elif error is not None:
                     refuse_sharded(rpc, error)
                 else:
-                    answer(rpc, self._retry(rpc, command, not ticket.compares))
+                    answer(rpc, self._retry(rpc, ticket))
             except Exception as unexpected:  # noqa: BLE001  It must end only this call.
                 rpc.call.abort(unexpected)
 

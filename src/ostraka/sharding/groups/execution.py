@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -24,7 +25,7 @@ from ostraka.database.commands import (
     TxnDone,
 )
 from ostraka.database.results import ResultBudget
-from ostraka.sharding.commands import UNDECIDED_REVISION, Timestamp, Write, value_with
+from ostraka.sharding.commands import UNDECIDED_REVISION, BatchCommitted, Timestamp, Write, value_with
 from ostraka.sharding.groups.overlay import DELETION_TOO_LARGE, KEPT_VALUES_TOO_LARGE, Overlay, TooManyDeletions
 
 LIMIT_ERRORS: Final = (
@@ -34,6 +35,10 @@ LIMIT_ERRORS: Final = (
     KEPT_VALUES_TOO_LARGE,
 )
 """The errors of commands that are too large."""
+
+
+PROVISIONAL: Final = UNDECIDED_REVISION - (1 << 32)
+"""The revision before a batch while its coordinator executes it. See `moved_to`."""
 
 
 def is_blind(command: Put) -> bool:
@@ -123,6 +128,34 @@ def has_changes(response: Response) -> bool:
     if isinstance(response, TxnDone):
         return any(map(has_changes, response.responses))
     return isinstance(response, PutDone) or (isinstance(response, DeleteDone) and response.deleted > 0)
+
+
+def revision_after(outcome: BatchCommitted, place: int) -> Timestamp:
+    """The keyspace's revision after a transaction of a batch. Only changes count."""
+    return outcome.before + place + 1 - bisect_right(outcome.skipped, place) - bisect_right(outcome.unchanged, place)
+
+
+def moved_to(response: Response, revision: Timestamp) -> Response:
+    """The result of a transaction of a batch, with true revisions in place of `PROVISIONAL` ones."""
+    return _shifted(response, revision - response.revision)
+
+
+def _shifted(response: Response, shift: int) -> Response:
+    revision = response.revision + shift
+    if isinstance(response, PutDone):
+        return PutDone(revision, response.previous and _shifted_pair(response.previous, shift))
+    if isinstance(response, TxnDone):
+        return TxnDone(revision, response.succeeded, tuple([_shifted(each, shift) for each in response.responses]))
+    if isinstance(response, RangeDone):
+        return RangeDone(revision, tuple([_shifted_pair(each, shift) for each in response.kvs]), False, response.count)
+    return DeleteDone(revision, response.deleted, tuple([_shifted_pair(each, shift) for each in response.previous]))
+
+
+def _shifted_pair(pair: KeyValue, shift: int) -> KeyValue:
+    if pair.mod_revision < PROVISIONAL:
+        return pair
+    created = pair.create_revision + (shift if pair.create_revision >= PROVISIONAL else 0)
+    return KeyValue(pair.key, created, pair.mod_revision + shift, pair.version, pair.value, pair.lease)
 
 
 def committed_at(response: Response, revision: int) -> Response:

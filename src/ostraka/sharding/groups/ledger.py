@@ -6,7 +6,8 @@ Rows, by their first byte:
     z                     `LedgerState`
     zp                    the oldest version of users and roles at which permissions may be checked; missing: 0
     zm                    the clock at each minute of the last hour, as (cluster time, timestamp)
-    t txn                 the outcome of a transaction: its commit timestamp, ABORTED, or a `BatchOutcome`
+    zo                    the cluster time of the last move that took no revision
+    t txn                 the outcome of a transaction: its commit timestamp, ABORTED, or that of a batch
     q request             a client's request that was executed, as (commit timestamp, start of its first attempt)
     f timestamp, request  the same requests by the start of their first attempt, so that the oldest are found
     r timestamp, request  a request whose attempts with this start are aborted
@@ -41,9 +42,11 @@ from ostraka.sharding.commands import (
     Abort,
     AbortRequest,
     AddGroup,
+    BatchCommitted,
     BatchOutcome,
     BeginMove,
     BeginSession,
+    CommitBatch,
     CorrectLeaseSize,
     Decide,
     DecideBatch,
@@ -60,6 +63,7 @@ from ostraka.sharding.commands import (
     Floored,
     Forgotten,
     HoldHistory,
+    IsCrowded,
     IsNewest,
     KeyRange,
     Merge,
@@ -87,8 +91,10 @@ from ostraka.sharding.commands import (
     Swept,
     Timestamp,
     TxnId,
+    WithoutRevision,
     encode,
 )
+from ostraka.sharding.groups.execution import moved_to
 from ostraka.sharding.groups.machine import AgingRows, GroupMachine, TableSection, encode_timestamp, encode_txn
 from ostraka.sharding.groups.mirror import LedgerMirror
 from ostraka.sharding.groups.range_map import RangeMap
@@ -137,8 +143,8 @@ _LEDGER_QUERIES: Final = (
 _decode_state: Final[Callable[[bytes], LedgerState]] = msgspec.msgpack.Decoder(LedgerState).decode
 _decode_group: Final[Callable[[bytes], DataGroup]] = msgspec.msgpack.Decoder(DataGroup).decode
 _decode_minutes: Final = msgspec.msgpack.Decoder(list[tuple[ClusterTime, Timestamp]]).decode
-_decode_version: Final = msgspec.msgpack.Decoder(int).decode
-_decode_outcome: Final = msgspec.msgpack.Decoder(int | BatchOutcome).decode
+_decode_number: Final = msgspec.msgpack.Decoder(int).decode
+_decode_outcome: Final = msgspec.msgpack.Decoder(int | BatchOutcome | BatchCommitted).decode
 _decode_request: Final = msgspec.msgpack.Decoder(tuple[Timestamp, Timestamp]).decode
 
 
@@ -167,6 +173,7 @@ class Ledger(GroupMachine):
             BeginSession: self._begin_session,
             Abort: self._abort,
             AbortRequest: self._abort_request,
+            WithoutRevision: self._without_revision,
             Sweep: self._sweep,
             Floored: self._floored,
             RaiseClock: self._raise_clock,
@@ -190,7 +197,7 @@ class Ledger(GroupMachine):
         row, minutes, permissions = table.get(b"z"), table.get(b"zm"), table.get(b"zp")
         self._state = LedgerState(self._first_clock) if row is None else _decode_state(row)
         self._saved_state = row
-        self._permissions = 0 if permissions is None else _decode_version(permissions)
+        self._permissions = 0 if permissions is None else _decode_number(permissions)
         self._minutes = [] if minutes is None else _decode_minutes(minutes)
         self._groups = {int.from_bytes(key[1:], "big"): _decode_group(row) for key, row in table.scan(b"g", b"h")}
         self._changed_groups: set[GroupId] = set()
@@ -237,6 +244,8 @@ class Ledger(GroupMachine):
                 return self._snapshot
             case IsNewest():
                 return self._state.clock <= query.timestamp
+            case IsCrowded():
+                return self._outcomes.has_at_least(query.limit, query.start)
             case ReadOutcomes():
                 return tuple([self._outcome(txn) for txn in query.txns])
             case ReadRequest():
@@ -326,13 +335,17 @@ class Ledger(GroupMachine):
             return True
         return self._aborted_requests.get(encode_timestamp(start) + request) is not None
 
-    def commit(self, command: Decide) -> Outcome:
-        """Commit a transaction. The timestamp is assigned here, so it is later than all reads before this entry."""
+    def commit(self, command: Decide, changes_own_keys: bool = False) -> Outcome:
+        """Commit a transaction. The timestamp is assigned here, so it is later than all reads before this entry.
+
+        A transaction that changes no key gets the present timestamp, as in etcd.
+        """
         if isinstance(command, DecideOnTerms) and (copied := command.terms.copied) is not None:
             self._mirror.commit(copied, command.terms)
             self._record(command, Outcome(copied.first))
             return Outcome(copied.first)
-        self._state.clock += 1
+        if changes_own_keys or not isinstance(command, DecideOnTerms) or command.terms.is_change:
+            self._state.clock += 1
         outcome = Outcome(self._state.clock)
         self._record(command, outcome)
         if isinstance(command, DecideOnTerms):
@@ -341,8 +354,57 @@ class Ledger(GroupMachine):
             self._remember(command.request, outcome.timestamp, command.first_start)
         return outcome
 
-    def commit_batch(self, command: DecideBatch, shard: Shard) -> Outcome:
-        """Commit a batch. Transactions without a request id and without keys in this `shard` cost nothing."""
+    def commit_batch(self, command: CommitBatch, shard: Shard) -> Outcome:
+        """Give the next timestamp to each transaction of a batch that changes a key. `shard` has the ledger's keys."""
+        state, before = self._state, self._state.clock
+        skipped, unchanged, dependent = set(command.skipped), set(command.unchanged), set(command.dependent)
+        refused: set[int] = set()
+        for part in command.own:
+            if not (shard.may_lock(part) and shard.are_unchanged(part.wanted, command.decide.txn.start)):
+                refused.add(part.place)
+        for lease, places, size in command.leases:
+            if not self._registry.attach(lease, size, command.spans):
+                refused.update(places)
+        has_refused = False
+        for place in range(command.count):
+            if place in skipped:
+                continue
+            # The coordinator has executed each transaction on top of all earlier ones, also of those refused here.
+            if place in refused or (has_refused and place in dependent) or not self._is_new(command, place):
+                skipped.add(place)
+                has_refused = True
+                continue
+            if place not in unchanged:
+                state.clock += 1
+            if (terms := command.sessions.get(place)) is not None:
+                if not (terms.result is None or isinstance(terms.result, Failure)):
+                    terms = replace(terms, result=moved_to(terms.result, state.clock))
+                self._registry.commit(terms, state.clock)
+            if place in command.requests:
+                request, _, first_start = command.requests[place]
+                self._remember(request, state.clock, first_start)
+        outcome = BatchCommitted(
+            min(before + 1, state.clock),
+            before,
+            tuple(sorted(skipped)),
+            tuple(sorted(unchanged - skipped)),
+            command.unused,
+        )
+        shard.write_batch([write for part in command.own for write in part.writes], outcome)
+        self._record(command.decide, outcome)
+        return outcome
+
+    def _is_new(self, command: CommitBatch, place: int) -> bool:
+        """True unless the request of a transaction was executed before, or can't be executed any more."""
+        if place in command.sessions:
+            return self._registry.refusal(command.sessions[place], command.decide.txn.start) is None
+        if place not in command.requests:
+            return True
+        request, start, first_start = command.requests[place]
+        return self._executed(request) is None and not self._is_too_late(request, start, first_start)
+
+    def decide_batch(self, command: DecideBatch, shard: Shard) -> Outcome:
+        """Commit a batch of an earlier release."""
         first, skipped = self._state.clock + 1, set(command.skipped)
         for lease, places, size in command.leases:
             if not self._registry.attach(
@@ -355,11 +417,11 @@ class Ledger(GroupMachine):
             is_refused = request != b"" and (
                 self._executed(request) is not None or self._is_too_late(request, start, first_start)
             )
-            if is_refused or (part is not None and not shard.accepts(part, ())):
+            if is_refused or (part is not None and not shard.earlier.accepts(part, ())):
                 skipped.add(place)
                 continue
             if part is not None:
-                shard.write_parts(part.writes, first, ())
+                shard.earlier.write_parts(part.writes, first, ())
             if request:
                 self._remember(request, first + place, first_start)
         self._state.clock += command.count
@@ -407,7 +469,7 @@ class Ledger(GroupMachine):
         row = self._outcomes.get(encode_txn(txn))
         if row is not None:
             found = _decode_outcome(row)
-            return found if isinstance(found, BatchOutcome) else Outcome(found)
+            return found if isinstance(found, Outcome) else Outcome(found)
         return Forgotten() if txn.start < self._state.forgotten else None
 
     def _executed(self, request: bytes) -> ExecutedBefore | None:
@@ -424,9 +486,9 @@ class Ledger(GroupMachine):
             self._state.clock, tuple([self._registry.renew(each) if is_open else 0 for each in command.ids])
         )
 
-    def _expire_leases(self, command: ExpireLeases) -> Reply:
+    def _expire_leases(self, command: ExpireLeases, takes_revision: bool = True) -> Reply:
         if command.ids and self._stop is None:
-            self._state.clock += 1
+            self._tick(takes_revision)
             self._registry.expire(command.ids, self._state.clock)
         return EntryTime(self._now)
 
@@ -439,10 +501,20 @@ class Ledger(GroupMachine):
 
     # ---- Clean-up ----------------------------------------------------------------------------------------------------
 
-    def _sweep(self, _: Sweep) -> Reply:
-        """Advance the clock, also in a quiet cluster: otherwise the newest transactions could never be forgotten."""
+    def _without_revision(self, command: WithoutRevision) -> Reply:
+        inner = command.command
+        if isinstance(inner, ExpireLeases):
+            return self._expire_leases(inner, False)
+        if isinstance(inner, EndMove):
+            self._table.put(b"zo", encode(self._now))
+            return self._end_move(inner, False)
+        self._forget()  # No floor rises for a move in an idle keyspace.
+        return self._sweep(inner, False)
+
+    def _sweep(self, _: Sweep, takes_revision: bool = True) -> Reply:
+        """Note the clock's value, and return that of a minute ago."""
         state, now, minutes = self._state, self._now, self._minutes
-        self._tick()
+        self._tick(takes_revision)
         if not minutes or now - minutes[-1][0] >= 60 * SECOND:
             minutes.append((now, state.clock))
             while len(minutes) > 1 and now - minutes[1][0] >= REQUEST_TIME:
@@ -452,9 +524,9 @@ class Ledger(GroupMachine):
         state.expired = max(state.expired, self._clock_before(REQUEST_TIME))
         return Swept(state.swept)
 
-    def _tick(self) -> Timestamp:
-        """The next timestamp, for a change without keys. A stopped clock reaches it only with the next commit."""
-        if self._stop is not None:
+    def _tick(self, takes_revision: bool) -> Timestamp:
+        """The next timestamp, for a change without keys. If the clock stays, it reaches it with the next commit."""
+        if self._stop is not None or not takes_revision:
             return self._state.clock + 1
         self._state.clock += 1
         return self._state.clock
@@ -476,9 +548,13 @@ class Ledger(GroupMachine):
     def _forget(self) -> None:
         """Forget the transactions below all floors, and the former owners that only they need."""
         self._state.forgotten = min(each.floor for each in self._groups.values())
+        # A move without a revision holds from the next commit on. An idle keyspace must forget its source, too.
+        moved = self._table.get(b"zo")
+        is_over = moved is not None and self._now - _decode_number(moved) >= TRANSACTION_TIME
+        upto = self._state.forgotten + is_over
         for each in self._ranges.all():
-            if len(each.owners) > 1 and each.owners[1][0] <= self._state.forgotten:
-                owners = [owner for owner in each.owners if owner[0] > self._state.forgotten]
+            if len(each.owners) > 1 and each.owners[1][0] <= upto:
+                owners = [owner for owner in each.owners if owner[0] > upto]
                 before = each.owners[-len(owners) - 1]
                 self._ranges.replace(replace(each, owners=((0, before[1]), *owners)))
 
@@ -538,7 +614,7 @@ class Ledger(GroupMachine):
             self._ranges.replace(found)
         return RangeChanged(found.epoch, self._state.clock)
 
-    def _end_move(self, command: EndMove) -> Reply:
+    def _end_move(self, command: EndMove, takes_revision: bool = True) -> Reply:
         found = self._ranges.at(command.start)
         epoch = command.epoch + (2 if command.cancel else 1)
         if (found.start, found.epoch, found.moving_to) != (command.start, epoch, 0):
@@ -546,7 +622,7 @@ class Ledger(GroupMachine):
                 return RANGE_CHANGED
             owners = found.owners
             if not command.cancel:
-                owners = (*owners, (self._tick(), found.moving_to))
+                owners = (*owners, (self._tick(takes_revision), found.moving_to))
                 self._need(found.moving_to, command.loaded)
             found = replace(found, epoch=epoch, owners=owners, moving_to=0)
             self._ranges.replace(found)
@@ -573,6 +649,7 @@ class LedgerShard(GroupMachine):
             **self._ledger.commands,
             **self._shard.commands,
             PrepareAndDecide: self._prepare_and_decide,
+            CommitBatch: self._commit_batch,
             DecideBatch: self._decide_batch,
             DecideBatchWithSpans: self._decide_batch,
             ReserveKeys: self._notify,
@@ -591,6 +668,8 @@ class LedgerShard(GroupMachine):
     def answer(self, query: Any) -> Any:
         if type(query) in _LEDGER_QUERIES:
             return self._ledger.answer(query)
+        if type(query) is IsCrowded and self._ledger.answer(query):
+            return True
         return self._shard.answer(query)
 
     def _prepare_and_decide(self, command: PrepareAndDecide) -> Reply:
@@ -603,10 +682,14 @@ class LedgerShard(GroupMachine):
         found = found or shard.earlier_reply_or_refusal(own)
         if found is not None:
             return found
-        outcome = ledger.commit(command.decide)
+        outcome = ledger.commit(command.decide, shard.would_change(own.writes))
         shard.write(own.writes, outcome.timestamp)
         return outcome
 
-    def _decide_batch(self, command: DecideBatch) -> Reply:
+    def _commit_batch(self, command: CommitBatch) -> Reply:
         found = self._ledger.earlier_reply_or_refusal(command.decide, command.permissions)
         return found or self._ledger.commit_batch(command, self._shard)
+
+    def _decide_batch(self, command: DecideBatch) -> Reply:
+        found = self._ledger.earlier_reply_or_refusal(command.decide, command.permissions)
+        return found or self._ledger.decide_batch(command, self._shard)

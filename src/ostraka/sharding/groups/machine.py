@@ -160,6 +160,11 @@ class AgingRows:
                 self._older = max(self._older, old)
         self._table.put(key, row)
 
+    def has_at_least(self, count: int, timestamp: Timestamp) -> bool:
+        """True if there are this many rows with this timestamp."""
+        first, stop = [self._prefix + encode_timestamp(each) for each in (timestamp, timestamp + 1)]
+        return next(islice(self._table.scan(first, stop), count - 1, None), None) is not None
+
     def delete_before(self, limit: Timestamp) -> list[bytes]:
         """Delete some of the rows before this timestamp. Returns their keys. Each entry calls this once."""
         stop = self._prefix + encode_timestamp(limit)

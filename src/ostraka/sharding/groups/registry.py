@@ -90,6 +90,7 @@ class Registry:
         if not all(has_room(self._size(lease), size) for lease, size in terms.sizes):
             return LEASE_FULL
         # A lease that began to end later is a new one with the same id. The transaction has not seen its keys.
+        # One that began to end at the start may be new, too. But each put takes a revision, so its keys were seen.
         if any(self._ending.get(lease, start + 1) > start for lease in terms.emptied):
             return error_messages.LEASE_NOT_FOUND
         if terms.grant is not None and terms.grant.ttl > MAX_TTL:

@@ -14,7 +14,7 @@ be resolved after a later one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Sequence
 from itertools import islice
 from operator import attrgetter
 from typing import Any, Final
@@ -28,41 +28,36 @@ from ostraka.database.commands import (
     Failure,
     KeyValue,
     Put,
-    PutDone,
     Range,
     Reply,
-    Response,
 )
 from ostraka.database.commits import SHORT_RANGE_ROWS
 from ostraka.database.digest import TrackedTable
 from ostraka.database.ranges.indexes import RangeIndexes
 from ostraka.database.ranges.pages import PageReader, needs_indexes
-from ostraka.database.results import ResultBudget
-from ostraka.database.txn import holds
 from ostraka.model.ids import GroupId, Index
 from ostraka.model.machine import Change, Table, TableView
 from ostraka.model.requests import Entry
 from ostraka.sharding.commands import (
     ABORTED,
     MAX_PART_KEYS,
-    OMITTED,
-    UNDECIDED_REVISION,
     Adopt,
+    BatchCommitted,
+    BatchLocked,
     BatchOutcome,
+    BatchPart,
     BatchPrepared,
     BeginCopy,
     Busy,
     Changed,
     ChangePage,
+    ChangesNothing,
     CloseHistory,
     CompactHistory,
     DeletedRange,
     Done,
     Drop,
     Execute,
-    Executed,
-    ExecuteIfSmall,
-    ExecuteWithinLimits,
     Floor,
     FoundAt,
     FoundBackwards,
@@ -74,18 +69,18 @@ from ostraka.sharding.commands import (
     HasLocks,
     HeldRanges,
     Holding,
+    IsCrowded,
     KeyRange,
     Leased,
     ListHeldRanges,
     ListPrepared,
     Load,
     Loaded,
+    LockBatch,
     LockedFirst,
     LockFirst,
     NotMine,
-    Part,
     Prepare,
-    PrepareBatch,
     Prepared,
     Progress,
     ReadAt,
@@ -103,20 +98,20 @@ from ostraka.sharding.commands import (
     StillPrepared,
     Timestamp,
     TooLate,
-    TooManyKeys,
-    Tried,
     TxnId,
     Write,
     encode,
 )
 from ostraka.sharding.groups import deletions
 from ostraka.sharding.groups.changes import read_changes, sample_keys
-from ostraka.sharding.groups.execution import as_txn, execute, is_plain, response_to, with_revision, without_results
+from ostraka.sharding.groups.earlier_commands import EarlierCommands
+from ostraka.sharding.groups.execution import (
+    revision_after,
+)
 from ostraka.sharding.groups.holdings import LOCKABLE, READABLE, Holdings
 from ostraka.sharding.groups.leased_keys import leased_version, read_lease_keys
 from ostraka.sharding.groups.locks import Locks, contains, is_one_key, merged, range_of
 from ostraka.sharding.groups.machine import AgingRows, GroupMachine, encode_txn
-from ostraka.sharding.groups.overlay import Overlay
 from ostraka.sharding.groups.range_copy import is_valid, load_versions, newest_rows, read_older_versions, read_versions
 from ostraka.sharding.groups.rows import PreparedTxn, ShardState
 
@@ -131,15 +126,12 @@ SWEEP_CHANGES_PER_ENTRY: Final = 40
 SWEEP_CHANGES_PER_COMMAND: Final = 200
 """Maximum number of changes that each `CompactHistory` reads, to remove compacted versions."""
 
-MAX_ENTRY_DELETED_BYTES = 16 << 20
-"""Size of the keys that the commands of one entry try to delete, above which further `ExecuteWithinLimits` fail.
-
-It also limits the prepared writes of a group, since one `Resolve` may turn all of them into versions.
-"""
-SMALL_DELETION_BYTES: Final = 64 << 10
-"""Commands that delete or keep fewer bytes never fail because of the prepared writes of other transactions."""
 MAX_ENTRY_PREVIOUS_BYTES = 8 << 20
 """Maximum size of the previous values in the changes of one entry. Watches read further ones from the history."""
+
+MAX_WANTED_BYTES: Final = 64 << 10
+MAX_BATCH_WANTED_BYTES: Final = 4 << 20
+"""Maximum size of the values that `LockBatch` returns for one part, and for all. It refuses parts that want more."""
 
 INVALID_COPY: Final = Failure(
     Code.INVALID_ARGUMENT, "ostraka: the copied versions don't belong to the range; nothing was done"
@@ -165,10 +157,7 @@ class Shard(GroupMachine):
         self.commands = {
             Prepare: self._prepare,
             LockFirst: self._lock_first,
-            PrepareBatch: self._prepare_batch,
-            Execute: self._execute,
-            ExecuteWithinLimits: self._execute,
-            ExecuteIfSmall: self._execute,
+            LockBatch: self._lock_batch,
             Reserve: self._reserve,
             Resolve: self._resolve,
             Floor: self._raise_floor,
@@ -190,6 +179,8 @@ class Shard(GroupMachine):
         self._saved_state = row
         self._holdings = Holdings(table, self._first_ranges if row is None else ())
         self._locks = Locks(table)
+        self.earlier = EarlierCommands(self, table, self._locks, self._state)
+        self.commands.update(self.earlier.commands)
         self._indexes: RangeIndexes | None = None  # None until a read needs them.
         self._resolved = AgingRows(table, b"t")
         newest = next(iter(table.scan(b"h", b"i", reverse=True)), None)
@@ -197,10 +188,8 @@ class Shard(GroupMachine):
 
     def begin(self, entry: Entry) -> None:
         super().begin(entry)
-        # The present entry's limits for results: for `Execute` at False, and for `ExecuteWithinLimits` at True.
-        self._budgets: dict[bool, ResultBudget] = {}
-        self._deleted_bytes = self._previous_bytes = 0
-        self._rows_to_try = self._rows_to_remove = deletions.ROWS_PER_ENTRY
+        self.earlier.begin(entry.index)
+        self._previous_bytes, self._rows_to_remove = 0, deletions.ROWS_PER_ENTRY
         if self._state.prepared is None:
             self._state.prepared = entry.index - 1
 
@@ -244,12 +233,15 @@ class Shard(GroupMachine):
                 return Progress(self.answer(ListHeldRanges()), state.prepared, state.last_commit, lacks_commit)
             case Prepare():
                 return self._prepare_refusal(query)
+            case LockBatch():
+                return self._check_batch(query)
+            case ChangesNothing():
+                prepared = self._locks.get(query.txn)
+                return prepared is not None and not (prepared.deletions or self.would_change(prepared.writes))
+            case IsCrowded():
+                return self._resolved.has_at_least(query.limit, query.start)
             case Execute():
-                budget = ResultBudget()
-                done, _ = execute(Overlay(self._table), as_txn(query.command), query.txn.start, state.compacted, budget)
-                return (
-                    done if isinstance(done, Failure) else Tried(response_to(query.command, done), budget.result_bytes)
-                )
+                return self.earlier.try_out(query)
             case ReadLeaseKeys():
                 return None if self._holdings.refusal(query.ranges, READABLE) else read_lease_keys(self._table, query)
             case HasLocks():
@@ -339,7 +331,7 @@ class Shard(GroupMachine):
 
     def earlier_reply_or_refusal(self, command: Prepare) -> Reply | None:
         """The reply to a `Prepare` that gets no locks now; None if it gets them."""
-        if known := self._earlier_reply(command.txn):
+        if known := self.earlier_reply(command.txn):
             return known
         if not all(write.key for write in command.writes):
             return error_messages.EMPTY_KEY
@@ -348,8 +340,8 @@ class Shard(GroupMachine):
     def _lock_first(self, command: LockFirst) -> Reply:
         locks, reads, writes = self._locks, command.reads, _in_order(command.writes)
         deleted = [each.keys for each in command.deletions]
-        refused = self._earlier_reply(command.txn) or self._not_lockable([*reads, *deleted], writes)
-        if found := refused or self._busy((), writes):
+        refused = self.earlier_reply(command.txn) or self.not_lockable([*reads, *deleted], writes)
+        if found := refused or self.busy((), writes):
             return found
         if not all(write.key for write in writes):
             return error_messages.EMPTY_KEY
@@ -361,118 +353,111 @@ class Shard(GroupMachine):
     def write(self, writes: tuple[Write, ...], timestamp: Timestamp) -> None:
         """Write the versions of a transaction that has committed at this timestamp."""
         for write in _in_order(writes):
-            self._write(write, timestamp, write.sub)
+            self.write_version(write, timestamp, write.sub)
 
-    def _prepare_batch(self, command: PrepareBatch) -> Reply:
+    def would_change(self, writes: Sequence[Write]) -> bool:
+        """True unless these writes only delete keys that don't exist, or that have left their lease."""
+        for key, value, _ in writes:
+            if isinstance(value, bytes):
+                return True
+            old = mvcc.current(self._table, key)
+            if (old if value is None else leased_version(key, old, value, 0)) is not None:
+                return True
+        return False
+
+    def _lock_batch(self, command: LockBatch) -> Reply:
         """Lock the keys of many transactions as those of one. It counts as the oldest, since it waits for no lock."""
-        if known := self._earlier_reply(command.txn):
+        known = self.earlier_reply(command.txn)
+        if isinstance(known, BatchPrepared):  # The locks have kept the pairs unchanged, so they were not stored.
+            locked = [part for part in command.parts if part.place not in known.refused]
+            return BatchLocked(known.index, known.refused, {}, self._wanted_pairs(locked))
+        if known is not None:
             return known
-        reads: list[bytes] = []
-        writes: dict[bytes, Write] = {}
-        refused: list[int] = []
+        checked = self._check_batch(command)
+        if len(checked.refused) == len(command.parts):
+            return checked
+        refused = set(checked.refused)
+        reads: dict[bytes, None] = {}
+        writes: list[Write] = []
         for part in command.parts:
-            if not self.accepts(part, writes):
-                refused.append(part.place)
-                continue
-            reads += part.reads
-            for compare in part.compares:
-                reads.append(compare.key)
-            for write in part.writes:
-                writes[write.key] = write
-        reply = BatchPrepared(self._index, tuple(refused))
-        shared = tuple([range_of(key) for key in reads if key not in writes])
-        self._locks.add(command.txn, PreparedTxn(0, shared, tuple(writes.values()), reply))
+            if part.place not in refused:
+                writes += part.writes
+                if part.wanted or part.reads:
+                    reads.update(dict.fromkeys(part.wanted + part.reads))
+        for write in writes if reads else ():
+            reads.pop(write.key, None)
+        reply = BatchPrepared(self._index, checked.refused)
+        self._locks.add(command.txn, PreparedTxn(0, tuple(map(range_of, reads)), tuple(writes), reply))
         self._state.prepared = self._index
-        return reply
+        return BatchLocked(self._index, checked.refused, checked.blocked, checked.pairs)
 
-    def accepts(self, part: Part, written: Container[bytes]) -> bool:
-        """True if a part of a batch passes the checks of a `Prepare`. `written`: the intents of earlier parts.
+    def _check_batch(self, command: LockBatch) -> BatchLocked:
+        """The reply to a new `LockBatch`, without its locks."""
+        wanting: list[BatchPart] = []
+        refused: list[int] = []
+        blocked: dict[int, tuple[bytes, Busy]] = {}
+        room = MAX_BATCH_WANTED_BYTES
+        for part in command.parts:
+            size = sum([len(pair.value) for pair in self._wanted_pairs([part])]) if part.needs_values else 0
+            if size > min(room, MAX_WANTED_BYTES) or not self.may_lock(part):
+                refused.append(part.place)
+                if (lock := self._lock_against(part)) is not None:
+                    blocked[part.place] = lock
+            elif part.wanted:
+                wanting.append(part)
+                room -= size
+        return BatchLocked(0, tuple(refused), blocked, self._wanted_pairs(wanting))
 
-        It may write what earlier parts have read, because it commits after them.
-        """
+    def may_lock(self, part: BatchPart) -> bool:
+        """True if a part of a batch passes the checks of a `Prepare`. Other parts of the batch don't count."""
         for write in part.writes:
-            if not (self._may_read(write.key, written) and self._locks.is_free(write.key)):
+            if not (self.is_lockable(write.key) and self._locks.is_free(write.key)):
                 return False
-        for compare in part.compares:
-            if not (self._may_read(compare.key, written) and holds(compare, mvcc.current(self._table, compare.key))):
+        for key in part.wanted + part.reads:
+            if not self.is_lockable(key) or self._locks.writer(key) or self._locks.is_in_deleted_range(key):
                 return False
-        for key in part.reads:
-            if not self._may_read(key, written) or _key_changed_since(self._table, key, part.start):
-                return False
-        return not part.reads or part.start >= self._state.floor
+        return self.are_unchanged(part.reads, part.start)
 
-    def _may_read(self, key: bytes, written: Container[bytes]) -> bool:
-        """True if a part of a batch can get a shared lock on this key."""
-        if not key or key in written or self._locks.writer(key) is not None or self._locks.is_in_deleted_range(key):
-            return False
-        return self._holdings.at(key).holding in LOCKABLE
+    def are_unchanged(self, keys: list[bytes], start: Timestamp) -> bool:
+        """True if these keys have no later version. Below the floor, a compaction may have removed a deletion."""
+        if not keys:
+            return True
+        return start >= self._state.floor and not any(_key_changed_since(self._table, key, start) for key in keys)
 
-    def write_parts(self, writes: Sequence[Write], first: Timestamp, skipped: Container[int]) -> None:
-        """Write the versions of a batch's transactions, whose timestamps begin with `first`."""
+    def is_lockable(self, key: bytes) -> bool:
+        return key != b"" and self._holdings.at(key).holding in LOCKABLE
+
+    def _lock_against(self, part: BatchPart) -> tuple[bytes, Busy] | None:
+        for write in part.writes:
+            if (busy := self.busy((), (write,))) is not None:
+                return write.key, busy
+        for key in part.wanted:
+            if (busy := self.busy((range_of(key),), ())) is not None:
+                return key, busy
+        return None
+
+    def _wanted_pairs(self, parts: list[BatchPart]) -> tuple[KeyValue, ...]:
+        needs_value: dict[bytes, bool] = {}
+        for part in parts:
+            for key in part.wanted:
+                needs_value[key] = part.needs_values or needs_value.get(key, False)
+        pairs: list[KeyValue] = []
+        for key, is_whole in needs_value.items():
+            if (pair := mvcc.current(self._table, key)) is not None:
+                pairs.append(pair if is_whole else msgspec.structs.replace(pair, value=b""))
+        return tuple(pairs)
+
+    def write_batch(self, writes: Sequence[Write], outcome: BatchCommitted) -> None:
+        """Write the versions of those branches of a batch that were executed."""
+        idle, unused = {*outcome.skipped, *outcome.unchanged}, set(outcome.unused)
         for write in writes:
             place = write.sub // MAX_PART_KEYS
-            if place not in skipped:
-                self._write(write, first + place, write.sub % MAX_PART_KEYS)
-
-    def _execute(self, command: Execute) -> Reply:
-        """Execute a command on an overlay, which records its reads and writes. Then lock these, and keep the writes.
-
-        The result is wrong if another transaction has locks on these keys. So the locks are checked before it is used.
-        """
-        if known := self._earlier_reply(command.txn):
-            return known
-        asked = command.command
-        if isinstance(command, ExecuteIfSmall):
-            limit = max(self._rows_to_try, deletions.MIN_ROWS)
-            cost = deletions.deletion_cost(self._table, asked, limit)
-            self._rows_to_try -= cost
-            if cost > limit:
-                return TooManyKeys()
-        response: Response | Failure
-        reads: tuple[KeyRange, ...] = ()
-        writes: tuple[Write, ...]
-        if isinstance(asked, Put) and is_plain(asked):  # The frequent case needs no execution.
-            response, writes = PutDone(UNDECIDED_REVISION), (Write(asked.key, asked.value, 0),)
-        else:
-            response, reads, writes = self._try(command)
-        if refused := self._not_lockable(reads, writes) or self._busy(reads, writes):
-            return refused
-        if isinstance(response, Failure):
-            return response
-        return self._lock(command, reads, writes, Executed(self._index, response))
-
-    def _try(self, command: Execute) -> tuple[Response | Failure, tuple[KeyRange, ...], tuple[Write, ...]]:
-        """The result of a command on the newest versions, the other keys that it reads, and its writes.
-
-        A plain `Execute` has no limits, because older members execute it in any case. Only its result may be omitted.
-        """
-        strict, start, compacted = isinstance(command, ExecuteWithinLimits), command.txn.start, self._state.compacted
-        if strict and self._deleted_bytes > MAX_ENTRY_DELETED_BYTES:
-            return error_messages.TOO_MANY_REQUESTS, (), ()
-        if strict not in self._budgets:
-            self._budgets[strict] = ResultBudget(strict)
-            self._budgets[strict].awaited = False  # The result is part of the state, so all replicas decide alike.
-        txn, overlay = as_txn(command.command), Overlay(self._table, strict)
-        done, writes = execute(overlay, txn, start, compacted, self._budgets[strict])
-        is_omitted = done == error_messages.RESULTS_OMITTED
-        if is_omitted:
-            overlay = Overlay(self._table, strict)
-            done, writes = execute(overlay, without_results(txn), start, compacted, None)
-        size = overlay.deleted_bytes + overlay.kept_bytes
-        self._deleted_bytes += size
-        is_large = strict and size > SMALL_DELETION_BYTES and not isinstance(done, Failure)
-        if is_large and self._locks.intent_bytes() > MAX_ENTRY_DELETED_BYTES:
-            return error_messages.TOO_MANY_REQUESTS, (), ()
-        written = {write.key for write in writes}
-        reads = tuple([keys for keys in overlay.reads if not (is_one_key(keys) and keys.start in written)])
-        if isinstance(done, Failure):
-            return done, reads, writes
-        response = OMITTED if is_omitted else with_revision(response_to(command.command, done), UNDECIDED_REVISION)
-        return response, reads, writes
+            if place not in idle and write.sub not in unused:
+                self.write_version(write, revision_after(outcome, place), write.sub % MAX_PART_KEYS)
 
     def _reserve(self, command: Reserve) -> Reply:
         """Lock ranges even if transactions are writing there. Otherwise, new writers could always come first."""
-        if known := self._earlier_reply(command.txn):
+        if known := self.earlier_reply(command.txn):
             return known
         if refused := self._holdings.refusal([*command.reads, *map(range_of, command.writes)], LOCKABLE):
             return refused
@@ -483,7 +468,7 @@ class Shard(GroupMachine):
         writers = sorted({holder for keys in merged(command.reads) for holder in locks.writers(keys)})
         return self._lock(command, command.reads, writes, Reserved(tuple(map(locks.with_age, writers))))
 
-    def _earlier_reply(self, txn: TxnId) -> Reply | None:
+    def earlier_reply(self, txn: TxnId) -> Reply | None:
         """The reply to a repeated command, or to one that comes too late; None if the transaction is new."""
         if prepared := self._locks.get(txn):
             return prepared.reply
@@ -494,14 +479,14 @@ class Shard(GroupMachine):
     def _prepare_refusal(self, command: Prepare) -> Reply | None:
         """The reason why this transaction can't have its locks now, or None."""
         reads, writes, start = command.reads, command.writes, command.txn.start
-        if refused := self._not_lockable(reads, writes):
+        if refused := self.not_lockable(reads, writes):
             return refused
         for keys in reads:  # Checked before the locks: if something has changed, there is nothing to wait for.
             if changed_since(self._table, keys, start):
                 return Changed(keys)
-        return self._busy(reads, writes)
+        return self.busy(reads, writes)
 
-    def _not_lockable(self, reads: Sequence[KeyRange], writes: Sequence[Write]) -> NotMine | None:
+    def not_lockable(self, reads: Sequence[KeyRange], writes: Sequence[Write]) -> NotMine | None:
         """The refusal if this group gives no locks on one of these keys, or None."""
         for write in writes:
             held = self._holdings.at(write.key)
@@ -509,7 +494,7 @@ class Shard(GroupMachine):
                 return NotMine(range_of(write.key), held.epoch)
         return self._holdings.refusal(reads, LOCKABLE)
 
-    def _busy(self, reads: Sequence[KeyRange], writes: Sequence[Write]) -> Busy | None:
+    def busy(self, reads: Sequence[KeyRange], writes: Sequence[Write]) -> Busy | None:
         """The refusal if another transaction has a conflicting lock, or None."""
         holder = self._locks.conflict(reads, writes)
         if holder is None:
@@ -520,10 +505,10 @@ class Shard(GroupMachine):
 
     def _lock(
         self,
-        command: Prepare | Execute | Reserve,
+        command: Prepare | Reserve,
         reads: tuple[KeyRange, ...],
         writes: tuple[Write, ...],
-        reply: Prepared | Executed | Reserved,
+        reply: Prepared | Reserved,
         deleted: tuple[DeletedRange, ...] = (),
     ) -> Reply:
         self._locks.add(command.txn, PreparedTxn(command.first_start, reads, writes, reply, deleted))
@@ -536,14 +521,16 @@ class Shard(GroupMachine):
             prepared = self._locks.remove(txn)
             if prepared is None:
                 continue
-            if isinstance(outcome, BatchOutcome):
-                self.write_parts(prepared.writes, outcome.timestamp, set(outcome.skipped))
+            if isinstance(outcome, BatchCommitted):
+                self.write_batch(prepared.writes, outcome)
+            elif isinstance(outcome, BatchOutcome):
+                self.earlier.write_parts(prepared.writes, outcome.timestamp, set(outcome.skipped))
             elif outcome != ABORTED:
                 self.write(prepared.writes, outcome)
                 if prepared.deletions and (rest := self._remove_keys(prepared.deletions, outcome)):
                     self._locks.add(txn, PreparedTxn(prepared.first_start, (), (), prepared.reply, rest))
                     unfinished.append(txn)
-            timestamp = outcome.timestamp if isinstance(outcome, BatchOutcome) else outcome
+            timestamp = outcome if isinstance(outcome, int) else outcome.timestamp
             last = self._state.last_commit
             if timestamp > (ABORTED if last is None else last[1]):
                 self._state.last_commit = txn, timestamp
@@ -571,7 +558,7 @@ class Shard(GroupMachine):
                 return DeletedRange(KeyRange(rest, deleted.keys.end), deleted.lease, sub), *ranges[place + 1 :]
         return ()
 
-    def _write(self, write: Write, timestamp: Timestamp, sub: int) -> None:
+    def write_version(self, write: Write, timestamp: Timestamp, sub: int) -> None:
         """Turn an intent into a version. The deletion of a key that does not exist changes nothing."""
         key, value, _ = write
         if value is None:

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, TypeVar
 
+from msgspec.structs import replace
+
 from ostraka.database.commands import (
     Reply,
 )
@@ -26,10 +28,11 @@ from ostraka.sharding.commands import (
     Abort,
     Busy,
     Changed,
+    ChangesNothing,
     Decide,
     DecideOnTerms,
-    Execute,
     Forgotten,
+    Leased,
     LockedFirst,
     LockFirst,
     NotMine,
@@ -81,7 +84,7 @@ class Attempts:
         self._version: Final = version
         self._known_version = 0
         self.queues: Final = KeyQueues()
-        self.batches: Final = Batches(ledger, self.new_txn, now, self.knows)
+        self.batches: Final = Batches(ledger, self.new_txn, now)
         self._cautious = 0  # The number of the next attempts that ask first: see `CAUTIOUS_ATTEMPTS`.
         self.ending_reservations: Final[dict[bytes, Resolve]] = {}  # The ledger's, by the request that commits.
         self._ended: Final[dict[GroupId, list[tuple[TxnId, Timestamp]]]] = {}  # Outcomes to be sent after this turn.
@@ -91,10 +94,6 @@ class Attempts:
         if not feature.is_in(self._known_version):
             self._known_version = self._version()
         return feature.is_in(self._known_version)
-
-    def has_company(self, own_keys: int) -> bool:
-        """True if a request should try a batch, because this node is writing other keys than the request's own."""
-        return self.batches.is_busy or (len(self.queues) > own_keys and self.knows(Feature.BATCHES))
 
     def note_refusal(self) -> None:
         """Let the next attempts ask before they lock."""
@@ -146,14 +145,29 @@ class Attempts:
         locked = yield from self._lock_all(txn, first_start, [each for each in commands if each[0] != self._ledger])
         if isinstance(locked, Reply):
             return locked
+        if self.knows(Feature.SHARDED_COMMITS) and not any(_has_puts(command) for _, command in commands):
+            terms = replace(terms, is_change=not (yield from self._changes_nothing(txn, locked)))
         decide = _decision(txn, _entries(locked), request, first_start, terms)
         if own is None:
-            return (yield from self.decide(decide))
+            return (yield from self._decide(decide))
         yield from self.end_reservation(request)
-        decided = yield from self.decide(decide, own=own)
+        decided = yield from self._decide(decide, own=own)
         if isinstance(decided, Busy):
             yield from wait_for_holder(self._ledger, self._ledger, decided, (first_start, txn))
         return decided
+
+    def _changes_nothing(self, txn: TxnId, locked: dict[GroupId, Prepared]) -> Work[bool]:
+        """True if none of the keys exists that a transaction deletes in these groups. Its locks keep this so."""
+        try:
+            for group, reply in locked.items():
+                yield Applied(group, reply.index)
+                if not (yield Ask(group, ChangesNothing(txn))):
+                    return False
+            return True
+        except NotExecuted as error:
+            failure = error
+        yield from self._end(txn, ABORTED, _entries(locked))
+        raise failure
 
     def _lock_first(
         self,
@@ -181,11 +195,11 @@ class Attempts:
         except NotExecuted as error:
             confirmed, failure = None, error
         if confirmed is None:
-            yield from self.end(txn, ABORTED, _entries(locked))
+            yield from self._end(txn, ABORTED, _entries(locked))
             if failure is not None:
                 raise failure
             return Changed(changed[0]) if changed else Outcome(ABORTED)
-        return (yield from self.decide(_decision(txn, _entries(locked), request, first_start, confirmed)))
+        return (yield from self._decide(_decision(txn, _entries(locked), request, first_start, confirmed)))
 
     def _wait_for_rivals(self, group: GroupId, reply: LockedFirst, age: tuple[Timestamp, TxnId]) -> Work[None]:
         for holder, first_start in reply.rivals:
@@ -199,9 +213,9 @@ class Attempts:
         refusals: list[Reply] = []
         replies: list[Reply | Exception]
         if len(commands) == 1:  # Without locks in other groups, waiting for a lock can't cause a deadlock.
-            replies = [(yield from self.lock(txn, first_start, *commands[0]))]
+            replies = [(yield from self._lock(txn, first_start, *commands[0]))]
         elif commands:
-            replies = yield Together(tuple([self.lock(txn, first_start, *each, refusals) for each in commands]))
+            replies = yield Together(tuple([self._lock(txn, first_start, *each, refusals) for each in commands]))
         else:
             replies = []
         locked = {
@@ -210,7 +224,7 @@ class Attempts:
         if len(locked) == len(commands):
             return locked
         self.note_refusal()
-        yield from self.end(txn, ABORTED, _entries(locked))
+        yield from self._end(txn, ABORTED, _entries(locked))
         blocked: tuple[GroupId, Busy] | None = None
         for (group, _), reply in zip(commands, replies, strict=True):
             if isinstance(reply, Exception):
@@ -237,12 +251,12 @@ class Attempts:
                 return reply
         return None
 
-    def lock(
+    def _lock(
         self,
         txn: TxnId,
         first_start: Timestamp,
         group: GroupId,
-        command: Execute | Prepare,
+        command: Prepare,
         refusals: list[Reply] | None = None,
     ) -> Work[Reply]:
         """Execute a command that locks keys. While another transaction has a conflicting lock, wait.
@@ -268,14 +282,14 @@ class Attempts:
             if refusals is not None and not isinstance(reply, Prepared):
                 refusals.append(reply)
             return reply
-        yield from self.end(txn, ABORTED, ((group, 0),))
+        yield from self._end(txn, ABORTED, ((group, 0),))
         raise failure
 
-    def decide(self, command: Decide, key: bytes = b"", own: Prepare | None = None) -> Work[Reply]:
+    def _decide(self, command: Decide, own: Prepare | None = None) -> Work[Reply]:
         """Let the ledger commit a transaction, and release its locks. Returns the ledger's reply.
 
-        `key`: if other writers of this node wait for it, it is unlocked without delay. `own`: the transaction's part in
-        the ledger's own ranges, which can be refused. Raises OutcomeUnknown if the transaction may have been committed.
+        `own`: the transaction's part in the ledger's own ranges, which can be refused. Raises OutcomeUnknown if the
+        transaction may have been committed.
         """
         proposal = command if own is None else PrepareAndDecide(own, command)
         doubt: OutcomeUnknown | None = None  # The error of an attempt without a reply.
@@ -294,18 +308,18 @@ class Attempts:
             failure = error
         else:
             timestamp = reply.timestamp if isinstance(reply, Outcome) else ABORTED
-            yield from self.end(command.txn, timestamp, command.prepared, self.queues.has_waiters(key))
+            yield from self._end(command.txn, timestamp, command.prepared)
             return reply
         if isinstance(failure, TimedOut):
             yield Start(self._settle(command))
             raise OutcomeUnknown(UNDECIDED)
-        yield from self.end(command.txn, ABORTED, command.prepared)
+        yield from self._end(command.txn, ABORTED, command.prepared)
         raise failure
 
     def _retry_or_abort(self, command: PrepareAndDecide, reply: Reply, is_sure: bool) -> Work[Reply]:
         """Repeat a command that met locks in the ledger's own ranges. If it can't succeed, abort the transaction.
 
-        A transaction with locks in other groups does not wait for an older transaction: see `lock`. `is_sure`: each
+        A transaction with locks in other groups does not wait for an older transaction: see `_lock`. `is_sure`: each
         attempt had a reply, so none can still commit the transaction.
         """
         txn, age = command.decide.txn, (command.prepare.first_start, command.decide.txn)
@@ -331,20 +345,16 @@ class Attempts:
         """Abort a transaction, unless it has committed, and release its locks."""
         outcome = yield from propose(self._ledger, Abort(command.txn), persistent=True)
         if isinstance(outcome, Outcome):
-            yield from self.end(command.txn, outcome.timestamp, command.prepared)
+            yield from self._end(command.txn, outcome.timestamp, command.prepared)
 
-    def end(
-        self, txn: TxnId, timestamp: Timestamp, prepared: Iterable[tuple[GroupId, Index]], at_once: bool = False
-    ) -> Work[None]:
+    def _end(self, txn: TxnId, timestamp: Timestamp, prepared: Iterable[tuple[GroupId, Index]]) -> Work[None]:
         """Tell the groups a transaction's outcome, without waiting for them.
 
         An attempt that was never proposed to the ledger can end as `ABORTED` without asking it. No other node can
         commit this attempt.
         """
         for group, _ in prepared:
-            if at_once:
-                yield Start(resolve(group, Resolve(((txn, timestamp),)), persistent=True))
-            elif group in self._ended:
+            if group in self._ended:
                 self._ended[group].append((txn, timestamp))
             else:
                 self._ended[group] = [(txn, timestamp)]
@@ -363,6 +373,10 @@ def with_room_for(writes: Sequence[Write], work: Work[T], share: Share) -> Work[
     """Run a work that commits these writes. Raises Overloaded if other requests use the memory that they need."""
     share.add(WRITE_MEMORY_FACTOR * sum([overlay.intent_size(write) for write in writes]))
     return (yield from work)
+
+
+def _has_puts(command: Prepare) -> bool:
+    return any((value.value if isinstance(value, Leased) else value) is not None for _, value, _ in command.writes)
 
 
 def _entries(locked: dict[GroupId, Prepared]) -> tuple[tuple[GroupId, Index], ...]:

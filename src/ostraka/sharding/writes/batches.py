@@ -1,10 +1,16 @@
 """Batches: the small transactions that one node runs at the same time share one two-phase commit.
 
-A batch has one id, one record of locks in each group, and one outcome. Each of its transactions still has a timestamp
-of its own. A batch never waits for a lock: it skips each transaction that a group refuses, for whatever reason. The
-coordinator then runs that one alone.
+1. `LockBatch`: each group locks their keys, stores their writes as intents, and returns the pairs that they want.
+2. The coordinator executes them on top of each other: see `tickets`.
+3. `CommitBatch`: the ledger gives a timestamp to each one that changes a key.
+4. `Resolve`: each group writes the versions.
 
-Evidence: tests/sharding/test_batches.py. Reasons: docs/decisions/0031-small-transactions-commit-in-batches.md.
+The ledger's own keys are read without locks in step 1, and checked and written in step 3.
+
+A batch has one id, one record of locks in each group, and one outcome. It never waits for a lock: it skips each
+transaction that a group refuses. That one joins a later batch, or takes the general way.
+
+Evidence: tests/sharding/test_batches.py. Reasons: docs/decisions/0063-two-ways-to-commit.md.
 """
 
 from __future__ import annotations
@@ -12,39 +18,43 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from msgspec.structs import asdict
+from msgspec.structs import replace
 
-from ostraka.database.commands import LeaseId
-from ostraka.database.features import Feature
+from ostraka.database.commands import LeaseId, Reply, Response
 from ostraka.errors import NotExecuted, OutcomeUnknown, TimedOut
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
 from ostraka.sharding.commands import (
     ABORTED,
     MAX_PART_KEYS,
-    BatchOutcome,
-    BatchPrepared,
+    BatchCommitted,
+    BatchLocked,
+    BatchPart,
+    Busy,
+    CommitBatch,
     Decide,
-    DecideBatch,
-    DecideBatchWithSpans,
     Leased,
+    LockBatch,
     Outcome,
     OwnedRange,
-    Part,
-    PrepareBatch,
+    Prepare,
     Resolve,
     Snapshot,
+    Terms,
     Timestamp,
     TxnId,
     Write,
 )
+from ostraka.sharding.groups.execution import moved_to, revision_after
 from ostraka.sharding.groups.lease_spans import spans_by_lease
 from ostraka.sharding.groups.overlay import DELETED_KEY_BYTES
+from ostraka.sharding.leases import in_session
 from ostraka.sharding.reads import READ_CLOCK
-from ostraka.sharding.recovery import propose
+from ostraka.sharding.recovery import propose, wait_for_holder
 from ostraka.sharding.returning_callers import MAX_CALLER_WAIT, ReturningCallers
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Ask, Pause, Propose, Signal, Start, Wait, Work
-from ostraka.sharding.tickets import Ticket
+from ostraka.sharding.tickets import BATCH_ATTEMPTS, Execution, Pairs, Ticket
+from ostraka.sharding.writes.key_queues import BURST_PAUSE, MAX_BURST
 
 MAX_BATCH_TICKETS: Final = 256
 MAX_BATCH_BYTES: Final = 256 << 10
@@ -58,6 +68,9 @@ MAX_BATCH_WAIT: Final[Duration] = 1000 * MILLISECOND
 GROUP_TIMEOUT: Final[Duration] = 500 * MILLISECOND
 """The time after which a batch goes on without the groups that have not answered. It is below `HOLDER_TIMEOUT`."""
 
+NEWCOMER_PAUSE: Final[Duration] = 2 * MILLISECOND
+"""The head start, when a busy key is released, of the nodes that have tried in vain to get it."""
+
 UNDECIDED: Final = (
     "the request may have been executed, since the group that decides it did not answer in time; read the data to find "
     "out"
@@ -68,33 +81,32 @@ class _Batch:
     def __init__(self) -> None:
         self.tickets: Final[list[Ticket]] = []
         self.size = 0
-        self.parts: Final[dict[GroupId, list[Part]]] = {}
+        self.keys: Final[set[bytes]] = set()  # The keys that its tickets may write.
+        self.has_busy_key = False  # True if several of this node's transactions write one of them.
+        self.parts: Final[dict[GroupId, list[BatchPart]]] = {}
+        self.own: tuple[BatchPart, ...] = ()  # The ledger's parts, if it gets no locks.
         self.skipped: Final[set[int]] = set()
         self.awaited: Final[set[GroupId]] = set()  # The groups that have not answered yet.
-        self.replies: Final[dict[GroupId, BatchPrepared]] = {}
+        self.replies: Final[dict[GroupId, BatchLocked]] = {}
         self.outcome: Outcome | None = Outcome(ABORTED)  # None: only the ledger knows it.
         self.due: Final = Signal()
         self.prepared: Final = Signal()
         self.decided: Final = Signal()
+        self.left: Final = Signal()  # Later batches wait for it no more.
         self.ended: Final = Signal()
 
 
 class Batches:
     """The batches of one coordinator."""
 
-    def __init__(
-        self,
-        ledger: GroupId,
-        new_txn: Callable[[Timestamp], TxnId],
-        now: Callable[[], Instant],
-        knows: Callable[[Feature], bool],
-    ) -> None:
+    def __init__(self, ledger: GroupId, new_txn: Callable[[Timestamp], TxnId], now: Callable[[], Instant]) -> None:
         self._ledger: Final = ledger
         self._new_txn: Final = new_txn
         self._now: Final = now
-        self._knows: Final = knows
         self._next: _Batch | None = None  # The batch that takes new tickets.
-        self._under_way = 0  # The number of tickets in batches that have begun.
+        self._begun: Final[list[_Batch]] = []
+        self._under_way = 0  # The number of their tickets.
+        self._burst = 0  # The number of batches that have locked a busy key since the last pause.
         self._silent: Final[set[GroupId]] = set()  # Groups whose answer is overdue. They must not delay other groups.
         self._callers: Final = ReturningCallers()
         self._returned = Signal()
@@ -104,32 +116,37 @@ class Batches:
         """True if the next batch waits for earlier ones."""
         return self._under_way >= MIN_TICKETS_TO_WAIT
 
-    def commit(self, ticket: Ticket | None) -> Work[Timestamp]:
-        """Try to commit a transaction in the next batch. Returns its timestamp, or ABORTED if it was not executed.
+    def commit(self, ticket: Ticket) -> Work[Response | None]:
+        """Try to commit a transaction in the next batch. Returns its result; None if it was not executed.
 
         Raises OutcomeUnknown if it may have been executed.
         """
-        if ticket is None or not ticket.is_small:
-            return ABORTED
+        if ticket.unlocked is not None:
+            yield Wait(ticket.unlocked)
         try:
             yield from self.join([ticket])
         except TimedOut as error:
-            if not ticket.is_in_doubt:
+            if not (ticket.is_in_doubt or ticket.result is not None):
                 raise error
         if ticket.is_in_doubt:
             raise OutcomeUnknown(UNDECIDED)
-        return ticket.timestamp
+        return ticket.result
 
     def join(self, tickets: list[Ticket]) -> Work[None]:
-        """Add small tickets to the next batch, and wait for it. Then each tells its outcome, also after TimedOut.
+        """Add tickets to the next batch, and wait for it. Then each tells its outcome, also after TimedOut.
 
         `permissions.permitted` sees only the first ticket. Further ones must have their version of users and roles.
         """
         batch = self._next or _Batch()
-        first = len(batch.tickets)
+        first, keys = len(batch.tickets), batch.keys
         for ticket in tickets:
+            ticket.attempts_left -= 1
             batch.tickets.append(ticket)
             batch.size += ticket.size
+            if ticket.writes and ticket.writes[0][0] in keys:
+                batch.has_busy_key = True
+            for key, _ in ticket.writes:
+                keys.add(key)
         if first == 0:
             self._next = batch
             yield Start(self._run(batch))
@@ -139,37 +156,44 @@ class Batches:
         if self._callers.count(len(tickets)) and not self._returned.happened:
             self._returned.give()
         try:
-            yield Wait(batch.decided, tickets[0])
+            yield Wait(batch.decided, 0, tickets[0])
         except TimedOut as error:
             batch.skipped.update(range(first, first + len(tickets)))
             raise error
 
     def _run(self, batch: _Batch) -> Work[None]:
-        count = 0
         try:
             yield from self._collect(batch)
-            count, began = len(batch.tickets), self._now()
-            self._under_way += count
+            began = self._now()
+            self._begun.append(batch)
+            self._under_way += len(batch.tickets)
             snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
             txn = self._new_txn(snapshot.timestamp)
             yield from self._prepare(batch, txn, snapshot.ranges)
-            if len(batch.skipped) < count:
-                yield from self._decide(batch, txn)
+            execution = _execute(batch, txn.start)
+            if execution.results:
+                yield from self._decide(batch, txn, execution)
                 yield from self._await_callers(batch, self._now() - began)
         except (NotExecuted, OutcomeUnknown):
             pass  # Each ticket tells whether it may have been executed.
         except Exception as unexpected:  # Not `finally`, which the garbage collector would run, too.
-            self._end(batch, count)
+            self._end(batch)
             raise unexpected
-        self._end(batch, count)
+        self._end(batch)
 
-    def _end(self, batch: _Batch, count: int) -> None:
-        self._under_way -= count
+    def _end(self, batch: _Batch) -> None:
         # In this order, a group gets the `Resolve` first, and the commands of the next writers in the same entry.
-        if self._next is not None and not self.is_busy:
-            self._next.due.give()
+        self._let_next_begin(batch)
         batch.ended.give()
         batch.decided.give()
+
+    def _let_next_begin(self, batch: _Batch) -> None:
+        if batch in self._begun:
+            self._begun.remove(batch)
+            self._under_way -= len(batch.tickets)
+        if self._next is not None and not self.is_busy:
+            self._next.due.give()
+        batch.left.give()
 
     def _await_callers(self, batch: _Batch, duration: Duration) -> Work[None]:
         """Answer the callers, and wait for most of their next requests, at most as long as the batch took.
@@ -183,75 +207,143 @@ class Batches:
         if self._callers.begin_wait(callers):
             self._returned = Signal()
             batch.decided.give()
-            yield from _wait(self._returned, min(duration, MAX_CALLER_WAIT))
+            yield Wait(self._returned, min(duration + 1, MAX_CALLER_WAIT))
             self._callers.end_wait()
 
     def _collect(self, batch: _Batch) -> Work[None]:
-        """Take tickets until the earlier batches have ended, and then until the end of the turn."""
+        """Take tickets while earlier batches are large or write the same keys, and then until the end of the turn."""
         try:
             if self.is_busy:
-                yield from _wait(batch.due, MAX_BATCH_WAIT)
+                yield Wait(batch.due, MAX_BATCH_WAIT)
             yield Pause(0)
+            while (earlier := self._rival_of(batch)) is not None or self._burst >= MAX_BURST:
+                if earlier is None:  # Each batch follows the release of the last, so other nodes need this chance.
+                    self._burst = 0
+                    yield Pause(BURST_PAUSE)
+                else:
+                    batch.has_busy_key = True
+                    yield Wait(earlier.left)
+                    yield Pause(0)
         finally:
             if self._next is batch:
                 self._next = None
 
+    def _rival_of(self, batch: _Batch) -> _Batch | None:
+        for earlier in self._begun:
+            if not earlier.keys.isdisjoint(batch.keys):
+                return earlier
+        return None
+
     def _prepare(self, batch: _Batch, txn: TxnId, ranges: Sequence[OwnedRange]) -> Work[None]:
-        """Lock the keys in all groups but the ledger. Skip the transactions that lack some of their locks."""
+        """Lock and read the keys. Skip the transactions that lack some of their locks."""
+        ledger, is_repeated = self._ledger, False
         for place, ticket in enumerate(batch.tickets):
             _add_parts(batch.parts, ranges, ticket, place)
-        others = sorted(batch.parts.keys() - {self._ledger})
-        batch.awaited.update(set(others) - self._silent)
+            is_repeated |= ticket.first_start != 0
+            ticket.first_start = ticket.first_start or txn.start
+        if not is_repeated:  # Without locks, a transaction could lose against other nodes for ever.
+            batch.own = tuple(batch.parts.pop(ledger, ()))
+        batch.awaited.update(batch.parts.keys() - self._silent)
         for group in sorted(batch.awaited):
-            yield Start(self._hold_locks(batch, group, PrepareBatch(txn, tuple(batch.parts[group]))))
+            yield Start(self._hold_locks(batch, group, LockBatch(txn, tuple(batch.parts[group]))))
+        if wanting := [replace(part, writes=[]) for part in batch.own if part.wanted]:
+            batch.replies[ledger] = yield Ask(ledger, LockBatch(txn, tuple(wanting)))
         if batch.awaited:
-            yield from _wait(batch.prepared, GROUP_TIMEOUT)
+            yield Wait(batch.prepared, GROUP_TIMEOUT)
         self._silent.update(batch.awaited)
-        for group in others:
-            reply = batch.replies.get(group)
-            batch.skipped.update([part.place for part in batch.parts[group]] if reply is None else reply.refused)
+        if batch.awaited and len(batch.parts) == 1 and not batch.own:  # Nothing could go on without this group.
+            self._let_next_begin(batch)
+            yield Wait(batch.prepared)
+        for group in batch.parts.keys() - batch.replies.keys():
+            batch.skipped.update([part.place for part in batch.parts[group]])
+        for group, reply in list(batch.replies.items()):
+            batch.skipped.update(reply.refused)
+            if reply.refused:
+                yield from self._note_refusals(batch, txn, group, reply)
 
-    def _hold_locks(self, batch: _Batch, group: GroupId, command: PrepareBatch) -> Work[None]:
+    def _hold_locks(self, batch: _Batch, group: GroupId, command: LockBatch) -> Work[None]:
         """Lock keys in one group, and release them when the batch has ended, which may be before the group answers."""
         try:
-            reply = yield from propose(group, command)
-            if isinstance(reply, BatchPrepared):
-                batch.replies[group] = reply
+            reply: Reply | None = yield from propose(group, command)
         except NotExecuted:
-            pass  # If it has locks after a timeout, `recovery` releases them.
+            reply = None  # If it has locks after a timeout, `recovery` releases them.
+        if isinstance(reply, BatchLocked):
+            batch.replies[group] = reply
         self._silent.discard(group)
         batch.awaited.discard(group)
         if not batch.awaited:
             batch.prepared.give()
-        yield Wait(batch.ended)
-        if group in batch.replies and batch.outcome is not None:
-            yield from propose(group, Resolve(((command.txn, batch.outcome.for_groups),)), persistent=True)
+        if isinstance(reply, BatchLocked) and reply.index:
+            yield Wait(batch.ended)
+            if batch.outcome is not None:
+                yield from propose(group, Resolve(((command.txn, batch.outcome.for_groups),)), persistent=True)
 
-    def _decide(self, batch: _Batch, txn: TxnId) -> Work[None]:
-        tickets = {place: each for place, each in enumerate(batch.tickets) if place not in batch.skipped}
-        command = DecideBatch(
-            Decide(txn, tuple([(group, reply.index) for group, reply in batch.replies.items()])),
+    def _note_refusals(self, batch: _Batch, txn: TxnId, group: GroupId, reply: BatchLocked) -> Work[None]:
+        """Let the commands that have met a lock wait for its key together. All others take the general way."""
+        signals: dict[bytes, Signal] = {}
+        for place in reply.refused:
+            ticket = batch.tickets[place]
+            if place not in reply.blocked or ticket.request[0]:
+                ticket.attempts_left = 0
+                continue
+            key, busy = reply.blocked[place]
+            if key not in signals:
+                signals[key] = Signal()
+                probe = Prepare(txn, ticket.first_start, (), (Write(key, b"", 0),))
+                yield Start(self._await_key(group, probe, busy, ticket.unlocked is None, signals[key]))
+            ticket.unlocked, ticket.attempts_left = signals[key], BATCH_ATTEMPTS
+
+    def _await_key(self, group: GroupId, probe: Prepare, busy: Busy, is_newcomer: bool, unlocked: Signal) -> Work[None]:
+        """Give a signal when a key has no lock. A busy key stays with one node for a burst of batches."""
+        try:
+            for holders in range(3 * MAX_BURST):
+                yield from wait_for_holder(self._ledger, group, busy, (probe.first_start, probe.txn))
+                if is_newcomer and holders:
+                    yield Pause(NEWCOMER_PAUSE)
+                found = yield Ask(group, probe)
+                if not isinstance(found, Busy):
+                    break
+                busy = found
+        except (NotExecuted, OutcomeUnknown):
+            pass
+        unlocked.give()
+
+    def _decide(self, batch: _Batch, txn: TxnId, execution: Execution) -> Work[None]:
+        results, count = execution.results, len(batch.tickets)
+        tickets = {place: batch.tickets[place] for place in results}
+        locked = tuple([(group, reply.index) for group, reply in batch.replies.items() if reply.index])
+        command = CommitBatch(
+            Decide(txn, locked),
             min([each.permissions for each in tickets.values()]),
-            len(batch.tickets),
-            tuple(sorted(batch.skipped)),
-            tuple(batch.parts.get(self._ledger, ())),
+            count,
+            tuple([place for place in range(count) if place not in results]),
+            tuple(execution.unchanged),
+            tuple(execution.dependent),
+            tuple(execution.unused),
+            tuple([part for part in batch.own if part.place in results]),
             {place: each.request for place, each in tickets.items() if each.request[0]},
-            _places_by_lease(tickets),
+            {
+                place: in_session(Terms(), each.session, results[place])
+                for place, each in tickets.items()
+                if each.session
+            },
+            _places_by_lease(execution.leased),
+            spans_by_lease([(key, value) for _, key, value in execution.leased]),
         )
-        if command.leases and self._knows(Feature.LEASE_SPANS):
-            values = [pair for each in tickets.values() for pair in each.values.items()]
-            command = DecideBatchWithSpans(**asdict(command), spans=spans_by_lease(values))
+        if locked and batch.has_busy_key:
+            self._burst += 1
         batch.outcome = None
         for ticket in tickets.values():
             ticket.is_in_doubt = True
         outcome = yield from self._outcome_of(command)
         batch.outcome = outcome
+        skipped = set(outcome.skipped) if isinstance(outcome, BatchCommitted) else set()
         for place, ticket in tickets.items():
             ticket.is_in_doubt = False
-            if isinstance(outcome, BatchOutcome) and place not in outcome.skipped:
-                ticket.timestamp = outcome.timestamp + place
+            if isinstance(outcome, BatchCommitted) and place not in skipped:
+                ticket.result = moved_to(results[place], revision_after(outcome, place))
 
-    def _outcome_of(self, command: DecideBatch) -> Work[Outcome]:
+    def _outcome_of(self, command: CommitBatch) -> Work[Outcome]:
         """Let the ledger decide. Each refusal is final. Raises TimedOut or OutcomeUnknown if the outcome is unknown."""
         try:
             reply = yield Propose(self._ledger, command)
@@ -268,42 +360,42 @@ class Batches:
         return reply
 
 
-def _add_parts(parts: dict[GroupId, list[Part]], ranges: Sequence[OwnedRange], ticket: Ticket, place: int) -> None:
+def _execute(batch: _Batch, start: Timestamp) -> Execution:
+    """Execute the tickets that have all their locks."""
+    pairs: Pairs = {key: None for ticket in batch.tickets for key in ticket.wanted}
+    for reply in batch.replies.values():
+        for pair in reply.pairs:
+            pairs[pair.key] = pair
+    execution = Execution(pairs, start)
+    for place, ticket in enumerate(batch.tickets):
+        if place not in batch.skipped:
+            execution.add(place, ticket)
+    return execution
+
+
+def _add_parts(parts: dict[GroupId, list[BatchPart]], ranges: Sequence[OwnedRange], ticket: Ticket, place: int) -> None:
     """Add the part of a transaction for each group that owns some of its keys."""
-    sub, start = place * MAX_PART_KEYS, ticket.request[1]
-    for key, value in ticket.values.items():
-        _part_in(parts, owner_of(ranges, key), place, start).writes.append(Write(key, value, sub))
+    sub = place * MAX_PART_KEYS
+    for key, value in ticket.writes:
+        _part_in(parts, owner_of(ranges, key), place, ticket).writes.append(Write(key, value, sub))
         sub += 1
-    for compare in ticket.compares:
-        _part_in(parts, owner_of(ranges, compare.key), place, start).compares.append(compare)
+    for key in dict.fromkeys(ticket.wanted) if ticket.wanted else ():
+        _part_in(parts, owner_of(ranges, key), place, ticket).wanted.append(key)
     for key in ticket.reads:
-        _part_in(parts, owner_of(ranges, key), place, start).reads.append(key)
+        _part_in(parts, owner_of(ranges, key), place, ticket).reads.append(key)
 
 
-def _part_in(parts: dict[GroupId, list[Part]], group: GroupId, place: int, start: Timestamp) -> Part:
+def _part_in(parts: dict[GroupId, list[BatchPart]], group: GroupId, place: int, ticket: Ticket) -> BatchPart:
     found = parts.setdefault(group, [])
     if not found or found[-1].place != place:
-        found.append(Part(place, [], [], [], start))
+        found.append(BatchPart(place, [], [], ticket.needs_values, [], ticket.request[1]))
     return found[-1]
 
 
-def _places_by_lease(tickets: dict[int, Ticket]) -> tuple[tuple[LeaseId, tuple[int, ...], int], ...]:
+def _places_by_lease(leased: list[tuple[int, bytes, Leased]]) -> tuple[tuple[LeaseId, tuple[int, ...], int], ...]:
     found: dict[LeaseId, list[int]] = {}
     sizes: dict[LeaseId, int] = {}
-    for place, ticket in tickets.items():
-        for key, value in ticket.values.items():
-            if isinstance(value, Leased):
-                found.setdefault(value.lease, []).append(place)
-                sizes[value.lease] = sizes.get(value.lease, 0) + DELETED_KEY_BYTES + len(key)
+    for place, key, value in leased:
+        found.setdefault(value.lease, []).append(place)
+        sizes[value.lease] = sizes.get(value.lease, 0) + DELETED_KEY_BYTES + len(key)
     return tuple([(lease, tuple(places), sizes[lease]) for lease, places in found.items()])
-
-
-def _wait(signal: Signal, timeout: Duration) -> Work[None]:
-    """Wait for a signal, but not longer than this."""
-    yield Start(_give_after(signal, timeout))
-    yield Wait(signal)
-
-
-def _give_after(signal: Signal, timeout: Duration) -> Work[None]:
-    yield Pause(timeout)
-    signal.give()

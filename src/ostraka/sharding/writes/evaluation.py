@@ -50,7 +50,7 @@ from ostraka.sharding.groups.execution import as_txn, execute, is_blind, respons
 from ostraka.sharding.groups.locks import contains, merged, overlaps_any
 from ostraka.sharding.groups.overlay import DELETION_TOO_LARGE, Overlay
 from ostraka.sharding.read_memory import Share
-from ostraka.sharding.reads import RANGE_TOO_LARGE, fresh_snapshot, read_keys, read_snapshot
+from ostraka.sharding.reads import RANGE_TOO_LARGE, await_needed, fresh_snapshot, read_snapshot
 from ostraka.sharding.routing import keys_of, owner_of, parts_of
 from ostraka.sharding.steps import Ask, Work
 
@@ -151,7 +151,8 @@ class Evaluation:
         responses: list[Response] = [RangeDone(at)] * len(keys)
         for group, some in places.items():
             query = ReadKeys([keys[place] for place in some], [at] * len(some), self._snapshot.needed.get(group, 0))
-            answers = yield from read_keys(group, query)
+            yield from await_needed(group, self._snapshot, at)
+            answers = yield Ask(group, query)
             self._share.add(size_of([pairs[0] for pairs in answers if pairs]))
             if self._share.used > results.MAX_RESULT_BYTES:
                 return RESULTS_TOO_LARGE

@@ -150,11 +150,10 @@ class Committer:
                 if written > start and range_of(key) in locked:
                     yield ReadIndex(self._ledger)
                     return (yield from self._earlier_result(request, start, first_start, Changed(range_of(key))))
-            if not (is_reserved or deletions) and self._attempts.has_company(len(entered)):
-                timestamp = yield from self._attempts.batches.commit(
-                    ticket_of_commit(locked, values, (request, start, first_start))
-                )
-                if timestamp:
+            may_batch = not (is_reserved or deletions) and self._attempts.knows(Feature.SHARDED_COMMITS)
+            if may_batch and (ticket := ticket_of_commit(locked, values, (request, start, first_start))) is not None:
+                if (result := (yield from self._attempts.batches.commit(ticket))) is not None:
+                    timestamp = result.revision
                     return Committed(timestamp)
                 self._attempts.note_refusal()
             changes = [Write(key, value, sub) for sub, (key, value) in enumerate(values.items())]

@@ -1,4 +1,4 @@
-"""Queues of the writers of one key on this node.
+"""Queues of the writers of one key on this node: interactive transactions, and commands on the general way.
 
 Without them, all writers of a busy key would propose their commands whenever its lock is released, and all but one
 would be refused. A transaction that has read the key also learns here that it was changed, without asking its group.
@@ -47,7 +47,8 @@ class KeyQueues:
 
         Returns the timestamp of the last change by the writers before; 0: there was no change.
         """
-        if self.enter_if_empty(key):
+        if key not in self._queues:
+            self._queues[key] = _Queue()
             return 0
         queue, signal = self._queues[key], Signal()
         queue.waiting.append(signal)
@@ -63,18 +64,6 @@ class KeyQueues:
                 queue.waiting.remove(signal)
             raise error
         return queue.written
-
-    def enter_if_empty(self, key: bytes) -> bool:
-        """The same as `enter`, without a wait. False: another writer works on the key."""
-        if key in self._queues:
-            return False
-        self._queues[key] = _Queue()
-        return True
-
-    def has_waiters(self, key: bytes) -> bool:
-        """True if another writer waits for this key."""
-        queue = self._queues.get(key)
-        return queue is not None and len(queue.waiting) > 0
 
     def leave(self, key: bytes, written: Timestamp = 0) -> None:
         """Let the next writer of this key continue. `written`: the timestamp of the change; 0: there was none."""

@@ -12,9 +12,9 @@ from ostraka.model.requests import Entry, unpack
 from ostraka.node.group import Group
 from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.sharding.commands import (
-    BatchOutcome,
+    BatchCommitted,
+    CommitBatch,
     Decide,
-    DecideBatch,
     DecideIfPermitted,
     PrepareAndDecide,
     Timestamp,
@@ -22,6 +22,7 @@ from ostraka.sharding.commands import (
     decode_reply,
 )
 from ostraka.sharding.commands import Outcome as Decision
+from ostraka.sharding.groups.execution import revision_after
 from ostraka.simulation.tools.trace import TookEffect, Trace
 
 
@@ -65,9 +66,9 @@ class CommitTimes:
                     command = command.decide
                 if isinstance(command, Decide) and isinstance(reply, Decision):
                     self._committed(command.request, reply.timestamp)
-                elif isinstance(command, DecideBatch) and isinstance(reply, BatchOutcome):
+                elif isinstance(command, CommitBatch) and isinstance(reply, BatchCommitted):
                     for place in sorted(set(range(command.count)) - set(reply.skipped)):
-                        self._committed(command.requests.get(place, (b"",))[0], reply.timestamp + place)
+                        self._committed(command.requests.get(place, (b"",))[0], revision_after(reply, place))
 
     def _committed(self, request: bytes, timestamp: Timestamp) -> None:
         # An aborted transaction has the timestamp 0. Another node may have executed this entry before.

@@ -265,8 +265,9 @@ class WatchStream:
             case "cancel_request":
                 self._cancel(ask.cancel_request.watch_id)
             case "progress_request":
+                answer = partial(self.call.attempt, self._send_progress, ALL_WATCHES)
                 self._watchers.request_progress(
-                    self, self.watches.values(), self, partial(self.call.attempt, self._send_progress, ALL_WATCHES)
+                    self, self.watches.values(), self, answer, self._service.newest_revision
                 )
                 self._service.schedule()
             case _:

@@ -97,10 +97,10 @@ class PreloadedProcess(subprocess.Popen):
         self._close_pipe_fds(*files)
 
 
-def run(command, timeout=60):
+def run(command, timeout=60, **options):
     """Like `subprocess.run` with the output as text, for commands that begin with `PREFIX`."""
     given = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
-    with PreloadedProcess(command, **given) as process:
+    with PreloadedProcess(command, **given, **options) as process:
         output, errors = process.communicate(timeout=timeout)
     return subprocess.CompletedProcess(command, process.returncode, output, errors)
 

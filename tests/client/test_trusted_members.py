@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
 
 from ostraka.api import etcd
 from ostraka.api.services import SIGNED_MEMBERS
@@ -16,7 +17,10 @@ from ostraka.consensus.pbft.messages import Certified, Stable
 from ostraka.database.commands import encode
 from ostraka.model.requests import Members, SnapshotMeta
 from ostraka.model.signing import domain, members_to_sign
+from ostraka.server.process.join_answers import JoinAnswers, JoinInfo
 from ostraka.simulation.workloads.verifying import user_key
+from ostraka.transport.voters import Voters
+from ostraka.transport.wire import CertifiedRoster, roster_statement
 
 from .test_quorum_calls import CLUSTER, SigningMember, correct
 
@@ -80,3 +84,38 @@ async def test_a_faulty_and_a_removed_member_can_not_lead_a_client_back(tmp_path
     histories = {4: SWAPS[:3], 5: SWAPS[:3], 6: SWAPS}
     async with connected(tmp_path, (5, 6, 7, 8), (5, 6), histories) as client:
         assert await trusted_by(client) == [5, 6, 7, 8]
+
+
+FOUNDERS = Voters(CLUSTER, 0, frozenset(KEYS[node].public for node in range(1, 5)), is_founded=True)
+
+
+async def test_retired_founders_mislead_no_client_with_a_founding_file(tmp_path):
+    """The keys 1 and 2 were f + 1 of the founders. Both deny all changes, or certify others."""
+    for lie in ((), (change(0, (1, 2, 9), (1, 2)),)):
+        histories = {1: lie, 2: lie, **dict.fromkeys((5, 6, 7, 8), SWAPS)}
+        async with connected(tmp_path, (1, 2, 3, 4), (1, 2, 5), histories) as client:
+            client._calls._begin(FOUNDERS.keys, CLUSTER)
+            await client._calls.trusted.refresh()
+            assert client._calls.trusted.voters.keys == {KEYS[node].public for node in (5, 6, 7, 8)}
+        async with connected(tmp_path, (1, 2, 3, 4), (1, 2), {1: lie, 2: lie}) as client:
+            client._calls._begin(FOUNDERS.keys, CLUSTER)
+            await client._calls.trusted.refresh()
+            assert not client._calls.trusted.voters.cluster
+
+
+def test_a_new_member_believes_only_the_certified_voters_beside_its_own_key():
+    answers = JoinAnswers(FOUNDERS, KEYS[8].public)
+
+    def answer(signer, changes, cluster=CLUSTER):
+        roster = CertifiedRoster((), changes=encode(changes))
+        return answers.add(
+            cluster, replace(roster, signature=KEYS[signer].sign(domain(cluster, 1) + roster_statement(roster)))
+        )
+
+    for retired in (1, 2, 3, 4):
+        assert "add this member first" in answer(retired, ())
+        assert "add this member first" in answer(retired, (change(0, (1, 2, 8), (1, 2)),))
+        assert "no voter" in answer(retired, SWAPS)
+    assert "compare the files" in answer(5, SWAPS, CLUSTER + 1)
+    assert "too few" in answer(5, SWAPS) and "too few" in answer(5, SWAPS)
+    assert answer(6, SWAPS) == JoinInfo(CLUSTER, ())

@@ -26,6 +26,7 @@ from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.server import hello_of
 from ostraka.storage.birth_record import Birth, read_birth, write_birth
 from ostraka.storage.identity import Identity, write_identity
+from ostraka.transport.key_file import read_key_file
 from ostraka.transport.keys import add_key, make_keys, read_cluster_keys, read_node_key
 from ostraka.transport.wire import Roster, RosterMember, roster_statement
 from tests.storage.memory_disk import MemoryDisk
@@ -283,3 +284,20 @@ def test_a_new_pbft_member_follows_signed_changes_from_the_initial_members(tmp_p
     write_identity(disk, identity)
     assert birth.voters == (2, 3) and birth.keys == {**dict(joined.first), 9: keys[config.member_id]}
     assert load_or_create_identity(config, disk, Random(2), None, keys) == (identity, birth)
+
+
+def test_a_founding_file_gives_the_ids_and_the_administrators(tmp_path):
+    config = keyed(tmp_path)
+    plain = config.cluster_keys.read_text()
+    config.cluster_keys.write_text(f"{plain}cluster=ledger\nadministrator=ann {'0a' * 32}\n")
+    file, disk = read_key_file(config.cluster_keys), MemoryDisk()
+    identity, birth = load_or_create_identity(config, disk, Random(1), None, read_keys(config)[1])
+    assert (identity.cluster, identity.member) == (file.cluster_id, file.member_ids()["n1"])
+    assert birth.administrators == file.administrators and disk.read("birth").startswith(b"ostraka birth 4\n")
+    fewer = msgspec.structs.replace(config, initial_cluster={"n1": URLS["n1"]})
+    for wrong in (fewer, keyed(tmp_path, "n2")):
+        with pytest.raises(ConfigurationError, match="a founder needs exactly these names"):
+            load_or_create_identity(wrong, MemoryDisk(), Random(1), None, read_keys(wrong)[1])
+    config.cluster_keys.write_text(f"{plain}cluster=ledger\nrestored=1f\n")
+    with pytest.raises(ConfigurationError, match="founds a cluster from a backup"):
+        load_or_create_identity(config, MemoryDisk(), Random(1), None, read_keys(config)[1])

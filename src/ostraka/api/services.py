@@ -80,6 +80,10 @@ HOLD_INTERVAL: Final = 2  # Seconds between two renewals. A new leader must get 
 
 DATA_NODE: Final = "ostraka-data-node"
 """The metadata with which a data node gives its own status, and not a member's. The reply ends with its quoted name."""
+
+# Kubernetes' cache needs 3.5.13, kubeadm 3.5.24, etcd's client 3.7 needs 3.6, and an upgrade to etcd 3.7 needs 3.6.11.
+SERVER_VERSION: Final = "3.6.11"
+
 BUILD: Final = "ostraka-build"
 """The metadata at the end of a status reply that names the member's build: `compiled` or `uncompiled`."""
 HELD_VERSION: Final = "ostraka-held-version"

@@ -146,6 +146,14 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
         notes=f"{OPTIONS} For a PBFT cluster, give the endpoints of all members:\n"
         "a change is requested from more members than may be faulty.",
     ),
+    "consent": Group(
+        "list or withdraw the consents of a PBFT cluster's organisations",
+        {
+            "list": Command("commands.admin.consent.list_consents", "list the consents that wait for others"),
+            "withdraw": Command("commands.admin.consent.withdraw", "withdraw a consent of your organisation"),
+        },
+        notes=OPTIONS,
+    ),
     "nodes": Command("commands.admin.node.nodes", "list members and data nodes, with the replicas on them"),
     "node": Group(
         "move all replicas away from a node, remove it, or change its address",

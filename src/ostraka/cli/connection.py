@@ -62,7 +62,10 @@ def add_key_options(parser: argparse.ArgumentParser) -> None:
     """Add the options for the keys of a PBFT cluster."""
     group = parser.add_argument_group("signatures, with PBFT")
     group.add_argument(
-        "--cluster-keys", type=path_text, metavar="FILE", help="cluster.pub: accept only replies of f + 1 members"
+        "--cluster-keys",
+        type=path_text,
+        metavar="FILE",
+        help="founding file or cluster.pub: accept only replies of f + 1 members",
     )
     group.add_argument(
         "--user-key", type=path_text, metavar="FILE", help="private key of a user, or of your organisation's member"

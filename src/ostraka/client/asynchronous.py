@@ -398,7 +398,9 @@ def create_quorum_calls(
     from pathlib import Path
 
     from ostraka.client.bft.quorum_calls import QuorumCalls
-    from ostraka.transport.keys import read_cluster_keys, read_node_key
+    from ostraka.transport.key_file import read_key_file
+    from ostraka.transport.keys import read_node_key
 
     key = None if user_key is None else read_node_key(Path(user_key), "--user-key")
-    return QuorumCalls(endpoints, timeout, read_cluster_keys(Path(cluster_keys)), key)
+    file = read_key_file(Path(cluster_keys))
+    return QuorumCalls(endpoints, timeout, file.members, key, file.cluster_id if file.is_founding else 0)

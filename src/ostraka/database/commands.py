@@ -318,6 +318,16 @@ class AddMember(Command, frozen=True, tag=17):
     key: bytes = b""  # With PBFT, the member's public key: the id is then computed from the key and the URLs.
 
 
+class ChangeMembership(Command, frozen=True, tag=200):
+    """With PBFT: its submitter consents to a change of the members. Since version 14: see `cluster.member_changes`."""
+
+    member: Unsigned = 0  # The member that is removed, replaced or promoted; 0: none.
+    key: bytes = b""  # The public key of a new member, which replaces `member`, or else is a learner.
+    peer_urls: tuple[str, ...] = ()  # Those of the new member.
+    promotes: bool = False
+    is_anonymous: bool = False  # True if the submitter was asked while users were disabled.
+
+
 class UpdateMember(Command, frozen=True, tag=18):
     """Change a member's peer URLs. Errors: the member doesn't exist; another member has one of these URLs."""
 
@@ -959,6 +969,31 @@ class BatchDone(Reply, frozen=True, tag=142):
     replies: tuple[bytes, ...]
 
 
+class ListedConsent(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The consent of one voter to one change."""
+
+    id: str  # The same for all consents to this change.
+    voter: NodeId  # 0: f + 1 voters have consented, and the change is under way.
+    subject: bytes  # The encoded command.
+    seconds_left: int
+
+
+class ConsentList(Reply, frozen=True, tag=200):
+    """The result of `ListConsents`."""
+
+    consents: tuple[ListedConsent, ...]
+
+
+class ClusterDescription(Reply, frozen=True, tag=201):
+    """The result of `DescribeCluster`. Names and URLs are each member's own claim."""
+
+    revision: int
+    index: int
+    view: int
+    members: tuple[MemberInfo, ...]
+    alarms: tuple[tuple[int, int], ...]  # Pairs of kind and member. They include no claim of fewer than f + 1 voters.
+
+
 class DeleteDone(Reply, frozen=True, tag=5):
     """The result of a `DeleteRange`. `previous`: the deleted keys in their order, if `prev_kv` was set."""
 
@@ -1169,8 +1204,8 @@ class DueLeaseList(msgspec.Struct, frozen=True, gc=False):
 
 _KeyCommand = Put | Range | DeleteRange | Txn | Compact | Sweep | RaiseRevision | CommitTransaction | ReserveKeys
 _LeaseCommand = LeaseGrant | LeaseRevoke | LeaseRenew | LeaseExpire | LeasesOver | LeaseTimeToLive
-_MemberCommand = Publish | InitialMembers | AddMember | UpdateMember | MemberVersion | Alarm
 _CheckCommand = SetAlarm | CompareStates | ReportHash | ReportHashOfCopy | MarkTime | BeginRepair | EndRepair
+_MemberCommand = Publish | InitialMembers | AddMember | ChangeMembership | UpdateMember | MemberVersion | Alarm
 _NodeCommand = AddNode | UpdateNode | SetNodeState | SetForked | SetKeyspaceUrls
 _BucketCommand = CreateBucket | DeleteBucket | ChangeRing | SetSessionKey
 _TokenCommand = TokenCreate | TokenRenew | TokenExpire
@@ -1213,6 +1248,8 @@ decode_reply: Final[Callable[[bytes], Reply]] = msgspec.msgpack.Decoder(
     | SessionBegun
     | SessionOutdated
     | BatchDone
+    | ConsentList
+    | ClusterDescription
     | CommitDone
     | Deleting
     | CompactDone

@@ -136,6 +136,15 @@ CONSENT_RECORDED = Failure(
     "ostraka: your consent is recorded; the change is made once f + 1 organisations have run the same command within "
     "an hour",
 )
+NO_SUCH_CONSENT = Failure(
+    Code.NOT_FOUND,
+    "ostraka: the member with this key has no such consent: it has expired, or f + 1 organisations have agreed; see "
+    "`ostraka consent list`; nothing was done",
+)
+IMPOSSIBLE_CHANGE = Failure(
+    Code.FAILED_PRECONDITION,
+    "ostraka: the present members don't allow this change: see `ostraka members`; nothing was done",
+)
 CONSENT_NOT_NEEDED = Failure(
     Code.FAILED_PRECONDITION,
     "ostraka: your consent was not recorded, since others have made this change within the last hour: if it has been "

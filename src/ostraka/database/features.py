@@ -74,6 +74,8 @@ class Feature(Enum):
     SHARDED_COMMITS = VERSION_14, "sharded revisions without gaps, and batches of all small writes"
 
     PLAIN_CALLS = VERSION_14, "plain calls for replicated objects that are older than version 13"
+    FOUNDING_FILES = VERSION_14, "PBFT's founding files"
+    LOGGED_CONSENT = VERSION_14, "PBFT's listed consents, and its gateway's status and alarms"
 
     def __init__(self, version: int, title: str, why_not_pbft: str = "") -> None:
         self.version = version

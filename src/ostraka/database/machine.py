@@ -5,7 +5,7 @@ loaded again when the database gets another table. The rows `c d h` belong to `m
 `members`, `r s` to `sessions`, `u` to `auth` and `tokens`, `w` to the `Application`, `za` to `alarms`, `zb zr` to
 `buckets`, `zh` to `compaction`, `zk` to `keyspaces`, `zp zq` to `placement`, `zn zu` to `nodes`, and `z zf zg zt` to
 `state`. Rows that begin with a zero byte belong to the node, the rows `p` to `mirror`, `e x y` to `deletions`,
-`t` to `time_map`, `zd zi` to `lineage`, `zc zw` to `consent`, and `zx` to `witnesses`.
+`t` to `time_map`, `zd zi` to `lineage`, `zc zw` to `consent`, `zca` to `member_changes`, and `zx` to `witnesses`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from ostraka.database.commands import (
     decode_command,
     encode,
 )
-from ostraka.database.execution import cluster, handlers, queries, revisions, signed
+from ostraka.database.execution import cluster, consents, handlers, queries, revisions, signed
 from ostraka.database.execution.context import Context
 from ostraka.database.execution.context import MakeApplication as MakeApplication
 from ostraka.database.features import Feature
@@ -85,7 +85,7 @@ class Database:
             self._take_members(entry.members, entry.kind is Kind.MEMBERS)
         before = encode(context.state)
         context.index, context.position, context.changes, context.now = entry.index, 0, [], entry.stamp
-        context.notices = []
+        context.notices, context.epoch = [], entry.epoch
         context.budget = budget = ResultBudget(context.state.knows(Feature.RESULT_LIMITS))
         replies: list[list[bytes]] = []
         for batch in entry.batches:
@@ -127,6 +127,8 @@ class Database:
             members.apply_configuration(context.tracked, present)
             context.members_changed = True
             cluster.remove_alarms_of_former_members(context, present.everyone())
+            if context.lists_consents():
+                consents.after_new_members(context)
             if context.state.knows(Feature.PROMPT_ALARM_ENDS):  # Older members store this only with the next change.
                 context.tracked.put(STATE_KEY, encode(context.state))
             handlers.choose(context)

@@ -112,6 +112,19 @@ class Sessions:
             self._add(client, Session((index, position), key=key))
         return client
 
+    def make_room(self, key: bytes, limit: int, index: Index) -> bool:
+        """Evict the oldest session of a key that has `limit` of them. Returns False if that was used recently.
+
+        Evicting a recent one would outdate the requests of other clients to open theirs.
+        """
+        own = [client for client, session in self._by_client.items() if session.key == key]
+        if len(own) < limit:
+            return True
+        if index - self._by_client[own[0]].last_used[0] < SWEEP_INTERVAL:
+            return False
+        self._end(own[0])
+        return True
+
     def _add(self, client: int, session: Session) -> None:
         while len(self._by_client) >= self._max_sessions:
             self._end(next(iter(self._by_client)))

@@ -40,6 +40,8 @@ class Settings(msgspec.Struct, frozen=True):
     follower_delay: Duration = 4 * MILLISECOND
     send_to_all_every: Duration = 8 * MILLISECOND  # Raft: the interval between entries that go to all followers.
     avoided: tuple[NodeId, ...] = ()  # Sick members. A leader ignores their priorities; PBFT replaces such a primary.
+    # PBFT: the driver of each voter requests each agreed change of the members, so a replica accepts no other one.
+    follows_consents: bool = False
 
     def next_heartbeat(self, now: Instant) -> Instant:
         """The time of the next heartbeat: the multiple of the interval that is nearest to one interval from now.
@@ -72,7 +74,7 @@ class Engine(Protocol):
     The same events at the same instants, with the same dice, give the same effects.
     """
 
-    settings: Settings  # The driver may change `priority`, `avoided` and `tail_bytes`.
+    settings: Settings  # The driver may change `priority`, `avoided`, `tail_bytes` and `follows_consents`.
 
     @property
     def deadline(self) -> Instant | None:

@@ -294,6 +294,11 @@ class Group(Driver):
         """With PBFT, the first state of each configuration: see `pbft.messages.Certified`."""
         return getattr(self.engine, "history", ())
 
+    def has_caught_up(self, node: NodeId) -> bool:
+        """With PBFT, True if this learner may become a voter."""
+        engine: Any = self.engine
+        return bool(engine.has_caught_up(node))
+
     def stable_checkpoint(self) -> Any:
         """With PBFT, the latest `pbft.messages.Stable`; otherwise None."""
         return getattr(self.engine, "stable", None) if self.certified_states() else None

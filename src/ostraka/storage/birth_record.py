@@ -17,7 +17,8 @@ from ostraka.storage.disk import Disk, Files
 from ostraka.storage.identity import RESTORE_ADVICE, version_in
 
 FILE: Final = "birth"
-FORMAT: Final = 3  # Only data nodes write format 3. Format 2 names the engine. Members that run Raft write format 1.
+FORMAT: Final = 4
+"""Format 4 has a founding file's users. Data nodes write format 3. Format 2 names the engine. Raft writes format 1."""
 _NEW: Final = "birth.new"
 
 
@@ -35,6 +36,7 @@ class Birth(msgspec.Struct, frozen=True):
     keys: dict[NodeId, bytes] = {}  # Public keys of the initial members and of this one; only with PBFT.
     index: Index = 0  # The log position of the restored state that the member began with; 0: it had no state.
     machine: NodeId = 0  # Only a data node has one: see `database.commands.Node`.
+    administrators: dict[str, bytes] | None = None  # Their keys by name; None: the cluster has no founding file.
 
     def first_keys(self) -> tuple[tuple[NodeId, bytes], ...]:
         """The `Members.keys` of the first configuration."""
@@ -66,7 +68,9 @@ def read_birth(disk: Files) -> Birth:
 def write_birth(disk: Disk, birth: Birth) -> None:
     """Write the record atomically and durably. Blocks. Raises OSError."""
     # A version that knows only format 1 knows only Raft, and must refuse the log of another engine.
-    version = FORMAT if birth.machine else 1 if birth.consensus == "raft" else 2
+    version = 3 if birth.machine else 1 if birth.consensus == "raft" else 2
+    if birth.administrators is not None:
+        version = FORMAT
     text = b"ostraka birth %d\n%s\n" % (version, msgspec.json.encode(birth))
     file = disk.create(_NEW)
     file.append(text + b"crc32c %08x\n" % google_crc32c.value(text))

@@ -1,6 +1,6 @@
 """Ed25519 keys of the members of a PBFT cluster (RFC 8032).
 
-Each member and each user has a private key in PEM. `cluster.pub` has a line `name key` for each member.
+Each member and each user has a private key in PEM. The public keys are in a `key_file`.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from ostraka.errors import ConfigurationError
 from ostraka.model.effects import Claim
 from ostraka.model.requests import KEY_BYTES
 from ostraka.text import decode_text
+from ostraka.transport.key_file import MADE_BY, read_key_file
 
 CLUSTER_KEYS_FILE: Final = "cluster.pub"
 SIGNATURE_BYTES: Final = 64
@@ -35,7 +36,6 @@ MAX_CACHED_SIGNATURES: Final = 1 << 14
 """Maximum number of valid signatures that are remembered. Several certificates contain the same signatures."""
 
 _NAME: Final = re.compile(r"[^\s/#=,]+")
-_LINE: Final = re.compile(r"(\S+)\s+([0-9a-fA-F]{64})")
 
 
 class NodeKey:
@@ -140,8 +140,10 @@ def add_key(directory: Path, name: str) -> bytes:
 
 def _add_key(directory: Path, name: str) -> bytes:
     public = directory / CLUSTER_KEYS_FILE
-    text, known = decode_text(public.read_bytes()), read_cluster_keys(public)
-    if name in known:
+    text, known = decode_text(public.read_bytes()), read_key_file(public)
+    if known.is_founding:
+        raise ConfigurationError(f"{public} is a founding file, which never changes: use `ostraka keys new`")
+    if name in known.members:
         raise ConfigurationError(f"{public} has a key for {name} already: a new member needs another name")
     key = new_key(directory, name)
     new = public.with_suffix(".new")
@@ -167,15 +169,15 @@ def read_node_key(path: Path, option: str = "--node-key") -> NodeKey:
         mode = path.stat().st_mode
         data = decode_text(path.read_bytes()).encode()
     except OSError as error:
-        raise ConfigurationError(f"{option}: {path} can't be read: {error.strerror}; {_MADE_BY}") from error
+        raise ConfigurationError(f"{option}: {path} can't be read: {error.strerror}; {MADE_BY}") from error
     try:
         private = load_pem_private_key(data, password=None)
     except (ValueError, TypeError) as error:  # TypeError: the key is protected by a password.
         raise ConfigurationError(
-            f"{option}: {path} must be a private key in PEM format, without a password; {_MADE_BY}"
+            f"{option}: {path} must be a private key in PEM format, without a password; {MADE_BY}"
         ) from error
     if not isinstance(private, Ed25519PrivateKey):
-        raise ConfigurationError(f"{option}: {path} must contain an Ed25519 key; {_MADE_BY}")
+        raise ConfigurationError(f"{option}: {path} must contain an Ed25519 key; {MADE_BY}")
     if mode & 0o027 and os.name == "posix":  # Kubernetes and systemd let the file's group read a secret.
         raise ConfigurationError(
             f"{option}: other users of this machine can read or change {path}, and could sign in its owner's name: "
@@ -186,24 +188,4 @@ def read_node_key(path: Path, option: str = "--node-key") -> NodeKey:
 
 def read_cluster_keys(path: Path) -> Mapping[str, bytes]:
     """Read the public keys of all members from this file. Returns them by name. Raises ConfigurationError."""
-    try:
-        text = decode_text(path.read_bytes())
-    except OSError as error:
-        raise ConfigurationError(f"--cluster-keys: {path} can't be read: {error}; {_MADE_BY}") from error
-    keys: dict[str, bytes] = {}
-    for number, line in enumerate(text.splitlines(), start=1):
-        if not line.strip() or line.lstrip().startswith("#"):
-            continue
-        found = _LINE.fullmatch(line.strip())
-        if found is None:
-            raise ConfigurationError(
-                f"--cluster-keys: {path}, line {number}: {line!r} is not a name and 64 hexadecimal digits; {_MADE_BY}"
-            )
-        name, key = found[1], bytes.fromhex(found[2])
-        if name in keys or key in keys.values():
-            raise ConfigurationError(f"--cluster-keys: {path}, line {number}: this name or key is there twice")
-        keys[name] = key
-    return keys
-
-
-_MADE_BY: Final = "`ostraka keys init DIR NAME…` makes the keys of a cluster, and `ostraka keys new` a single one"
+    return read_key_file(path).members

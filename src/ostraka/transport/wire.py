@@ -198,6 +198,12 @@ class Roster(Frame, frozen=True, gc=False, tag=5):
     signature: bytes = b""  # Only with PBFT: the sender's signature of `roster_statement`.
 
 
+class CertifiedRoster(Roster, frozen=True, gc=False, tag=200):
+    """The `Roster` of a cluster with a founding file, which no older release can join."""
+
+    changes: bytes = b""  # The certificates of all changes of the members, for `voters.decode_changes`.
+
+
 class CheckDisk(Frame, frozen=True, gc=False, tag=6):
     """A member with a blank disk asks whether another disk is registered for it. See `node.recovery.probation`."""
 
@@ -323,7 +329,7 @@ AnyFrame = (
 _encode: Final = msgspec.msgpack.Encoder().encode
 decode_frame: Final = msgspec.msgpack.Decoder(AnyFrame).decode
 """Decodes a frame. Raises `msgspec.DecodeError`."""
-decode_roster: Final = msgspec.msgpack.Decoder(Roster).decode
+decode_roster: Final = msgspec.msgpack.Decoder(Roster | CertifiedRoster).decode
 """Decodes a roster. Raises `msgspec.DecodeError`."""
 decode_refusal: Final = msgspec.msgpack.Decoder(SignedRefusal).decode
 decode_client_hello: Final = msgspec.msgpack.Decoder(ClientHello).decode

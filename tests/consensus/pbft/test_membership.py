@@ -11,6 +11,8 @@ from ostraka.consensus.pbft.messages import (
     Certified,
     ChangeRequest,
     Checkpoint,
+    Committed,
+    Decided,
     Entries,
     NewView,
     Prepare,
@@ -297,3 +299,25 @@ def test_a_state_that_was_asked_for_before_changes_brings_them_only_once() -> No
     lone.save()
     lone.do(SnapshotInstalled(later))
     assert lone.replica.executed == 8 and [each.meta.index for each in lone.replica.history] == [0, 1, 2]
+
+
+def test_with_consents_a_replica_prepares_only_the_change_that_it_has_requested() -> None:
+    """A faulty primary has kept a request that n3 signed before consents were in the log."""
+    lone, of = Lone(follows_consents=True), Entry(1, 0, 1, Kind.MEMBERS, (), THREE)
+    seals = tuple((node, change_request(node).signature) for node in (1, 3))
+    lone.receive(1, PrePrepare(0, of, seals, pre_prepare(of).signature))
+    assert not lone.sends(Prepare)
+    lone.do(ChangeMembers(7, members(1, 2, 4)))
+    assert not lone.sends(Prepare)
+    lone.do(ChangeMembers(8, THREE))
+    assert lone.said(Prepare).digest == digest_of(of)
+
+
+def test_a_new_member_takes_certified_entries_from_members_that_it_does_not_know_yet() -> None:
+    """All first members were replaced. Their successors send entries, and no offer, while their logs have them."""
+    lone, first = Lone(own_id=9), entry(1)
+    for signers, is_taken in ((6, 7, 8), False), ((1, 2, 3), True):
+        votes = tuple((by, commit(first, by).signature) for by in signers)
+        lone.receive(8, Decided(((first, Committed(0, 1, digest_of(first), votes)),)))
+        lone.save()
+        assert lone.replica.executed == is_taken

@@ -26,6 +26,7 @@ from ostraka.consensus.pbft.messages import Committed, Kept, Prepared
 from ostraka.consensus.pbft.state import ExecutedBatches
 from ostraka.consensus.quorum import faulty
 from ostraka.database.call_journal import CallRecorder
+from ostraka.database.cluster.founding import found_if_empty
 from ostraka.database.machine import Database
 from ostraka.errors import StorageError
 from ostraka.model.ids import DEFAULT_GROUP, Index
@@ -109,6 +110,7 @@ def _continue(survivor: Survivor, log: CertifiedLog) -> MemberState:
     if survivor.applied is None and birth.index:
         raise StorageError("the table lacks the state with which this member was restored")
     meta = survivor.applied or genesis(Members(birth.voters, keys=birth.first_keys()))
+    found_if_empty(table, birth.administrators)
     database, executed = Database(table, True, CallRecorder), ExecutedBatches(meta.ledger)
     configuration = meta.epoch // VIEWS_PER_CONFIGURATION
     while (found := log.after(meta, configuration)) is not None:
@@ -121,7 +123,9 @@ def _continue(survivor: Survivor, log: CertifiedLog) -> MemberState:
             if executed.is_due(batch):
                 executed.settle(batch)
                 batches.append(batch)
-        database.apply(replace(entry, stamp=stamp, batches=tuple(batches), members=meta.members), table, ())
+        database.apply(
+            replace(entry, epoch=meta.epoch, stamp=stamp, batches=tuple(batches), members=meta.members), table, ()
+        )
     return state_at(meta, table)
 
 

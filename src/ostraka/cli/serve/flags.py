@@ -114,7 +114,7 @@ SUPPORTED: tuple[Flag, ...] = (
         "cluster-keys",
         T,
         "",
-        "Only for pbft: file with all members' public keys, cluster.pub from `ostraka keys init`.",
+        "Only for pbft: the founding file, or cluster.pub from `ostraka keys init`.",
     ),
     Flag(
         "phase2-quorum",

@@ -1,6 +1,6 @@
 """A local server with etcd's API for PBFT clusters. Its replies are confirmed by f + 1 members.
 
-Any etcd client on the same machine can use it. Methods about a single member, such as its status, end with
+Any etcd client on the same machine can use it. Methods about a single member, such as its hash, end with
 UNIMPLEMENTED.
 """
 
@@ -16,6 +16,7 @@ from typing import Any, Final, cast
 from ostraka.api import etcd
 from ostraka.api.packing import CANCELED, pack_watch_id
 from ostraka.api.services import METHODS
+from ostraka.client.bft.maintenance import Maintenance
 from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.client.bft.quorum_watches import QuorumWatch
 from ostraka.client.bft.recipes import Recipes, parsed
@@ -57,6 +58,8 @@ class Gateway:
         self.router.fields.append((ATTESTED_BY, b"%d members" % (calls.faulty + 1)))
         self.connections: Final[set[ServerConnection]] = set()
         self._foreign: Final[deque[tuple[str, str]]] = deque(maxlen=MAX_FOREIGN_REQUESTS)
+        self._maintenance: Final = Maintenance(calls)
+        self._maintenance.register(self.router)
         Recipes(calls).register(self.router)
         for path, method in METHODS.items():
             if path in self.router.routes:
@@ -83,6 +86,7 @@ class Gateway:
         """
         loop = asyncio.get_running_loop()
         self._check_deadlines(loop)
+        self._maintenance.url = f"{'https' if credentials else 'http'}://{f'[{host}]' if ':' in host else host}:{port}"
         if credentials is None:
             return await loop.create_server(lambda: _Connection(self, self.router), host, port)
         sock = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)

@@ -40,6 +40,7 @@ from ostraka.database.commands import (
     Txn,
     encode,
 )
+from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError, NotExecuted, NotSupported, OutcomeUnknown, Unauthenticated
 from ostraka.model.ids import SECOND
 from ostraka.model.signing import AUDIENCE_BYTES, CallToken
@@ -67,15 +68,21 @@ class QuorumCalls(Calls):
     has_session = True
 
     def __init__(
-        self, endpoints: Endpoints, timeout: float, keys: Mapping[str, bytes], user_key: NodeKey | None = None
+        self,
+        endpoints: Endpoints,
+        timeout: float,
+        keys: Mapping[str, bytes],
+        user_key: NodeKey | None = None,
+        founded: int = 0,
     ) -> None:
         """`keys`: the public key of each member, by name. Raises ValueError if there are too few endpoints.
 
         With a `user_key`, methods about a single member are possible, too. For these, one endpoint is enough.
+        `founded`: the cluster's id, if the keys are those of its founding file.
         """
         super().__init__(endpoints, timeout, lambda: None)
         self._user_key: Final = user_key
-        self._begin(keys.values())
+        self._begin(keys.values(), founded)
         self.name: Final = f"{self.faulty + 1} members"
         if not keys:
             raise _InvalidArguments("the file of cluster keys has no key: give the cluster.pub of the members")
@@ -84,8 +91,8 @@ class QuorumCalls(Calls):
         if user_key is None:
             self.require_endpoints(_InvalidArguments)
 
-    def _begin(self, keys: Iterable[bytes]) -> None:
-        self.trusted = TrustedMembers(self, keys)
+    def _begin(self, keys: Iterable[bytes], founded: int) -> None:
+        self.trusted = TrustedMembers(self, keys, founded)
         self.session = SignedSession(self, self.trusted, self._user_key)
         self._packer = Packer(0, 0, 0)
         self.open_watches = 0
@@ -94,7 +101,7 @@ class QuorumCalls(Calls):
 
     def _after_fork(self) -> None:
         super()._after_fork()
-        self._begin(self.trusted.voters.keys)
+        self._begin(self.trusted.voters.keys, self.trusted.founded)
 
     @property
     def members(self) -> int:
@@ -202,6 +209,18 @@ class QuorumCalls(Calls):
         except (AttributeError, TypeError):  # The caller has used this number for another method.
             return _INVALID_NUMBERS
         return Outcome(0, body=answer, answered=True) if isinstance(answer, bytes) else Outcome(*answer, answered=True)
+
+    async def administer(self, command: Command, timeout: float) -> Reply:
+        """Execute a command of `execution.signed` that is no method of etcd. Raises OstrakaError."""
+        self.require_endpoints(NotSupported)
+        reply = await self._execute(command, self.loop.time() + timeout, {})
+        if reply == error_messages.UNKNOWN_COMMAND:
+            raise NotExecuted(f"{self.name}: {Feature.LOGGED_CONSENT.too_early().message}")
+        if isinstance(reply, Failure):
+            reply = Outcome(reply.code, reply.message, answered=True)
+        if isinstance(reply, Outcome):
+            raise error_of(self.name, reply, not is_read(command))
+        return reply
 
     async def _execute(self, command: Command, deadline: float, metadata: Mapping[str, str]) -> Reply | Outcome:
         """Execute a command in the session that the caller names, or else in this client's."""

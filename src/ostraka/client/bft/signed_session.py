@@ -22,7 +22,7 @@ from ostraka.client.connections.login import NO_USER
 from ostraka.client.connections.outcomes import error_of
 from ostraka.client.session import ClusterSession
 from ostraka.database import error_messages
-from ostraka.database.access.signed_commands import CloseSession, OpenSession, is_read
+from ostraka.database.access.signed_commands import CloseSession, DescribeCluster, ListConsents, OpenSession, is_read
 from ostraka.database.commands import (
     Command,
     DeleteRange,
@@ -85,7 +85,7 @@ class SignedSession:
     async def execute(self, command: Command, deadline: float) -> Reply | Outcome:
         """The agreed reply to a command, or a refusal after which it is never executed. Raises OstrakaError."""
         payload, only_reads = encode(command), is_read(command)
-        batches = self._reads if only_reads else self._batches_for(command)
+        batches = self._batches_for(command)
         reply: Reply | Outcome | None = None
         if batches is not None and (await self._present(deadline)).is_current:
             reply = await batches.execute(payload, deadline)
@@ -94,6 +94,8 @@ class SignedSession:
         return reply
 
     def _batches_for(self, command: Command) -> Batches | None:
+        if is_read(command):
+            return None if isinstance(command, DescribeCluster | ListConsents) else self._reads
         if isinstance(command, Put | Txn | LeaseGrant) or (isinstance(command, DeleteRange) and not command.range_end):
             return self._writes
         return self._renewals if isinstance(command, LeaseRenew) else None

@@ -1,8 +1,8 @@
-"""The members whose signatures a client accepts: at first those in `cluster.pub`, then their certified successors.
+"""The members whose signatures a client accepts: at first those in its key file, then their certified successors.
 
-Each configuration certifies the next one, so any member can prove all changes. But it could leave out the latest ones,
-and so lead a client back to removed keys. A client therefore adopts members only when 2f + 1 of them have confirmed,
-with its random number, that they are the present ones.
+Any member can prove all changes (`transport.voters`). But it could leave out the latest ones, and so lead a client back
+to removed keys. A client therefore adopts members only when 2f + 1 of them have confirmed, with its random number, that
+they are the present ones. This includes the members of a founding file, which may all be gone.
 
 Evidence: tests/client/test_trusted_members.py, tests/process/test_pbft_members.py.
 """
@@ -13,8 +13,8 @@ import asyncio
 import contextlib
 import secrets
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Iterable
+from typing import Any, Final
 
 import msgspec
 from google.protobuf.message import DecodeError
@@ -24,75 +24,27 @@ from ostraka.api.services import SIGNED_MEMBERS
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.channel import Metadata, now
 from ostraka.client.connections.endpoints import Address, Endpoint, parse_endpoint
-from ostraka.consensus.pbft.certificates import Kind, digest_of, statement
-from ostraka.consensus.pbft.membership import VIEWS_PER_CONFIGURATION
-from ostraka.consensus.pbft.messages import Certified
 from ostraka.errors import NotExecuted
-from ostraka.model.faults import faulty
-from ostraka.model.ids import DEFAULT_GROUP, SECOND
-from ostraka.model.signing import domain, members_to_sign
+from ostraka.model.ids import SECOND
+from ostraka.model.signing import members_to_sign
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.keys import is_valid_signature
+from ostraka.transport.voters import Voters, decode_changes
 
 SURVEY_TIMEOUT: Final = 2.0  # Seconds to wait for the members' descriptions.
 SURVEY_INTERVAL: Final = 0.5  # Minimum seconds between two surveys, since a faulty member can cause them.
-MAX_CHANGES: Final = 1000  # Later changes of members need a new `cluster.pub`.
 
 _STATUS: Final = "/etcdserverpb.Maintenance/Status"
-_decode_changes: Final = msgspec.msgpack.Decoder(tuple[Certified, ...]).decode
-
-
-class Voters(NamedTuple):
-    """The keys of a cluster's voters, from a log index on. `cluster` 0: its id is not known yet."""
-
-    cluster: int
-    since: int
-    keys: frozenset[bytes]
-
-    @property
-    def faulty(self) -> int:
-        return faulty(len(self.keys))
-
-    def signer_of(self, data: bytes, signature: bytes, likely: bytes | None = None) -> bytes | None:
-        """The key that has signed these bytes, if any."""
-        signed = domain(self.cluster, DEFAULT_GROUP) + data
-        keys = sorted(self.keys, key=lambda each: each != likely)
-        return next((key for key in keys if is_valid_signature(key, signed, signature)), None)
-
-    def count_signers(self, state: Certified, configuration: int) -> int:
-        """The number of these voters that have signed a checkpoint, in the configuration with this number."""
-        meta, votes = state.meta, state.proof.checkpoints[: 2 * len(self.keys)]
-        signed = statement(Kind.CHECKPOINT, configuration * VIEWS_PER_CONFIGURATION, meta.index, digest_of(meta))
-        return len({self.signer_of(signed, vote, dict(meta.members.keys).get(node)) for node, vote in votes} - {None})
-
-    def after(self, changes: Sequence[Certified]) -> Voters:
-        """The last voters to which these changes lead. Changes from before the time of `cluster.pub` are skipped."""
-        voters, keys = self, {}
-        for number, change in enumerate(changes[:MAX_CHANGES]):
-            meta = change.meta
-            keys.update(dict(meta.members.keys))
-            if meta.index <= voters.since:
-                continue
-            signed = statement(Kind.CHECKPOINT, number * VIEWS_PER_CONFIGURATION, meta.index, digest_of(meta))
-            votes = {keys.get(node): vote for node, vote in change.proof.checkpoints}
-            signers = {voters.signer_of(signed, vote, key) for key, vote in votes.items() if key in voters.keys}
-            if None in signers:
-                break  # The history is forged. Checking all of it could take seconds.
-            if number == 0 and None in votes:  # No change has the key of a member that the first one removes.
-                signers.add(voters.signer_of(signed, votes[None]))
-            # The file may lack a key, or have further ones. Later steps may pass through retired keys.
-            if len(signers - {None}) > (voters.faulty if voters is self else 2 * voters.faulty):
-                present = [key for node, key in meta.members.keys if node in meta.members.voters]
-                voters = Voters(self.cluster, meta.index, frozenset(present))
-        return voters
 
 
 class TrustedMembers:
     """Finds the cluster's id, and follows its members."""
 
-    def __init__(self, calls: Calls, keys: Iterable[bytes]) -> None:
-        self.voters = Voters(0, 0, frozenset(keys))
+    def __init__(self, calls: Calls, keys: Iterable[bytes], founded: int = 0) -> None:
+        """`founded`: the cluster's id, if the keys are those of its founding file."""
+        self.voters = Voters(0, 0, frozenset(keys), founded != 0, is_valid_signature)
+        self.founded: Final = founded
         self.on_change: Final[dict[Callable[[], None], None]] = {}  # Called after keys or endpoints have changed.
         self._calls: Final = calls
         self._last_key: Final[dict[Endpoint, bytes | None]] = {}
@@ -101,20 +53,27 @@ class TrustedMembers:
 
     def signer_of(self, endpoint: Endpoint, data: bytes, signature: bytes) -> bytes | None:
         """The key of the voter that has signed these bytes; None if the signature is not valid."""
+        if not self.voters.cluster:
+            return None
         key = self._last_key[endpoint] = self.voters.signer_of(data, signature, self._last_key.get(endpoint))
         return key
 
     async def find_cluster(self, deadline: float) -> None:
-        """Wait until the cluster's id is known. Raises NotExecuted."""
+        """Wait until the cluster's id is known; with a founding file, also its present voters. Raises NotExecuted."""
         calls = self._calls
         while not self.voters.cluster:
             await calls.endpoints.next(calls.loop, deadline)
             await asyncio.wait([self.refresh()], timeout=deadline - calls.loop.time())
             if not self.voters.cluster and calls.loop.time() >= deadline:
-                raise NotExecuted(
-                    f"no {self.voters.faulty + 1} members have named the same cluster in time: check the endpoints, "
-                    "and `ostraka status`; the request was not sent"
-                )
+                raise NotExecuted(f"{self._missing()}, and `ostraka status`; the request was not sent")
+
+    def _missing(self) -> str:
+        if self.founded:
+            return (
+                f"no {2 * self.voters.faulty + 1} voters of cluster {self.founded:x} have answered in time: check that "
+                "the founding file is the same as the members', the endpoints"
+            )
+        return f"no {self.voters.faulty + 1} members have named the same cluster in time: check the endpoints"
 
     def refresh(self) -> asyncio.Task[None]:
         """Ask all endpoints for the present members, in the background."""
@@ -126,7 +85,7 @@ class TrustedMembers:
         loop, endpoints = self._calls.loop, self._calls.endpoints
         await asyncio.sleep(self._next_survey - loop.time())
         self._next_survey, deadline = loop.time() + SURVEY_INTERVAL, loop.time() + SURVEY_TIMEOUT
-        survey = _Survey(self.voters, endpoints.each)
+        survey = _Survey(self.voters._replace(cluster=self.founded or self.voters.cluster), endpoints.each)
         addresses = [each.address for each in endpoints.each]
         asked: dict[Endpoint, asyncio.Task[None]] = {}
         try:
@@ -140,7 +99,7 @@ class TrustedMembers:
         finally:
             for task in asked.values():
                 task.cancel()
-        self.voters = survey.result or self.voters._replace(cluster=survey.cluster)
+        self.voters = survey.result or (self.voters if self.founded else self.voters._replace(cluster=survey.cluster))
         endpoints.replace(survey.addresses or addresses)
         for changed in list(self.on_change):
             changed()
@@ -179,10 +138,11 @@ class _Survey:
 
     def _add_history(self, endpoint: Endpoint, signed: Any) -> None:
         history = etcd.MemberHistory.FromString(signed.reply)
-        changes = _decode_changes(history.changes)
+        changes = decode_changes(history.changes)
         voters = self._known._replace(cluster=self._known.cluster or history.cluster_id).after(changes)
         addresses = _addresses_of(history.client_urls[: len(voters.keys)])
-        if voters.since > self._known.since and endpoint in self._clusters:
+        lacks_endpoints = voters.is_founded and len(self._clusters) < len(voters.keys)
+        if (voters.since > self._known.since or lacks_endpoints) and endpoint in self._clusters:
             self.hints.extend(addresses)
         key = voters.signer_of(members_to_sign(self._nonce, signed.reply), signed.signature)
         since = max([each.meta.index for each in changes], default=0)

@@ -30,7 +30,7 @@ from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import Backup, Primary
 from ostraka.model import effects
 from ostraka.model.ids import SECOND, ClusterTime, Index, NodeId
-from ostraka.model.requests import Entry
+from ostraka.model.requests import Entry, Members
 from ostraka.model.requests import Kind as EntryKind
 
 MAX_TIME_STEP: Final = 10 * 365 * 86_400 * SECOND
@@ -75,6 +75,9 @@ def on_pre_prepare(replica: Replica, sender: NodeId, message: PrePrepare) -> Non
     if index > replica.high or message.view > replica.view or not isinstance(replica.role, Backup):
         keep_early_proposal(replica, sender, message)
         return
+    if entry.members is not None and not may_change_to(replica, entry.members):
+        keep_early_proposal(replica, sender, message)  # This replica may not have executed the last consent yet.
+        return
     slot = replica.log.slot(index)
     digest = digest_of(entry)
     known = slot.accepted
@@ -97,6 +100,17 @@ def on_pre_prepare(replica: Replica, sender: NodeId, message: PrePrepare) -> Non
         replica.clock.saw(max(entry.stamp, replica.last_stamp), replica.now)
         save_entry(replica, slot, digest, entry)
         accept(replica, index, slot, Accepted(message.view, index, digest, message.signature))
+
+
+def may_change_to(replica: Replica, members: Members) -> bool:
+    """False if changes follow the consents in the log, and this replica's driver has not requested these members.
+
+    The signatures of f + 1 requests are not enough then, since one from before that time never expires. A replica
+    without a state can't know the consents, and the others may need its vote before it can get one.
+    """
+    if not replica.settings.follows_consents or replica.executed < replica.low:
+        return True
+    return replica.own_change is not None and replica.own_change.members == members
 
 
 def keep_early_proposal(replica: Replica, sender: NodeId, message: PrePrepare) -> None:

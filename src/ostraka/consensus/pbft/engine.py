@@ -80,6 +80,10 @@ class PbftEngine(Replica):
             due.append(self.own_change.expires)
         return min(due)
 
+    def has_caught_up(self, node: NodeId) -> bool:
+        """True if this peer is running, and reports enough progress to become a voter."""
+        return node in self.alive() and reconfiguration.has_caught_up(self, (node,))
+
     def status(self) -> Status:
         return Status(
             id=self.id,
@@ -222,8 +226,8 @@ LATE: dict[type[Message], Callable[[Replica, Any], bool]] = {
 }
 """Functions that return True if a message comes too late to change anything. Such a message is not verified."""
 
-FROM_STRANGERS: Final = (messages.Report, messages.SnapshotOffer)
-"""Messages that are accepted from unknown nodes. These may be members of a new configuration; an offer proves it."""
+FROM_STRANGERS: Final = (messages.Report, messages.SnapshotOffer, messages.Decided)
+"""Messages that are accepted from unknown nodes. These may be members of a new configuration, with certificates."""
 
 ON_EVENT: dict[type[Event], Callable[[Replica, Any], None]] = {
     events.Receive: on_receive,

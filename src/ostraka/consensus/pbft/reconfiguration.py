@@ -60,6 +60,7 @@ def on_change_members(replica: Replica, event: ChangeMembers) -> None:
             event.token, members, replica.now + CHANGE_TIMEOUTS * replica.settings.election_timeout
         )
         send_change_request(replica, replica.own_change)
+        agreement.retry_early_proposals(replica)
 
 
 def send_change_request(replica: Replica, requested: OwnChange) -> None:
@@ -107,7 +108,8 @@ def agreed_change(replica: Replica) -> tuple[Members, Signatures] | None:
         if (
             enough
             and membership.is_acceptable(members, replica.configuration.members)
-            and has_caught_up(replica, joining)
+            and agreement.may_change_to(replica, members)
+            and (replica.settings.follows_consents or has_caught_up(replica, joining))
         ):
             return members, seals
     return None
@@ -117,7 +119,8 @@ def is_overdue(replica: Replica) -> bool:
     """True if the primary withholds an agreed change, such as its own removal.
 
     Only the members that were asked suspect it, and only while their operators wait. Otherwise a faulty learner that
-    claims to lag to each primary could depose one after the other for ever.
+    claims to lag to each primary could depose one after the other for ever. With consents in the log, a learner's
+    progress is checked before each consent instead, and all voters wait until the change is made.
     """
     requested = replica.own_change
     if requested is None or agreed_change(replica) is None or replica.awaited_checkpoint:

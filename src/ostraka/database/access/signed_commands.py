@@ -31,7 +31,21 @@ class CommandBatch(Command, frozen=True, tag=142):
     payloads: Annotated[tuple[bytes, ...], msgspec.Meta(max_length=MAX_BATCH_COMMANDS)]
 
 
+class DescribeCluster(Command, frozen=True, tag=201):
+    """Read the members and the alarms. Since version 14."""
+
+
+class ListConsents(Command, frozen=True, tag=202):
+    """Read the consents that wait for others. Since version 14."""
+
+
+class WithdrawConsent(Command, frozen=True, tag=203):
+    """Withdraw a consent of the voter whose key has signed the request. Since version 14."""
+
+    id: str
+
+
 def is_read(command: Command | None) -> bool:
     if isinstance(command, Txn):
         return all(map(is_read, command.success + command.failure))
-    return isinstance(command, Range | LeaseTimeToLive)
+    return isinstance(command, Range | LeaseTimeToLive | DescribeCluster | ListConsents)

@@ -2,6 +2,7 @@
 
 A voter states something by submitting a command in a batch that it has signed. The row `zc` holds the present members
 with their keys, and a row `zw` and an id the latest statements of that voter. Both exist since command version 13.
+Since version 14, a row `zw`, the id and a statement's digest has the end and the subject of a consent, for lists.
 
 Evidence: tests/database/test_consent.py. Design: docs/decisions/0051-no-member-decides-alone.md.
 """
@@ -27,6 +28,7 @@ _MEMBERS_KEY: Final = b"zc"
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_members: Final = msgspec.msgpack.Decoder(Members).decode
 _decode_statements: Final = msgspec.msgpack.Decoder(dict[bytes, int]).decode
+_decode_listed: Final = msgspec.msgpack.Decoder(tuple[int, bytes]).decode
 
 
 class Consent:
@@ -41,6 +43,8 @@ class Consent:
     def save_members(self) -> None:
         if self.members != self._stored:
             for former in sorted({*self._stored.voters} - {*self.members.voters}):
+                for digest in self._statements(former):
+                    self._unlist(former, digest)
                 self._table.delete(_row_key(former))
             self._stored = self.members
             self._table.put(_MEMBERS_KEY, _encode(self.members))
@@ -59,6 +63,19 @@ class Consent:
             return False
         self.forget(subject)
         return True
+
+    def describe(self, voter: NodeId, subject: bytes, until: ClusterTime) -> None:
+        """List the consent that this voter has just given."""
+        if voter in self.members.voters:
+            self._table.put(_row_key(voter) + _digest(subject), _encode((until, subject)))
+
+    def listed(self) -> list[tuple[NodeId, ClusterTime, bytes]]:
+        """The voter, the end and the subject of each listed consent, also of expired ones."""
+        keys = [(voter, _row_key(voter) + each) for voter in self.members.voters for each in self._statements(voter)]
+        return [(voter, *_decode_listed(row)) for voter, key in keys if (row := self._table.get(key)) is not None]
+
+    def withdraw(self, voter: NodeId, subject: bytes) -> None:
+        self._take(voter, subject)
 
     def without_statement(self, subject: bytes) -> list[NodeId]:
         return [each for each in self.members.voters if _digest(subject) not in self._statements(each)]
@@ -79,7 +96,10 @@ class Consent:
             return []
         digest = _digest(subject)
         earlier = [each for each in self._statements(voter).items() if each[0] != digest]
-        self._table.put(_row_key(voter), _encode(dict([*earlier, (digest, number)][-MAX_STATEMENTS:])))
+        statements = [*earlier, (digest, number)]
+        for evicted, _ in statements[:-MAX_STATEMENTS]:
+            self._unlist(voter, evicted)
+        self._table.put(_row_key(voter), _encode(dict(statements[-MAX_STATEMENTS:])))
         found = [self._statements(each) for each in self.members.voters]
         return sorted([each[digest] for each in found if digest in each], reverse=True)
 
@@ -92,11 +112,21 @@ class Consent:
         number = statements.pop(_digest(subject), None)
         if number is not None:
             self._table.put(_row_key(voter), _encode(statements))
+            self._unlist(voter, _digest(subject))
         return number
+
+    def _unlist(self, voter: NodeId, digest: bytes) -> None:
+        if self._table.get(_row_key(voter) + digest) is not None:
+            self._table.delete(_row_key(voter) + digest)
 
     def _statements(self, voter: NodeId) -> dict[bytes, int]:
         row = self._table.get(_row_key(voter))
         return {} if row is None else _decode_statements(row)
+
+
+def id_of(subject: bytes) -> str:
+    """The name of a change for operators."""
+    return _digest(subject)[:8].hex()
 
 
 def _row_key(voter: NodeId) -> bytes:

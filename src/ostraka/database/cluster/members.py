@@ -6,7 +6,7 @@ A member is added in two steps: its address is written first, then the configura
 configuration has a known address. If the second step fails, the address remains as an unused row.
 
 With PBFT, a member may change only its own address and disk. f + 1 members must request a new configuration. They
-confirm only ids, so the id of an added member is a hash of its key and URLs.
+confirm only ids, so the id of an added member is a hash of its key and URLs. See also `member_changes`.
 """
 
 from __future__ import annotations
@@ -185,7 +185,7 @@ MEMBER_PERMISSIONS: dict[type[Command], Callable[[Any, int], bool]] = {
 }
 """Checks for PBFT: True if the member `by` may submit this command. A member may change only its own record.
 
-Any member may add another one, since the id is a hash of the record.
+Before version 14, any member may add another one, since the id is a hash of the record.
 """
 
 

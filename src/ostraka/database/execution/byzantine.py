@@ -7,7 +7,7 @@
 | replicated objects | nothing: the program of each member calls them |
 | one member | to come from that member |
 | the command version | the announcements of all voters |
-| alarms, the end of leases, automatic compactions, the revision after a restore | f + 1 voters |
+| members, alarms, the end of leases, automatic compactions, the revision after a restore | f + 1 voters |
 | anything else, also each future command | is refused |
 
 Evidence: tests/database/test_consent.py. Design: docs/decisions/0051-no-member-decides-alone.md.
@@ -20,10 +20,10 @@ from functools import partial
 from typing import Any, Final
 
 from ostraka.database import commands, error_messages
-from ostraka.database.cluster import members
+from ostraka.database.cluster import member_changes, members
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import Command, Compact, Done, RaiseRevision, Reply, encode
-from ostraka.database.execution import cluster, leases
+from ostraka.database.execution import cluster, consents, leases
 from ostraka.database.execution.context import Context, Handler
 from ostraka.database.features import Feature
 from ostraka.database.state import RESTORED_KEY
@@ -60,6 +60,11 @@ def restrict(context: Context) -> None:
         }
     for kind, is_permitted in members.MEMBER_PERMISSIONS.items():
         context.handlers[kind] = partial(_execute_if_permitted, is_permitted, trusting[kind])
+    if context.lists_consents():
+        context.handlers[commands.AddMember] = _refuse
+        context.handlers[commands.ChangeMembership] = partial(
+            _execute_if_permitted, lambda command, by: by in context.consent.members.voters, consents.consent_to_change
+        )
     context.handlers[commands.ClusterVersion] = partial(_raise_version, trusting[commands.ClusterVersion])
 
 
@@ -88,7 +93,10 @@ def _raise_version(execute: Handler, context: Context, command: commands.Cluster
     if not context.submitter or not Feature.CONSENT.is_in(command.version) or command.version > common:
         return error_messages.NOT_THE_MEMBER_ITSELF
     context.members_changed = True  # Links without a proof of their key end now.
-    return execute(context, command)
+    reply = execute(context, command)
+    if context.lists_consents():
+        member_changes.drop_unused_addresses(context.tracked, member_changes.MAX_UNUSED_ADDRESSES)
+    return reply
 
 
 def _set_alarm(execute: Handler, context: Context, command: commands.SetAlarm) -> Reply:
@@ -98,7 +106,7 @@ def _set_alarm(execute: Handler, context: Context, command: commands.SetAlarm) -
         # A consent that is left over would let a faulty member undo the next change of this alarm.
         return commands.AlarmSet(context.state.revision, is_raised)
     is_own = not command.raised and not is_raised and not command.check and command.member == context.submitter
-    if is_own or context.consent.give(context.submitter, encode(command), context.now):
+    if is_own or consents.give(context, context.submitter, encode(command)):
         return execute(context, command)
     return error_messages.NEEDS_CONSENT
 

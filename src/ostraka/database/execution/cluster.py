@@ -9,7 +9,7 @@ from ostraka.database import commands, error_messages
 from ostraka.database.call_journal import OBJECT_ROWS, PLAIN_CALLS
 from ostraka.database.cluster import keyspaces, lineage, members
 from ostraka.database.cluster.alarms import AlarmKind
-from ostraka.database.commands import Alarm, Command, Done, Failure, Reply
+from ostraka.database.commands import Alarm, Command, Done, Failure, MemberInfo, Reply
 from ostraka.database.digest import TrackedTable
 from ostraka.database.execution.context import Context
 from ostraka.database.features import Feature
@@ -69,6 +69,22 @@ def set_alarm(context: Context, command: commands.SetAlarm) -> Reply:
         alarm(context, Alarm(command.member, False))
     context.notices.append(command)
     return refused or commands.AlarmSet(context.state.revision, found)
+
+
+def describe(context: Context) -> Reply:
+    """The members of a PBFT cluster, and the alarms that have an effect."""
+    known, present = members.known_members(context.table), context.consent.members
+    addresses, claims = dict(known.addresses), {each.member.id: each.member for each in known.registrations}
+    infos = []
+    for node in present.everyone():
+        claim = claims.get(node, MemberInfo(node, "", (), ()))
+        urls = addresses[node].peer_urls if node in addresses else ()
+        infos.append(MemberInfo(node, claim.name, urls or claim.peer_urls, claim.client_urls, node in present.learners))
+    full = context.state.full_members if context.is_full() else ()
+    alarms = sorted({*context.alarms.raised, *[(int(AlarmKind.NOSPACE), each) for each in full]})
+    return commands.ClusterDescription(
+        context.state.revision, context.index, context.epoch, tuple(infos), tuple(alarms)
+    )
 
 
 def remove_alarms_of_former_members(context: Context, everyone: Sequence[NodeId]) -> None:

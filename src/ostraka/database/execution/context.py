@@ -64,6 +64,7 @@ class Context:
 
         self.origin = self.submitter = 0  # The members that sent the present batch and command; 0: a client.
         self.index = self.position = 0  # The present entry, and the position of the present request in it, from 1.
+        self.epoch = 0  # That of the present entry.
         self.now: ClusterTime = 0  # The cluster time of the present entry.
         self.changes: list[Change] = []
         self.budget = ResultBudget()  # The budget of the present entry.
@@ -79,6 +80,10 @@ class Context:
     def needs_consent(self) -> bool:
         """True if members may lie, and all of them know the rules of `cluster.consent` and `cluster.witnesses`."""
         return self.byzantine and self.state.knows(Feature.CONSENT)
+
+    def lists_consents(self) -> bool:
+        """True if members may lie, and all of them know the rules of `execution.consents`."""
+        return self.byzantine and self.state.knows(Feature.LOGGED_CONSENT)
 
     def is_full(self) -> bool:
         """True if commands that need disk space are refused: members lack space, or a client has raised NOSPACE."""

@@ -37,6 +37,7 @@ _COMMANDS_OF: Final[dict[Feature, tuple[type[Command], ...]]] = {
     Feature.KEYSPACE_URLS: (commands.SetKeyspaceUrls,),
     Feature.LEADER_ZONES: (commands.SetLeaderZones,),
     Feature.REPAIR_PERMITS: (commands.BeginRepair, commands.EndRepair),
+    Feature.LOGGED_CONSENT: (commands.ChangeMembership,),
     Feature.REPAIRS: (commands.ReportHashOfCopy,),
 }
 """The commands that each feature adds. Until all members know it, they are refused as older members refuse them."""
@@ -96,6 +97,10 @@ def choose(context: Context) -> None:
         context.handlers[commands.Calls] = _refuse_unknown
     if context.byzantine:
         byzantine.restrict(context)
+        # Older members can't decode a later command. A session stores the refusal, so it must be the same as theirs.
+        for feature, kinds in _COMMANDS_OF.items():
+            if not context.state.knows(feature) and not feature.is_in(Feature.CONSENT.version):
+                context.handlers |= dict.fromkeys(kinds, _refuse_unknown)
 
 
 def _client_handlers(full: bool) -> dict[type[Command], Handler]:
@@ -137,7 +142,7 @@ def _member_handlers() -> dict[type[Command], Handler]:
         commands.RaiseRevision: revisions.raise_revision,
         commands.LeaseRenew: leases.renew,
         commands.LeaseExpire: leases.expire,
-        commands.LeasesOver: _refuse_unknown,
+        **dict.fromkeys((commands.LeasesOver, commands.ChangeMembership), _refuse_unknown),
         commands.Alarm: partial(_then_choose, cluster.alarm),
         commands.SetAlarm: partial(_then_choose, cluster.set_alarm),
         **dict.fromkeys((commands.CompareStates, commands.ReportHash, commands.ReportHashOfCopy), Context.notify),

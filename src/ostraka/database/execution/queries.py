@@ -6,7 +6,7 @@ from typing import Any
 
 from ostraka.database import commands, compaction, lease, mvcc, time_map, txn
 from ostraka.database.access.users import ReadAuth
-from ostraka.database.cluster import buckets, keyspaces, members, nodes, placement
+from ostraka.database.cluster import buckets, keyspaces, member_changes, members, nodes, placement
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.cluster.catalog import TakeWrittenKeys
 from ostraka.database.cluster.witnesses import ReadWitnesses
@@ -130,6 +130,8 @@ def _read_catalog(query: Any, table: Table) -> Any:
     match query:
         case commands.ListMembers():
             return members.known_members(table)
+        case member_changes.ListAgreedChanges():
+            return member_changes.agreed(table)
         case commands.ListNodes():
             return nodes.known(table)
         case commands.ReadKeyspaceUrls():

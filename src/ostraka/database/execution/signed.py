@@ -17,24 +17,35 @@ from ostraka.database.access.auth import ROOT
 from ostraka.database.access.signed_commands import (
     CloseSession,
     CommandBatch,
+    DescribeCluster,
+    ListConsents,
     OpenSession,
+    WithdrawConsent,
     is_read,
 )
 from ostraka.database.access.users import Caller, is_stored_key
+from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import Command, Failure, Reply, Txn, decode_command, encode
-from ostraka.database.execution import leases, users
+from ostraka.database.execution import cluster, consents, handlers, leases, users
 from ostraka.database.execution.byzantine import MAX_RECORD_BYTES, WITH_PERMISSIONS
 from ostraka.database.execution.context import Context
+from ostraka.database.sessions import SWEEP_INTERVAL
 from ostraka.model.ids import SECOND, Duration, NodeId
 from ostraka.model.requests import KEY_BYTES, Request
 
 MAX_BATCH_REPLY_BYTES: Final = 1 << 20
 """The rest of a batch is refused once its replies have this size. Clients then send these commands one by one."""
 USER_CONSENT_LIFETIME: Final[Duration] = 3600 * SECOND
+MAX_MEMBER_SESSIONS = SWEEP_INTERVAL
+"""Sessions of one member's key. Without a limit, it could evict those of all users."""
+MAX_MEMBER_REPLY_BYTES: Final = 256  # A member's key gets larger replies, but its sessions don't store them.
 
+_SINCE_VERSION_14: Final = (DescribeCluster, ListConsents, WithdrawConsent)
 _AUTH_COMMANDS: Final = frozenset(get_args(commands.AuthCommand))
 _encode: Final = encode
-_decode: Final = msgspec.msgpack.Decoder(OpenSession | CloseSession | CommandBatch).decode
+_decode: Final = msgspec.msgpack.Decoder(
+    OpenSession | CloseSession | CommandBatch | DescribeCluster | ListConsents | WithdrawConsent
+).decode
 
 
 def decode_signed(payload: bytes) -> Command | None:
@@ -62,6 +73,8 @@ def _decode_ordinary(payload: bytes) -> Command | None:
 def execute_once(context: Context, request: Request) -> bytes:
     """Execute a signed request, or return the stored reply if its session has executed it before."""
     key, command = request.signature[:KEY_BYTES], decode_signed(request.payload)
+    if type(command) in _SINCE_VERSION_14 and not context.lists_consents():
+        command = None  # Older members can't decode it, and all must store the same reply.
     context.submitter = 0
     if not request.client:
         return _encode(_begin_session(context, key, command))
@@ -74,8 +87,14 @@ def execute_once(context: Context, request: Request) -> bytes:
     batch = commands_in(command)
     replies = _execute_all(context, key, batch)
     reply = _encode(commands.BatchDone(tuple(replies))) if isinstance(command, CommandBatch) else replies[0]
-    context.sessions.keep_signed_reply(request, None if all(is_read(each) for each in batch) else reply)
+    is_too_large = len(reply) > MAX_MEMBER_REPLY_BYTES and _is_only_a_member(context, key)
+    context.sessions.keep_signed_reply(request, None if is_too_large or all(is_read(each) for each in batch) else reply)
     return reply
+
+
+def _is_only_a_member(context: Context, key: bytes) -> bool:
+    """True for a key that may open sessions without being a user's. What it adds to the state needs a bound."""
+    return context.lists_consents() and context.auth.enabled and not context.auth.caller_with(key).user
 
 
 def _begin_session(context: Context, key: bytes, command: Command | None) -> Reply:
@@ -92,6 +111,8 @@ def _begin_session(context: Context, key: bytes, command: Command | None) -> Rep
     # A member that could reopen a forgotten session could replay all its requests.
     if not sessions.forgotten_upto < command.index <= context.index:
         return commands.SessionOutdated(context.index)
+    if _is_only_a_member(context, key) and not sessions.make_room(key, MAX_MEMBER_SESSIONS, context.index):
+        return error_messages.TOO_MANY_REQUESTS
     return commands.SessionBegun(sessions.open(key, _encode(command), context.index, context.position))
 
 
@@ -117,7 +138,30 @@ def _execute(context: Context, key: bytes, command: Any) -> Reply:
         return _renew(context, caller, command)
     if type(command) in _AUTH_COMMANDS:
         return _change_users(context, _voter_with(context, key), command)
+    return _administer(context, key, command) if context.lists_consents() else error_messages.UNKNOWN_COMMAND
+
+
+def _administer(context: Context, key: bytes, command: Command | None) -> Reply:
+    auth, voter = context.auth, _voter_with(context, key)
+    caller = auth.caller_with(key)
+    if isinstance(command, DescribeCluster):
+        return (None if voter else auth.identity_error(caller)) or cluster.describe(context)
+    if isinstance(command, ListConsents):
+        return (None if voter else auth.root_error(caller)) or consents.list_all(context)
+    if isinstance(command, WithdrawConsent):
+        return consents.withdraw(context, voter, command.id)
+    if isinstance(command, commands.SetAlarm) and not command.check and command.kind in tuple(AlarmKind):
+        # Without users, anybody could sign this, also a faulty member.
+        refusal = auth.root_error(caller) if auth.enabled else error_messages.AUTH_NOT_ENABLED
+        return refusal or _set_alarm(context, command)
     return error_messages.UNKNOWN_COMMAND
+
+
+def _set_alarm(context: Context, command: commands.SetAlarm) -> Reply:
+    context.consent.forget(_encode(command))  # With a leftover consent, a faulty member could repeat the change.
+    reply = cluster.set_alarm(context, command)
+    handlers.choose(context)
+    return reply
 
 
 def _renew(context: Context, caller: Caller, command: commands.LeaseRenew) -> Reply:
@@ -151,12 +195,15 @@ def _change_users(context: Context, voter: NodeId, command: Command) -> Reply:
     if consent.is_late(voter, subject, context.now, USER_CONSENT_LIFETIME):
         return error_messages.CONSENT_NOT_NEEDED
     absent = [each for each in consent.without_statement(subject) if each != voter]
-    if not consent.give(voter, subject, context.now, USER_CONSENT_LIFETIME):
+    if not consents.give(context, voter, subject, USER_CONSENT_LIFETIME):
         return error_messages.CONSENT_RECORDED
     if isinstance(command, commands.AuthEnable):  # etcd's rules need this user. Without a key, nobody can act as it.
         for step in (commands.UserAdd(ROOT), commands.UserGrantRole(ROOT, ROOT)):
             context.client_handlers[type(step)](context, step)
+    was_enabled = context.auth.enabled
     reply = context.client_handlers[type(command)](context, command)
+    if context.auth.enabled and not was_enabled:
+        consents.forget_anonymous(context)
     if not isinstance(reply, Failure):
         consent.expect_late(absent, subject, context.now)
     return reply

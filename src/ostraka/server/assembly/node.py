@@ -13,7 +13,8 @@ from typing import Final
 
 import msgspec
 
-from ostraka.database.commands import Failure, MemberInfo
+from ostraka.database.cluster.founding import found_if_empty
+from ostraka.database.commands import Failure, MemberInfo, encode
 from ostraka.errors import (
     Corruption,
     NewerFormat,
@@ -23,6 +24,7 @@ from ostraka.errors import (
     WrongIdentity,
 )
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, Duration, NodeId
+from ostraka.model.machine import Machine, Table
 from ostraka.model.requests import Members as Configuration
 from ostraka.node.admission.gate import PeerGate
 from ostraka.node.admission.peer_keys import MemberKeys
@@ -47,6 +49,7 @@ from ostraka.server.process.counters import Traffic
 from ostraka.server.rpc.member import Member
 from ostraka.server.services.cluster.service import known_members
 from ostraka.server.services.router import router_of
+from ostraka.server.tasks.agreed_changes import AgreedChanges
 from ostraka.server.tasks.auto_compaction import AutoCompaction
 from ostraka.server.tasks.backup_schedule import BackupSchedule
 from ostraka.server.tasks.corruption_check import CorruptionCheck
@@ -137,7 +140,12 @@ class ServerNode:
         config, host, platform = self.config, self.host, self._platform
         consensus, settings = config.engine, config.engine_settings(platform.scale)
         self._initial_keys = tuple([(node, birth.keys[node]) for node in birth.voters if consensus.signs])
-        machine = partial(platform.make_machine, consensus.signs)
+        self._has_founding_file = birth.administrators is not None
+
+        def machine(table: Table) -> Machine:
+            found_if_empty(table, birth.administrators)
+            return platform.make_machine(consensus.signs, table)
+
         if config.is_data_node:
             with suppress(StorageError):  # The disk may be full. The next start tries again.
                 host.store.use_newest_format()  # Each release with data nodes knows it.
@@ -194,6 +202,8 @@ class ServerNode:
                 tell(None)
                 return
             roster = wire.Roster(listed, self._initial_keys)
+            if self._has_founding_file:
+                roster = wire.CertifiedRoster(listed, roster.first, changes=encode(self.group.certified_states()[1:]))
             tell(msgspec.structs.replace(roster, signature=self.group.signer.sign(wire.roster_statement(roster))))
 
         if self.group.byzantine and not self.group.leader and self.group.status().configured:
@@ -290,6 +300,7 @@ class ServerNode:
         compaction.start()
         if self.group.byzantine:
             FaultyMembers(self.host, self.group, self._culprits).start()
+            AgreedChanges(self.host, self.group).start()
         self.corruption_check.start()
         disk = DiskSpaceMonitor(member, platform.free_bytes, platform.reserves, platform.scale)
         disk.on_checked.append(EarlyCompaction(member, disk, compaction.is_default).check)

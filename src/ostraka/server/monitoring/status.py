@@ -31,6 +31,7 @@ def own_health(member: Member) -> Health:
     group, status = member.group, member.query(ReadStatus()) or DatabaseStatus(0, 0, 0)
     replicas = [each for each in member.host.groups.values() if each is not group]
     last = member.records.of[member.id].health or Health()
+    unconfirmed = {AlarmKind.NOSPACE.name} if group.byzantine and not status.puts_refused else set()
     return replace(
         last,
         links={f"{each:x}": True for each in sorted(member.host.connected)} | last.links,
@@ -39,7 +40,7 @@ def own_health(member: Member) -> Health:
         term=member.term,
         applied=group.applied,
         revision=status.revision,
-        alarms=tuple(sorted({AlarmKind(kind).name for kind, _ in status.alarms})),
+        alarms=tuple(sorted({AlarmKind(kind).name for kind, _ in status.alarms} - unconfirmed)),
         is_suspended=member.host.suspension != "",
         replicas=len(replicas),
         leaderships=sum(each.role == "leader" for each in replicas),
@@ -78,7 +79,7 @@ def node_statuses(member: Member, for_root: bool) -> list[NodeStatus]:
             zone=node.zone,
             is_member=node.is_member,
             votes=node.id in member.group.meta.members.voters,
-            health=own_health(member) if node.id == member.id else member.records.of[node.id].health,
+            health=own_health(member) if node.id == member.id else _reported_health(member, node),
             process=node.process,
             findings=tuple(found) if node.id == member.id else (),
         )
@@ -87,12 +88,26 @@ def node_statuses(member: Member, for_root: bool) -> list[NodeStatus]:
     return sorted(statuses, key=lambda each: (not each.is_member, not each.name, each.name))
 
 
+def _reported_health(member: Member, node: Node) -> Health | None:
+    """With PBFT, the alarms of the own state count, and not those that another member reports."""
+    health = member.records.of[node.id].health
+    return replace(health, alarms=()) if health is not None and member.group.byzantine else health
+
+
+def _as_claim(node: Node, problem: Finding) -> Finding:
+    """A problem that a member of a PBFT cluster reports alone. It proves no outage. Any member can take any name."""
+    claims = f"member {node.id:x} claims: {problem.what}"
+    return replace(problem, what=claims, advice=f"check this at your own member first: {problem.advice}", outage=False)
+
+
 def _findings(member: Member, nodes: Sequence[Node]) -> Iterator[Finding]:
     """The problems that nodes report, and those that only the comparison of their reports shows."""
     name = member.host.timeline.name
     records = [(each.name or name(each.id), member.records.of[each.id]) for each in nodes]
     for node, (where, record) in zip(nodes, records, strict=True):
         reported = own_problems(member) if node.id == member.id else record.details.problems if record.details else ()
+        if member.group.byzantine and node.id != member.id:
+            reported = tuple([_as_claim(node, each) for each in reported])
         yield from [replace(each, where=(where,)) for each in reported]
     if not member.keyspaces.is_member:
         sources = [each for _, each in records if each.findings is not None]

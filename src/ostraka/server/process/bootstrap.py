@@ -1,8 +1,8 @@
 """Bootstrap: the identity of a member when its process starts.
 
-The first members of a new cluster compute their ids from the flags. A member that joins a running cluster asks the
-others for the list of members (`ask_roster`), and finds its id there. A restarted member reads its identity from its
-data directory, and refuses flags that belong to another member.
+The first members of a new cluster compute their ids from the flags, or from the founding file. A member that joins a
+running cluster asks the others for the list of members (`ask_roster`), and finds its id there. A restarted member reads
+its identity from its data directory, and refuses flags that belong to another member.
 """
 
 from __future__ import annotations
@@ -11,24 +11,24 @@ import asyncio
 import logging
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from ostraka.database.commands import Node
 from ostraka.errors import ConfigurationError, Corruption, Removed, Unavailable, WrongIdentity
-from ostraka.model.faults import faulty
-from ostraka.model.ids import DEFAULT_GROUP, Dice, NodeId
-from ostraka.model.signing import domain
+from ostraka.model.ids import Dice, NodeId
 from ostraka.server.connections.sockets import ALL_ADDRESSES
 from ostraka.server.process.adoption import has_etcd_data
 from ostraka.server.process.config import ServerConfig
+from ostraka.server.process.join_answers import JoinAnswers
+from ostraka.server.process.join_answers import JoinInfo as JoinInfo
 from ostraka.storage.birth_record import Birth, read_birth, write_birth
 from ostraka.storage.disk import Disk
 from ostraka.storage.identity import RESTORE_ADVICE, Identity, read_identity
 from ostraka.storage.log import hard_state
 from ostraka.transport import wire
 from ostraka.transport.join_query import ask_roster
+from ostraka.transport.key_file import KeyFile, read_key_file
 from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
 from ostraka.transport.urls import endpoint, is_valid
 
@@ -43,13 +43,12 @@ _PROVEN: Final = "proven by signatures\n"  # Its second line with PBFT. Earlier 
 log = logging.getLogger("ostraka.server")
 
 
-class JoinInfo(msgspec.Struct, frozen=True):
-    """The cluster that a new member joins. `first`: the initial members with their keys, where members may lie."""
+class Founder(NamedTuple):
+    """A first member of a new cluster."""
 
     cluster: int
-    members: tuple[wire.RosterMember, ...]
-    first: tuple[tuple[NodeId, bytes], ...] = ()
-    node: Node | None = None  # The new data node; None for a member.
+    member: NodeId
+    birth: Birth
 
 
 def must_join(config: ServerConfig) -> bool:
@@ -95,8 +94,7 @@ class Inquiry:
         self.failures: Final[dict[str, str]] = {}  # The reason why the last request to each URL has failed.
         self._hello: Final = hello
         self._credentials: Final = credentials
-        self._keys: Final = _cluster_keys(config)
-        self._signed: Final[dict[JoinInfo, set[str]]] = {}  # Each answer, with the members that signed it.
+        self._answers: Final = _signed_answers(config)
 
     async def ask(self) -> JoinInfo | None:
         """Ask each other member once. Returns the first answer that can be trusted; None if there is none."""
@@ -108,14 +106,12 @@ class Inquiry:
                     log.warning("%s: the request for the list of members failed: %s", url, failure)
                 self.failures[url] = failure
                 continue
-            joined = JoinInfo(answer.cluster, roster.members, roster.first)
-            if not self._keys:
+            if self._answers is None:
+                return JoinInfo(answer.cluster, roster.members, roster.first)
+            joined = self._answers.add(answer.cluster, roster)
+            if isinstance(joined, JoinInfo):
                 return joined
-            signers = self._signed.setdefault(joined, set())
-            signers.update(_signers(answer.cluster, roster, self._keys))
-            if len(signers) > faulty(len(self._keys)):
-                return joined
-            self.failures[url] = "too few others say the same"
+            self.failures[url] = joined
         return None
 
 
@@ -138,34 +134,57 @@ def load_client_credentials(config: ServerConfig) -> Credentials | None:
     return load_credentials(config, config.client_tls, (*listened, *config.advertise_client_urls))
 
 
-def _cluster_keys(config: ServerConfig) -> Mapping[str, bytes]:
-    """The public keys by name, with this member's own, which counts for f; empty if nothing is signed."""
-    if config.cluster_keys is None:
-        return {}
-    from ostraka.transport.keys import read_cluster_keys
+def _signed_answers(config: ServerConfig) -> JoinAnswers | None:
+    """The counter for a new member's answers; None if nothing is signed. Raises ConfigurationError."""
+    if config.node_key is None or config.cluster_keys is None:
+        return None
+    from ostraka.transport.keys import read_node_key
+    from ostraka.transport.voters import Voters
 
-    return read_cluster_keys(config.cluster_keys)
+    file = read_key_file(config.cluster_keys)
+    trusted = Voters(file.cluster_id if file.is_founding else 0, 0, frozenset(file.members.values()), file.is_founding)
+    return JoinAnswers(trusted, read_node_key(config.node_key).public)
 
 
-def _signers(cluster: int, roster: wire.Roster, keys: Mapping[str, bytes]) -> list[str]:
-    """The members whose key fits the signature: one or none."""
-    from ostraka.transport.keys import is_valid_signature
+def founding_file(config: ServerConfig) -> KeyFile | None:
+    """The founding file, if `--cluster-keys` is one. Raises ConfigurationError."""
+    file = None if config.cluster_keys is None else read_key_file(config.cluster_keys)
+    return file if file is not None and file.is_founding else None
 
-    signed = domain(cluster, DEFAULT_GROUP) + wire.roster_statement(roster)
-    return [name for name, key in keys.items() if is_valid_signature(key, signed, roster.signature)]
+
+def as_founder(config: ServerConfig, keys: Mapping[NodeId, bytes] = MappingProxyType({})) -> Founder:
+    """This member as a founder. `keys`: see `read_keys`. Raises ConfigurationError."""
+    file, ids, cluster = founding_file(config), config.member_ids(), config.cluster_id
+    if file is not None:
+        if file.members.keys() != ids.keys() or file.members[config.name] != keys.get(config.member_id):
+            raise ConfigurationError(
+                f"{config.cluster_keys} founds a cluster of {', '.join(file.members)}: a founder needs exactly these "
+                "names in --initial-cluster, and its own key of that file as --node-key; a later member needs "
+                "--initial-cluster-state existing"
+            )
+        ids, cluster = file.member_ids(), file.cluster_id
+        keys = {ids[name]: key for name, key in file.members.items()}
+    peers = {ids[name]: urls for name, urls in config.initial_cluster.items()}
+    birth = Birth(config.token, tuple(sorted(peers)), peers, config.name, config.protocol, dict(keys))
+    return Founder(cluster, ids[config.name], _with_administrators(birth, file))
+
+
+def _with_administrators(birth: Birth, file: KeyFile | None) -> Birth:
+    return birth if file is None else msgspec.structs.replace(birth, administrators=file.administrators)
 
 
 def read_keys(config: ServerConfig) -> tuple[NodeKey | None, Mapping[NodeId, bytes]]:
     """This member's private key, and the public keys; nothing if nothing is signed. Raises ConfigurationError.
 
-    A member with data knows the others from its log. It ignores the file of public keys, which may have changed.
+    A member with data knows the others from its log, and ignores the list of keys, which may have changed. A founding
+    file has other ids than the flags. In both cases, only the own public key is returned.
     """
     if config.node_key is None or config.cluster_keys is None:
         return None, {}
     from ostraka.transport.keys import read_cluster_keys, read_node_key  # Only signatures need that library.
 
     mine = read_node_key(config.node_key)
-    if not is_new(config):
+    if not is_new(config) or founding_file(config) is not None:
         return mine, {config.member_id: mine.public}
     keys = read_cluster_keys(config.cluster_keys)
     if unknown := [name for name in config.initial_cluster if name not in keys]:
@@ -215,20 +234,26 @@ def load_or_create_identity(
         identity = Identity(joined.cluster, node.id, node.disk)
         birth = Birth("", (), peers, config.name, config.protocol, machine=node.machine)
     elif joined is None and not config.existing:
-        ids = config.member_ids()
-        peers = {ids[name]: urls for name, urls in config.initial_cluster.items()}
-        identity = Identity(config.cluster_id, config.member_id, disk_id)
-        birth = Birth(config.token, tuple(sorted(peers)), peers, config.name, config.protocol, dict(keys))
+        if (file := founding_file(config)) is not None and file.restored:
+            raise ConfigurationError(
+                f"{config.cluster_keys} founds a cluster from a backup, and {config.data_dir} has no data: run "
+                "`ostraka snapshot restore` first; a later member needs --initial-cluster-state existing"
+            )
+        cluster, own_id, birth = as_founder(config, keys)
+        identity = Identity(cluster, own_id, disk_id)
     else:
         assert joined is not None, "a new member first asks the others for the list of members"
         own_id = find_member(config, joined)
         identity = Identity(joined.cluster, own_id, disk_id)
-        first = dict(joined.first)
+        file, first = founding_file(config), dict(joined.first)
+        if file is not None:
+            first = {node: file.members[name] for name, node in file.member_ids().items()}
         peers = {
             each.member: each.peer_urls for each in joined.members if not first or all(map(is_valid, each.peer_urls))
         }
         known = {**first, own_id: keys[config.member_id]} if first else {}
         birth = Birth(config.token, tuple(sorted(first)), peers, config.name, config.protocol, known)
+        birth = _with_administrators(birth, file)
     write_birth(disk, birth)
     return identity, birth
 
@@ -278,7 +303,8 @@ def check_identity(config: ServerConfig, found: Identity, birth: Birth) -> None:
             f"are those of {config.name} at {','.join(mine)}: start with the flags of {birth.name}, or with another "
             "data directory"
         )
-    if mine != tuple(sorted(here)) or (birth.voters and set(config.member_ids().values()) != set(birth.voters)):
+    has_other_founders = birth.administrators is None and {*config.member_ids().values()} != {*birth.voters}
+    if mine != tuple(sorted(here)) or (birth.voters and has_other_founders):
         log.info(
             "%s holds data: its own record of the members counts, and --initial-cluster is ignored", config.data_dir
         )

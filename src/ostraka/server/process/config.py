@@ -318,9 +318,13 @@ def _check_engine(config: ServerConfig) -> None:
             )
         if path is not None and not signs:
             raise ConfigurationError(f"--{flag}: with --consensus {config.consensus} nothing is signed: leave it out")
+    if config.requires_users and signs:
+        raise ConfigurationError(
+            f"--require-users does not work with --consensus {config.consensus}: leave it out, and give a founding "
+            "file as --cluster-keys, which enables users (docs/operate/signing.md)"
+        )
     checks = config.corruption_checks != CorruptionChecks()
     for flag, number in (
-        ("require-users", config.requires_users),
         ("leader-lease", config.settings.lease),
         ("leader-priority", config.settings.priority),
         ("corrupt-check-time and the other checks for corruption", checks),

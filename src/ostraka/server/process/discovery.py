@@ -18,6 +18,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from ostraka.errors import ConfigurationError, WrongIdentity
+from ostraka.model.ids import NodeId
 from ostraka.server.connections.plain_http import read_get, text_response
 from ostraka.server.connections.sockets import bind
 from ostraka.server.process import bootstrap
@@ -54,7 +55,7 @@ async def discover(config: ServerConfig, hello: wire.Hello) -> JoinInfo | None:
                 except WrongIdentity as error:
                     reason = str(error)
                 else:
-                    return None if (joined.cluster, own_id) == (config.cluster_id, config.member_id) else joined
+                    return None if _is_awaited_founder(config, joined, own_id) else joined
             elif all(inquiry.failures[url] == wire.NO_DATA for url in inquiry.urls):
                 return None
             else:
@@ -63,6 +64,12 @@ async def discover(config: ServerConfig, hello: wire.Hello) -> JoinInfo | None:
                 logged = reason
                 log.warning("this member has no data, and waits: %s", reason)
             await asyncio.sleep(bootstrap.JOIN_RETRY_INTERVAL)
+
+
+def _is_awaited_founder(config: ServerConfig, joined: JoinInfo, own_id: NodeId) -> bool:
+    if (file := bootstrap.founding_file(config)) is not None:
+        return own_id in file.member_ids().values()
+    return (joined.cluster, own_id) == (config.cluster_id, config.member_id)
 
 
 def _listen(stack: contextlib.ExitStack, urls: Sequence[str]) -> dict[str, socket.socket]:

@@ -18,10 +18,11 @@ from ostraka.backup.restore import Restored, fill
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import is_stored_key
 from ostraka.database.call_journal import EXACT, JOURNAL, OBJECT_ROWS
+from ostraka.database.cluster.founding import found as found_cluster
 from ostraka.database.digest import TrackedTable
 from ostraka.errors import ConfigurationError
 from ostraka.model.machine import Table
-from ostraka.server.process.bootstrap import read_keys
+from ostraka.server.process.bootstrap import as_founder, founding_file, read_keys
 from ostraka.server.process.config import ServerConfig
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.identity import Identity
@@ -35,9 +36,15 @@ def restore_backup(config: ServerConfig, file: BboltFile, bump: int | None, mark
     The id of the new cluster is a hash of the backup and the options. So a member with another initial state, or
     without one, is refused by all others. Raises ConfigurationError, StorageError, OSError.
     """
-    origin = blake2b(f"{config.cluster_id} {bump} {mark_compacted}".encode(), digest_size=8)
+    founding = founding_file(config)
+    origin = blake2b(f"{'' if founding else config.cluster_id} {bump} {mark_compacted}".encode(), digest_size=8)
     for block in file.blocks():
         origin.update(block)
+    if founding is not None and founding.restored != origin.hexdigest():
+        raise ConfigurationError(
+            f"--cluster-keys: {config.cluster_keys} founds another cluster than one from this backup: write a founding "
+            f"file with a new name in `cluster=`, and the line `restored={origin.hexdigest()}`; nothing was written"
+        )
     restored = Restored()
 
     def write(table: Table, commit: Callable[[], None]) -> None:
@@ -47,6 +54,8 @@ def restore_backup(config: ServerConfig, file: BboltFile, bump: int | None, mark
             _adapt_to_pbft(table)
         else:
             _refuse_users_with_keys(table)
+        if founding is not None:
+            found_cluster(table, founding.administrators)
 
     write_directory(config.data_dir, *_new_member(config, origin.digest()), write, wal_dir=config.wal_dir)
     return restored
@@ -108,10 +117,10 @@ def convert_etcd_member(config: ServerConfig, file: BboltFile, found: RestoredMe
 
 
 def _new_member(config: ServerConfig, cluster: bytes, found: RestoredMember | None = None) -> tuple[Identity, Birth]:
-    """`found`: the members, in place of those of the flags."""
-    ids = config.member_ids()
-    peers = found.peer_urls if found else {ids[name]: urls for name, urls in config.initial_cluster.items()}
-    own_id = found.member if found else config.member_id
-    identity = Identity(int.from_bytes(cluster, "big"), own_id, SystemRandom().getrandbits(63) + 1)
-    keys = dict(read_keys(config)[1])
-    return identity, Birth(config.token, tuple(sorted(peers)), peers, config.name, config.protocol, keys)
+    """`cluster`: the new id, unless a founding file fixes it. `found`: the members, in place of those of the flags."""
+    founded, own_id, birth = as_founder(config, read_keys(config)[1])
+    if found is not None:
+        own_id, peers = found.member, found.peer_urls
+        birth = msgspec.structs.replace(birth, voters=tuple(sorted(peers)), peer_urls=peers)
+    cluster_id = int.from_bytes(cluster, "big") if birth.administrators is None else founded
+    return Identity(cluster_id, own_id, SystemRandom().getrandbits(63) + 1), birth

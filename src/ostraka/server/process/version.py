@@ -5,9 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from ostraka import is_compiled
+from ostraka.api.services import SERVER_VERSION as SERVER_VERSION
 
-# Kubernetes' cache needs 3.5.13, kubeadm 3.5.24, etcd's client 3.7 needs 3.6, and an upgrade to etcd 3.7 needs 3.6.11.
-SERVER_VERSION: Final = "3.6.11"
 CLUSTER_VERSION: Final = "3.6.0"
 PREVIOUS_VERSION: Final = "3.5.0"  # The only target that `etcdctl downgrade` accepts.
 STORAGE_VERSION: Final = CLUSTER_VERSION  # They are the same, since there are no downgrades.

@@ -48,6 +48,8 @@ class MemberChurn:
         self.removed: Final[set[NodeId]] = set()
         self.replacing: Final[set[NodeId]] = set()  # Destroyed nodes whose replacement is not complete.
         self.expects_keyspace = False  # True if a sharded keyspace may be created at any time.
+        self.starts_added = True  # False: the workload starts the added members.
+        self._leaving: Final[set[NodeId]] = set()  # With PBFT, a consent to their removal may still count much later.
         self._world: Final = world
         self._dice: Final = dice
         self._ids_created = 0  # Count of ids given to new members. No id is used twice.
@@ -67,7 +69,7 @@ class MemberChurn:
             world.counts["a member added"] += 1
             world.add_node(node)
             delay = 1 + roll(self._dice, 100 * MILLISECOND)
-            if world.faults_ended or roll(self._dice, UNSTARTED_ONE_IN):
+            if self.starts_added and (world.faults_ended or roll(self._dice, UNSTARTED_ONE_IN)):
                 world.at(world.now + delay, partial(world.boot, node))
         for node in sorted(set(before.everyone()) - set(members.everyone())):
             world.counts["a member removed"] += 1
@@ -146,7 +148,8 @@ class MemberChurn:
         match choice := roll(dice, 5):
             case 0 if members.learners:
                 create = partial(_promote, members.learners[0])
-            case 1 if len(members.voters) > min_voters:
+            case 1 if len({*members.voters} - (self._leaving - {node})) > min_voters:
+                self._leaving.add(node)
                 create = partial(_remove, node)
             case 2:
                 create = partial(_update, node, (peer_url(node), f"{peer_url(node)}{dice.getrandbits(3)}"))

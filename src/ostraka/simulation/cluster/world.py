@@ -42,6 +42,7 @@ from ostraka.simulation.workloads.buckets import BucketClients
 from ostraka.simulation.workloads.histories import HISTORIES
 from ostraka.simulation.workloads.levels import Levels
 from ostraka.simulation.workloads.locks import Locks
+from ostraka.simulation.workloads.membership import SlowOrganisations
 from ostraka.simulation.workloads.mix.clients import Mix
 from ostraka.simulation.workloads.object_calls import as_workload
 from ostraka.simulation.workloads.operator.operator import Operator, require_fitting_faults
@@ -292,6 +293,8 @@ def _cluster_size(dice: Dice, consensus: Consensus, scenario: Scenario, fewest: 
     wanted = scenario.nodes
     if scenario.workload == "operator":
         wanted = wanted or OPERATED_CLUSTER_SIZES[roll(dice, len(OPERATED_CLUSTER_SIZES))]
+    if scenario.workload == "membership":
+        wanted = wanted or 4
     drawn = (PBFT_CLUSTER_SIZES if consensus.signs else CLUSTER_SIZES)[roll(dice, 8)]
     if wanted == 1 and fewest > 1:
         raise ValueError(f"these faults would make the only member a traitor; use at least {fewest} nodes")
@@ -339,6 +342,7 @@ WORKLOADS: Final[dict[str, Callable[[World, Dice], Workload]]] = {
     "transactions": _transactions,
     "permissions": _permissions,
     "verifying": Verifying,
+    "membership": SlowOrganisations,
     "levels": Levels,
     **HISTORIES,
     "sharded": any_sharded,

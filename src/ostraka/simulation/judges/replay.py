@@ -102,6 +102,10 @@ class Replay:
         self._lacks_space: Final[dict[int, bool]] = {}  # The last alarm of each member.
         self._after: Final = [_Revisions(1, -1, self._auth)]  # The store's revisions after each entry, by index.
 
+    def begin_at(self, version: int) -> None:
+        """Begin at this command version, as the cluster of a founding file does."""
+        self._auth, _ = self._auth.after(commands.ClusterVersion(version))
+
     def entry(self, entry: Entry, outcome: Outcome) -> Outcome:
         """Check that the next decided entry has the same outcome as in the reference model.
 

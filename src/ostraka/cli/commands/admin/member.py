@@ -9,7 +9,7 @@ from typing import Any
 from urllib.parse import quote
 
 from ostraka.api import etcd
-from ostraka.cli.connection import open_client, public_key
+from ostraka.cli.connection import calls_of, open_client, public_key, wait_for
 from ostraka.cli.printing import shell_word
 from ostraka.cli.request import (
     DONE,
@@ -20,10 +20,13 @@ from ostraka.cli.request import (
     print_reply,
     send_request,
 )
+from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.database import error_messages
+from ostraka.database.access.signed_commands import DescribeCluster
+from ostraka.database.commands import ClusterDescription
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown
 from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER
-from ostraka.server.services.cluster.service import KEY, REPLACES
+from ostraka.server.services.cluster.service import KEY, REPLACES, member_message
 from ostraka.text import printable
 from ostraka.transport.urls import listen_url
 
@@ -32,7 +35,7 @@ MORE_REQUESTS_NEEDED = (ASK_ANOTHER_MEMBER[1], error_messages.NOT_THE_MEMBER_ITS
 
 _AWAITS_CONSENT = (
     "your consent is recorded; the change is made once f + 1 organisations have run the same command, each at its own "
-    "member: see `ostraka members`"
+    "member: see `ostraka members` and `ostraka consent list`"
 )
 _LIST_NODES = "/ostraka.v1.Nodes/List"
 
@@ -41,8 +44,27 @@ def members(arguments: Sequence[str]) -> int:
     """Run `ostraka members`. Returns the exit code."""
     options = command_parser("members", "List the members of the cluster.").parse_args(arguments)
     options.output = options.output or "table"
+    if options.cluster_keys and len(options.endpoints) > 1:
+        try:
+            print_reply(options, _confirmed_members(options), lambda reply: [], _MEMBERS_TABLE)
+        except OstrakaError as error:
+            print(printable(f"ostraka members: any list below is the claim of one member: {error}"), file=sys.stderr)
+        else:
+            print("f + 1 members confirm the ids; names and URLs are each member's own claim", file=sys.stderr)
+            return DONE
     request = etcd.MemberListRequest(linearizable=True)
     return send_request(options, "/etcdserverpb.Cluster/MemberList", request, lambda reply: [], _MEMBERS_TABLE)
+
+
+def _confirmed_members(options: argparse.Namespace) -> Any:
+    """The `MemberListResponse` that f + 1 members of a PBFT cluster confirm. Raises OstrakaError."""
+    with open_client(options) as client:
+        calls = calls_of(client)
+        assert isinstance(calls, QuorumCalls), "the client has cluster keys"
+        found = wait_for(client, calls.administer(DescribeCluster(), options.timeout))
+        assert isinstance(found, ClusterDescription), "a correct member has signed it"
+        header = {"cluster_id": calls.trusted.voters.cluster}
+    return etcd.MemberListResponse(header=header, members=map(member_message, found.members))
 
 
 def add(arguments: Sequence[str]) -> int:
@@ -89,7 +111,8 @@ def _add(options: argparse.Namespace, is_learner: bool, metadata: Sequence[tuple
         peers = [f"{each.name or options.name}={url}" for each in reply.members for url in each.peerURLs]
         name, urls = shell_word(options.name), shell_word(",".join(options.peer_urls))
         listened = shell_word(",".join(dict.fromkeys(map(listen_url, reply.member.peerURLs))))
-        pbft_flags = f"  --consensus pbft --node-key {shell_word(options.name + '.key')} --cluster-keys cluster.pub \\"
+        key_file = shell_word(options.cluster_keys or "cluster.pub")
+        pbft_flags = f"  --consensus pbft --node-key {shell_word(options.name + '.key')} --cluster-keys {key_file} \\"
         return [
             f"member {reply.member.ID:x} is added; start it with an empty data directory and these flags:",
             f"  --name {name} --initial-advertise-peer-urls {urls} --listen-peer-urls {listened} \\",

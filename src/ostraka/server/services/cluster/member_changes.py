@@ -5,8 +5,9 @@ condition that the present one is still the one that was read. So two concurrent
 evade each other's checks. After the proposal, and after each error that leaves the outcome open, the members are read
 again, until the change is done or the caller has left.
 
-With PBFT, a client must request the same change from f + 1 members. Each of them records the request. If the change is
-not done after some time, it tells the client to ask another member.
+With PBFT, a client must request the same change from f + 1 members. Each of them writes its consent into the log,
+or before command version 14 keeps the request in memory. If the change is not agreed after some time, it tells the
+client to ask another member.
 """
 
 from __future__ import annotations
@@ -18,9 +19,12 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from ostraka.database import error_messages
+from ostraka.database.access.users import ReadAuth
+from ostraka.database.cluster.member_changes import MIN_BYZANTINE_VOTERS as MIN_BYZANTINE_VOTERS
 from ostraka.database.cluster.members import MembershipStatus, signer_id
 from ostraka.database.commands import (
     AddMember,
+    ChangeMembership,
     Command,
     Failure,
     Node,
@@ -56,7 +60,6 @@ LEARNER_NOT_READY: Final[Refusal] = (
     "etcdserver: can only promote a learner member which is in sync with leader",
 )
 TOO_MANY_LEARNERS: Final[Refusal] = (Status.FAILED_PRECONDITION, "etcdserver: too many learner members in cluster")
-MIN_BYZANTINE_VOTERS: Final = 4
 TOO_FEW_VOTERS: Final[Refusal] = (
     Status.FAILED_PRECONDITION,
     f"ostraka: {MIN_BYZANTINE_VOTERS} voters are the fewest of whom one may lie: add another one first, or use "
@@ -128,6 +131,8 @@ class MemberChange:
         self._began: Final = host.clock.now()
         self._attempted = False
         self._base = Members(())
+        self._is_anonymous = False  # True if users were disabled when the caller was checked.
+        self._has_consented = False
 
     # Methods that each kind of change overrides.
 
@@ -145,6 +150,10 @@ class MemberChange:
 
     def preparation(self) -> Command | None:
         """The command to execute before the configuration changes, or None."""
+        return None
+
+    def consent(self) -> ChangeMembership | None:
+        """With PBFT, the change that f + 1 voters must consent to; None if it needs no consent."""
         return None
 
     # The steps of every change.
@@ -165,6 +174,8 @@ class MemberChange:
             self._outcome_unknown(error)
             return
         view = membership_view(self.host, self.group)
+        if view is not None and view.byzantine and not self._attempted:
+            self._is_anonymous = not self.group.query(ReadAuth()).enabled
         if view is None:
             self._answer(SERVER_STOPPED)
         elif not self._attempted and (refused := self.refusal()) is not None:
@@ -173,9 +184,9 @@ class MemberChange:
             self._answer(None)
         elif (refused := self.objection(view)) is not None:
             self._answer(refused)
-        elif view.configuration.outgoing:
-            self._retry_later()  # The leader ends a joint configuration by itself.
-        elif reason := self.obstacle() or self.group.change_refusal(self.target(view)):
+        elif view.configuration.outgoing or self._has_consented:
+            self._retry_later()  # The leader ends a joint configuration by itself, and the voters an agreed change.
+        elif reason := self.obstacle() or self._lag() or self.group.change_refusal(self.target(view)):
             if self._attempted or self.host.clock.now() < self._began + HANDOVER_TIMEOUT:
                 self._retry_later()
             else:
@@ -183,15 +194,43 @@ class MemberChange:
         else:
             self._attempted = True
             self._base = view.configuration
-            self._prepare(view)
+            if (consent := self._logged_consent()) is None:
+                self._prepare(view)
+            else:
+                command = replace(consent, is_anonymous=self._is_anonymous)
+                self.group.propose(Request(encode(command)), self.guarded(self._consented))
+
+    def _logged_consent(self) -> ChangeMembership | None:
+        is_logged = self.group.byzantine and self.group.query(ReadStatus()).knows(Feature.LOGGED_CONSENT)
+        return self.consent() if is_logged else None
+
+    def _lag(self) -> str:
+        """The reason not to consent to a promotion yet. An agreed change no longer waits for the learner."""
+        consent = self._logged_consent()
+        if consent is None or not consent.promotes or self.group.has_caught_up(consent.member):
+            return ""
+        return "the learner is down, or has not caught up: see `ostraka status`, and try again; nothing was done"
+
+    def _consented(self, reply: bytes | None, error: OstrakaError | None) -> None:
+        done = None if reply is None else decode_reply(reply)
+        if error is not None:
+            self._outcome_unknown(error)
+        elif isinstance(done, Failure) and done != error_messages.NEEDS_CONSENT:
+            view = membership_view(self.host, self.group)  # Others may have made the change meanwhile.
+            self._answer(None if view is not None and self.is_done(view) else (done.code, done.message))
+        else:
+            self._has_consented = True
+            if isinstance(done, Failure):
+                self._wait_for_others()
+            self._retry_later()
 
     def _prepare(self, view: MembershipView) -> None:
         command, target = self.preparation(), self.target(view)
 
         def prepared(reply: bytes | None, error: OstrakaError | None) -> None:
             done = None if reply is None else decode_reply(reply)
-            if done == error_messages.MEMBER_EXISTS:
-                self._read_members()  # Another member got the same request, and was faster.
+            if done == error_messages.MEMBER_EXISTS or self._logged_consent() is not None:
+                self._read_members()  # Another member got the same request, and was faster. Or the version has risen.
             elif isinstance(done, Failure):
                 self._answer((done.code, done.message))
             elif error is not None:
@@ -206,10 +245,12 @@ class MemberChange:
 
     def _change(self, target: Members) -> None:
         if self.group.byzantine:
-            self.host.clock.call_at(
-                self.host.clock.now() + MATCH_RETRIES * self.retry_interval, self.guarded(self._ask_another_member)
-            )
+            self._wait_for_others()
         self.group.change_members(target, self.guarded(self._changed), self._base)
+
+    def _wait_for_others(self) -> None:
+        clock = self.host.clock
+        clock.call_at(clock.now() + MATCH_RETRIES * self.retry_interval, self.guarded(self._ask_another_member))
 
     def _ask_another_member(self) -> None:
         if not self.abandoned():
@@ -299,6 +340,9 @@ class MemberAddWithKey(MemberAdd):
     def preparation(self) -> Command:
         return AddMember(self.node, self.peer_urls, False, self.key)
 
+    def consent(self) -> ChangeMembership:
+        return ChangeMembership(0, self.key, self.peer_urls)
+
     def target(self, view: MembershipView) -> Members:
         now = super().target(view)
         return Members(now.voters, now.learners, keys=tuple(sorted({*view.configuration.keys, (self.node, self.key)})))
@@ -344,6 +388,9 @@ class MemberReplace(MemberAddWithKey):
     def is_done(self, view: MembershipView) -> bool:
         return super().is_done(view) and (self._attempted or not self._matching(view))
 
+    def consent(self) -> ChangeMembership:
+        return ChangeMembership(self._old, self.key, self.peer_urls)
+
     def target(self, view: MembershipView) -> Members:
         now = view.configuration
         voters, learners = (
@@ -377,6 +424,9 @@ class MemberRemove(MemberChange):
     def target(self, view: MembershipView) -> Members:
         return view.without(self.node)
 
+    def consent(self) -> ChangeMembership:
+        return ChangeMembership(self.node)
+
     def is_done_by_own_removal(self) -> bool:
         return self.node == self.host.identity.member
 
@@ -398,6 +448,9 @@ class MemberPromote(MemberChange):
 
     def target(self, view: MembershipView) -> Members:
         return view.with_voter(self.node)
+
+    def consent(self) -> ChangeMembership:
+        return ChangeMembership(self.node, promotes=True)
 
 
 class MemberUpdate(MemberChange):

@@ -86,7 +86,7 @@ class Cluster:
         """The response with the present members."""
         if members is None:
             return SERVER_STOPPED
-        response = METHODS[rpc.call.path].response(members=[_message(each) for each in members])
+        response = METHODS[rpc.call.path].response(members=[member_message(each) for each in members])
         if isinstance(change, MemberAdd):
             [added] = [each for each in response.members if change.node == each.ID] or [None]
             added = added or etcd.Member(ID=change.node, peerURLs=change.peer_urls)
@@ -152,7 +152,7 @@ def known_members(member: Member) -> list[MemberInfo] | None:
     return infos
 
 
-def _message(info: MemberInfo) -> Any:
+def member_message(info: MemberInfo) -> Any:
     return etcd.Member(
         ID=info.id, name=info.name, peerURLs=info.peer_urls, clientURLs=info.client_urls, isLearner=info.learner
     )

@@ -1,0 +1,132 @@
+"""The gateway's handlers for health, status, the member list, alarms and defragmentation.
+
+They describe the cluster as a whole, from one read that f + 1 members confirm. So they have no sizes of files.
+
+Evidence: tests/process/test_pbft_founding.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final
+
+from ostraka.api import etcd
+from ostraka.api.services import SERVER_VERSION
+from ostraka.client.bft.quorum_calls import QuorumCalls
+from ostraka.client.bft.recipes import parsed, refusal_of
+from ostraka.client.bft.trusted_members import call_member
+from ostraka.client.connections.channel import now
+from ostraka.client.connections.endpoints import Endpoint
+from ostraka.consensus.pbft.membership import Configuration
+from ostraka.database.access.signed_commands import DescribeCluster
+from ostraka.database.cluster.alarms import AlarmKind
+from ostraka.database.commands import AlarmSet, ClusterDescription, SetAlarm
+from ostraka.errors import OstrakaError, Refused
+from ostraka.model.ids import SECOND
+from ostraka.model.requests import Members
+from ostraka.transport.http2.server import Router, ServerCall
+
+DEFRAGMENT: Final = "/etcdserverpb.Maintenance/Defragment"
+DEFRAGMENT_TIMEOUT: Final = 3600.0  # Seconds, for a call without a deadline.
+
+Handler = Callable[[Any, float], Awaitable[bytes]]
+"""Makes the response from a request and a timeout in seconds. Raises OstrakaError."""
+
+
+class Maintenance:
+    """The handlers of one gateway."""
+
+    def __init__(self, calls: QuorumCalls) -> None:
+        self.url = ""  # The URL at which the gateway listens.
+        self._calls: Final = calls
+
+    def register(self, router: Router) -> None:
+        handlers: dict[str, Handler] = {
+            "/grpc.health.v1.Health/Check": self._health,
+            "/etcdserverpb.Maintenance/Status": self._status,
+            "/etcdserverpb.Cluster/MemberList": self._members,
+            "/etcdserverpb.Maintenance/Alarm": self._alarm,
+            DEFRAGMENT: self._defragment,
+        }
+        for path, handler in handlers.items():
+            router.unary(path, partial(self._begin, handler))
+
+    def _begin(self, handler: Handler, call: ServerCall, message: bytes) -> None:
+        if (ask := parsed(call, message)) is not None:
+            self._calls.in_background(self._serve(handler, call, ask))
+
+    async def _serve(self, handler: Handler, call: ServerCall, ask: Any) -> None:
+        timeout = DEFRAGMENT_TIMEOUT if call.path == DEFRAGMENT else self._calls.timeout
+        if call.deadline is not None:  # End before it, so that the caller receives the reason for a failure.
+            timeout = max(0.9 * (call.deadline - now()) / SECOND, 0.001)
+        try:
+            call.reply(await handler(ask, timeout))
+        except OstrakaError as error:
+            call.fail(*refusal_of(self._calls, error))
+
+    async def _describe(self, timeout: float) -> ClusterDescription:
+        reply = await self._calls.administer(DescribeCluster(), timeout)
+        assert isinstance(reply, ClusterDescription), "a correct member has signed it"
+        return reply
+
+    def _packed(self, revision: int, response: Any) -> bytes:
+        return self._calls.packer.header(revision) + bytes(response.SerializeToString())
+
+    async def _health(self, ask: Any, timeout: float) -> bytes:
+        kind = etcd.HealthCheckResponse
+        try:
+            await self._describe(timeout)
+        except OstrakaError:
+            return bytes(kind(status=kind.NOT_SERVING).SerializeToString())
+        return bytes(kind(status=kind.SERVING).SerializeToString())
+
+    async def _status(self, ask: Any, timeout: float) -> bytes:
+        found = await self._describe(timeout)
+        voters = Members(tuple([each.id for each in found.members if not each.learner]))
+        response = etcd.StatusResponse(
+            version=SERVER_VERSION,
+            leader=Configuration(0, 0, voters).primary(found.view),
+            raftIndex=found.index,
+            raftAppliedIndex=found.index,
+            raftTerm=found.view,
+            errors=[f"memberID:{member} alarm:{AlarmKind(kind).name} " for kind, member in found.alarms],
+        )
+        return self._packed(found.revision, response)
+
+    async def _members(self, ask: Any, timeout: float) -> bytes:
+        """Each member has the gateway's URL. A client that followed the members' own would believe a single one."""
+        members = [
+            etcd.Member(
+                ID=each.id, name=each.name, peerURLs=each.peer_urls, clientURLs=[self.url], isLearner=each.learner
+            )
+            for each in (await self._describe(timeout)).members
+        ]
+        return self._packed(0, etcd.MemberListResponse(members=members))
+
+    async def _alarm(self, ask: Any, timeout: float) -> bytes:
+        raises = ask.action == etcd.AlarmRequest.ACTIVATE
+        if ask.action == etcd.AlarmRequest.GET:
+            found = await self._describe(timeout)
+            revision, alarms = found.revision, [each for each in found.alarms if ask.alarm in (0, each[0])]
+        elif ask.alarm not in tuple(AlarmKind) or not (raises or ask.action == etcd.AlarmRequest.DEACTIVATE):
+            raise Refused("there is no alarm or action of this kind; nothing was done")
+        else:
+            done = await self._calls.administer(SetAlarm(ask.memberID, ask.alarm, raises), timeout)
+            assert isinstance(done, AlarmSet), "a correct member has signed it"
+            revision, alarms = done.revision, [(ask.alarm, ask.memberID)] if raises or done.found else []
+        listed = [etcd.AlarmMember(memberID=member, alarm=kind) for kind, member in alarms]
+        return self._packed(revision, etcd.AlarmResponse(alarms=listed))
+
+    async def _defragment(self, ask: Any, timeout: float) -> bytes:
+        """Ask all members. They serve meanwhile."""
+
+        async def failure_of(endpoint: Endpoint) -> str:
+            token = self._calls.sign_call(DEFRAGMENT, b"", ())
+            outcome = await call_member(endpoint, DEFRAGMENT, b"", timeout, token)
+            return f"{endpoint.name}: {outcome.message}" if outcome.status else ""
+
+        if failures := [*filter(None, await asyncio.gather(*map(failure_of, self._calls.endpoints.each)))]:
+            raise Refused(f"these members may not be defragmented, but all others are: {'; '.join(failures)}")
+        return b""

@@ -1,0 +1,76 @@
+"""The task that makes PBFT's agreed membership changes: see `database.cluster.member_changes`.
+
+Each voter requests the next agreed change from its engine, also after a restart, until it is made. So all correct
+voters replace a primary that withholds it.
+
+Evidence: tests/simulation/test_membership_of_pbft.py.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from ostraka.database.cluster.member_changes import ListAgreedChanges, target_of
+from ostraka.database.commands import ChangeMembership, ReadStatus
+from ostraka.database.features import Feature
+from ostraka.errors import OstrakaError
+from ostraka.model.machine import Outcome
+from ostraka.model.requests import Entry, Members
+from ostraka.node.group import Group
+from ostraka.node.host import Host
+from ostraka.server.tasks.member_lifecycle import membership_view
+
+
+class AgreedChanges:
+    """The task of one member."""
+
+    def __init__(self, host: Host, group: Group) -> None:
+        self._host: Final = host
+        self._group: Final = group
+        self._requested: Members | None = None  # The members that the engine is working on.
+        self._has_timer = False
+
+    def start(self) -> None:
+        """Check now, after each change of the state's members, and at each heartbeat while a change is agreed."""
+        self._group.notice_observers.append(self._applied)
+        self._group.on_installed.append(self._check)
+        self._host.attempt(self._check)
+
+    def _applied(self, entry: Entry, outcome: Outcome) -> None:
+        if outcome.members_changed:
+            self._check()
+
+    def _tick(self) -> None:
+        self._has_timer = False
+        self._check()
+
+    def _check(self) -> None:
+        group, engine = self._group, self._group.engine
+        if not engine.settings.follows_consents:
+            if not group.query(ReadStatus()).knows(Feature.LOGGED_CONSENT):
+                return
+            engine.settings = replace(engine.settings, follows_consents=True)
+        changes = group.query(ListAgreedChanges())
+        if changes and not self._has_timer:
+            self._has_timer, clock = True, self._host.clock
+            clock.call_at(clock.now() + engine.settings.heartbeat, partial(self._host.attempt, self._tick))
+        target = self._next_target(changes)
+        if target is not None and target != self._requested:
+            self._requested = target
+            group.change_members(target, partial(self._answered, target), group.meta.members)
+
+    def _next_target(self, changes: list[ChangeMembership]) -> Members | None:
+        """The oldest change that leaves a quorum of started voters. So a replacement waits for the one before."""
+        now = self._group.meta.members
+        view = membership_view(self._host, self._group) if changes else None
+        if view is None or self._host.identity.member not in now.voters:
+            return None
+        targets = [target_of(each, now) for each in changes]
+        return next((each for each in targets if each is not None and view.quorum(each.voters)(view.started)), None)
+
+    def _answered(self, target: Members, error: OstrakaError | None) -> None:
+        if self._requested is target:
+            self._requested = None  # The next check sees the result.

@@ -1,0 +1,195 @@
+"""The workload `membership`, for PBFT: organisations replace a faulty member at human speed, while users work.
+
+Half of the clusters have a founding file. In the others, the traitor first tries to get a second seat with a request
+from before users were enabled. As primary, it withholds its own replacement. At last it answers the new member's
+question for the list of members, with a cluster of its own.
+
+Evidence: tests/simulation/test_membership_of_pbft.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from ostraka.consensus.pbft.certificates import Kind, digest_of, statement
+from ostraka.consensus.pbft.messages import Certified, ChangeRequest, PbftMessage, Stable
+from ostraka.consensus.pbft.reconfiguration import CHANGE_TIMEOUTS
+from ostraka.database.cluster.members import signer_id
+from ostraka.database.commands import encode
+from ostraka.database.features import Feature
+from ostraka.model.faults import faulty
+from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
+from ostraka.model.requests import Members, SnapshotMeta
+from ostraka.server.process.join_answers import JoinAnswers, JoinInfo
+from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, MemberReplace
+from ostraka.simulation.cluster.keys import is_valid, key_of
+from ostraka.simulation.cluster.member import CLUSTER, peer_url
+from ostraka.simulation.cluster.network import Link
+from ostraka.simulation.cluster.simulation import Simulation
+from ostraka.simulation.faults.fault_plan import PlannedFault
+from ostraka.simulation.faults.faults import Fault
+from ostraka.simulation.faults.signed_lies import signed
+from ostraka.simulation.judges.frames import decode_message
+from ostraka.simulation.workloads.verifying import Verifying
+from ostraka.translation.refusals import Refusal
+from ostraka.transport import wire
+from ostraka.transport.voters import Voters
+
+SECOND_SEAT: Final = 20  # The number of the key with which the traitor wants to replace a correct member.
+SUCCESSOR: Final = 21  # The number of the key that replaces the traitor.
+RETRY_INTERVAL: Final[Duration] = 20 * MILLISECOND
+ATTEMPT_TIME: Final[Duration] = SECOND
+
+_decode: Final = msgspec.msgpack.Decoder(PbftMessage).decode
+
+
+class SlowOrganisations(Verifying):
+    """The workload. Implements `StagedWorkload`."""
+
+    min_fault_duration = 1
+    processes = 2
+    client_faults = ()
+
+    def __init__(self, world: Simulation, dice: Dice) -> None:
+        super().__init__(world, dice)
+        if len(world.nodes) != 4:
+            raise ValueError("the workload membership needs four members: use it with --nodes 4")
+        self._steps: Final = world.dice("organisations")
+        self._is_founded: Final = world.seed % 2 == 1
+        self._may_enable_users = self._is_founded
+        self._traitor: Final = world.nodes[0]  # The first primary.
+        if self._is_founded:
+            world.judge.replay.begin_at(Feature.FOUNDING_FILES.version)
+            for member in world.members.values():
+                assert member.birth is not None, "it is a founder"
+                member.birth = replace(member.birth, administrators={})
+
+    def draw_faults(self, tolerated: Sequence[type[Fault]]) -> list[PlannedFault]:
+        """None: each step has a deadline, and must not wait for the end of the faults."""
+        return []
+
+    def begin(self) -> None:
+        self.world.make_traitor(self._traitor)
+        self.world.network.add_rewrite(self._ignore_requests)
+        self.world.member_churn.starts_added = False
+        super().begin()
+
+    def _ignore_requests(self, link: Link, frame: bytes) -> Sequence[bytes]:
+        """The traitor serves clients well, and proposes no change of the members."""
+        is_ignored = link[1] == self._traitor and isinstance(decode_message(frame, _decode), ChangeRequest)
+        return () if is_ignored else (frame,)
+
+    async def _administer(self) -> None:
+        if self._may_enable_users:
+            await super()._administer()
+
+    def set_up(self) -> None:
+        world = self.world
+        world.wait_until(self._can_have_users, "members have announced their version")
+        if not self._is_founded:
+            self._try_for_a_second_seat()
+        world.wait_until(lambda: self.judge.is_enabled, "steps for users are done")
+        self._join(self._replace_the_traitor())
+
+    def _try_for_a_second_seat(self) -> None:
+        world, (asked, victim, _) = self.world, self.world.nodes
+        self._ask(asked, victim, SECOND_SEAT)  # Anybody may do that, since there are no users yet.
+        self._may_enable_users = True
+        world.wait_until(lambda: self.judge.is_enabled, "steps for users are done")
+        self._ask(self._traitor, victim, SECOND_SEAT)
+        world.run_for(ATTEMPT_TIME)
+        assert victim in world.member_churn.members.voters, f"one organisation alone has replaced n{victim}"
+
+    def _replace_the_traitor(self) -> NodeId:
+        """Ask f + 1 correct members, with restarts or a long pause between them. Returns the new member."""
+        world = self.world
+        for number, asked in enumerate(world.nodes[: faulty(len(world.member_churn.members.voters)) + 1]):
+            if number and roll(self._steps, 2):
+                world.counts["a slow organisation"] += 1
+                world.run_for((CHANGE_TIMEOUTS + 1) * world.config.settings.election_timeout)
+            elif number:
+                self._restart_all()
+            world.counts["a primary that withholds its replacement"] += number > 0 and world.leads(self._traitor)
+            new = self._ask(asked, self._traitor, SUCCESSOR)
+        if roll(self._steps, 2):
+            self._restart_all()
+        world.wait_until(lambda: new in world.member_churn.members.voters, "changes with f + 1 consents are made")
+        return new
+
+    def _restart_all(self) -> None:
+        world = self.world
+        world.counts["a rolling restart between the steps"] += 1
+        for node in [each for each in world.nodes if world.members[each].birth is not None]:
+            world.crash(node)
+            world.run_for(2 * world.config.settings.election_timeout)
+
+    def _ask(self, asked: NodeId, old: NodeId, key: int) -> NodeId:
+        """Ask a member for a replacement until it has consented, as an operator would. Returns the new id."""
+        world, urls = self.world, (peer_url(key),)
+        member, new = world.members[asked], signer_id(urls, key_of(key))
+        world.config.keys_of[new] = key
+        answers: list[Refusal | None] = []
+
+        def begin() -> None:
+            host, group, deadline = member.host, member.group, world.now + ATTEMPT_TIME
+            assert host is not None and group is not None, "called in a turn of its process"
+            change = MemberReplace(host, group, f"{old:x}", urls, key_of(key), answers.append)
+            change.abandoned = lambda: world.now > deadline or member.host is not host
+            change.begin(RETRY_INTERVAL)
+
+        def has_consented() -> bool:
+            member.post(begin)
+            world.run_until(lambda: None in answers or ASK_ANOTHER_MEMBER in answers, ATTEMPT_TIME)
+            return None in answers or ASK_ANOTHER_MEMBER in answers or new in world.member_churn.members.voters
+
+        world.wait_until(has_consented, "members have recorded a consent")
+        return new
+
+    def _join(self, new: NodeId) -> None:
+        """Start the new member with the list that it believes. The traitor answers first."""
+        world, first = self.world, self.world.config.members
+        keys = frozenset([key for _, key in first.keys])
+        if not self._is_founded:  # The worst plain list: as if the new key had replaced that of a correct member.
+            keys = keys - {key_of(world.nodes[0])} | {key_of(SUCCESSOR)}
+        trusted = Voters(CLUSTER, 0, keys, self._is_founded, _is_valid)
+        answers, believed = JoinAnswers(trusted, key_of(SUCCESSOR)), list[JoinInfo]()
+
+        def told(roster: wire.Roster | None) -> None:
+            if roster is not None and isinstance(joined := answers.add(CLUSTER, roster), JoinInfo):
+                believed.append(joined)
+
+        def ask_all() -> bool:
+            for roster in self._false_rosters(new):
+                world.counts["a false answer to a new member"] += 1
+                told(roster)
+            for member in [world.members[node] for node in world.nodes if node != new]:
+                member.post(partial(lambda member: member.endpoint.tell_roster(told), member))
+            return world.run_until(lambda: bool(believed), ATTEMPT_TIME)
+
+        world.wait_until(ask_all, "new members have got the list of members")
+        assert believed[0].first == first.keys, f"n{new} has joined the cluster of a traitor: {believed[0]}"
+        peers = {each.member: each.peer_urls for each in believed[0].members}
+        founder = world.members[self._traitor].birth
+        assert founder is not None, "it is a founder"
+        world.members[new].birth = replace(founder, peer_urls=peers, name=f"n{new}")
+        world.boot(new)
+
+    def _false_rosters(self, new: NodeId) -> list[wire.Roster]:
+        """Lists of a cluster of the traitor and the new member, with and without a certificate of the traitor."""
+        traitor = self._traitor
+        private = Members((traitor, new), keys=((traitor, key_of(traitor)), (new, key_of(SUCCESSOR))))
+        meta = SnapshotMeta(0, 1, 0, private)
+        vote = signed(traitor, statement(Kind.CHECKPOINT, 0, meta.index, digest_of(meta)))
+        changes = encode([Certified(meta, Stable(meta.index, digest_of(meta), ((traitor, vote),) * 3))])
+        listed = tuple([wire.RosterMember(each, "", (peer_url(each),)) for each in private.voters])
+        rosters = wire.Roster(listed, private.keys), wire.CertifiedRoster(listed, private.keys, changes=changes)
+        return [replace(each, signature=signed(traitor, wire.roster_statement(each))) for each in rosters]
+
+
+def _is_valid(key: bytes, data: bytes, signature: bytes) -> bool:
+    return is_valid((key, data, signature))

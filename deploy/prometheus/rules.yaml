@@ -70,8 +70,11 @@ groups:
           summary: "The cluster has a problem: {{ $labels.kind }}."
           description: *doctor
 
+      # Service discovery removes the targets of deleted pods, so `up` may be missing instead of 0.
       - alert: OstrakaUnreachable
-        expr: max by (namespace, job) (up) == 0 and on (namespace, job) last_over_time(ostraka_version[1d])
+        expr: >
+          max by (namespace, job) (last_over_time(ostraka_version[1d])) unless on (namespace, job) up == 1
+          or absent_over_time(ostraka_version[1d])
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -304,6 +304,22 @@ def test_only_members_get_the_location_and_the_identity_for_backups() -> None:
     assert rendered("--set", "backups=null") == rendered()
 
 
+@pytest.mark.parametrize("change", ["backups.url=s3://b/p", "backups.secret=keys", "settings.backup-keep=9"])
+def test_an_upgrade_fails_if_no_member_would_get_new_settings_of_backups(tmp_path: Path, change: str) -> None:
+    def upgrade(installed: str, settings: str) -> str:
+        [running, _] = [each for each in rendered("--set", f"dataNodes=1,{installed}") if each["kind"] == "StatefulSet"]
+        (tmp_path / "running.yaml").write_text(yaml.safe_dump({"running": running}))
+        command = [tool("helm"), "template", "db", "chart", "-f", "running.yaml", "--set", f"dataNodes=1,{settings}"]
+        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False).stderr
+
+    names = (
+        shutil.copytree(CHART, tmp_path / "chart") / "templates/_names.tpl"
+    )  # Without Kubernetes, `lookup` is empty.
+    names.write_text(re.sub(r":= lookup .*", ":= .Values.running }}", names.read_text()))
+    assert "add --set rolling=members" in upgrade("", f"rolling=dataNodes,{change}")
+    assert not upgrade("", f"rolling=members,{change}") and not upgrade(change, f"rolling=dataNodes,{change}")
+
+
 def test_the_directory_of_the_manual_is_writable_for_the_unit_the_image_and_the_chart() -> None:
     [path] = re.findall(r"serve --backup-dir (\S+)", (ROOT / "docs/operate/backup.md").read_text())
     assert f"\nReadWritePaths=-{path}\n" in (ROOT / "deploy" / "ostraka.service").read_text()

@@ -19,15 +19,16 @@ ALERTS = {
     "mirror": "MirrorLags",
 }
 ALWAYS, NEVER, LATELY = "1x70", "0x70", "0x68 1 1"  # A value for each minute.
+RUNNING = {'up{job="other"}': ALWAYS, 'ostraka_version{job="other"}': ALWAYS}
 
 
-def case(series, *alerts):
+def case(series, *alerts, beside=RUNNING):
     """After 70 minutes with these series, each of these alerts fires once, and no other."""
     samples = [{"labels": f'{{alertname="Ostraka{each}"}}', "value": 1} for each in alerts]
     firing = 'count by (alertname) (ALERTS{alertstate="firing"})'
     return {
         "interval": "1m",
-        "input_series": [{"series": name, "values": values} for name, values in series.items()],
+        "input_series": [{"series": name, "values": values} for name, values in (series | beside).items()],
         "promql_expr_test": [{"expr": firing, "eval_time": "70m", "exp_samples": samples}],
     }
 
@@ -45,6 +46,9 @@ def test_each_finding_fires_one_alert(tmp_path):
         case(findings("leader", "outage", LATELY, LATELY, NEVER), "Outage"),
         case(findings("leader", "outage", ALWAYS, NEVER, NEVER), "Warning"),
         case({'up{job="db"}': "1 0x69", 'ostraka_version{job="db"}': "1", 'up{job="web"}': NEVER}, "Unreachable"),
+        case({'up{job="db"}': "1 stale", 'ostraka_version{job="db"}': "1 stale"}, "Unreachable"),
+        case({'up{job="db",instance="a"}': "1 stale", 'up{job="db"}': ALWAYS, 'ostraka_version{job="db"}': ALWAYS}),
+        case({'up{job="web"}': ALWAYS}, "Unreachable", beside={}),
     ]
     shutil.copy(RULES, tmp_path)
     (tmp_path / "tests.yaml").write_text(yaml.safe_dump({"rule_files": [RULES.name], "tests": tests}))

@@ -39,6 +39,28 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- empty (int .Values.dataNodes) | ternary "members" $rolling }}
 {{- end }}
 
+{{- /* The settings of backups that are in use. */}}
+{{- define "ostraka.backups" -}}
+{{- $given := dict }}
+{{- range $name, $value := .Values.backups }}
+{{- if $value }}{{ $_ := set $given $name $value }}{{ end }}
+{{- end }}
+{{- range $name, $value := .Values.settings }}
+{{- if hasPrefix "backup-" $name }}{{ $_ := set $given $name $value }}{{ end }}
+{{- end }}
+{{- toJson $given }}
+{{- end }}
+
+{{- /* Only members save backups, and `--reuse-values` keeps the `rolling` of the last upgrade. */}}
+{{- define "ostraka.requireBackupsRolled" -}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "ostraka.name" .) }}
+{{- if and $running (ne (include "ostraka.rolling" .) "members") }}
+{{- if ne (dig "metadata" "annotations" "ostraka/backups" "{}" $running) (include "ostraka.backups" .) }}
+{{- fail "rolling is dataNodes, so no member would get the settings of backups: add --set rolling=members" }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- /* The domain of the nodes: a node's host is its pod's name and this. */}}
 {{- define "ostraka.domain" -}}
 {{ include "ostraka.hosts" . }}.{{ .Release.Namespace }}.svc

@@ -5,6 +5,11 @@ metadata:
   name: {{ include "ostraka.name" . }}
   labels:
     {{- include "ostraka.labels" . | nindent 4 }}
+  {{- if not .data }}
+  {{- include "ostraka.requireBackupsRolled" . }}
+  annotations:
+    ostraka/backups: {{ include "ostraka.backups" . | quote }}
+  {{- end }}
 spec:
   serviceName: {{ include "ostraka.hosts" . }}
   {{- $pods := empty .data | ternary .Values.replicaCount .Values.dataNodes }}

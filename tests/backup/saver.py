@@ -50,5 +50,5 @@ def save_zeros(save, saver):
     save._try(Part("keyspace", "orders", "", id=saver.keyspace), write)
     save.is_empty = saver.is_empty
     return Manifest(
-        2, saver.time, saver.time + timedelta(minutes=1), save._parts, missing=save._missing, origin=saver.origin
+        2, saver.time, saver.time + timedelta(seconds=59.5), save._parts, missing=save._missing, origin=saver.origin
     )

@@ -14,6 +14,7 @@ from msgspec import UNSET
 from ostraka.admin import Catalog
 from ostraka.backup.whole.manifest import Origin
 from ostraka.cli.__main__ import main
+from ostraka.cli.times import past_time
 from ostraka.errors import Corruption, NotExecuted, Refused
 from tests.backup.saver import MIDNIGHT
 
@@ -59,6 +60,7 @@ def test_the_user_chooses_between_two_clusters(saver, member, capsys):
     assert main(["backup", "list", str(saver.place), "-o", "json"]) == 0
     listed = json.loads(capsys.readouterr().out)
     assert [each["cluster"] for each in listed] == ["a1", "a1", "b2"]
+    assert Catalog(saver.place).choose(cluster="a1", before=past_time(listed[1]["ended"])).began.hour == 2
     assert Catalog(listed[0]["manifest"]).choose().began.hour == 1
 
 
@@ -82,6 +84,11 @@ def test_an_upgrade_and_the_members_of_pbft_are_one_cluster(saver):
     saver.save(2)
     saver.save(3, member="b", disk="other")
     assert (chosen(saver), chosen(saver, 1.5, cluster="a1")) == (3, 1)
+    saver.origin = Origin("b2")
+    saver.save(4, disk="restored")
+    assert chosen(saver, cluster="b2") == 4
+    with pytest.raises(Refused, match="no backup is old enough"):
+        chosen(saver, 1.5, cluster="b2")
 
 
 @pytest.mark.parametrize(("old", "new"), [('"a1"', '"a2"'), ('"orders"', '"others"'), ("{", "")])

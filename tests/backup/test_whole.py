@@ -8,11 +8,13 @@ import shutil
 import subprocess
 import tracemalloc
 from contextlib import ExitStack, contextmanager
+from types import SimpleNamespace
 
 import pytest
 
 from ostraka import blocking
 from ostraka.admin.backup import restoring, saving
+from ostraka.admin.backup.keyspaces import ClosedKeyspace
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.backup.contents import newest_pairs, open_backup
@@ -203,6 +205,29 @@ def test_a_restore_stops_when_another_one_has_taken_over(old, new, monkeypatch):
     monkeypatch.setattr(restoring, "CONFIRM_INTERVAL", 0)
     assert new.run(f"backup restore {old.backup} {ROOT}") == 3
     assert new.content() == old.saved
+
+
+def test_a_cluster_without_sharded_mirrors_gets_the_values_and_locks(old, new, monkeypatch, capsys):
+    monkeypatch.setattr(restoring, "Feature", SimpleNamespace(SHARDED_MIRRORS=SimpleNamespace(is_in=lambda _: False)))
+    assert new.run(f"backup restore {old.backup} {ROOT}") == 0 and "new revisions" in capsys.readouterr().err
+    found, saved = [
+        [(pair.key, pair.value, pair.lease) for pair in each["orders"]] for each in (new.content(), old.saved)
+    ]
+    assert found == saved and new.content()["leader"]
+
+
+def test_the_restore_of_one_keyspace_stays_closed_until_it_is_repeated(old, new, monkeypatch):
+    def interrupt(keyspace):
+        raise OSError("interrupted")
+
+    [file], [other] = old.backup.glob("*-orders.db"), old.backup.glob("*-default.db")
+    with monkeypatch.context() as patch:
+        patch.setattr(ClosedKeyspace, "open", interrupt)
+        assert new.run(f"keyspace restore copy {file}") == 3
+    assert new.run("put a 3 --keyspace copy") == new.run(f"keyspace restore copy {other}") == 1
+    assert new.run(f"keyspace restore copy {file}") == 0
+    with Client(new.endpoints, timeout=WHILE_STARTING, keyspace="copy") as client:
+        assert list(client.scan(prefix="")) == old.saved["orders"]
 
 
 def test_a_restore_needs_no_room_for_the_history(new, tmp_path):

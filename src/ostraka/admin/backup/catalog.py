@@ -53,6 +53,10 @@ class Backup:
         if self.missing and not incomplete:
             raise Refused(self._incompleteness())
 
+    def _shown_end(self) -> str:
+        """It is rounded up, so that this text chooses this backup."""
+        return f"{self.ended + timedelta(microseconds=999_999):%Y-%m-%d %H:%M:%S} UTC"
+
     def _incompleteness(self) -> str:
         return (
             f"the backup is incomplete, since {self._manifest.failures}. Its other parts can be restored with "
@@ -138,7 +142,7 @@ class Catalog:
         early = [each for each in own if before is None or each.ended <= before.astimezone()]
         chosen = next(filter(is_early, sorted(early, key=rank, reverse=True)), None)
         if chosen is None:
-            raise Refused(f"no backup is old enough: the oldest one has ended at {_shown(own[0].ended)}")
+            raise Refused(f"no backup is old enough: the oldest one has ended at {own[0]._shown_end()}")
         if rival := next((each for each in reversed(own) if each._contradicts(chosen)), None):
             option = "" if rival.cluster == chosen.cluster else "--from-cluster ID, or "
             raise Refused(
@@ -152,9 +156,15 @@ class Catalog:
     def _of_cluster(self, cluster: str) -> list[Backup]:
         # A new cluster with the location of the lost one saves a backup at its start, before anybody can restore.
         filled = [each for each in self.backups if not each.is_empty] or self.backups
-        if found := [each for each in filled if not cluster or each.cluster in (cluster, "")]:
+        if not cluster:
+            return filled
+        # A backup of an earlier release names no cluster. If there are later ones, they show whether it belongs.
+        named = [each for each in self.backups if each.cluster == cluster]
+        ancestors = {name for each in named for name in each._manifest.earlier or ()}
+        unnamed = [each for each in self.backups if not each.cluster and (not named or each._name in ancestors)]
+        if found := [each for each in filled if each in named or each in unnamed]:
             return found
-        others = ", ".join(sorted({each.cluster for each in filled}))
+        others = ", ".join(sorted({each.cluster or "an earlier release" for each in filled}))
         raise Refused(
             f"{self._text} has no backup with data of the cluster {cluster}, only of {others}: check the location, or "
             "give --from-cluster ID"
@@ -169,7 +179,7 @@ class Catalog:
     def _report(self, chosen: Backup, own: list[Backup], reporter: Reporter) -> None:
         if self._is_series:
             name = Path(chosen.path).name
-            reporter.say(f"using {name} of {_shown(chosen.began)}; for another backup, give the path of its manifest")
+            reporter.say(f"using {name} of {chosen._shown_end()}; for another backup, give the path of its manifest")
         if chosen._name == MANIFEST and own[-1] is not chosen:
             reporter.warn(f"{own[-1].path} is newer")
         elif own[-1].missing and own[-1] is not chosen:
@@ -178,10 +188,6 @@ class Catalog:
 
 def names_manifest(text: str) -> bool:
     return Path(text).name == MANIFEST or text.endswith((WHOLE, INCOMPLETE))
-
-
-def _shown(time: datetime) -> str:
-    return f"{time:%Y-%m-%d %H:%M:%S} UTC"
 
 
 def _stamp(time: datetime) -> str:

@@ -51,10 +51,7 @@ def list_backups(arguments: Sequence[str]) -> int:
     )
     catalog = Catalog(options.location)
     columns = ("ended", "cluster", "size", "state", "manifest")
-    rows = [
-        (f"{each.ended:%Y-%m-%d %H:%M:%S}Z", each.cluster, each.size, _state(each), each.path)
-        for each in catalog.backups
-    ]
+    rows = [(each._shown_end(), each.cluster, each.size, _state(each), each.path) for each in catalog.backups]
     print_as(options.output or "table", [], columns, rows, [dict(zip(columns, row, strict=True)) for row in rows])
     for name, error in catalog.unreadable.items():
         TERMINAL.warn(f"{name} can't be read: {error}")

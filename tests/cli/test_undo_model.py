@@ -1,9 +1,10 @@
 """Random histories, and an undo from the history or from a backup, compared with dictionaries."""
 
+from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 from ostraka.admin import plan_undo
@@ -13,10 +14,10 @@ from ostraka.client import Client
 from tests.timeouts import WHILE_STARTING
 
 LEASE = 7
-KEYS = st.sampled_from([b"a", b"a/", b"a/1", b"a/2", b"a\xff", b"b"])
-CHANGES = st.none() | st.tuples(st.sampled_from([b"", b"x", b"y"]), st.sampled_from([0, 0, LEASE]))
-WRITES = st.lists(st.tuples(KEYS, CHANGES), max_size=7)
-"""Each key with its value and lease; None deletes it."""
+KEYS = [b"a", b"a/", b"a\xff", b"b", *[b"a/%d" % number for number in range(36)]]
+CHANGES = st.sampled_from(["keep", (b"x", 0), "delete", (b"x", LEASE), (b"", 0), (b"y", LEASE)])
+WRITES = st.lists(CHANGES, min_size=len(KEYS), max_size=len(KEYS))
+"""For each key, a new value and lease, or an action."""
 
 
 def undone(earlier, planned, present, prefix, only_deleted):
@@ -39,24 +40,28 @@ def state(client):
 
 
 def write(client, writes):
-    for key, change in writes:
-        client.delete(key) if change is None else client.put(key, change[0], lease=change[1])
+    def change_key(key, change):
+        if change != "keep":
+            client.delete(key) if change == "delete" else client.put(key, change[0], lease=change[1])
+
+    with ThreadPoolExecutor(20) as threads:
+        list(threads.map(change_key, KEYS, writes))
     return state(client)
 
 
-@pytest.mark.parametrize(("keyspace", "examples"), [("", 60), ("model", 20)])
+@pytest.mark.parametrize(("keyspace", "examples"), [("", 25), ("model", 12)])
 def test_an_undo_does_what_the_model_does(node, keyspace, examples, tmp_path, monkeypatch):
-    monkeypatch.setattr(plan, "BATCH_KEYS", 2)
+    monkeypatch.setattr(plan, "BATCH_KEYS", 9)
     numbers = count()
 
-    @settings(max_examples=examples, deadline=None)
-    @given(WRITES, WRITES, WRITES, st.sampled_from([b"", b"a", b"a/"]), st.booleans())
+    @settings(max_examples=examples, phases=[Phase.generate])  # Shrinking would take minutes.
+    @given(WRITES, WRITES, WRITES, st.sampled_from([b"a/", b"", b"a"]), st.booleans())
     def compare(before, mistakes, meanwhile, prefix, only_deleted):
         client.delete(prefix="")
         client.put("z", "")  # So that the keyspace has a revision.
         earlier, number = write(client, before), next(numbers)
         source = {"to": client.range("z").revision}
-        if number % 40 == 19:  # A snapshot takes as long as many examples.
+        if number % 20 == 9:  # A snapshot takes as long as many examples.
             client.save_backup(tmp_path / "snapshot")
             source = {"backup": tmp_path / "snapshot"}
         planned = write(client, mistakes)

@@ -6,7 +6,7 @@ tests can use one for the other.
 
 A thread writes and syncs. But passing a sync to the thread and back takes longer than the sync of a quick disk. So
 while the disk is quick, the event loop syncs small writes itself, after it has sent the turn's messages. If the disk
-stalls then, it blocks the event loop, and the other members continue without this one.
+stalls then, it blocks the event loop, and the other members continue without this one: see `sync_watchdog`.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import fcntl
+import operator
 import os
 import sys
 import threading
@@ -167,12 +168,17 @@ class ThreadDisk:
     """The real disk. One thread writes and syncs, in the order of the requests, and another one reads."""
 
     def __init__(
-        self, path: str | os.PathLike[str], post: Post, observe: Observe | None = None, last: Post | None = None
+        self,
+        path: str | os.PathLike[str],
+        post: Post,
+        observe: Observe | None = None,
+        last: Post | None = None,
+        watch: Callable[[Callable[[], None]], None] = operator.call,
     ) -> None:
         """Create the directory `path` if it is missing, and lock it. Raises DirectoryInUse, OSError.
 
         `last` runs a callback at the end of the event loop's turn (`LoopClock.call_last`). Without it, the thread does
-        all syncs.
+        all syncs. `watch` runs each sync that the event loop does itself.
         """
         self.path: Final = Path(path).absolute()
         make_directories(self.path)
@@ -180,6 +186,7 @@ class ThreadDisk:
         self.directory: Final = os.open(self.path, os.O_RDONLY)
         self._post: Final = post
         self._last: Final = last
+        self._watch: Final = watch
         self._observe: Final = observe
         self._pace = 0.0  # Average duration of syncs in the event loop, in seconds; decays while the thread syncs.
         self._handed = 0  # Number of jobs that were given to the thread, and are not reported as done yet.
@@ -288,7 +295,7 @@ class ThreadDisk:
         self._finish(done, failure, point, seconds)
 
     def _work_here(self, job: Callable[[], None], done: Done, point: str) -> None:
-        failure, seconds = _timed(job)
+        failure, seconds = _timed(partial(self._watch, job))
         self._pace += (min(seconds, STALLED) - self._pace) / 8
         self._finish(done, failure, point, seconds)
 

@@ -25,6 +25,17 @@ class PeerTraffic:
         self.disconnections = 0
 
 
+def unread_bytes(connection: socket.socket | None) -> int:
+    """The bytes that have arrived on a connection, and wait in the kernel."""
+    import fcntl  # Windows has neither module, and runs only the client.
+    import termios
+
+    with contextlib.suppress(OSError, ValueError):  # It is closed.
+        if connection is not None:
+            return int.from_bytes(fcntl.ioctl(connection.fileno(), termios.FIONREAD, bytes(4)), sys.byteorder)
+    return 0
+
+
 def round_trip_time(connection: socket.socket) -> float | None:
     """The connection's average round-trip time in seconds, as the kernel measures it. None if it can't be read."""
     if sys.platform == "linux":

@@ -33,7 +33,7 @@ from ostraka.transport.keepalive import Keepalive
 from ostraka.transport.key_proof import KeyProof
 from ostraka.transport.network import Channel, Gate, PeerKeys, Receiver, Refusals, TrustedRefusals
 from ostraka.transport.peer_network import TellRoster, TunnelOpened
-from ostraka.transport.peer_traffic import PeerTraffic, round_trip_time
+from ostraka.transport.peer_traffic import PeerTraffic, round_trip_time, unread_bytes
 from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
 from ostraka.transport.tls_acceptor import TLS_HANDSHAKE, TlsAcceptor, address_text, explain
 from ostraka.transport.urls import server_name, with_tls
@@ -217,6 +217,12 @@ class TcpNetwork:
     def round_trip_times(self) -> dict[NodeId, float]:
         links = [link for (_, channel), link in sorted(self._links.items()) if channel == Channel.CONSENSUS]
         return {link.peer: seconds for link in links if (seconds := link.round_trip_time()) is not None}
+
+    def unread_bytes(self) -> dict[NodeId, int]:
+        """The bytes from each connected peer that the event loop has not read yet."""
+        return {
+            peer: link.unread_bytes() for (peer, channel), link in self._links.items() if channel == Channel.CONSENSUS
+        }
 
     def close(self) -> None:
         """Close all connections, and stop listening and connecting."""
@@ -557,6 +563,9 @@ class _Connection(asyncio.Protocol):
         self._queue.append(FRAME_HEADER.pack(len(frame), google_crc32c.value(frame)))
         self._queue.append(frame)
         self._queued_bytes += len(frame)
+
+    def unread_bytes(self) -> int:
+        return 0 if self._transport is None else unread_bytes(self._transport.get_extra_info("socket"))
 
     def round_trip_time(self) -> float | None:
         """The round-trip time in seconds; None if the system can't measure it."""

@@ -212,6 +212,9 @@ class Http1Server:
         """The number of open connections."""
         return len(self._clients[1].connections) + len(self._monitors[1].connections)
 
+    def transports(self) -> list[asyncio.Transport]:
+        return [each.transport for each in self._protocols()]
+
     def _protocols(self) -> list[Http1Protocol]:
         each = [*self._clients[1].connections, *self._monitors[1].connections]
         return [protocol for protocol in each if isinstance(protocol, Http1Protocol)]  # `protocol` makes no others.

@@ -306,6 +306,10 @@ class Listener:
         handshakes = sum(len(server.handshakes) for server in self._tls_servers)
         return handshakes + len(self.undecided) + len(self.grpc) + self._http1_connections
 
+    def transports(self) -> list[asyncio.Transport]:
+        """The connections that have calls, or may have."""
+        return [each.transport for each in self.grpc] + ([] if self.http1 is None else self.http1.transports())
+
     @property
     def _http1_connections(self) -> int:
         return 0 if self.http1 is None else self.http1.connections

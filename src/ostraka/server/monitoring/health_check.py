@@ -10,7 +10,8 @@ Nodes of earlier releases don't answer, so they never count as faster. The safet
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final
 
@@ -33,8 +34,10 @@ MIN_DELAY: Final = MAX_FSYNC_DURATION  # A shorter delay is no sickness.
 STALL_TIME: Final = 2  # A sick node is stalled once a write to its log has taken this long.
 SYNC_MEMORY: Final = 0.5  # A finished sync stands for the disk for this time, unless another one follows.
 QUESTION_INTERVAL: Final = 0.25
-ANSWER_LIFETIME: Final = 2
 TRANSFER_RETRY: Final = 3  # The pause after a failed leadership transfer. Requests wait during each transfer.
+
+KEPT_QUESTIONS: Final = 8
+"""The last questions whose answers count. A time would not do, since it also passes while this process is paused."""
 
 _EVENTS: Final = {
     Condition.HEALTHY: "{} is no longer much slower than the other nodes",
@@ -55,13 +58,14 @@ class HealthCheck:
         self._host: Final = member.host
         self._health: Final = member.host.health
         self._peers: Final = peers
-        self._unit: Final = max(timeout, SECOND)
+        self.unit: Final = max(timeout, SECOND)
         self._cpu_seconds: Final = cpu_seconds
         self._lateness: Final = lateness
-        self._delays: Final = Delays(self._unit)
+        self._delays: Final = Delays(self.unit)
         self._cpu = 0.0
         self._ticked_at = self._ask_at = member.host.clock.now()
         self._due: Instant | None = None  # The time of the next tick.
+        self._asked: Final[deque[Instant]] = deque(maxlen=KEPT_QUESTIONS)
         self._answers: dict[NodeId, Answer] = {}
         self._transfer_at: Final[dict[GroupId, Instant]] = {}  # The earliest time of the next attempt.
         peers.on_report.append(self._received)
@@ -70,11 +74,12 @@ class HealthCheck:
         """Measure, judge and act. A timer calls this about ten times a second."""
         self._measure(now, next_due)
         disk, process = self._delays.of_disk(), self._delays.of_process()
-        is_suspect = max(disk, process) >= MIN_DELAY * self._unit
-        oldest = now - ANSWER_LIFETIME * self._unit
-        self._answers = {peer: each for peer, each in self._answers.items() if is_suspect and each.asked_at > oldest}
-        if is_suspect and now >= self._ask_at:
+        is_suspect = max(disk, process) >= MIN_DELAY * self.unit
+        if not is_suspect:
+            self._asked.clear()
+        elif now >= self._ask_at:
             self._ask(now, max(disk, process))
+        self._answers = {peer: each for peer, each in self._answers.items() if each.asked_at in self._asked}
         self._enter(self._judge(now, disk > process))
         was_avoiding = bool(self._health.avoided)
         self._health.end_quarantines(now)
@@ -93,7 +98,7 @@ class HealthCheck:
         if self._due is not None:
             lasted, late = now - self._ticked_at, max(now - self._due, 0)
             is_busy = (self._cpu - cpu) * SECOND > BUSY_SHARE * lasted
-            disk = self._host.log.delay(now, int(SYNC_MEMORY * self._unit))
+            disk = self._host.log.delay(now, int(SYNC_MEMORY * self.unit))
             self._delays.add(Reading(now, lasted, late, is_busy, disk))
             self._lateness.observe(late / SECOND)
         self._ticked_at, self._due = now, next_due
@@ -101,7 +106,8 @@ class HealthCheck:
     # The peers' view.
 
     def _ask(self, now: Instant, delay: Duration) -> None:
-        self._ask_at = now + int(QUESTION_INTERVAL * self._unit)
+        self._ask_at = now + int(QUESTION_INTERVAL * self.unit)
+        self._asked.append(now)
         voters = {node for group in self._host.groups.values() for node in group.status().members.voters}
         self._peers.send_to(voters, Report(question=Question(now, delay)))
 
@@ -111,28 +117,32 @@ class HealthCheck:
             # This process may have been paused together with the one that asks, and have had no tick since.
             is_faster = SICK_FACTOR * max(self._delays.admitted(), now - self._due) < report.question.delay
             self._peers.send_to({peer}, Report(answer=Answer(report.question.asked_at, is_faster)))
-        if report.answer is not None and report.answer.asked_at <= now:
+        if report.answer is not None and report.answer.asked_at in self._asked:
             self._answers[peer] = max(report.answer, self._answers.get(peer, report.answer))
         if report.health is not None and report.health.condition != Condition.HEALTHY:
             self._health.avoid(peer, now)
             self._tell_groups()  # At once: its leaderships follow this report, and must not be given back.
 
-    def _faster_quorum(self, group: Group) -> list[NodeId]:
-        """The group's voters that are much faster than this node, if they are a quorum; otherwise none."""
-        voters = group.status().members.voters
-        faster = [each for each in voters if each in self._answers and self._answers[each].is_faster]
-        return faster if 2 * len(faster) > len(voters) + (faulty(len(voters)) if group.byzantine else 0) else []
+    def _faster(self) -> list[NodeId]:
+        return sorted([peer for peer, answer in self._answers.items() if answer.is_faster])
+
+    def is_dispensable(self, peers: Collection[NodeId]) -> bool:
+        """True if most groups of this node have quorums among these peers."""
+        groups = self._host.groups.values()
+        return bool(peers) and 2 * sum(bool(_quorum_among(each, peers)) for each in groups) > len(groups)
 
     def _judge(self, now: Instant, is_disk: bool) -> Condition:
-        """This node is sick if most of its groups would be faster without it."""
-        groups = self._host.groups.values()
-        if not self._answers or 2 * sum(bool(self._faster_quorum(each)) for each in groups) <= len(groups):
+        if not self.is_dispensable(self._faster()):
             return Condition.HEALTHY
         if not is_disk:
             return Condition.SLOW_PROCESS
-        return Condition.STALLED if self._host.log.delay(now) >= STALL_TIME * self._unit else Condition.SLOW_DISK
+        return Condition.STALLED if self._host.log.delay(now) >= STALL_TIME * self.unit else Condition.SLOW_DISK
 
     # Actions.
+
+    def stall(self) -> None:
+        """Note a stall that has blocked the event loop, and has just ended. The next tick judges anew."""
+        self._enter(Condition.STALLED)
 
     def _enter(self, condition: Condition) -> None:
         health, timeline = self._health, self._host.timeline
@@ -146,9 +156,9 @@ class HealthCheck:
         """PBFT has no transfers. Its backups replace a primary that they avoid."""
         for group in self._host.groups.values():
             if group.role == "leader" and not group.byzantine and now >= self._transfer_at.get(group.id, now):
-                faster = self._faster_quorum(group)
+                faster = _quorum_among(group, self._faster())
                 if targets := [each for each in faster if each not in self._health.avoided] or faster:
-                    self._transfer_at[group.id] = now + TRANSFER_RETRY * self._unit
+                    self._transfer_at[group.id] = now + TRANSFER_RETRY * self.unit
                     group.transfer_leadership(targets[0], partial(self._transferred, group.id), tuple(targets[1:]))
 
     def _transferred(self, group: GroupId, error: OstrakaError | None) -> None:
@@ -166,3 +176,10 @@ class HealthCheck:
     def _tell_groups(self) -> None:
         for group in self._host.groups.values():
             group.avoid(self._health.avoided)
+
+
+def _quorum_among(group: Group, peers: Collection[NodeId]) -> list[NodeId]:
+    """The group's voters among these peers, if they are a quorum; otherwise none."""
+    voters = group.status().members.voters
+    found = [each for each in voters if each in peers]
+    return found if 2 * len(found) > len(voters) + (faulty(len(voters)) if group.byzantine else 0) else []

@@ -37,6 +37,7 @@ from ostraka.server.process.resources import (
     reserved_files,
     resident_bytes,
 )
+from ostraka.server.process.sync_watchdog import SyncWatchdog
 from ostraka.server.tasks import disk_space
 from ostraka.server.tasks.backup_process import start_export
 from ostraka.storage.birth_record import Birth
@@ -73,6 +74,7 @@ class ServerPlatform(Platform):
         self._store: RocksStore
         self.secrets, self.wall_clock, self.call_last = random.SystemRandom(), time.time_ns, clock.call_last
         self.jitter = partial(self.dice.uniform, 0.5, 1.5)  # A fixed interval could fall in step with a CPU limit.
+        self.watchdog: Final = SyncWatchdog()
         self.open_files: Final = raise_file_limit()
         adopt_etcd_data(config)
         self.data_disk: Final = self._open_disk("--data-dir", config.data_dir)
@@ -100,7 +102,7 @@ class ServerPlatform(Platform):
         try:
             require_finished(directory)
             post, observe = self._loop.call_soon_threadsafe, self.metrics.observe_sync
-            disk = ThreadDisk(directory, post, observe, self.call_last)
+            disk = ThreadDisk(directory, post, observe, self.call_last, self.watchdog.run)
         except OSError as error:
             raise ConfigurationError(
                 f"{flag}: {directory} can't be used: {error.strerror}; give a directory that this user may make, "

@@ -20,7 +20,7 @@ from ostraka.errors import (
     ConfigurationError,
     StorageError,
 )
-from ostraka.model.ids import NodeId
+from ostraka.model.ids import SECOND, NodeId
 from ostraka.server.assembly.node import ServerNode
 from ostraka.server.connections.fair_scheduler import FairScheduler
 from ostraka.server.connections.listener import Listener
@@ -36,6 +36,7 @@ from ostraka.server.process.loop_clock import LoopClock
 from ostraka.server.process.platform import ServerPlatform
 from ostraka.server.process.regular_backups import RegularBackups
 from ostraka.server.process.resources import connections_allowed
+from ostraka.server.process.sync_watchdog import Watched
 from ostraka.server.process.systemd import SystemdNotifier
 from ostraka.server.rpc.member import Member
 from ostraka.storage.table.rocks_library import require_rocksdict
@@ -171,6 +172,7 @@ class Server:
         await self.listener.start(
             ports.clients, ports.metrics, ports.with_tls, credentials, ports.keyspaces, ports.plain, ports.only
         )
+        self._start_watchdog()
         if self._processes is not None:
             self._processes.start()
         self.systemd.start_watchdog(lambda: not (self._processes and self._processes.hung))
@@ -184,6 +186,15 @@ class Server:
         others = [] if self._processes is None else [self._processes.stop()]
         await asyncio.gather(*others, self.listener.stop() if reason else self._leave_in_order())
         return reason
+
+    def _start_watchdog(self) -> None:
+        health, ports, watchdog = self.node.monitor.health, self.ports, self.platform.watchdog
+        served = (*ports.clients, *ports.keyspaces, *ports.metrics)
+        node = Watched(
+            self._network.unread_bytes, health.is_dispensable, self.listener.transports, served, health.stall
+        )
+        watchdog.start(node, health.unit / SECOND)
+        self._closers.append(watchdog.close)
 
     async def _share_ports(self) -> None:
         """Listen once this further process knows a leader. Until then, the other processes get all clients."""

@@ -30,14 +30,14 @@ SHARDED: Final = "k"
 KEYS: Final = (b"a", b"b", b"c")  # One in each group of the sharded keyspace.
 CALL_INTERVAL: Final = 0.04  # Seconds between two calls of a program.
 CALL_TIMEOUT: Final = 10.0  # Seconds.
-LOCK_TTL: Final = 10  # Seconds.
+LOCK_TTL: Final = 5  # Seconds.
 SETTLING_TIME: Final[Duration] = 3 * SECOND  # For the preferred leaders to take over.
 USUAL_TIME: Final[Duration] = 3 * SECOND  # The time before the fault, in which the usual latency is measured.
 REFUSAL_TIME: Final[Duration] = 10 * MILLISECOND
 
 
 class SteadyService(Programs):
-    """One program calls each node in turn, and another one holds locks. Implements `registers.StagedWorkload`."""
+    """One program calls single nodes and all endpoints, another holds locks. Implements `registers.StagedWorkload`."""
 
     processes = 2
     client_faults = ()
@@ -108,17 +108,17 @@ class SteadyService(Programs):
             await asyncio.sleep(0.1)
         async with Clients(CALL_TIMEOUT, "") as clients, asyncio.TaskGroup() as tasks:
             if number == 1:
-                await self._call_steadily(clients, tasks, self.world.all_nodes)
+                await self._call_steadily(clients, tasks)
             else:
                 for node, name in product(self.world.all_nodes, self._keyspaces):
                     tasks.create_task(self._hold_lock(clients, node, name))
 
-    async def _call_steadily(self, clients: Clients, tasks: asyncio.TaskGroup, nodes: Sequence[NodeId]) -> None:
+    async def _call_steadily(self, clients: Clients, tasks: asyncio.TaskGroup) -> None:
         for number in count():
             if self.world.faults_ended:
                 self._ended_at = self._ended_at or self.world.now
                 return
-            name, node = pick(self.dice, self._keyspaces), pick(self.dice, nodes)
+            name, node = pick(self.dice, self._keyspaces), pick(self.dice, self.world.all_nodes) * roll(self.dice, 2)
             client = clients.get(name, (node,) if node else tuple(self.world.all_nodes))
             key = pick(self.dice, KEYS) + b"%d" % number
             tasks.create_task(self._call(client, node, name, key, writes=bool(roll(self.dice, 3))))

@@ -12,7 +12,7 @@ from ostraka.simulation.faults.fault_plan import parse_fault
 
 def run(fault, engine="raft", data_nodes=0):
     nodes, faults = 4 if engine == "pbft" else 3, [parse_fault(fault)]
-    world = World(1, consensus=ENGINES[engine], nodes=nodes, data_nodes=data_nodes, workload="service", faults=faults)
+    world = World(0, consensus=ENGINES[engine], nodes=nodes, data_nodes=data_nodes, workload="service", faults=faults)
     world.run()
 
 

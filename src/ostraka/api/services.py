@@ -86,6 +86,8 @@ SERVER_VERSION: Final = "3.6.11"
 
 BUILD: Final = "ostraka-build"
 """The metadata at the end of a status reply that names the member's build: `compiled` or `uncompiled`."""
+SICK: Final = "ostraka-sick"
+"""The metadata at the end of a list of members from a node that is sick, or was so lately."""
 HELD_VERSION: Final = "ostraka-held-version"
 """The metadata at the end of a status reply with the command version that `--hold-command-version` keeps."""
 ENGINE: Final = "ostraka-engine"

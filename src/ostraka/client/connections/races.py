@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.api import etcd
+from ostraka.api.services import SICK
 from ostraka.client.connections.endpoints import Endpoint, Endpoints
 from ostraka.client.connections.outcomes import error_of, is_retryable
 from ostraka.transport.http2.errors import Status
@@ -194,6 +195,8 @@ class Races:
         request = etcd.MemberListRequest(linearizable=True).SerializeToString()
         token = [each for each in self._token if each[0] == "token"]
         outcome = await channel.unary(MEMBER_LIST, request, None, token)
+        if SICK in outcome.trailers:
+            return  # A node that runs only part of the time is fast now and then.
         # A refusal that any endpoint would send, such as that of an old token, counts as an answer.
         if outcome.status == Status.OK or not is_retryable(error_of(endpoint.name, outcome, writes=False)):
             totals[endpoint] = loop.time() - began

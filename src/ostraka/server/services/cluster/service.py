@@ -8,7 +8,7 @@ from typing import Any, Final
 from urllib.parse import unquote
 
 from ostraka.api import etcd
-from ostraka.api.services import METHODS
+from ostraka.api.services import METHODS, SICK
 from ostraka.database.commands import MemberInfo
 from ostraka.errors import ConfigurationError
 from ostraka.server.process import identity
@@ -31,6 +31,7 @@ from ostraka.server.services.cluster.member_changes import (
 )
 from ostraka.server.tasks.member_lifecycle import membership_view
 from ostraka.translation.refusals import SERVER_STOPPED
+from ostraka.transport.http2.headers import metadata_block
 from ostraka.transport.http2.server import ServerCall
 
 _SERVICE: Final = "/etcdserverpb.Cluster"
@@ -58,6 +59,8 @@ class Cluster:
 
     def member_list(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """List the members by id. One that has not registered yet has no name and no client URLs."""
+        if self.member.id in self.member.host.health.avoided:  # The Python client probes endpoints with this call.
+            rpc.call.reply_trailers = partial(metadata_block, [(SICK, "true")])
         return self._response(rpc, (yield from rpc.keyspace.members(rpc, ask.linearizable)))
 
     def _change(self, make: MakeChange, rpc: Rpc, ask: Any) -> Steps[Result]:

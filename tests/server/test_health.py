@@ -64,7 +64,6 @@ def test_each_relapse_doubles_the_quarantine_until_a_node_has_been_well_for_long
 
     assert [quarantine() for _ in range(8)] == [1, 2, 4, 8, 16, 32, 64, 64]
     now += MAX_QUARANTINE
-    health.end_quarantines(now)
     assert quarantine() == 1
 
 

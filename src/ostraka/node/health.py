@@ -53,13 +53,13 @@ class NodeHealth:
     def avoid(self, node: NodeId, now: Instant) -> None:
         """Note that a node is sick now."""
         last = self._quarantines.get(node)
-        length = MIN_QUARANTINE if last is None else last.length if now < last.until else 2 * last.length
-        length = min(length, MAX_QUARANTINE)
+        if last is None or now >= last.until + MAX_QUARANTINE:
+            length = MIN_QUARANTINE
+        else:
+            length = last.length if now < last.until else min(2 * last.length, MAX_QUARANTINE)
         self._quarantines[node] = _Quarantine(length, now + length)
         self.avoided |= {node}
 
     def end_quarantines(self, now: Instant) -> None:
         """Trust the nodes again whose time is over."""
-        for node in [node for node, each in self._quarantines.items() if now >= each.until + MAX_QUARANTINE]:
-            del self._quarantines[node]
         self.avoided = frozenset([node for node, each in self._quarantines.items() if now < each.until])

@@ -9,8 +9,11 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from ostraka.api.monitoring import MAX_FSYNC_DURATION
 from ostraka.model.ids import Duration, Instant
 
+MIN_DELAY: Final = MAX_FSYNC_DURATION
+"""A shorter delay is no sickness. In the unit of `Delays`."""
 SICK_FACTOR: Final = 5
 """A delay is much longer than another from this multiple on."""
 BUSY_SHARE: Final = 1 / 6
@@ -33,6 +36,8 @@ class Delays:
     def __init__(self, unit: Duration) -> None:
         """`unit`: usually a second."""
         self._readings: Final[deque[Reading]] = deque()
+        self._floor: Final = int(MIN_DELAY * unit)
+        self._slow_time: Duration = 0  # Of the readings at or above the floor.
         # Each pair is a time, and the past in which a delay must have lasted for that time. If all nodes are equally
         # slow, each sees its own trouble later, and forgets it sooner, than it admits the same trouble to the others.
         self._proven: Final = 3 * unit // 2, 3 * unit
@@ -40,8 +45,17 @@ class Delays:
 
     def add(self, reading: Reading) -> None:
         self._readings.append(reading)
+        self._count(reading, 1)
         while self._readings[0].at <= reading.at - self._admitted[1]:
-            self._readings.popleft()
+            self._count(self._readings.popleft(), -1)
+
+    def _count(self, reading: Reading, sign: int) -> None:
+        if reading.loop >= self._floor or reading.disk >= self._floor:
+            self._slow_time += sign * reading.lasted
+
+    def is_suspect(self) -> bool:
+        """True if a proven delay reaches `MIN_DELAY`. Each tick asks, so the usual answer must cost nearly nothing."""
+        return self._slow_time >= self._proven[0] and max(self.of_disk(), self.of_process()) >= self._floor
 
     def of_process(self) -> Duration:
         """The proven delay of a loop that was paused, blocked, or without a processor."""

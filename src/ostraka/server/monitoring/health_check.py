@@ -15,7 +15,6 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final
 
-from ostraka.api.monitoring import MAX_FSYNC_DURATION
 from ostraka.consensus.quorum import faulty
 from ostraka.errors import OstrakaError
 from ostraka.model import events
@@ -30,7 +29,6 @@ from ostraka.server.monitoring.status import own_health
 from ostraka.server.rpc.member import Member
 
 # These times are in election timeouts, but at least in seconds.
-MIN_DELAY: Final = MAX_FSYNC_DURATION  # A shorter delay is no sickness.
 STALL_TIME: Final = 2  # A sick node is stalled once a write to its log has taken this long.
 SYNC_MEMORY: Final = 0.5  # A finished sync stands for the disk for this time, unless another one follows.
 QUESTION_INTERVAL: Final = 0.25
@@ -73,25 +71,30 @@ class HealthCheck:
     def tick(self, now: Instant, next_due: Instant) -> None:
         """Measure, judge and act. A timer calls this about ten times a second."""
         self._measure(now, next_due)
-        disk, process = self._delays.of_disk(), self._delays.of_process()
-        is_suspect = max(disk, process) >= MIN_DELAY * self.unit
-        if not is_suspect:
+        if self._delays.is_suspect():
+            self._compare(now)
+        elif self._asked or self._health.condition is not Condition.HEALTHY:
             self._asked.clear()
-        elif now >= self._ask_at:
+            self._answers.clear()
+            self._enter(Condition.HEALTHY)
+        for peer in self._peers.paused():
+            self._health.avoid(peer, now)
+        if self._health.avoided:
+            self._health.end_quarantines(now)
+            self._tell_groups()
+
+    def _compare(self, now: Instant) -> None:
+        """Judge this node, whose delay lasts, by the answers of its peers."""
+        disk, process = self._delays.of_disk(), self._delays.of_process()
+        if now >= self._ask_at:
             self._ask(now, max(disk, process))
         self._answers = {peer: each for peer, each in self._answers.items() if each.asked_at in self._asked}
         self._enter(self._judge(now, disk > process))
-        was_avoiding = bool(self._health.avoided)
-        self._health.end_quarantines(now)
         if self._health.condition is not Condition.HEALTHY:
             self._health.avoid(self._member.id, now)
             self._give_up_leaderships(now)
-        elif disk and self._answers:
+        elif disk:
             self._wait_for_disk()
-        for peer in self._peers.paused():
-            self._health.avoid(peer, now)
-        if was_avoiding or self._health.avoided:
-            self._tell_groups()
 
     def _measure(self, now: Instant, next_due: Instant) -> None:
         cpu, self._cpu = self._cpu, self._cpu_seconds()

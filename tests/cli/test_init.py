@@ -1,5 +1,6 @@
 """`ostraka init` without a cluster: its files, their renewal, and the files of clients."""
 
+import re
 import shutil
 from pathlib import Path
 
@@ -11,7 +12,7 @@ from ostraka.cli.request import command_parser
 from ostraka.cli.serve.command import configure
 from ostraka.client import AsyncClient
 from ostraka.client.environment import defaults
-from ostraka.errors import ConfigurationError
+from ostraka.errors import ConfigurationError, NotExecuted
 
 ADMIN = "cluster/admin/client.yaml"
 
@@ -69,6 +70,44 @@ def test_a_certificate_of_another_cluster_is_not_renewed():
     shutil.move("other/admin", "cluster/stranger")
     before = contents()
     assert main(["init", "--renew"]) == 2 and contents() == before
+
+
+def test_the_variables_of_the_image_leave_a_folder_its_tls():
+    text = (Path(__file__).parents[2] / "deploy/Containerfile").read_text()
+    image = dict(re.findall(r"((?:ETCD|OSTRAKA)_\w+)=(\S+)", text))
+    config, warnings = configure(["--config-file", "cluster/n1/ostraka.yaml"], image)
+    assert config.listen_client_urls == ("https://0.0.0.0:2379",) and config.data_dir == Path("/data/member")
+    assert config.advertise_client_urls == ("https://db1.example:2379",)
+    assert sum("would turn off the TLS" in each for each in warnings) == 2
+
+
+def test_keys_are_issued_and_revoked_without_a_cluster_and_a_new_one_knows_it(monkeypatch, capsys):
+    def unreachable(*arguments, **options):
+        raise NotExecuted("no member answers")
+
+    monkeypatch.setattr("ostraka.client.Client.call", unreachable)
+    assert main(["init", "--add-user", "shop"]) == 0
+    assert len(AsyncClient(config="cluster/shop/client.yaml").endpoints) == 3
+    assert main(["init", "--revoke", "shpo"]) == main(["init", "--replace-key", "n1"]) == 2
+    leaked = read_certificate(Path("cluster/shop/client.crt"))
+    assert main(["init", "--replace-key", "shop"]) == 3 and "may still accept" in capsys.readouterr().err
+    assert main(["init", "--renew"]) == 0
+    new = read_certificate(Path("cluster/shop/client.crt"))
+    assert main(["init", "db7", "--authority", "cluster/admin", "--service", "db.example", "--dir", "new"]) == 0
+    first, second = (configure(["--config-file", f"{each}/n1/ostraka.yaml"], {})[0] for each in ("cluster", "new"))
+    assert new.public_key() != leaked.public_key() and first.token != second.token
+    assert [each.value for each in new.subject] == ["shop", str(second.revoked_keys["shop"])]
+    new.verify_directly_issued_by(read_certificate(Path("new/n1/ca.crt")))
+    assert main(["init", "--add-user", "ann", "--dir", "new"]) == 0
+    assert AsyncClient(config="new/ann/client.yaml").endpoints == ["https://db.example:2379"]
+
+
+def test_a_moved_node_has_its_new_address_everywhere():
+    assert main(["init", "--move", "n3", "--to", "db4"]) == 0
+    config, warnings = configure(["--config-file", "cluster/n3/ostraka.yaml"], {})
+    assert not warnings and config.initial_cluster["n3"] == config.initial_advertise_peer_urls == ("https://db4:2480",)
+    assert AsyncClient(config=ADMIN).endpoints[::2] == ["https://db1.example:2379", "https://db4:2479"]
+    assert main(["init", "--move", "admin", "--to", "db4"]) == 2
 
 
 @pytest.mark.parametrize("wrong", ["0.0.0.0", "https://db1", "db1:65535", "db1:0", "a,b", "bü", "[1:2]", ""])

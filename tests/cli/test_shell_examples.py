@@ -28,6 +28,7 @@ ELSEWHERE = {
     "docs/operate/backup.md": r"",  # tests/backup/test_manual.py
     "docs/use/buckets.md": r"",  # tests/process/test_buckets.py
     "docs/use/cli.md": r"",  # tests/cli/test_auth.py
+    "docs/operate/dashboard.md": r"ostraka dashboard",  # tests/dashboard/test_certificate_login.py
     "docs/operate/data-nodes.md": r"",  # tests/server/test_data_nodes.py, tests/process/test_data_nodes.py
     "docs/operate/deploying.md": r"",  # tests/deploy renders the chart: it needs Kubernetes.
     "docs/use/gateway.md": r"",  # tests/server/test_gateway.py

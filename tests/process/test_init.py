@@ -12,8 +12,9 @@ from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.errors import OstrakaError, PermissionDenied, TlsError
-from ostraka.harness.cluster import SERVE, _reserve, free_ports
+from ostraka.harness.cluster import SERVE
 from tests.process.recorder import until
+from tests.process.secured import port_pair
 from tests.timeouts import DURING_FAULTS, WHILE_STARTING
 
 pytestmark = pytest.mark.process
@@ -31,13 +32,6 @@ def start(tmp_path, monkeypatch):
             until(lambda: has_users(port), f"users at {name}")
 
         yield start
-
-
-def port_pair():
-    """A free port whose successor is free, too."""
-    while not _reserve((port := free_ports(1)[0]) + 1):
-        pass
-    return port
 
 
 def has_users(port):

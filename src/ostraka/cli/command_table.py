@@ -127,6 +127,7 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
     "doctor": Command(
         "commands.admin.doctor.doctor", "find problems of a cluster, each with its cause and the next step"
     ),
+    "dashboard": Command("commands.admin.dashboard.dashboard", "open the dashboard with a client's certificate"),
     "events": Command("commands.admin.events.events", "list the recent events of the cluster on one time line"),
     "members": Command("commands.admin.member.members", "list the members of the cluster"),
     "member": Group(

@@ -73,6 +73,9 @@ class Feature(Enum):
     LEADER_ZONES = VERSION_14, "preferred zones for leaders", "they have no sharded keyspaces"
     SHARDED_COMMITS = VERSION_14, "sharded revisions without gaps, and batches of all small writes"
 
+    REVOKED_KEYS = VERSION_14, "revoked keys of users"
+    LATE_PASSWORDS = VERSION_14, "passwords for users that were added without one"
+    MIRROR_LOGINS = VERSION_14, "mirrors that require users"
     PLAIN_CALLS = VERSION_14, "plain calls for replicated objects that are older than version 13"
     FOUNDING_FILES = VERSION_14, "PBFT's founding files"
     LOGGED_CONSENT = VERSION_14, "PBFT's listed consents, and its gateway's status and alarms"

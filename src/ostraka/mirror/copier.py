@@ -49,6 +49,7 @@ STALL_TIMEOUT: Final = 60.0  # Seconds without a missing change, after which the
 COUNT_TIMEOUT: Final = 60.0  # Seconds in which a cluster must count all its keys.
 MAX_LAG_SAMPLES: Final = 3600
 RESTORE_GAP: Final = DEFAULT_BUMP // 2  # A source that is this many revisions ahead was raised by a restore.
+_ONLY_ROOT: Final = (3, True)  # The one auth version with a login below that of `--require-users`.
 _EPOCH_BITS: Final = 32
 _PROGRESS: Final = etcd.WatchRequest(progress_request=etcd.WatchProgressRequest()).SerializeToString()
 
@@ -309,6 +310,8 @@ class Copier:
                 self.report("loading a snapshot of the source")
                 await snapshots.load(await snapshots.download(source), target)
                 self._has_whole_roles = True
+                if target.status.has_own_users:
+                    self.report("only the mirror requires a login: add users with `ostraka init --add-user`")
             if target.revision < after:
                 raise NotExecuted("the snapshot came from a member that lags behind")
             await self._copy_compaction()  # A full mirror needs it before it can accept changes.
@@ -421,10 +424,14 @@ class Copier:
 
     async def copy_users(self, needs_whole_roles: bool = False) -> None:
         """Copy users and roles if they have changed. Only a snapshot has the hashes of passwords."""
-        if self.target.keyspace:
+        if self.target.keyspace or self.target.status.has_own_users:
             return
         async with self._copying_users:
             ours, theirs = await self.target.auth_version(), await self.source.auth_version()
+            if theirs < ours and not theirs[1] and self.target.status.phase == Phase.LOADING:
+                return  # The load decides if the mirror keeps its own users.
+            if theirs < ours and theirs == _ONLY_ROOT:
+                raise Refused("the source lacks the role root: run `etcdctl role add root`, and start a new mirror")
             if theirs < ours:
                 raise snapshots.other_history()
             if theirs > ours or (needs_whole_roles and ours[0] > 1 and not self._has_whole_roles):

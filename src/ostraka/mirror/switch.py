@@ -95,7 +95,7 @@ class Switchover:
             async with asyncio.timeout(self._max_pause):
                 if stops_cluster:
                     await self._wait_for_nodes(lambda health: health.max_request_bytes > 0)
-            users = await self._target.auth_version()
+            users = await (self._source if self._target.status.has_own_users else self._target).auth_version()
             copier.report("stopping the source's writes")
             self._stopped_at = time.monotonic()
             async with asyncio.timeout(self._max_pause):

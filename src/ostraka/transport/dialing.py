@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import ssl
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
+from ostraka.errors import ConfigurationError
 from ostraka.transport.resolver import Protocol, connect_tcp
 from ostraka.transport.tls import Credentials, uses_tls
 from ostraka.transport.tls_acceptor import SHUTDOWN_TIMEOUT
@@ -15,11 +18,27 @@ from ostraka.transport.urls import UNIX, endpoint, server_name
 
 async def dial(url: str, credentials: Credentials, make: Callable[[], Protocol]) -> tuple[asyncio.Transport, Protocol]:
     """Connect to the member at this URL. The caller must still ask `Credentials.find_objection`. Raises OSError."""
+    return await _connect(url, credentials.client_context() if uses_tls(url) else None, make)
+
+
+async def show_certificate(url: str, credentials: Credentials, timeout: float) -> None:
+    """Complete a handshake with a node that this one distrusts, and send nothing. So that node can report it, too.
+
+    An ordinary handshake ends before the caller has sent its certificate.
+    """
+    with suppress(OSError, ConfigurationError):
+        async with asyncio.timeout(timeout):
+            transport, _ = await _connect(url, credentials.unverifying_context(), asyncio.Protocol)
+            transport.close()
+
+
+async def _connect(
+    url: str, context: ssl.SSLContext | None, make: Callable[[], Protocol]
+) -> tuple[asyncio.Transport, Protocol]:
     loop = asyncio.get_running_loop()
     host, port = endpoint(url)
     tls: dict[str, Any] = {}
-    if uses_tls(url):
-        context = credentials.client_context()
+    if context is not None:
         tls = {"ssl": context, "server_hostname": server_name(url), "ssl_shutdown_timeout": SHUTDOWN_TIMEOUT}
     if host.startswith(UNIX):
         return await loop.create_unix_connection(make, host.removeprefix(UNIX), **tls)

@@ -48,6 +48,9 @@ class Gate(Protocol):
     def refused(self, peer: NodeId, greeting: Greeting, objection: Objection) -> None:
         """The peer has refused this node, or belongs to another cluster."""
 
+    def distrusted(self, peer: NodeId, address: str) -> None:
+        """A certificate at this address is of an unknown authority. `peer`: the node that was called; 0: a caller."""
+
     def linked(self, peer: NodeId, greeting: Greeting) -> None:
         """Both nodes have accepted each other."""
 

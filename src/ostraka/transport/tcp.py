@@ -27,7 +27,7 @@ import msgspec
 
 from ostraka.model.ids import Index, NodeId
 from ostraka.transport import wire
-from ostraka.transport.dialing import dial, is_refusal
+from ostraka.transport.dialing import dial, is_refusal, show_certificate
 from ostraka.transport.join_query import open_for_client, probe
 from ostraka.transport.keepalive import Keepalive
 from ostraka.transport.key_proof import KeyProof
@@ -35,7 +35,7 @@ from ostraka.transport.network import Channel, Gate, PeerKeys, Receiver, Refusal
 from ostraka.transport.peer_network import TellRoster, TunnelOpened
 from ostraka.transport.peer_traffic import PeerTraffic, round_trip_time, unread_bytes
 from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
-from ostraka.transport.tls_acceptor import TLS_HANDSHAKE, TlsAcceptor, address_text, explain
+from ostraka.transport.tls_acceptor import TLS_HANDSHAKE, TlsAcceptor, address_text, explain, is_of_unknown_authority
 from ostraka.transport.urls import server_name, with_tls
 from ostraka.transport.wire import Greeting, Hello, Objection, Roster
 
@@ -249,8 +249,9 @@ class TcpNetwork:
         for sock in self._sockets:
             if sock in self.with_tls:
                 plain = partial(make, needs_tls=sock not in self.also_plain)
+                report, distrusted = self._log_caller, partial(self._distrusted, 0)
                 self._servers.append(
-                    TlsAcceptor(self.loop, sock, self.credentials, make, plain, self._log_caller, MAX_UNIDENTIFIED)
+                    TlsAcceptor(self.loop, sock, self.credentials, make, plain, report, MAX_UNIDENTIFIED, distrusted)
                 )
             else:
                 create = self.loop.create_unix_server if sock.family == socket.AF_UNIX else self.loop.create_server
@@ -286,6 +287,9 @@ class TcpNetwork:
                 wait = MIN_RETRY_DELAY if connection.established else wait
             except ssl.SSLError as error:
                 self.log_problem(self.members[member], f"cannot reach the member by TLS: {explain(error)}")
+                if is_of_unknown_authority(error):
+                    self._distrusted(member, url)
+                    await show_certificate(self._upgraded(url), self.credentials, PEER_TIMEOUT)
             except (OSError, TimeoutError, UnicodeError) as error:  # UnicodeError: an invalid host name.
                 self.log_problem(self.members[member], f"cannot reach the member: {error or 'no answer'}")
                 if is_refusal(error):
@@ -343,6 +347,10 @@ class TcpNetwork:
         """
         only_tls = all(sock in self.with_tls and sock not in self.also_plain for sock in self._sockets)
         return only_tls and self.credentials.config.requires_client_certs
+
+    def _distrusted(self, member: NodeId, address: str) -> None:
+        if self.gate is not None:
+            self.gate.distrusted(member, address)
 
     def _log_caller(self, address: str, problem: str) -> None:
         self.log_problem(f"a caller from {address}", problem)

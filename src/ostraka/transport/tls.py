@@ -192,6 +192,15 @@ class _ServerContext(ssl.SSLContext):
         return connection
 
 
+class ClientCertificate(msgspec.Struct, frozen=True):
+    """The facts in a client's verified certificate."""
+
+    user: str
+    generation: int  # See `server.auth.revocations`.
+    begin: float  # Seconds since 1970.
+    end: float
+
+
 class Credentials:
     """The certificates of one port. They are reloaded before a handshake if their files have changed."""
 
@@ -206,6 +215,7 @@ class Credentials:
         self._revoked: Final = Reloading("revocation lists", lists, self._read_revoked)
         self._default_client: ssl.SSLContext | None = None  # Made only on demand, since the system's CAs load slowly.
         self._server: _ServerContext | None = None
+        self._unverifying: ssl.SSLContext | None = None
 
     def server_context(self) -> ssl.SSLContext:
         """The context for the next connection to this port."""
@@ -223,6 +233,14 @@ class Credentials:
         if client is None:
             client = self._default_client = self._default_client or self._make_client_context()
         return client
+
+    def unverifying_context(self) -> ssl.SSLContext:
+        """A context that shows this member's certificate to anyone. Send nothing with it. Raises ConfigurationError."""
+        if self._unverifying is None:
+            self._unverifying = context = self._make_client_context()
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
+        return self._unverifying
 
     def validity(self) -> dict[str, tuple[float, float]]:
         """`find_validity` of the certificates in use. Generated ones are left out, since no CA vouches for them."""
@@ -269,9 +287,14 @@ class Credentials:
         names = ", ".join(value for kind, value in certificate.get("subjectAltName", ()) if kind in _HOST_KINDS)
         return names and f"its certificate is for {names}, and its peer URL has the host {host}"
 
-    def client_name(self, transport: asyncio.BaseTransport) -> str:
-        """The user name in the caller's certificate; "" without --client-cert-auth."""
-        return common_name(transport.get_extra_info("peercert")) if self.config.client_cert_auth else ""
+    def client_of(self, transport: asyncio.BaseTransport) -> ClientCertificate | None:
+        """The caller's certificate; None without one, or without --client-cert-auth."""
+        found = transport.get_extra_info("peercert") if self.config.client_cert_auth else None
+        if not found:
+            return None
+        generation = _attribute(found, "generationQualifier")
+        begin, end = (ssl.cert_time_to_seconds(found[name]) for name in ("notBefore", "notAfter"))
+        return ClientCertificate(common_name(found), int(generation) if generation.isdecimal() else 0, begin, end)
 
     def _make_contexts(self) -> tuple[ssl.SSLContext | None, ssl.SSLContext | None]:
         """The contexts for incoming and outgoing connections. None: there are no files for it."""
@@ -407,8 +430,12 @@ _HOST_KINDS: Final = ("DNS", "IP Address")
 
 def common_name(certificate: Certificate | None) -> str:
     """The CommonName of the certificate's subject; "" if it has none. As in Go, the last one is used."""
+    return _attribute(certificate, "commonName")
+
+
+def _attribute(certificate: Certificate | None, name: str) -> str:
     subject = certificate.get("subject", ()) if certificate else ()
-    return next((value for part in reversed(subject) for key, value in reversed(part) if key == "commonName"), "")
+    return next((value for part in reversed(subject) for key, value in reversed(part) if key == name), "")
 
 
 def is_valid_for(certificate: Certificate | None, host: str) -> bool:

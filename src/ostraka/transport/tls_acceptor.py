@@ -42,8 +42,13 @@ class TlsAcceptor:
         plain: MakeProtocol,
         report: LogProblem,
         max_handshakes: int = MAX_HANDSHAKES,
+        on_distrusted: Callable[[str], None] = lambda caller: None,
     ) -> None:
-        """`secured` makes the protocol of a connection after its handshake, and `plain` that of one without TLS."""
+        """`secured` makes the protocol of a connection after its handshake, and `plain` that of one without TLS.
+
+        `on_distrusted` gets the address of each caller with a certificate of an unknown authority.
+        """
+        self._on_distrusted: Final = on_distrusted
         self.handshakes: Final[dict[asyncio.Task[None], float]] = {}  # Start times, by handshake.
         self._loop: Final = loop
         self._socket: Final = sock
@@ -128,6 +133,8 @@ class TlsAcceptor:
             self._report(caller, f"the connection is closed: no TLS handshake within {HANDSHAKE_TIMEOUT:.0f} s")
         except ssl.SSLError as error:
             self._report(caller, f"the TLS handshake failed: {explain(error)}")
+            if is_of_unknown_authority(error):
+                self._on_distrusted(caller)
         except OSError:
             return  # The caller has closed the connection, as probes do.
 
@@ -171,6 +178,11 @@ class TlsAcceptor:
 def address_text(address: Any) -> str:
     """A caller's address for the log, without its port."""
     return address[0].removeprefix("::ffff:") if isinstance(address, tuple) else "a Unix socket"
+
+
+def is_of_unknown_authority(error: ssl.SSLError) -> bool:
+    """True if a handshake has failed because no trusted CA has signed the other side's certificate."""
+    return isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in (19, 20)
 
 
 def explain(error: ssl.SSLError) -> str:

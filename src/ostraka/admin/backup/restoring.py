@@ -29,7 +29,8 @@ from ostraka.backup.revisions import next_revision
 from ostraka.backup.whole.manifest import Part
 from ostraka.client import Client
 from ostraka.client.access import another_client, arguments_of, calls_of, wait_for
-from ostraka.database.access.users import is_stored_key
+from ostraka.database.access.auth import ROOT
+from ostraka.database.access.users import Role, User, is_stored_key
 from ostraka.database.features import Feature
 from ostraka.database.mirror import actions
 from ostraka.database.mirror.actions import OPEN, Action, Phase
@@ -88,8 +89,6 @@ class Restore:
                 "this cluster has the whole backup already, and clients may have changed it since: to restore it "
                 "again, start a new cluster; nothing was done"
             )
-        if wait_for(self._client, self._target.auth_version())[1] and not users.enabled:
-            raise Refused("the backup requires no login: start a new cluster without --require-users; nothing was done")
         wait_for(self._client, self._target.begin(actions.Claim(source, status.epoch + 1, restores=True)))
         try:
             if status.phase != Phase.NONE:
@@ -132,6 +131,9 @@ class Restore:
         """Users come first, since they protect the keys. They get access to sharded keyspaces when those are whole."""
         users, whole_users = self._contents.users, self._contents.whole_users
         revision, has_root = wait_for(self._client, self._target.auth_version())
+        if has_root and not users.enabled:
+            self._reporter.warn("this cluster requires a login, unlike the backup's: use `ostraka init --add-user`")
+            users, whole_users = _with_login(users), _with_login(whole_users)
         self._send(replace(users, revision=max(users.revision, revision + has_root)))
         loaders = {"default": self._load_default, "keyspace": self._load_keyspace, "bucket": self._load_bucket}
         for part in self._parts:
@@ -188,6 +190,13 @@ class Restore:
         for item in items:
             self._confirm()
             yield item
+
+
+def _with_login(saved: actions.SetUsers) -> actions.SetUsers:
+    """The saved users, enabled, with the root of `--require-users`."""
+    users = [each for each in saved.users if each.name != ROOT] + [User(ROOT, roles=(ROOT,), no_password=True)]
+    roles = [each for each in saved.roles if each.name != ROOT] + [Role(ROOT)]
+    return replace(saved, users=users, roles=roles, enabled=True)
 
 
 def room_for_groups(part: Part, parts: list[Part], nodes: int) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final, NamedTuple, Self
@@ -64,27 +65,39 @@ class Authority(NamedTuple):
     def files(self, stem: str) -> Files:
         return _pair(stem, self.certificate, self.key)
 
-    def issue(self, stem: str, name: str, days: int, *usages: x509.ObjectIdentifier, host: str = "") -> Files:
-        """A new key, and its certificate with this CommonName."""
+    def issue(
+        self,
+        stem: str,
+        name: str,
+        days: int,
+        *usages: x509.ObjectIdentifier,
+        hosts: Sequence[str] = (),
+        generation: int = 0,
+    ) -> Files:
+        """A new key, and its certificate with this CommonName. `generation`: see `server.auth.revocations`."""
         key = _new_key()
         draft = (
-            _draft(_subject(name), self.certificate.subject, key.public_key(), days)
+            _draft(_subject(name, generation), self.certificate.subject, key.public_key(), days)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key()), critical=False)
         )
-        if host:
-            draft = draft.add_extension(x509.SubjectAlternativeName([general_name(host)]), critical=False)
+        if hosts:
+            draft = draft.add_extension(x509.SubjectAlternativeName(map(general_name, hosts)), critical=False)
         return _pair(stem, draft.sign(self.key, hashes.SHA256()), key)
 
-    def renew(self, old: x509.Certificate, days: int) -> bytes:
-        """The same certificate with a new period. Raises ValueError or InvalidSignature if it has another issuer.
+    def renew(self, old: x509.Certificate, days: int, host: str = "") -> bytes:
+        """The same certificate with a new period, also for `host`. Raises ValueError or InvalidSignature if it has
+        another issuer.
 
         The key stays, so a running server never finds a certificate beside the wrong key.
         """
         old.verify_directly_issued_by(self.certificate)
         draft = _draft(old.subject, old.issuer, old.public_key(), AUTHORITY_DAYS if old.subject == old.issuer else days)
         for extension in old.extensions:
-            draft = draft.add_extension(extension.value, extension.critical)
+            value = extension.value
+            if host and isinstance(value, x509.SubjectAlternativeName) and general_name(host) not in value:
+                value = x509.SubjectAlternativeName([*value, general_name(host)])
+            draft = draft.add_extension(value, extension.critical)
         return as_pem(draft.sign(self.key, hashes.SHA256()))
 
 
@@ -104,8 +117,9 @@ def _new_key() -> ec.EllipticCurvePrivateKey:
     return ec.generate_private_key(ec.SECP256R1())
 
 
-def _subject(name: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+def _subject(name: str, generation: int = 0) -> x509.Name:
+    further = [x509.NameAttribute(NameOID.GENERATION_QUALIFIER, str(generation))] if generation else []
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name), *further])
 
 
 def _draft(subject: x509.Name, issuer: x509.Name, key: CertificatePublicKeyTypes, days: int) -> x509.CertificateBuilder:

@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.api.services import KEYSPACE
+from ostraka.cli.init import users
 from ostraka.cli.init.certificates import AUTHORITY_DAYS
+from ostraka.cli.init.cluster import connect, endpoints_of, members_of
 from ostraka.cli.init.folders import (
     ADMIN,
     CLIENT_FILE,
@@ -28,24 +29,20 @@ from ostraka.cli.init.folders import (
 from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import shell_word
 from ostraka.cli.request import (
-    DEFAULT_TIMEOUT,
     DONE,
     NOT_DONE,
     add_keyspace_option,
-    call_when_ready,
     integer,
     print_error,
 )
 from ostraka.client import Client
-from ostraka.client.operations import prefix_end
-from ostraka.errors import ConfigurationError, OstrakaError, Refused
+from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.model.paths import s3_place
 from ostraka.text import decode_text
 from ostraka.transport.urls import endpoint, ip_address
 
 CLIENT_PORT: Final = 2379
 PORT_STEP: Final = 100  # The distance between the ports of members on one host.
-_AUTH: Final = "/etcdserverpb.Auth/"
 
 
 def run(arguments: Sequence[str]) -> int:
@@ -54,19 +51,29 @@ def run(arguments: Sequence[str]) -> int:
     try:
         if options.hosts:
             _create(options)
-        elif options.renew:
-            _renew(options)
         else:
-            issuer = Issuer.read(options.dir, options.days)
-            with Client(config=options.dir / ADMIN / CLIENT_FILE) as client:
-                add = _add_user if options.add_user else _add_member if options.add_member else _add_data_node
-                add(options, issuer, client)
+            _change(options, Issuer.read(options.dir / ADMIN, options.days))
     except OstrakaError as error:
         return print_error(error)
     except OSError as error:
         print(f"ostraka init: {error}; correct that, and repeat the command", file=sys.stderr)
         return NOT_DONE
     return DONE
+
+
+def _change(options: argparse.Namespace, issuer: Issuer) -> None:
+    if options.renew:
+        _renew(options, issuer)
+    elif options.move:
+        _move(options, issuer)
+    elif options.add_user:
+        users.add(issuer, options.dir, options.add_user, options.prefix or (), options.keyspace)
+    elif options.revoke or options.replace_key:
+        users.revoke(issuer, options.dir, options.revoke or options.replace_key, replaces=not options.revoke)
+    else:
+        with connect(options.dir) as client:
+            add = _add_member if options.add_member else _add_data_node
+            add(options, users.with_revocations(issuer, options.dir, client), client)
 
 
 def _parse(arguments: Sequence[str]) -> argparse.Namespace:
@@ -87,15 +94,35 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     task.add_argument("--add-member", type=_address, metavar="HOST", help="add a member to the running cluster")
     task.add_argument("--add-data-node", type=_address, metavar="HOST", help="write the folder of a data node")
     task.add_argument("--add-user", type=_user, metavar="NAME", help="add a user and a role for an application")
+    task.add_argument("--replace-key", type=_name, metavar="NAME", help="give a user a new key, and revoke the others")
+    task.add_argument("--revoke", type=_user, metavar="NAME", help="revoke all keys of a user")
+    task.add_argument("--move", type=_name, metavar="NODE", help="change a node's files for the address in --to")
     task.add_argument("--renew", action="store_true", help="renew the certificates in all folders; the keys stay")
     parser.add_argument("--dir", type=path_argument, default="cluster", help="parent of the folders; default: cluster")
     parser.add_argument("--days", type=integer(1, AUTHORITY_DAYS), default=730, help="validity; default: 730")
     parser.add_argument("--backup-dir", help="as for `ostraka serve`; default: a directory in each member's folder")
+    parser.add_argument(
+        "--authority",
+        type=path_argument,
+        metavar="FOLDER",
+        help="the folder admin of another cluster, whose applications can then use this one with the same files",
+    )
+    parser.add_argument(
+        "--service",
+        type=_address,
+        metavar="HOST",
+        help="a DNS name or TCP load balancer by which applications reach the cluster, and later its replacement",
+    )
+    parser.add_argument("--to", type=_address, metavar="HOST", help="the new address for --move")
     parser.add_argument("--prefix", action="append", help="keys that the new user may read and write; can be repeated")
     add_keyspace_option(parser)
     options = parser.parse_args(arguments)
-    if bool(options.add_user) != bool(options.prefix) or (options.keyspace and not options.add_user):
-        parser.error("give --add-user together with --prefix ('' for all keys), and --keyspace only with both")
+    if bool(options.move) != bool(options.to):
+        parser.error("give --move together with --to")
+    if (options.authority or options.service) and not options.hosts:
+        parser.error("--authority and --service are for a new cluster: give its hosts")
+    if (options.prefix and not options.add_user) or (options.keyspace and not options.prefix):
+        parser.error("give --prefix ('' for all keys) only with --add-user, and --keyspace only with both")
     if options.backup_dir and not options.hosts:
         parser.error(f"--backup-dir is for a new cluster: change it in each member's {NODE_FILE}")
     return options
@@ -111,10 +138,16 @@ def _address(text: str) -> Address:
     return Address(str(number or host), port)
 
 
-def _user(text: str) -> str:
-    if not re.fullmatch(r"\w[\w.@-]{0,63}", text, re.ASCII) or text == "root":
-        raise argparse.ArgumentTypeError("give up to 64 letters, digits and characters of _.@-, but not root")
+def _name(text: str) -> str:
+    if not re.fullmatch(r"\w[\w.@-]{0,63}", text, re.ASCII):
+        raise argparse.ArgumentTypeError("give up to 64 letters, digits and characters of _.@-")
     return text
+
+
+def _user(text: str) -> str:
+    if text == "root":
+        raise argparse.ArgumentTypeError("root is the administrator: give it a new key with --replace-key root")
+    return _name(text)
 
 
 def _create(options: argparse.Namespace) -> None:
@@ -129,7 +162,9 @@ def _create(options: argparse.Namespace) -> None:
             raise ConfigurationError(f"{host}:{port} is too close to another member: each needs PORT and PORT + 1")
         members[f"n{number}"] = Address(host, port)
     s3_place(options.backup_dir or ".", "--backup-dir")  # No member would start with an invalid URL.
-    issuer = Issuer.create(options.backup_dir, options.days)
+    earlier = Issuer.read(options.authority, options.days) if options.authority else None
+    service = Address(options.service.host, options.service.port or CLIENT_PORT).client_url if options.service else ""
+    issuer = Issuer.create(options.backup_dir, options.days, service, earlier)
     peers = [(name, address.peer_url) for name, address in members.items()]
     folders = {name: issuer.member(name, address, peers, "new") for name, address in members.items()}
     folders[ADMIN] = issuer.administrator(each.client_url for each in members.values())
@@ -137,11 +172,11 @@ def _create(options: argparse.Namespace) -> None:
     for name, address in members.items():
         _print_start(options.dir / name, address)
     print(f"Keep {options.dir / ADMIN} private: it has the keys of the CAs. To use the cluster as root:")
-    _print_login(options.dir / ADMIN)
+    users.print_login(options.dir / ADMIN)
 
 
 def _add_member(options: argparse.Namespace, issuer: Issuer, client: Client) -> None:
-    members = _members(client)
+    members = members_of(client)
     address = _unused_address(options.add_member, _nodes(client))
     # A member that has never started has no name. It is left from an attempt that wrote no folder.
     if not any(address.peer_url in each.peerURLs and not each.name for each in members):
@@ -154,13 +189,16 @@ def _add_member(options: argparse.Namespace, issuer: Issuer, client: Client) -> 
         for url in each.peerURLs
     ]
     write_folder(options.dir / name, issuer.member(name, address, peers, "existing"))
-    path, line = options.dir / ADMIN / CLIENT_FILE, f"endpoints: {','.join([*_endpoints(members), address.client_url])}"
+    path, line = (
+        options.dir / ADMIN / CLIENT_FILE,
+        f"endpoints: {','.join([*endpoints_of(members), address.client_url])}",
+    )
     write_file(path, re.sub(r"(?m)^endpoints: https:.*", line, decode_text(path.read_bytes())).encode())
     _print_start(options.dir / name, address)
 
 
 def _add_data_node(options: argparse.Namespace, issuer: Issuer, client: Client) -> None:
-    endpoints, nodes = _endpoints(_members(client)), _nodes(client)
+    endpoints, nodes = endpoints_of(members_of(client)), _nodes(client)
     address = _unused_address(options.add_data_node, nodes)
     name = _free_name("d", options.dir, [each.name for each in nodes])
     write_folder(options.dir / name, issuer.data_node(name, address, endpoints))
@@ -168,35 +206,20 @@ def _add_data_node(options: argparse.Namespace, issuer: Issuer, client: Client) 
     print(f"Its first start must be within {JOIN_DAYS} days.")
 
 
-def _add_user(options: argparse.Namespace, issuer: Issuer, client: Client) -> None:
-    name, folder = options.add_user, options.dir / options.add_user
-    require_new(folder)
-    endpoints = _endpoints(_members(client))
-    if not client.call(f"{_AUTH}AuthStatus", etcd.AuthStatusRequest()).enabled:
-        raise ConfigurationError("users are not enabled yet, so this one would have all rights: start all members")
-    for kind, request in (
-        ("Role", etcd.AuthRoleAddRequest(name=name)),
-        ("User", etcd.AuthUserAddRequest(name=name, options={"no_password": True})),
-    ):
-        try:
-            client.call(f"{_AUTH}{kind}Add", request)
-        except Refused as error:
-            if "already exists" not in str(error):
-                raise
-            print(f"{kind} {name} exists already, and keeps its permissions.")
-    for prefix in map(os.fsencode, options.prefix):
-        permission = {"permType": "READWRITE", "key": prefix or b"\0", "range_end": prefix_end(prefix)}
-        request = etcd.AuthRoleGrantPermissionRequest(name=name, perm=permission)
-        metadata = [(KEYSPACE, options.keyspace)] if options.keyspace else []
-        client.call(f"{_AUTH}RoleGrantPermission", request, metadata=metadata)
-    client.call(f"{_AUTH}UserGrantRole", etcd.AuthUserGrantRoleRequest(user=name, role=name))
-    write_folder(folder, issuer.user(name, endpoints))
-    print(f"Give {folder} to the application. To use the cluster as {name}:")
-    _print_login(folder)
+def _move(options: argparse.Namespace, issuer: Issuer) -> None:
+    name, path = options.move, options.dir / ADMIN / CLIENT_FILE
+    old, new, files = issuer.moved(options.dir / name, options.to)
+    write_file(path, re.sub(rf"{re.escape(old.client_url)}\b", new.client_url, decode_text(path.read_bytes())).encode())
+    for file, content in files.items():
+        write_file(options.dir / name / file, content)
+    print(f"Stop {name}, and bring its folder with its data to {new.host}. Copy these files over it:")
+    print(f"  {' '.join(shell_word(str(options.dir / name / file)) for file in files)}")
+    print("Start it there, and tell the cluster:")
+    print(f"  ostraka node update {name} --peer-urls {shell_word(new.peer_url)}")
 
 
-def _renew(options: argparse.Namespace) -> None:
-    renewed = Issuer.read(options.dir, options.days).renewed(options.dir)
+def _renew(options: argparse.Namespace, issuer: Issuer) -> None:
+    renewed = issuer.renewed(options.dir)
     for path, content in renewed.items():
         write_file(path, content)
     print(f"Renewed for {options.days} days: {', '.join(sorted({path.parent.name for path in renewed}))}.")
@@ -227,15 +250,6 @@ def _nodes(client: Client) -> Sequence[Any]:
     return list(client.call("/ostraka.v1.Nodes/List", etcd.NodeListRequest()).nodes)
 
 
-def _members(client: Client) -> Sequence[Any]:
-    request = etcd.MemberListRequest(linearizable=True)
-    return list(call_when_ready(client, "/etcdserverpb.Cluster/MemberList", request, DEFAULT_TIMEOUT).members)
-
-
-def _endpoints(members: Sequence[Any]) -> list[str]:
-    return sorted(url for each in members for url in each.clientURLs)
-
-
 def _free_name(letter: str, directory: Path, used: Sequence[str]) -> str:
     """A name with a higher number than all nodes and folders."""
     matches = [re.fullmatch(rf"{letter}(\d+)", each) for each in (*used, *os.listdir(directory))]
@@ -245,7 +259,3 @@ def _free_name(letter: str, directory: Path, used: Sequence[str]) -> str:
 def _print_start(folder: Path, address: Address) -> None:
     print(f"Copy {folder} to {address.host}, and start it there:")
     print(f"  ostraka serve --config-file {shell_word(str(folder / NODE_FILE))}")
-
-
-def _print_login(folder: Path) -> None:
-    print(f"  export OSTRAKA_CLIENT_CONFIG={shell_word(str(folder.absolute() / CLIENT_FILE))}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import secrets
 import tempfile
 from collections.abc import Iterable, Mapping
@@ -12,16 +13,20 @@ import yaml
 from cryptography.exceptions import InvalidSignature
 
 from ostraka.cli.init.certificates import CLIENT, SERVER, Authority, Files, as_pem, read_certificate
+from ostraka.database.access.auth import ROOT
 from ostraka.errors import ConfigurationError
 from ostraka.files import WholeFile, sync_directory
 from ostraka.model.paths import CONFIG_DIR
+from ostraka.server.auth import revocations
 from ostraka.text import decode_text
-from ostraka.transport.urls import listen_url
+from ostraka.transport.urls import endpoint, listen_url
 
 ADMIN: Final = "admin"  # The administrator's folder.
 NODE_FILE: Final = "ostraka.yaml"
 CLIENT_FILE: Final = "client.yaml"
 MEMBERS_FILE: Final = "members.yaml"  # The settings that each new member gets.
+REVOKED_FILE: Final = "revoked-keys"  # A line USER=GENERATION for each user.
+SERVICE_FILE: Final = "service"  # The URL for applications.
 JOIN_DAYS: Final = 7  # A data node needs the rights of root only at its first start.
 
 
@@ -47,9 +52,12 @@ class Issuer(NamedTuple):
     peers: Authority
     member_settings: bytes
     days: int  # The validity of new certificates.
+    revoked: Mapping[str, int]  # The minimum generations of the users' keys.
+    service: str  # The URL at which applications reach whichever cluster serves them; "": they use the members'.
 
     @classmethod
-    def create(cls, backups: str, days: int) -> Self:
+    def create(cls, backups: str, days: int, service: str, earlier: Issuer | None) -> Self:
+        """The issuer of a new cluster. With an `earlier` one, the same keys of users are valid in both clusters."""
         token = secrets.token_hex(8)
         settings = {
             "initial-cluster-token": token,
@@ -57,29 +65,50 @@ class Issuer(NamedTuple):
             "auto-compaction-retention": "auto",
             "backup-dir": backups or f"{CONFIG_DIR}/backups",
         }
+        if earlier is not None:
+            service = service or earlier.service
+            return cls(earlier.clients, earlier.peers, _as_yaml(settings), days, earlier.revoked, service)
         clients, peers = (Authority.create(f"Ostraka {token} {kind}") for kind in ("clients", "peers"))
-        return cls(clients, peers, _as_yaml(settings), days)
+        return cls(clients, peers, _as_yaml(settings), days, {}, service)
 
     @classmethod
-    def read(cls, directory: Path, days: int) -> Self:
-        """Raises ConfigurationError, OSError."""
-        admin = directory / ADMIN
-        if not admin.is_dir():
-            raise ConfigurationError(f"there is no folder {admin}: give the --dir that `ostraka init` has created")
-        settings = decode_text((admin / MEMBERS_FILE).read_bytes()).encode()
-        return cls(Authority.read(admin, "ca"), Authority.read(admin, "peer-ca"), settings, days)
+    def read(cls, admin: Path, days: int) -> Self:
+        """Read an administrator's folder. Raises ConfigurationError, OSError."""
+        if not (admin / MEMBERS_FILE).is_file():
+            raise ConfigurationError(f"there is no folder {admin} with {MEMBERS_FILE}: give one of `ostraka init`")
+        settings = (_read_text(admin / MEMBERS_FILE).rstrip() + "\n").encode()
+        revoked, service = (_read_text(admin / name).strip() for name in (REVOKED_FILE, SERVICE_FILE))
+        authorities = Authority.read(admin, "ca"), Authority.read(admin, "peer-ca")
+        return cls(*authorities, settings, days, revocations.parse(",".join(revoked.split())), service)
+
+    def revoking(self, admin: Path, minimums: Mapping[str, int]) -> Self:
+        """Record these minimum generations in the administrator's folder, and return an issuer that knows them."""
+        issuer = self._replace(revoked={**self.revoked, **minimums})
+        if issuer.revoked != self.revoked:
+            write_file(admin / REVOKED_FILE, "\n".join(issuer._revoked_keys()).encode())
+        return issuer
+
+    def _revoked_keys(self) -> list[str]:
+        return [f"{name}={generation}" for name, generation in sorted(self.revoked.items())]
 
     def administrator(self, endpoints: Iterable[str]) -> Files:
-        authorities = self.clients.files("ca") | self.peers.files("peer-ca")
-        return self.user("root", endpoints) | authorities | {MEMBERS_FILE: self.member_settings}
+        files = self.user(ROOT, endpoints) | self.clients.files("ca") | self.peers.files("peer-ca")
+        records = {REVOKED_FILE: "\n".join(self._revoked_keys()), SERVICE_FILE: self.service}
+        files |= {name: text.encode() for name, text in records.items() if text}
+        return files | {MEMBERS_FILE: self.member_settings}
 
     def user(self, name: str, endpoints: Iterable[str]) -> Files:
         files = _beside({"cacert": "ca.crt", "cert": "client.crt", "key": "client.key"})
+        urls = [self.service] if self.service and name != ROOT else endpoints
         return {
-            CLIENT_FILE: _as_yaml({"endpoints": ",".join(endpoints), **files}),
+            CLIENT_FILE: _as_yaml({"endpoints": ",".join(urls), **files}),
             "ca.crt": as_pem(self.clients.certificate),
-            **self.clients.issue("client", name, self.days, CLIENT),
+            **self.login("client", name, self.days),
         }
+
+    def login(self, stem: str, name: str, days: int) -> Files:
+        """A new key of a user, and its certificate."""
+        return self.clients.issue(stem, name, days, CLIENT, generation=self.revoked.get(name, 0))
 
     def member(self, name: str, address: Address, peers: Iterable[tuple[str, str]], state: str) -> Files:
         """`peers`: name and peer URL of all members."""
@@ -91,7 +120,7 @@ class Issuer(NamedTuple):
     def data_node(self, name: str, address: Address, endpoints: list[str]) -> Files:
         login = _beside({"join-cacert": "ca.crt", "join-cert": "join.crt", "join-key": "join.key"})
         files = self._node(name, address, {"join": endpoints, **login})
-        return files | self.clients.issue("join", "root", JOIN_DAYS, CLIENT)
+        return files | self.login("join", ROOT, JOIN_DAYS)
 
     def _node(self, name: str, address: Address, further: Mapping[str, object]) -> Files:
         def security(own: str, authority: str) -> dict[str, object]:
@@ -101,20 +130,38 @@ class Issuer(NamedTuple):
         settings = {
             "name": name,
             "data-dir": f"{CONFIG_DIR}/data",
-            "listen-client-urls": listen_url(address.client_url),
-            "advertise-client-urls": address.client_url,
-            "listen-peer-urls": listen_url(address.peer_url),
-            "initial-advertise-peer-urls": address.peer_url,
+            **_urls(address),
             "client-transport-security": security("server", "ca"),
             "peer-transport-security": security("peer", "peer-ca"),
         }
+        revoked = {"revoked-keys": self._revoked_keys()} if self.revoked else {}
+        hosts = [address.host, endpoint(self.service)[0]] if self.service else [address.host]
         return {
-            NODE_FILE: _as_yaml({**settings, **further}),
+            NODE_FILE: _as_yaml({**settings, **further, **revoked}),
             "ca.crt": as_pem(self.clients.certificate),
             "peer-ca.crt": as_pem(self.peers.certificate),
-            **self.clients.issue("server", name, self.days, SERVER, host=address.host),
-            **self.peers.issue("peer", name, self.days, SERVER, CLIENT, host=address.host),
+            **self.clients.issue("server", name, self.days, SERVER, hosts=hosts),
+            **self.peers.issue("peer", name, self.days, SERVER, CLIENT, hosts=[address.host]),
         }
+
+    def moved(self, folder: Path, given: Address) -> tuple[Address, Address, Files]:
+        """A node's old and new address, and its changed files. The certificates are valid at both addresses."""
+        text = _read_text(folder / NODE_FILE)
+        advertised = re.search(r"(?m)^advertise-client-urls: (https://[^\s,]+)\s*$", text)
+        if advertised is None:
+            raise ConfigurationError(f"{folder} has no {NODE_FILE} with one client URL: give a node's name, as n2")
+        old = Address(*endpoint(advertised[1]))
+        new = Address(given.host, given.port or old.port)
+        text = re.sub(rf"={re.escape(old.peer_url)}\b", f"={new.peer_url}", text)  # In `initial-cluster`.
+        for setting, url in _urls(new).items():
+            text = re.sub(rf"(?m)^{setting}: .*", f"{setting}: {url}", text)
+        files = {}
+        for name, authority in (("server.crt", self.clients), ("peer.crt", self.peers)):
+            try:
+                files[name] = authority.renew(read_certificate(folder / name), self.days, new.host)
+            except (ValueError, InvalidSignature):
+                raise ConfigurationError(f"{folder / name} is not from this cluster's CA: check --dir") from None
+        return old, new, files | {NODE_FILE: text.encode()}
 
     def renewed(self, directory: Path) -> dict[Path, bytes]:
         """New contents for the certificates in all folders. Raises ConfigurationError."""
@@ -154,6 +201,20 @@ def write_file(path: Path, content: bytes) -> None:
     with WholeFile(path) as whole:
         whole.file.write(content)
         whole.finish()
+
+
+def _urls(address: Address) -> dict[str, str]:
+    return {
+        "listen-client-urls": listen_url(address.client_url),
+        "advertise-client-urls": address.client_url,
+        "listen-peer-urls": listen_url(address.peer_url),
+        "initial-advertise-peer-urls": address.peer_url,
+    }
+
+
+def _read_text(path: Path) -> str:
+    """The text of a file; "" if it is missing."""
+    return decode_text(path.read_bytes()) if path.exists() else ""
 
 
 def _beside(names: Mapping[str, str]) -> dict[str, str]:

@@ -1,6 +1,7 @@
 """Settings of `ostraka serve`, read from flags in Go's style, from environment variables and from a YAML file.
 
-Priority, highest first: flag, OSTRAKA_* variable, ETCD_* variable, file, default.
+Priority, highest first: flag, OSTRAKA_* variable, ETCD_* variable, file, default. But no variable removes the TLS of a
+file that requires users: the image sets URLs with http://.
 """
 
 from __future__ import annotations
@@ -46,9 +47,13 @@ def read_settings(
         in_file = read_file(file.text)
     for name, setting in (*in_file.items(), *settings.items()):
         _check_kind(name, setting)
+    requires_users = "require-users" in in_file and in_file["require-users"].text in TRUE
     for name in sorted(in_file.keys() & settings.keys() - from_flags.keys()):
         (text, variable), (other, key) = settings[name], in_file[name]
-        if normal(name, text) != normal(name, other) and name != "join-user":  # A password is not logged.
+        if name.endswith("-urls") and "https://" in other and "https://" not in text and requires_users:
+            del settings[name]
+            warnings.append(f"{variable} is ignored, since it would turn off the TLS of {key}")
+        elif normal(name, text) != normal(name, other) and name != "join-user":  # A password is not logged.
             warnings.append(f"{variable} is {text!r}, and overrides {key}, which is {other!r}: etcd would use the file")
     return {**in_file, **settings}, question
 

@@ -2,6 +2,9 @@
 
 const TOKEN = "ostraka-token";
 
+// `ostraka dashboard` opens the page with this query, and replaces this word by a token for its certificate.
+if (location.search === "?certificate") sessionStorage.setItem(TOKEN, "certificate");
+
 const REFUSALS = [ // The server's texts, and what the page says instead.
   [/user name is empty/, "Log in to see this."],
   [/invalid auth token/, "Your login has expired: log in again."],

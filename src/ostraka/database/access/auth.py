@@ -289,6 +289,12 @@ class AuthState:
             return self._grant_permission(command, keyspace)
         return self._revoke_permission(command, keyspace)
 
+    def allow_password(self, name: str) -> None:
+        """Let the `UserChangePassword` that follows set a password, even if the user was added without one."""
+        user = self._users.get(name)
+        if user is not None and user.no_password:
+            self._store_user(msgspec.structs.replace(user, no_password=False))
+
     def forget_keyspace(self, keyspace: str) -> None:
         """Remove all permissions for a keyspace that was deleted. A later one of this name begins without any."""
         for role in self.roles():

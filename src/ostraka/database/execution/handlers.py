@@ -86,9 +86,7 @@ def choose(context: Context) -> None:
         context.handlers |= dict.fromkeys(clients, partial(users.execute_for, NOBODY))
     if context.mirror.is_closed:
         for kind in [*clients, *_REFUSED_BY_MIRRORS]:
-            context.handlers[kind] = partial(
-                _execute_unless_write, context.mirror.write_refusal, context.handlers[kind]
-            )
+            context.handlers[kind] = partial(_execute_in_mirror, context.handlers[kind])
     context.auth.unavailable = None if has_users else error_messages.NO_USERS_YET
     for feature, kinds in _COMMANDS_OF.items():
         if not context.state.knows(feature):
@@ -205,6 +203,15 @@ def _call_application(context: Context, command: commands.Calls) -> Reply:
 
 def _execute_unless_write(refusal: Failure, execute: Handler, context: Context, command: Command) -> Reply:
     return refusal if is_write(command) else execute(context, command)
+
+
+def _execute_in_mirror(execute: Handler, context: Context, command: Command) -> Reply:
+    """Refuse the writes to a closed mirror, except changes of its own users. It keeps requiring a login."""
+    inner = command.command if isinstance(command, commands.ForUser) else command
+    changes_users = isinstance(inner, commands.AuthCommand | commands.InKeyspace)
+    if changes_users and context.mirror.has_own_users and not isinstance(inner, commands.AuthDisable):
+        return execute(context, command)
+    return _execute_unless_write(context.mirror.write_refusal, execute, context, command)
 
 
 def _refusing(failure: Failure) -> Handler:

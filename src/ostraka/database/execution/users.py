@@ -9,6 +9,7 @@ from ostraka.database.access.users import Caller
 from ostraka.database.cluster import keyspaces
 from ostraka.database.commands import AuthCommand, ClientCommand, Done, Failure, ForServer, ForUser, Reply
 from ostraka.database.execution.context import Context
+from ostraka.database.features import Feature
 
 # Compiled code reads a constant of its own module much faster than an imported name.
 _Caller: Final = Caller
@@ -29,6 +30,8 @@ def execute_for(caller: Caller, context: Context, command: ClientCommand) -> Rep
 
 
 def change_auth(context: Context, command: AuthCommand) -> Reply:
+    if isinstance(command, commands.UserChangePassword) and context.state.knows(Feature.LATE_PASSWORDS):
+        context.auth.allow_password(command.name)
     return context.auth.execute(command) or _auth_changed(context, command)
 
 

@@ -76,6 +76,7 @@ class Coverage(msgspec.Struct, frozen=True):
     not_copied: list[str]
     has_objects: bool
     fences: list[int]
+    has_own_users: bool = False
 
 
 class Action(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):

@@ -1,6 +1,6 @@
 """The default keyspace as a mirror. It also gets the source's users, and a backup's objects.
 
-The row `pn` holds the last `ReportNotCopied`.
+The row `pn` holds the last `ReportNotCopied`. The row `pu` exists if the mirror keeps its own users.
 
 Evidence: tests/mirror/test_steps.py.
 """
@@ -42,6 +42,7 @@ from ostraka.model.ids import ClusterTime
 from ostraka.model.machine import Change
 
 _NOT_COPIED: Final = b"pn"
+_OWN_USERS: Final = b"pu"
 
 
 class DefaultMirror(MirrorSteps):
@@ -72,7 +73,30 @@ class DefaultMirror(MirrorSteps):
 
     def coverage(self) -> actions.Coverage:
         row = self._table.get(_NOT_COPIED)
-        return actions.Coverage([] if row is None else msgspec.msgpack.decode(row), self._has_objects(), self.fences)
+        not_copied = [] if row is None else msgspec.msgpack.decode(row)
+        return actions.Coverage(not_copied, self._has_objects(), self.fences, self.has_own_users)
+
+    @property
+    def has_own_users(self) -> bool:
+        """True if this mirror requires a login, and its source did not at the first load. Clients manage its users."""
+        return self._table.get(_OWN_USERS) is not None
+
+    def _has_only_root(self) -> bool:
+        """True if there are no other users and roles than those that `--require-users` creates at the start."""
+        has_users = any(each.name != ROOT or each.password for each in self._auth.users())
+        return not has_users and all(each.name == ROOT for each in self._auth.roles())
+
+    def _set_users(self, action: actions.SetUsers) -> None:
+        auth, database = self._auth, self._database
+        if self.has_own_users:
+            return
+        would_open = auth.enabled and not action.enabled and self.follows_source
+        if would_open and self._has_only_root() and database.knows(Feature.MIRROR_LOGINS):
+            self._table.put(_OWN_USERS, b"1")
+            return
+        theirs, ours = (action.revision, action.enabled), (auth.revision, auth.enabled)
+        if theirs > ours or (theirs == ours and action.roles and database.knows(Feature.RESTORED_USERS)):
+            auth.restore(action.users, action.roles, action.enabled, action.revision)
 
     def _has_objects(self) -> bool:
         return any(self._table.table.scan(*OBJECT_ROWS))
@@ -84,10 +108,9 @@ class DefaultMirror(MirrorSteps):
 
     def _is_new(self, restores: bool) -> bool:
         table, auth = self._table.table, self._auth
-        has_users = auth.version != 0
-        if restores and self._database.knows(Feature.RESTORED_USERS):  # `--require-users` creates root at the start.
-            has_users = any(each.name != ROOT or each.password for each in auth.users())
-            has_users = has_users or any(each.name != ROOT for each in auth.roles())
+        has_users, feature = auth.version != 0, Feature.RESTORED_USERS if restores else Feature.MIRROR_LOGINS
+        if (restores or auth.enabled) and self._database.knows(feature):
+            has_users = not self._has_only_root()
         has_others = len(self._leases) or has_users or keyspaces.known(table) or buckets.known(table).buckets
         return self._database.revision == 1 and not has_others and not self._has_objects()
 
@@ -108,9 +131,7 @@ class DefaultMirror(MirrorSteps):
             case actions.SetLeases():
                 self._set_leases(action)
             case actions.SetUsers():
-                theirs, ours = (action.revision, action.enabled), (self._auth.revision, self._auth.enabled)
-                if theirs > ours or (theirs == ours and action.roles and database.knows(Feature.RESTORED_USERS)):
-                    self._auth.restore(action.users, action.roles, action.enabled, action.revision)
+                self._set_users(action)
             case actions.ReportNotCopied() if database.knows(Feature.MIRROR_COVERAGE):
                 self._table.put(_NOT_COPIED, encode(action.parts))
             case actions.LoadObjects() if all(key.startswith(OBJECT_ROWS[0]) for key, _ in action.rows):

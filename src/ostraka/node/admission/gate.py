@@ -70,6 +70,9 @@ class PeerGate:
         elif objection in (Objection.FORKED, Objection.FOREIGN, Objection.OTHER_CLUSTER):
             self._strangers.add(peer, greeting, objection)
 
+    def distrusted(self, peer: NodeId, address: str) -> None:
+        self._strangers.add_distrusted(peer, address)
+
     def linked(self, peer: NodeId, greeting: Greeting) -> None:
         self._strangers.forget(peer)
         self._clones.linked(peer, greeting)

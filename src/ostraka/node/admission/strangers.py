@@ -1,4 +1,4 @@
-"""Strangers: nodes of another history. A node reports them, and suspends its service as far as they put it in doubt.
+"""Strangers: nodes of another history or authority. A node reports them, and suspends the service that is in doubt.
 
 | the stranger | this node refuses | until |
 |---|---|---|
@@ -56,6 +56,7 @@ class Strangers:
         self._host: Final = host
         self._catalog: Final = catalog
         self._met: dict[NodeId, _Stranger] = {}
+        self._callers: dict[str, Instant] = {}  # Distrusted callers, which have no id, and their last calls.
         self._is_orphaned = host.descriptors.get(_ORPHANED_KEY) is not None
         self._is_busy = False  # True during a request to the default group.
         self._has_timer = False
@@ -73,6 +74,15 @@ class Strangers:
             self._met[peer] = _Stranger(greeting.name, objection, is_rival, self._host.clock.now())
             self._host.attempt(self._update)
 
+    def add_distrusted(self, peer: NodeId, address: str) -> None:
+        """Add a node with a certificate of another authority. `peer`: the node whose place it has; 0: it has called."""
+        name, now = f"{address} (its certificate is of another authority)", self._host.clock.now()
+        if peer:
+            self._met[peer] = _Stranger(name, Objection.OTHER_CLUSTER, False, now)
+        elif name in self._callers or len(self._callers) < MAX_NAMED:
+            self._callers[name] = now
+        self._host.attempt(self._update)
+
     def forget(self, peer: NodeId) -> None:
         if self._met.pop(peer, None):
             self._host.attempt(self._update)
@@ -86,11 +96,11 @@ class Strangers:
         if not self._is_orphaned and self._has_lost_members():
             self._set_orphaned(True)
         rivals = [each.name for each in self._met.values() if each.is_rival]
-        others = [each.name for peer, each in self._met.items() if peer not in forked]
+        others = [each.name for peer, each in self._met.items() if peer not in forked] + list(self._callers)
         total = _ORPHANED if self._is_orphaned else _replaced(rivals) if rivals else None
         host.suspend(total or (_fork(forked.values()) if forked else None), is_total=total is not None)
         host.report("strangers", _refused(others) if others and total is None else None)
-        if (self._met or host.suspension) and not self._has_timer:
+        if (self._met or self._callers or host.suspension) and not self._has_timer:
             self._has_timer = True
             when = host.clock.now() + self._catalog.engine.settings.heartbeat
             host.clock.call_at(when, partial(host.attempt, self._tick))
@@ -122,6 +132,7 @@ class Strangers:
     def _tick(self) -> None:
         self._has_timer, oldest = False, self._host.clock.now() - STRANGER_TIMEOUT
         self._met = {peer: each for peer, each in self._met.items() if each.met_at > oldest}
+        self._callers = {name: met_at for name, met_at in self._callers.items() if met_at > oldest}
         self._update()
         if self._is_busy or not self._catalog.leader:
             return

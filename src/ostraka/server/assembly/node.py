@@ -265,7 +265,7 @@ class ServerNode:
         """Configure tokens and password checks as the flags say. Raises ConfigurationError."""
         config, access = self.config, self.member.access
         access.passwords.run, access.passwords.cost = self._platform.run_in_thread, config.bcrypt_cost
-        access.is_required = config.requires_users
+        access.is_required, access.revoked_keys = config.requires_users, config.revoked_keys
         if self.group.byzantine:
             from ostraka.server.auth.signed_calls import SignedCalls  # It loads the library for signatures.
 

@@ -12,7 +12,7 @@ executes them. While authentication is disabled, no call is identified or checke
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from hmac import compare_digest
 from typing import TYPE_CHECKING, Final
 
@@ -38,6 +38,7 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request
 from ostraka.node.group import Answer, Group
 from ostraka.node.host import Host
+from ostraka.server.auth import revocations
 from ostraka.server.auth.passwords import Passwords
 from ostraka.server.auth.simple_tokens import SimpleTokens
 from ostraka.translation.refusals import Refusal
@@ -50,6 +51,11 @@ if TYPE_CHECKING:
     from ostraka.server.auth.signed_calls import SignedCalls
 
 INVALID_TOKEN: Final[Refusal] = (Status.UNAUTHENTICATED, "etcdserver: invalid auth token")
+USERS_NOT_ENABLED: Final[Refusal] = (
+    Status.UNAVAILABLE,
+    "ostraka: this member requires users, which are not enabled yet: start all members, without --hold-command-version "
+    "in a new cluster; nothing was done",
+)
 _OLD_TOKEN: Final[Refusal] = (error_messages.AUTH_OLD_REVISION.code, error_messages.AUTH_OLD_REVISION.message)
 
 
@@ -61,6 +67,8 @@ class AccessControl:
         self.enabled = self.state.enabled  # True while authentication is enabled, as far as this member knows.
         self.tokens: SimpleTokens | JwtTokens = SimpleTokens(host, group)  # The kind that `--auth-token` selects.
         self.is_required = False  # True with `--require-users`.
+        self.revoked_keys: Mapping[str, int] = {}  # The value of `--revoked-keys`.
+        self._minimums: dict[str, int] | None = None  # The cache of `is_revoked`.
         self.backup_token = ""  # The secret of this member's own process, while that saves a regular backup.
         self.signed: SignedCalls | None = None  # With PBFT, it replaces passwords, tokens and certificates.
         self.passwords: Final = Passwords(host.clock)
@@ -81,6 +89,12 @@ class AccessControl:
         if not self.backup_token:
             return False
         return compare_digest((_token_of(head) or "").encode(errors="replace"), self.backup_token.encode())
+
+    def is_revoked(self, name: str, generation: int) -> bool:
+        """True if the key in a certificate with this user and generation is revoked."""
+        if self._minimums is None:
+            self._minimums = revocations.minimums(self.revoked_keys, [each.name for each in self.state.roles()])
+        return generation < self._minimums.get(name, 0)
 
     def _identify(self, head: RequestHead, name: str) -> Caller | Refusal:
         if self.is_own_backup(head):
@@ -121,6 +135,12 @@ class AccessControl:
         return Caller(caller.user, self.state.revision) if caller.revision else NOBODY
 
     # Checks. They return None if the call is permitted.
+
+    def early_refusal(self, call: ServerCall) -> Refusal | None:
+        """Require root's certificate while users are required but not enabled. Each caller would have all rights."""
+        if self.is_required and call.client_name != ROOT and not self.is_own_backup(call.head):
+            return USERS_NOT_ENABLED
+        return None
 
     def read_refusal(self, call: ServerCall, key: bytes, range_end: bytes = b"") -> Refusal | None:
         """Require the permission to read all keys in a range, given as in `Range`."""
@@ -241,6 +261,7 @@ class AccessControl:
 
     def _changed(self) -> None:
         self.enabled, self._version = self.state.enabled, self._present_version()
+        self._minimums = None
         for look in self.on_change:
             look()
 

@@ -107,6 +107,8 @@ class Guard:
         """The reason to refuse a call, or None. It is final only if this member's state `is_current`."""
         access, need = self._access, self._need
         if not access.enabled:
+            if (early := access.early_refusal(call)) is not None and need not in (Need.NOTHING, Need.VALID_TOKEN):
+                return early
             # This member may lag behind, and not know that authentication is enabled. No other member checks an alarm.
             return refusal_of(USER_EMPTY) if self._is_alarm and not (is_current or _lists_alarms(message)) else None
         if need is Need.NOTHING or (is_current and need is Need.SERVICE):
@@ -123,7 +125,7 @@ class Guard:
     def sharded_refusal(self, call: ServerCall, keyspace: str) -> Refusal | None:
         """The reason to refuse a call on this sharded keyspace, or None."""
         if not self._access.enabled:
-            return None
+            return self._access.early_refusal(call)
         return self._access.keyspace_refusal(call, keyspace) if self._is_for_users else self._access.root_refusal(call)
 
 

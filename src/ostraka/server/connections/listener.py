@@ -49,7 +49,7 @@ from ostraka.transport.http2.connection import MAX_INCOMPLETE_BYTES
 from ostraka.transport.http2.errors import ErrorCode
 from ostraka.transport.http2.frames import PREFACE
 from ostraka.transport.http2.server import MAX_STREAMS, Receiver, Route, Router, ServerCall, ServerConnection
-from ostraka.transport.tls import Credentials
+from ostraka.transport.tls import ClientCertificate, Credentials
 from ostraka.transport.tls_acceptor import MAX_HANDSHAKES, TLS_HANDSHAKE, TlsAcceptor, address_text
 from ostraka.transport.wire import ClientHello
 
@@ -105,6 +105,7 @@ class Listener:
         self.decompression: Final = DecompressionQueue(self.scheduler)
         self.large_requests: Final = member.large_requests
         self._call_last: Final = member.call_last
+        member.access.on_change.append(self._disconnect_revoked)
         member.unread.measure = self._unread_by_connection
         self._to_write: list[GrpcProtocol] = []
         self._servers: list[asyncio.AbstractServer] = []
@@ -328,11 +329,26 @@ class Listener:
     def find_objection(self, transport: asyncio.BaseTransport) -> str:
         """The reason why a client with TLS is refused; "" if it is accepted."""
         assert self._credentials is not None, "a server with TLS has certificates"
-        return self._credentials.find_objection(transport)
+        return self._credentials.find_objection(transport) or self.revocation_of(self.client_of(transport))
 
-    def client_name(self, transport: asyncio.BaseTransport) -> str:
-        """The user name in a client's certificate; "" without one, or without --client-cert-auth."""
-        return "" if self._credentials is None else self._credentials.client_name(transport)
+    def client_of(self, transport: asyncio.BaseTransport) -> ClientCertificate | None:
+        """A client's certificate; None without one, or without --client-cert-auth."""
+        return None if self._credentials is None else self._credentials.client_of(transport)
+
+    def revocation_of(self, client: ClientCertificate | None) -> str:
+        """The reason to refuse a client whose key is revoked; "" for others."""
+        if client is None or not self.member.access.is_revoked(client.user, client.generation):
+            return ""
+        return f"this key of the user {client.user} was revoked: use the newest folder from `ostraka init`"
+
+    def client_certificates(self) -> set[ClientCertificate]:
+        """The certificates of the connected gRPC clients."""
+        return {each.certificate for each in self.grpc if each.certificate is not None}
+
+    def _disconnect_revoked(self) -> None:
+        """Close the connections of revoked keys. Their calls lose the user at once, also those that are repeated."""
+        for protocol in list(self.grpc):
+            protocol.close_if_revoked()
 
     def write_later(self, protocol: GrpcProtocol) -> None:
         """Write the connection's output at the end of this turn of the loop."""
@@ -454,6 +470,9 @@ class ProtocolDetector(asyncio.Protocol):
         if self._only is Only.HTTP:
             self._switch_to(self._grpc(RefusingRouter(Only.HTTP.value, NotExecuted)))
             return
+        if self._has_tls and (revoked := self._listener.revocation_of(self._listener.client_of(self._transport))):
+            self._refuse(revoked)  # It was revoked while the connection waited.
+            return
         if self._monitoring or member.ready:
             self._switch_to(self._grpc())
             return
@@ -556,6 +575,7 @@ class GrpcProtocol(asyncio.Protocol):
         self._traffic: Final = listener.traffic
         self.transport: asyncio.Transport
         self.connection: ServerConnection
+        self.certificate: ClientCertificate | None = None
         self._congested = False  # True while the socket's write buffer is full, because the client doesn't read.
         self._input = b""
         self._processed = 0  # Bytes of `_input` that are processed.
@@ -573,9 +593,15 @@ class GrpcProtocol(asyncio.Protocol):
         self.connection.on_large_message = self._wait_for_decompression
         self.connection.on_large_request = listener.large_requests.handle
         self.connection.plain_route = Route(None, self._serve_plain)
-        self.connection.client_name = listener.client_name(transport)
+        self.certificate = certificate = listener.client_of(transport)
+        self.connection.client_name = "" if certificate is None else certificate.user
         self.connection.delays_ping_acks = True  # `Listener._tick` sends the acknowledgements.
         self.connection.spent = HEAVY_CLIENT_TIME // 2  # New clients get less time, since there may be many.
+
+    def close_if_revoked(self) -> None:
+        if reason := self._listener.revocation_of(self.certificate):
+            self.connection.client_name = ""
+            self.connection.close(ErrorCode.INADEQUATE_SECURITY, reason)
 
     def _serve_plain(self, call: ServerCall) -> Receiver:
         from ostraka.server.connections.http2_bridge import Http2Bridge  # A late import saves memory with only gRPC.

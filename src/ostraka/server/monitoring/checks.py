@@ -20,6 +20,7 @@ MIN_FREE_SHARE: Final = 0.2  # Of the size that the data can reach.
 MIN_FREE_BYTES: Final = 2 << 30  # Other programs may fill the disk. At most a twentieth of the volume is required.
 SPACE_RECOVERY: Final = 1.25  # The warning ends with this multiple of the room, so that it does not flap.
 CERTIFICATE_NOTICE: Final = 30 * 86_400  # Seconds. At most a quarter of its life, since tools renew it at a third.
+MAX_NAMED_CLIENTS: Final = 5  # Those whose certificates end first.
 BACKUP_GRACE: Final = 60  # Seconds beyond two intervals.
 MAX_MIRROR_LAG: Final = 60  # Seconds.
 MAX_COPIER_SILENCE: Final = 20 * SECOND  # A copier makes a step each second.
@@ -70,10 +71,15 @@ class Checks:
     def _certificates(self, time: float) -> Problems:
         for flag, (end, begin) in [each for port in self._vitals.credentials for each in port.validity().items()]:
             self._member.host.metrics.certificate_ends[flag] = end
-            if end - time < min(CERTIFICATE_NOTICE, (end - begin) / 4):
+            if _ends_soon(begin, end, time):
                 what = f"a certificate of {flag} {'expires' if time < end else 'has expired'} on {_date(end)}"
                 advice = "renew it, since new connections fail without it; the node loads the new file by itself"
                 yield f"certificate {flag}", Problem(what, advice, outage=time >= end)
+        ending = {(each.end, each.user) for each in self._vitals.clients() if _ends_soon(each.begin, each.end, time)}
+        for end, user in sorted(ending)[:MAX_NAMED_CLIENTS]:
+            what = f"a certificate of the user {user} {'expires' if time < end else 'has expired'} on {_date(end)}"
+            advice = "renew it, as with `ostraka init --renew`, and restart the application"
+            yield f"certificate user {user}", Problem(what, advice)
 
     def _backup(self, time: float) -> Problems:
         member, last = self._member, self._member.host.metrics.last_backup
@@ -122,6 +128,10 @@ class Checks:
         if status.repair_lag > MAX_REPAIR_LAG * SECOND:
             what = f"its buckets were last compared with those of all others over {MAX_REPAIR_LAG} s ago"
             yield "buckets repair", Problem(what, "start the missing members; until then, deleted keys take space")
+
+
+def _ends_soon(begin: float, end: float, time: float) -> bool:
+    return end - time < min(CERTIFICATE_NOTICE, (end - begin) / 4)
 
 
 def _date(time: float) -> str:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
-from ostraka.transport.tls import Credentials
+from ostraka.transport.tls import ClientCertificate, Credentials
 
 
 @dataclass
@@ -16,3 +16,4 @@ class Vitals:
     memory: Callable[[], int | None] = lambda: None  # Resident bytes.
     volume: int = 0  # Bytes of its smallest volume.
     credentials: Sequence[Credentials] = ()
+    clients: Callable[[], Iterable[ClientCertificate]] = tuple  # Those that are connected.

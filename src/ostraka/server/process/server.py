@@ -132,6 +132,7 @@ class Server:
         make_http1 = partial(self._make_http1, Activity(node.member, config.extensive_metrics))
         most = min(config.max_connections, connections_allowed(platform.open_files))
         self.listener = Listener(loop, scheduler, node.member, node.router, make_http1, node.traffic, most)
+        platform.vitals.clients = self.listener.client_certificates
         self.listener.large_requests.scale = platform.scale
         network.serve_client = self.listener.serve_forwarded
         if config.backups.directory is not None:

@@ -1,7 +1,8 @@
 """etcd's Auth service: users, roles and permissions, and the login that gives a client its token.
 
 Departs:  a new user with an empty password can't log in with it; in etcd, anybody can. A password can't be changed to
-          an empty one.
+          an empty one. A user that was added without a password can get one; etcd ignores that change. An
+          administrator gets a token for its certificate, by a login without a name.
 Evidence: tests/server/test_auth.py; tests/differential/test_auth_against_etcd.py.
 """
 
@@ -19,12 +20,13 @@ from ostraka.database.access.auth import ROOT, ROOT_PERMISSION, AuthState
 from ostraka.database.access.tokens import token_digest
 from ostraka.database.access.users import Caller, is_stored_key
 from ostraka.database.commands import Command, Failure, ReadStatus
+from ostraka.database.features import Feature
 from ostraka.model.ids import SECOND
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.auth.passwords import MAX_PASSWORD_BYTES, MAX_SUPPLIED_COST
 from ostraka.server.auth.simple_tokens import SimpleTokens
 from ostraka.server.rpc.calls import Rpc
-from ostraka.server.rpc.commands import execute, wait_for_version
+from ostraka.server.rpc.commands import execute, feature_refusal, wait_for_version
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.options import keyspace_named_by
 from ostraka.server.rpc.router import Methods
@@ -133,6 +135,9 @@ class Auth:
                 return KEYS_NEED_PBFT
             if self.member.access.passwords.is_too_costly(command.password):
                 return COST_TOO_HIGH
+        user = state.user(command.name) if isinstance(command, commands.UserChangePassword) else None
+        if user and user.no_password and (refused := feature_refusal(self.member, Feature.LATE_PASSWORDS)):
+            return refusal_of(refused)
         if isinstance(command, commands.UserAdd | commands.RoleAdd) and len(ask.name.encode()) > MAX_NAME_BYTES:
             return NAME_TOO_LONG
         if isinstance(command, commands.RoleGrantPermission) and _role_size_after(state, command) > MAX_ROLE_BYTES:
@@ -156,16 +161,20 @@ class Auth:
     # Logins.
 
     def authenticate(self, rpc: Rpc, ask: Any) -> Steps[Result]:
-        """Check a user's password, and answer with a new token."""
+        """Check a user's password or an administrator's certificate, and answer with a new token."""
         if self.member.group.byzantine and self.member.access.enabled:
             return error_messages.NO_PASSWORDS_WITH_PBFT
         yield ReadIndex()
         token = ""
         while not token:  # After each change of users or roles, the user may have another password.
-            revision = self.member.access.state.revision
-            yield from self._check_password(ask.name, ask.password, rpc.call.client_address)
+            state, name = self.member.access.state, rpc.call.client_name
+            revision = state.revision
+            # A token outlasts a revoked key. Only an administrator gets one, since it could set a password anyway.
+            if ask.name or ask.password or not state.enabled or state.root_error(Caller(name, revision)):
+                name = ask.name
+                yield from self._check_password(name, ask.password, rpc.call.client_address)
             if revision == self.member.access.state.revision:
-                token = yield from self._new_token(ask.name, revision)
+                token = yield from self._new_token(name, revision)
         return self._pack(etcd.AuthenticateResponse(token=token))
 
     def _check_password(self, name: str, password: str, address: str) -> Steps[None]:

@@ -13,9 +13,10 @@ from ostraka.database.commands import Failure, MirrorStep, ReadStatus, Txn
 from ostraka.database.error_messages import CORRUPT
 from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import MirrorState, Phase, ReadCoverage, ReadMirror
+from ostraka.server.auth.access import USERS_NOT_ENABLED
 from ostraka.server.kv.sharded import reply_of
 from ostraka.server.rpc.calls import Rpc
-from ostraka.server.rpc.commands import execute, wait_for_feature
+from ostraka.server.rpc.commands import execute, wait_for_feature, wait_for_version
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, Coordinate, ReadIndex, Result, Steps
@@ -62,6 +63,9 @@ class Mirror:
         if rpc.keyspace.name:
             return (yield from _sharded_step(rpc, step))
         yield from require_mirrors(rpc, Feature.MIRRORS)
+        yield from wait_for_version(rpc, self._awaits_users)
+        if self._awaits_users():  # A closed mirror could not enable them.
+            return USERS_NOT_ENABLED
         before = copy(member.read(ReadMirror()))
         done = yield from execute(rpc, step)
         if isinstance(done, Failure):
@@ -71,6 +75,10 @@ class Mirror:
         elif state.phase != before.phase:
             member.host.timeline.record("mirror", _EVENTS[state.phase].format("the cluster", state.source))
         return self._pack(state.last_key)
+
+    def _awaits_users(self) -> bool:
+        access = self.member.access
+        return access.is_required and not access.enabled and not self.member.read(ReadMirror()).epoch
 
     def _pack(self, last_key: bytes, hides_names: bool = False) -> bytes:
         overview = self.member.read(ReadStatus())

@@ -1,0 +1,162 @@
+"""The authority of `ostraka init` outlives a cluster: revoked keys, restores, mirrors and new addresses."""
+
+import io
+import shutil
+import subprocess
+from contextlib import closing
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+
+from ostraka.cli.__main__ import main
+from ostraka.cli.init.certificates import read_certificate
+from ostraka.cli.init.folders import Issuer
+from ostraka.errors import OstrakaError
+from ostraka.harness.cluster import SERVE, Cluster
+from tests.process.recorder import until
+from tests.process.secured import Nodes, address, auth_status, client_at, init, port_pair, run, url_of
+from tests.timeouts import WHILE_STARTING
+
+pytestmark = pytest.mark.process
+N1, D1 = "cluster/n1", "cluster/d1"
+
+
+@pytest.fixture
+def nodes(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    init(address())
+    with closing(Nodes()) as nodes:
+        yield nodes
+
+
+def put_error(node, user, **options):
+    """The error of a put; "" if it succeeds."""
+    try:
+        with client_at(node, user, **options) as client:
+            client.put("/shop/key", "1")
+    except OstrakaError as error:
+        return str(error)
+    return ""
+
+
+def is_served(node, user, **options):
+    return not put_error(node, user, timeout=WHILE_STARTING, **options)
+
+
+def is_revoked(node, user):
+    return "was revoked" in put_error(node, user, timeout=0.5)
+
+
+def doctor_says(text, node, capsys):
+    main(["doctor", f"--config={Path(node).parent}/admin/client.yaml", f"--endpoints={url_of(node)}"])
+    return text in capsys.readouterr().out
+
+
+def test_a_leaked_key_never_works_again(nodes):
+    nodes.start(N1)
+    init(f"--add-data-node {address()}")
+    nodes.start(D1)
+    init("--add-user shop --prefix /shop/")
+    shutil.move("cluster/shop", "cluster/first")
+    assert run("user delete shop") == run("role delete shop") == 0
+    init("--add-user shop --prefix /shop/")
+    init("--renew")
+    until(lambda: is_revoked(N1, "first") and is_revoked(D1, "first"), "the first key is refused")
+    assert run("backup save backup") == 0
+
+    shutil.copytree("cluster/shop", "cluster/second")
+    with client_at(N1, "second", timeout=2) as connected:
+        connected.put("/shop/key", "before")
+        init("--replace-key shop")
+        with pytest.raises(OstrakaError, match="was revoked"):
+            connected.put("/shop/key", "after")
+    shutil.copytree("cluster/admin", "cluster/old-root")
+    init("--replace-key root")
+    assert is_revoked(N1, "old-root") and is_served(N1, "admin") and is_served(D1, "shop")
+
+    init(f"{address()} --authority cluster/admin --dir new")
+    nodes.start("new/n1")
+    assert run("backup restore backup", "new") == 0  # The backup is older than two of the revocations.
+    assert all(is_revoked("new/n1", f"cluster/{name}") for name in ("first", "second", "old-root"))
+    assert is_served("new/n1", "cluster/shop")
+    init("--revoke shop --dir new")
+    assert is_revoked("new/n1", "cluster/shop")
+
+
+def test_only_root_is_served_until_users_are_enabled(nodes):
+    issuer = Issuer.read(Path("cluster/admin"), 1)
+    Path("cluster/shop").mkdir()
+    for name, content in issuer.user("shop", [url_of(N1)]).items():
+        Path("cluster/shop", name).write_bytes(content)
+    nodes.launch(N1, "--hold-command-version")
+    until(lambda: is_served(N1, "admin"), "root is served")
+    assert not auth_status(N1).enabled
+    assert "without --hold-command-version" in put_error(N1, "shop", timeout=1)
+
+
+def test_a_password_is_set_and_a_certificate_that_ends_soon_is_a_finding(nodes, monkeypatch, capsys):
+    nodes.start(N1)
+    init("--add-user shop --prefix /shop/")
+    monkeypatch.setattr("sys.stdin", io.StringIO("secret\n"))
+    assert run("user passwd root --interactive=false") == 0
+    assert main(["put", "other", "1", "--config=cluster/shop/client.yaml", "--user=root:secret"]) == 0
+
+    path, authority = Path("cluster/shop/client.crt"), Issuer.read(Path("cluster/admin"), 1).clients
+    monkeypatch.setattr("ostraka.cli.init.certificates.CLOCK_TOLERANCE", timedelta(days=700))
+    path.write_bytes(authority.renew(read_certificate(path), 10))
+    with client_at(N1, "shop") as shop:
+        until(lambda: shop.get("/shop/a") or doctor_says("of the user shop expires", N1, capsys), "the finding")
+
+
+@pytest.mark.parametrize("authority", ["", "--authority cluster/admin"])
+def test_an_old_data_node_stops_writing_when_a_new_cluster_has_its_members_address(nodes, authority, capsys):
+    nodes.start(N1)
+    init(f"--add-data-node {address()}")
+    nodes.start(D1)
+    assert run("keyspace create orders --sharded") == 0 and is_served(D1, "admin", keyspace="orders")
+    nodes.kill(N1)
+    init(f"{url_of(N1).removeprefix('https://')} {authority} --dir new")
+    nodes.start("new/n1")
+    until(lambda: doctor_says("another history than this cluster", "new/n1", capsys), "the new cluster reports it")
+    until(lambda: "another history" in put_error(D1, "admin", keyspace="orders", timeout=1), "the old node refuses")
+
+
+def test_a_cluster_without_users_moves_in_and_is_restored(nodes, tmp_path, capsys):
+    init(f"{address()} --authority cluster/admin --dir new")
+    nodes.start(N1, "new/n1")
+    with Cluster(tmp_path / "open", 1) as source:
+        source.start()
+        at = ["--endpoints", source.endpoints[0], f"--timeout={WHILE_STARTING}"]
+        assert main(["put", "/shop/old", "1", *at]) == main(["backup", "save", "backup", *at]) == 0
+        command = [
+            *SERVE[:-1],
+            "mirror",
+            "follow",
+            f"--from={source.endpoints[0]}",
+            "--config=cluster/admin/client.yaml",
+        ]
+        nodes.processes["follow"] = subprocess.Popen(command)
+        until(lambda: run("mirror status") == 0 and "following" in capsys.readouterr().out, "it follows")
+        init("--add-user shop --prefix /shop/")
+        assert "is a mirror" in put_error(N1, "shop")
+        assert run(f"mirror switch --from {source.endpoints[0]} --max-pause 60") == 0
+    assert run("backup restore backup", "new") == 0
+    for node in (N1, "new/n1"):
+        with client_at(node) as root:
+            assert auth_status(node).enabled and root.get("/shop/old").value == b"1"
+    assert is_served(N1, "shop") and "permission denied" in put_error("new/n1", "cluster/shop")
+
+
+def test_nodes_move_to_other_hosts(nodes):
+    nodes.start(N1)
+    for option, folder in (("--add-member", "cluster/n2"), ("--add-member", "cluster/n3"), ("--add-data-node", D1)):
+        until(lambda option=option: main(["init", option, address()]) == 0, "the node is added")
+        nodes.start(folder)
+    for name in ("n2", "d1"):
+        port = port_pair()
+        init(f"--move {name} --to localhost:{port}")
+        assert run(f"node update {name} --peer-urls https://localhost:{port + 1}") == 0
+        nodes.kill(f"cluster/{name}")
+        nodes.start(f"cluster/{name}")
+        assert is_served(f"cluster/{name}", "admin")

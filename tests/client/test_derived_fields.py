@@ -1,5 +1,6 @@
 """Fields that a class sets itself: what a program assigns stays, and the others follow their inputs."""
 
+import calendar
 import copy
 import itertools
 import json
@@ -159,6 +160,7 @@ class Dates:
     after_stamp: date = date.min
     by_function: date = date.min
     by_variable: date = date.min
+    by_clock_function: date = date.min
 
     def __post_init__(self):
         self.stamp = date.today()
@@ -166,17 +168,75 @@ class Dates:
         self.first, self.second = self.sent.replace(day=1), self.sent
         self.after_stamp = self.stamp + timedelta(1)
         self.by_function = copy.copy(self.sent)
-        variable = self.sent
-        self.by_variable = variable
+        _, last = calendar.monthrange(self.sent.year, self.sent.month)
+        self.by_variable = self.sent.replace(day=last)
+        self.by_clock_function = in_the_past(self.sent)
+
+
+def in_the_past(day):
+    return min(day, date.today())
 
 
 def test_a_date_of_unknown_source_stays_if_its_writer_has_validated_it():
     sources = {name: source_of(Dates, name) for name in derived_fields(Dates)}
-    assert [name for name in sources if sources[name] == "fields"] == ["plain", "first", "second"]
-    assert [name for name in sources if sources[name] == "clock"] == ["stamp"]
+    assert [name for name in sources if sources[name] == "fields"] == [
+        "plain", "first", "second", "by_function", "by_variable"
+    ]  # fmt: skip
+    assert [name for name in sources if sources[name] == "clock"] == ["stamp", "after_stamp"]
     stored = Codec(Dates).encode(Dates(date(2001, 1, 1))).replace(b'"sent":"2001', b'"sent":"2002')
-    assert Codec(Dates).read(stored).value.by_function.year == 2001
-    assert Codec(Dates).read(stored, is_validated=False).value.by_function.year == 2002
+    row = Codec(Dates).decode(stored)  # An older class, which lacks these dates, has changed their input.
+    assert (row.by_function.year, row.by_variable.year, row.by_clock_function.year) == (2002, 2002, 2001)
+    assert Codec(Dates).read(stored, is_validated=False).value.by_clock_function.year == 2002
+
+
+def set_date(row):
+    row.by_function = date.today()
+
+
+class Audit(pydantic.BaseModel):
+    created: date = date.min
+
+
+class Stamps(pydantic.BaseModel):
+    note: str = ""
+    by_function: date = date.min
+    by_name: date = date.min
+    by_dict: date = date.min
+    changed: Audit = Audit()
+    replaced: Audit = Audit()
+    postponed: date = date.min
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def _before(cls, data):
+        return {**data, "by_dict": date.today().isoformat()}
+
+    def model_post_init(self, context):
+        set_date(self)
+        for name in ("by_name",):
+            setattr(self, name, date.today())
+        self.changed.created, self.replaced = date.today(), Audit(created=date.today())
+        self.postponed = max(self.postponed, date.today() + timedelta(2))
+
+
+def test_a_date_from_the_clock_stays_however_the_class_sets_it():
+    codec, old = Codec(Stamps), "2001-01-01"
+    dates = dict.fromkeys(("by_function", "by_name", "by_dict"), old)
+    dates |= {"changed": {"created": old}, "replaced": {"created": old}}
+    row = codec.decode(stored := json.dumps(dates | {"note": "", "postponed": old}).encode())
+    row.note = "changed"
+    written = codec.decode(codec.encode(row, stored))
+    assert written.model_dump(mode="json").items() > dates.items() and written.postponed.year > 2001
+
+
+def test_an_assignment_to_an_indexed_field_survives_later_writes(world):
+    codec = Codec(world.row, indexed=["remaining", "deadline"])
+    stored = codec.encode(world.row())
+    for name, value in (("remaining", 7), ("deadline", date(2001, 1, 1)), ("name", "Bob")):
+        setattr(row := codec.decode(stored), name, value)
+        stored = codec.encode(row, stored)
+    for row in (codec.decode(stored), Codec(world.row).decode(stored)):  # Another program declares no indexes.
+        assert (row.remaining, row.deadline) == (7, date(2001, 1, 1))
 
 
 def test_origins_end_with_their_records(world):
@@ -202,6 +262,7 @@ class Hooks(Base):
     either: int = 0
     sometimes: int = 0
     by_method: int = 0
+    by_function: int = 0
     frozen: int = 0
     stripped: str = ""
     frozen_stripped: str = ""
@@ -220,6 +281,7 @@ class Hooks(Base):
             raise ValueError
         self.checked = 1
         self.compute()
+        compute(self)
         if self.if_missing is None:
             self.if_missing = 1
         if self.lines:
@@ -233,6 +295,10 @@ class Hooks(Base):
 
     def compute(self):
         self.by_method = 1
+
+
+def compute(row):
+    row.by_function = 1
 
 
 class Validators(pydantic.BaseModel):
@@ -257,6 +323,6 @@ class Validators(pydantic.BaseModel):
 
 
 def test_a_field_is_derived_if_its_class_sets_it_before_it_reads_it():
-    always = dict.fromkeys(("inherited", "total", "either", "by_method"), True)
+    always = dict.fromkeys(("inherited", "total", "either", "by_method", "by_function"), True)
     assert derived_fields(Hooks) == always | {"sometimes": False, "frozen": False}
     assert derived_fields(Validators) == {"ignored": True, "before": True, "after": True}

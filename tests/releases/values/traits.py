@@ -22,6 +22,9 @@ Seconds = Annotated[datetime, pydantic.PlainSerializer(lambda moment: int(moment
 def next_week(day):
     return day + timedelta(7)
 
+def stamp(row):
+    row.opened = today()
+
 @dataclass
 class Line:
     count: int
@@ -129,6 +132,7 @@ TRAITS = (
     Trait(
         {"created": ("date", "date.min")}, (), "self.created = today()", "right.created = today()", indexed="created"
     ),
+    Trait({"opened": ("date", "date.min")}, (), "stamp(self)", "right.opened = today()"),
     Trait(
         {"ends": ("date", "date.min")},
         (),

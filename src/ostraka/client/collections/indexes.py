@@ -51,7 +51,7 @@ class Schema(msgspec.Struct, forbid_unknown_fields=True):
 
     @property
     def indexed(self) -> list[KeyField]:
-        """The fields of all indexes that are in use."""
+        """The fields of all indexes that are in use, with the defaults that they had when they were added."""
         return [field for index in self.indexes.values() if index.state != "dropping" for field in index.fields]
 
 
@@ -170,10 +170,6 @@ class Indexes(IndexEntries):
         """An index as the schema has it, or else as it is declared."""
         return (await self.schema(t)).indexes.get(declared.name, declared)
 
-    async def stored_fields(self, t: AsyncTransaction) -> list[KeyField]:
-        """The fields of all indexes that are in use, with the defaults that they had when they were added."""
-        return (await self.schema(t)).indexed
-
     async def _store(self, t: AsyncTransaction, name: str, index: IndexSchema | None) -> None:
         """Replace an index in the schema. None removes it."""
         schema = await self.schema(t)
@@ -225,7 +221,7 @@ class Indexes(IndexEntries):
 
     async def decode(self, t: AsyncTransaction, key: bytes, data: bytes, revision: int) -> tuple[Any, bytes]:
         """See `RowType.decode`. `revision`: that of the row's last change."""
-        return self._type.decode(key, data, await self.stored_fields(t), await self.is_validated(revision))
+        return self._type.decode(key, data, (await self.schema(t)).indexed, await self.is_validated(revision))
 
     async def complete_row(self, t: AsyncTransaction, key: bytes, chosen: Mapping[bytes, bytes] = {}) -> bytes | None:
         """Store the computed defaults that a row lacks. Returns its JSON; None if it is missing or does not fit.
@@ -253,9 +249,7 @@ class Indexes(IndexEntries):
         index = (await self.schema(t)).indexes.get(declared.name)
         await self.check_forms(t, declared.fields)
         if index is None:
-            t._set(
-                self._forms_key, b"{}"
-            )  # Clients of 0.4.0 keep checksums of serializers here, which may be outdated.
+            t._set(self._forms_key, b"{}")  # Clients of 0.4.0 keep checksums of serializers here, which are now stale.
             await self._store(t, declared.name, index := declared)
         progress = self._progress_key(index)
         rows, is_complete = await next_step(t, self.row_prefix, await t._value(progress))

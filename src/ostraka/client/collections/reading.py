@@ -60,7 +60,10 @@ class RowReader(Generic[Row]):
         row, completed = await self._indexes.decode(t, key, data, revision)
         if completed == data:
             return row, data
-        _warn_of_defaults(self._type.row_class)
+        warn_once(
+            f"stored rows lack a field of {self._type.row_class.__name__} whose default varies. Their first reader "
+            "stores it, if it may write. To store all at once, call rewrite()"
+        )
         if self._own is not None:
             completion = self._own._afterwards.setdefault(key, _Completion(self, key, {}))
             completed = completion.chosen.setdefault(data, completed)
@@ -105,13 +108,6 @@ class RowReader(Generic[Row]):
         async with self._own._exclusive:  # The lookup must find the row in this transaction's snapshot.
             seen = self._own._afterwards.get(row_key)
             await self._indexes.complete_row(self._own, row_key, seen.chosen if seen else {})
-
-
-def _warn_of_defaults(row_class: type) -> None:
-    warn_once(
-        f"stored rows lack a field of {row_class.__name__} whose default varies. Their first reader stores it, if it "
-        "may write. To store all at once, call rewrite()"
-    )
 
 
 def _as_stored(read: Any, completed: Any, stored: Any) -> Any:

@@ -78,7 +78,7 @@ class Rewrite(Generic[Row]):
         progress = msgspec.json.decode(await t._value(key) or b"{}", type=RewriteProgress)
         if progress.done:
             return progress
-        indexed = await self._indexes.stored_fields(t)
+        indexed = (await self._indexes.schema(t)).indexed
         if needed := self._removed.intersection(field.name for field in indexed):
             raise Refused(f"the field {min(needed)} can't be removed while it has an index: call drop_index() first")
         prefix = self._indexes.row_prefix

@@ -18,7 +18,7 @@ import msgspec
 
 from ostraka.client.collections.keys import KeyField, Kind, encode_key, seconds_of
 from ostraka.client.typed_json.advice import warn_once
-from ostraka.client.typed_json.derived import hooks_of
+from ostraka.client.typed_json.hooks import hooks_of
 from ostraka.model.declarations import classes_of, fields_of, is_model
 
 _NUMBERS: Final = (int, float, Decimal)
@@ -121,7 +121,10 @@ class SearchField:
         try:
             document = row.model_dump_json(include={self._name}, by_alias=False, round_trip=True, warnings=False)
         except ValueError:
-            _warn_of_serializer(self._row_class, self._name)
+            warn_once(
+                f"the serializer of {self._row_class.__name__}.{self._name} fails for a search value, or needs other "
+                "fields, so searches must give the stored form. To avoid this, store its result in a field instead"
+            )
             return _plain(value)
         return msgspec.json.decode(document).get(self._name, _plain(value))
 
@@ -131,13 +134,6 @@ def _partial_model(model: Any, fields: dict[str, Any]) -> Any:
     row = model.__new__(model)
     row.__setstate__({"__dict__": fields, "__pydantic_fields_set__": set(fields)})
     return row
-
-
-def _warn_of_serializer(row_class: type, name: str) -> None:
-    warn_once(
-        f"the serializer of {row_class.__name__}.{name} fails for a search value, or needs other fields, so searches "
-        "must give the stored form. To avoid this, store its result in a field instead"
-    )
 
 
 def _converted(value: Any, kind: Any) -> Any:

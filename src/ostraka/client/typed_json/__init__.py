@@ -5,6 +5,7 @@
 - `nodes`           the parts of a value, each with its part of the JSON;
 - `losses`          the changes in which data would vanish;
 - `corrections`     the types, time zones and assignments that a class would not return;
+- `hooks`           the code that a class runs for each record;
 - `derived`         the fields that a class computes; `origins` shows whether a program has assigned them;
 - `unknown_fields`  the stored fields that a class lacks;
 - `advice`          warnings about a class whose intent is unclear.

@@ -16,7 +16,8 @@ import msgspec
 from ostraka.client.typed_json import plain
 from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.corrections import SUFFIX, add_corrections, apply_corrections, without_corrections
-from ostraka.client.typed_json.derived import derived_fields, hooks_of, source_of
+from ostraka.client.typed_json.derived import derived_fields, source_of
+from ostraka.client.typed_json.hooks import hooks_of, validators_of
 from ostraka.client.typed_json.losses import changes, is_loss
 from ostraka.client.typed_json.nodes import Node, node_of
 from ostraka.client.typed_json.origins import Verdicts, origin_of, remember
@@ -44,6 +45,7 @@ class Codec:
         self._types: Final = types_of(annotation)
         self._indexed: Final = indexed
         self._key: Final = key
+        self._unindexed: Final = Codec(annotation, key=key) if indexed else self
         self._allowed: Final = _allowed_keys(annotation)
         records = records_in(self._types)
         fields = [field for kind in records for field in (fields_of(kind) or {}).values()]
@@ -92,6 +94,7 @@ class Codec:
             if not field and is_loss(each, value, result):
                 raise ValueError(str(each))
             stays = is_same_data(each.before, each.after) or bool(path and path[0] in self._key)
+            stays = stays or _is_stamp(given, computed, path, data)
             if field and not stays:
                 stays = _stays(field, given, computed, old, data, path in unstable)
                 verdicts.setdefault(id(given.along(field)[-2].value), {})[str(field[-1])] = stays
@@ -101,7 +104,8 @@ class Codec:
             remember(value, verdicts)
         for each in kept:
             result = with_part(result, each.path, each.before)
-        return self._corrected(result, node_of(result).json)
+        # Without its correction, an assignment to an indexed field would look outdated at the next write.
+        return self._unindexed._corrected(result, node_of(result).json)
 
     def _corrected(self, value: Any, json: Any) -> bytes:
         """The JSON of a value, with the corrections that it needs."""
@@ -210,7 +214,8 @@ class Codec:
                 has_moved = source != "fields" and _is_later(after.json, before.json)  # Clocks only move ahead.
                 if has_moved or source == "clock":
                     _warn_of_derived(kind, name)
-                if (not parent and name in self._key) or (has_moved and (source == "clock" or _is_today(after, data))):
+                is_from_clock = has_moved and (source == "clock" or _is_today(after, data))
+                if (not parent and name in self._key) or is_from_clock or _is_stamp(stored, own, path, data):
                     yield path, record.fields[name].types, False
                 elif is_validated and (has_moved or (not parent and name in self._indexed)):
                     yield path, record.fields[name].types, True
@@ -277,7 +282,7 @@ def _stays(path: Steps, given: Node, computed: Node, old: Node | None, data: byt
     """
     *_, record, part = given.along(path)
     kind, name, result = type(record.value), str(path[-1]), computed.at(path)
-    may_move = _moment(part.json) is not None and source_of(kind, name) != "fields"
+    may_move = _moment(part.json) is not None and (is_unstable or source_of(kind, name) != "fields")
     if result is None or (is_unstable and not may_move):
         return is_unstable
     # A copy has no origin. The stored record then shows what is unchanged, but not what was assigned.
@@ -328,6 +333,17 @@ def _is_today(result: Node, given: bytes) -> bool:
     moment = _moment(result.json)
     today = (date.today(), datetime.now(UTC).date())
     return moment is not None and moment.date() in today and result.json[:10].encode() not in given
+
+
+def _is_stamp(given: Node, computed: Node, path: Steps, data: bytes) -> bool:
+    """True if an outer record has set this date to today, as with `self.audit.created = date.today()`."""
+    before, after = given.at(path), computed.at(path)
+    if not (path and before and after and _is_later(after.json, before.json) and _is_today(after, data)):
+        return False
+    record = given.along(path)[-2]
+    return path[-1] in record.fields and not (
+        hooks_of(kind := type(record.value)) or validators_of(kind, str(path[-1]))
+    )
 
 
 def _compare(stored: Any, own: Any, added: dict[str, Any]) -> bool:

@@ -6,44 +6,42 @@ it. Results can't tell the two apart unless the class is run with invented value
 
 from __future__ import annotations
 
-import datetime
 import dis
 import inspect
 from collections.abc import Callable
+from datetime import date, datetime
 from functools import lru_cache
-from itertools import pairwise
 from types import CodeType
 from typing import Any, Final, Literal
 
-from ostraka.model.declarations import fields_of, is_model
+from ostraka.client.typed_json.hooks import hooks_of, named_functions, names_in, operands, statements_of, validators_of
+from ostraka.model.declarations import classes_of, fields_of
 
-_HOOKS: Final = ("__post_init__", "__attrs_post_init__", "model_post_init")
 _NO_NEXT_STEP: Final = ("RETURN_", "RAISE_", "RERAISE", "JUMP_FORWARD", "JUMP_BACKWARD")
-_DATES: Final = (datetime, datetime.date, datetime.datetime, datetime.timedelta)
+_SKIPPED: Final = ("EXTENDED_ARG", "PUSH_NULL")
+_ATTRIBUTES: Final = ("STORE_ATTR", "LOAD_ATTR", "LOAD_METHOD")
+_TODAY: Final = frozenset({"today", "now", "utcnow"})
+_CLOCKS: Final = _TODAY | {"time", "time_ns", "localtime", "gmtime"}
 
-Use = Literal["read", "set", "none"]
+Use = Literal["read", "set", "named", "none"]
+"""`named`: the code has the field's name as a text, so it may read or set it."""
+
 Source = Literal["fields", "clock", "unknown"]
-"""`fields`: a value follows from other fields and constants alone. `unknown`: it may depend on the clock."""
-
-
-def hooks_of(kind: Any) -> list[Any]:
-    """The methods that run after a record's fields have got their values, those of base classes first."""
-    own = [base for base in reversed(kind.__mro__) if not base.__module__.startswith("pydantic.main")]
-    hooks = [vars(base)[name] for base in own for name in _HOOKS if name in vars(base)]
-    validators = kind.__pydantic_decorators__.model_validators.values() if is_model(kind) else ()
-    return hooks + [each.func for each in validators]
+"""`fields`: a value follows from other fields, without a clock. `unknown`: it may depend on the clock."""
 
 
 def _derived_fields(kind: Any) -> dict[str, bool]:
-    """The derived fields of a class. True: it always sets this one. False: it does so under a condition."""
+    """The derived fields of a class. True: it always sets this one. False: it may do so."""
     derived = {}
     for name in fields_of(kind) or ():
-        uses: set[Use] = {"set" if any(map(_ignores_value, _validators_of(kind, name))) else "none"}
+        uses: set[Use] = {"set" if any(map(_ignores_value, validators_of(kind, name))) else "none"}
         for hook in hooks_of(kind):
             if "none" in uses:
                 uses = uses - {"none"} | _first_uses(kind, hook, name)
-        if "set" in uses and "read" not in uses:
+        if "set" in uses and uses <= {"set", "none"}:
             derived[name] = "none" not in uses
+        elif "read" not in uses and _may_get_clock(kind, name):
+            derived[name] = False
     return derived
 
 
@@ -51,52 +49,35 @@ derived_fields: Final[Callable[[Any], dict[str, bool]]] = lru_cache(maxsize=1024
 
 
 def _source_of(kind: Any, name: str) -> Source:
-    """The source of a derived field, as the statements of the hooks that set it show it."""
-    found: set[Source] = set()
-    for hook in filter(inspect.isfunction, map(inspect.unwrap, hooks_of(kind))):
-        statement: list[dis.Instruction] = []
-        for step in dis.get_instructions(hook):
-            if statement and _is_effect(statement[-1]) and not _is_effect(step) and step.starts_line:
-                statement = []
-            statement.append(step)
-            if step.opname == "STORE_ATTR" and step.argval == name:
-                found.update(_source(kind, hook, *pair) for pair in pairwise(statement))
-    return "clock" if "clock" in found else "fields" if found == {"fields"} else "unknown"
+    """The source of a derived field, from the statements that lead to it, and from the functions that they call."""
+    fields, derived = set(fields_of(kind) or ()), set(derived_fields(kind))
+    statements = list(statements_of(kind, hooks_of(kind)))
+    names, called, targets = {name}, validators_of(kind, name), [name]
+    for target in targets:
+        for hook, steps in statements:
+            if any(step.opname.startswith(("STORE_", "LOAD_CONST")) and target in operands(step) for step in steps):
+                called += named_functions(kind, hook, used := names_in(steps))
+                targets += (used - names) & derived.union(hook.__code__.co_varnames, hook.__code__.co_cellvars)
+                names |= used
+    if names & _TODAY - fields:
+        return "clock"
+    names |= _names_of(kind, called)
+    # A date that no field decides must come from outside, even if its clock has another name.
+    return "unknown" if names & _CLOCKS - fields or names.isdisjoint(fields - derived) else "fields"
 
 
 source_of: Final[Callable[[Any, str], Source]] = lru_cache(maxsize=1024)(_source_of)
 
 
-def _is_effect(step: dis.Instruction) -> bool:
-    return step.opname.startswith(("STORE_", "POP_TOP", "RAISE_"))
+def _may_get_clock(kind: Any, name: str) -> bool:
+    """True for each date of a class that reads a clock. There are too many ways to set a field to find them all."""
+    fields = fields_of(kind) or {}
+    is_date = not {date, datetime}.isdisjoint(classes_of(fields[name].types))
+    return is_date and not validators_of(kind, name) and bool(_names_of(kind, hooks_of(kind)) & _CLOCKS - set(fields))
 
 
-def _source(kind: Any, hook: Any, step: dis.Instruction, after: dis.Instruction) -> Source:
-    this, name = hook.__code__.co_varnames[:1], step.argval
-    if "LOAD_" not in step.opname or not isinstance(name, str | tuple | CodeType) or _operands(step) == this:
-        return "fields"
-    if step.opname == "LOAD_CONST":
-        return "unknown" if isinstance(name, CodeType) else "fields"
-    if name in ("today", "now", "utcnow"):
-        return "clock"
-    if step.opname in ("LOAD_ATTR", "LOAD_METHOD"):
-        is_input = name in (fields_of(kind) or ()) and name not in derived_fields(kind)
-        return "fields" if is_input or any(hasattr(each, str(name)) for each in _DATES) else "unknown"
-    scopes = inspect.getclosurevars(hook)
-    value = {**scopes.builtins, **scopes.globals, **scopes.nonlocals}.get(str(name))
-    is_table = isinstance(value, dict) and _operands(after) == this  # `DEADLINES[self.term]`
-    is_constant = isinstance(value, int | float | datetime.timedelta) or any(
-        value is each for each in (*_DATES, min, max)
-    )
-    return "fields" if is_table or is_constant or set(_operands(step)) == set(this) else "unknown"
-
-
-def _validators_of(kind: Any, name: str) -> list[Any]:
-    if not is_model(kind):
-        return []
-    decorated = [each for each in kind.__pydantic_decorators__.field_validators.values() if name in each.info.fields]
-    annotated = [each for each in kind.model_fields[name].metadata if type(each).__name__.endswith("Validator")]
-    return [getattr(each, "func", None) for each in (*decorated, *annotated)]
+def _names_of(kind: Any, callers: list[Any]) -> set[str]:
+    return names_in(step for _, steps in statements_of(kind, callers) for step in steps)
 
 
 def _ignores_value(validator: Any) -> bool:
@@ -104,16 +85,16 @@ def _ignores_value(validator: Any) -> bool:
     code = getattr(validator, "__code__", None)
     if code is None or code.co_argcount <= (position := int(inspect.ismethod(validator))):
         return False
-    return not any(code.co_varnames[position] in _operands(step) for step in dis.get_instructions(code))
+    return not any(code.co_varnames[position] in operands(step) for step in dis.get_instructions(code))
 
 
 def _first_uses(kind: Any, method: Any, name: str, callers: tuple[Any, ...] = ()) -> set[Use]:
-    """The first use of a field on each path through a method, and through the methods that it calls."""
+    """The first use of a field on each path through a method, and through the functions that it passes `self` to."""
     method = inspect.unwrap(getattr(method, "fget", method))
     code = getattr(method, "__code__", None)
     if not isinstance(code, CodeType) or not code.co_argcount or method in callers:
         return {"none"}
-    steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG" or step.is_jump_target]
+    steps = [step for step in dis.get_instructions(code) if step.opname not in _SKIPPED or step.is_jump_target]
     positions = {step.offset: position for position, step in enumerate(steps)}
     uses: set[Use] = set()
     pending, visited = {0}, set()
@@ -121,27 +102,27 @@ def _first_uses(kind: Any, method: Any, name: str, callers: tuple[Any, ...] = ()
         visited.add(position := pending.pop())
         before, step, after = steps[position - 1], steps[position], steps[(position + 1) % len(steps)]
         # `self.count += 1` copies `self` before it loads the field.
-        is_of_self = _operands(before)[-1:] == code.co_varnames[:1] or before.opname == "COPY"
+        is_of_self = operands(before)[-1:] == code.co_varnames[:1] or before.opname == "COPY"
         here: set[Use] = {"none"}
         if isinstance(step.argval, CodeType) and code.co_varnames[0] in step.argval.co_freevars:
             here = {"read"} if name in step.argval.co_names else here
         elif step.opname == "LOAD_CONST" and step.argval == name and after.opname == "STORE_SUBSCR":
             here = {"set"}  # `data["due"] = …`
-        elif step.opname == "LOAD_CONST" and name in _operands(step):
-            here = {"set", "none"} if is_of_self else {"read"}  # `__setattr__(self, "due", …)` may still read it.
-        elif is_of_self and step.opname in ("STORE_ATTR", "LOAD_ATTR", "LOAD_METHOD"):
+        elif step.opname == "LOAD_CONST" and name in operands(step):
+            # `__setattr__(self, "due", …)` may still read it.
+            here = {"set", "none"} if is_of_self else {"read" if after.opname == "BINARY_SUBSCR" else "named"}
+        elif is_of_self and step.opname in _ATTRIBUTES:
             if step.argval == name:
                 here = {"set" if step.opname == "STORE_ATTR" else "read"}
             else:
                 here = _first_uses(kind, inspect.getattr_static(kind, step.argval, None), name, (*callers, method))
+        elif operands(step)[:1] == code.co_varnames[:1] and after.opname not in _ATTRIBUTES:  # `helpers.reset(self)`
+            callee = [each for each in steps[max(position - 2, 0) : position] if each.opname.startswith("LOAD_")]
+            for function in named_functions(kind, method, names_in(callee))[:1]:
+                here = _first_uses(kind, function, name, (*callers, method))
         uses |= here if step.opname.startswith("RETURN_") else here - {"none"}
         if "none" in here:
             pending |= {positions[step.argval]} if step.opcode in dis.hasjrel else set()
             pending |= set() if step.opname.startswith(_NO_NEXT_STEP) else {position + 1}
             pending -= visited
     return uses
-
-
-def _operands(step: dis.Instruction) -> tuple[Any, ...]:
-    """The names or constants of a step. Since Python 3.13, one step may load two variables."""
-    return step.argval if isinstance(step.argval, tuple) else (step.argval,)

@@ -152,3 +152,20 @@ async def test_a_standby_is_switched_after_a_keyspace_has_moved_within_its_sourc
             assert await run(cluster, "keyspace delete old --yes") == 0
         await Switchover(site.copier(), PAUSE).run()
         assert (await client(site, site.mirror.endpoints, "new").get("k")).value == b"v"
+
+
+@pytest.mark.parametrize("name", ["", "old"], ids=["default", "sharded"])
+async def test_a_finished_source_in_the_same_cluster_renews_no_lease(tmp_path, name):
+    async with Site(tmp_path, SERVE) as site:
+        assert await run(site.source, "keyspace create old --sharded --groups 1") == 0
+        source = site.copier().source.in_keyspace(name)
+        await source.calls.unary("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=7, TTL=600))
+        await Switchover(Copier(source, Target(source.calls).in_keyspace("new"), site.lines.append), PAUSE).run()
+
+        async def renewed_ttl(keyspace):
+            calls = source.in_keyspace(keyspace).calls
+            return (await calls.unary("/etcdserverpb.Lease/LeaseKeepAlive", etcd.LeaseKeepAliveRequest(ID=7))).TTL
+
+        assert await renewed_ttl(name) == 600
+        assert await run(site.source, "mirror finish --keyspace new") == 0
+        assert (await renewed_ttl(name), await renewed_ttl("new")) == (0, 600)

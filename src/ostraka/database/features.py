@@ -70,6 +70,7 @@ class Feature(Enum):
     CONSENT = VERSION_13, "PBFT's consents, users and signed handshakes"
 
     REPAIR_PERMITS = VERSION_14, "permits for one repair at a time"
+    FINISHED_SOURCES = VERSION_14, "finished sources that renew no lease"
     LEADER_ZONES = VERSION_14, "preferred zones for leaders", "they have no sharded keyspaces"
     SHARDED_COMMITS = VERSION_14, "sharded revisions without gaps, and batches of all small writes"
 

@@ -19,7 +19,7 @@ from ostraka.client.kv import RANGE
 from ostraka.client.watch import WATCH, EventKind, ResponseStream
 from ostraka.database.commands import KeyValue, encode
 from ostraka.database.features import Feature
-from ostraka.database.mirror.actions import OPEN, Action, Fence, Phase
+from ostraka.database.mirror.actions import FINISHED_FENCE, OPEN, Action, Fence, Finish, Phase
 from ostraka.database.mvcc import OPEN_END
 from ostraka.errors import Compacted, NotExecuted, NotSupported, OstrakaError, OutcomeUnknown, Refused, TooLarge
 
@@ -151,7 +151,8 @@ class Source(Side):
     async def is_etcd_3_5(self) -> bool:
         request = etcd.StatusRequest()
         replies = [await self.read("/etcdserverpb.Maintenance/Status", request) for _ in self.calls.endpoints.each]
-        return any(each.version.startswith("3.5.") for each in replies)
+        # Calls avoid slow endpoints. But a newer member keeps the storage version 3.5 while the cluster has older ones.
+        return any(each.version.startswith("3.5.") or each.storageVersion.startswith("3.5") for each in replies)
 
     async def accepts_operations(self, count: int) -> bool:
         """True if a transaction may have this many operations."""
@@ -320,6 +321,17 @@ class Target(Side):
                 errors[side.keyspace] = error
         sources = (status.source,) if status.phase in OPEN else (status.source, 0)  # 0: it has had no copier yet.
         return [each for each in sides if each.status.phase and each.status.source in sources], errors
+
+    async def finish(self) -> None:
+        """Let the copied leases expire. A source in the same cluster can't be shut down, so it stops renewing first."""
+        status = await self.read_status()
+        if status.source == self.cluster and status.phase in (Phase.SWITCHED, Phase.FINISHED):
+            names = {0: ""} | {number: name for name, number in (await self.keyspaces()).items()}
+            source = self.in_keyspace(names[status.source_keyspace]) if status.source_keyspace in names else None
+            can_finish = Feature.FINISHED_SOURCES.is_in(status.command_version)
+            if can_finish and source is not None and (await source.read_status()).fences:
+                await source.set_fence(FINISHED_FENCE, True)
+        await self.begin(Finish())
 
     async def begin(self, action: Action) -> None:
         """Send an action as the first step of a new copier."""

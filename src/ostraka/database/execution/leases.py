@@ -5,6 +5,8 @@ from __future__ import annotations
 from ostraka.database import commands, error_messages, lease, mvcc, results
 from ostraka.database.commands import DeleteRange, Failure, LeaseId, LeaseTimeLeft, Reply
 from ostraka.database.execution.context import Context
+from ostraka.database.features import Feature
+from ostraka.database.mirror.actions import FINISHED_FENCE
 from ostraka.database.results import Cost
 from ostraka.model.ids import SECOND
 from ostraka.model.machine import Change
@@ -102,6 +104,8 @@ def renew(context: Context, command: commands.LeaseRenew) -> Reply:
     for each in command.ids if context.needs_consent() else ():
         if context.leases.get(each) is not None:
             context.witnesses.note_renewal(each, context.index)
+    if FINISHED_FENCE in context.mirror.fences and context.state.knows(Feature.FINISHED_SOURCES):
+        return commands.LeaseRenewed(context.state.revision, (0,) * len(command.ids))
     renew, now = context.leases.renew, context.now
     return commands.LeaseRenewed(context.state.revision, tuple([renew(each, now) for each in command.ids]))
 

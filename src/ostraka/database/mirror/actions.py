@@ -16,6 +16,9 @@ MAX_ACTION_BYTES: Final = 256 << 20
 
 MAX_DELETED_RANGES: Final = 128
 
+FINISHED_FENCE: Final = (1 << 63) - 1
+"""The id of a fence that also ends a source's lease renewals, since its mirror lets the copied leases expire."""
+
 MIRROR_KEY: Final = b"ps"
 """The row with the `MirrorState`."""
 

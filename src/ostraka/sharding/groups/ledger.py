@@ -32,6 +32,7 @@ from ostraka.database.commands import Code, Failure, LeaseRenewed, MarkTime, Mir
 from ostraka.database.digest import TrackedTable
 from ostraka.database.error_messages import AUTH_OLD_REVISION
 from ostraka.database.lease import Leases
+from ostraka.database.mirror.actions import FINISHED_FENCE
 from ostraka.database.mirror.steps import SUPERSEDED
 from ostraka.model.ids import SECOND, ClusterTime, Duration, GroupId, Index
 from ostraka.model.machine import Table
@@ -481,7 +482,7 @@ class Ledger(GroupMachine):
     def _renew_leases(self, command: RenewLeases) -> Reply:
         if self._stop is not None and self._mirror.is_closed:
             return self._stop
-        is_open = self._permissions != CLOSED
+        is_open = self._permissions != CLOSED and FINISHED_FENCE not in self._mirror.fences
         return LeaseRenewed(
             self._state.clock, tuple([self._registry.renew(each) if is_open else 0 for each in command.ids])
         )

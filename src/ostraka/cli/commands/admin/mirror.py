@@ -30,7 +30,7 @@ from ostraka.cli.request import (
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.endpoints import Endpoints
 from ostraka.client.connections.login import Login
-from ostraka.database.mirror.actions import CLOSED, FailOver, Finish, Phase
+from ostraka.database.mirror.actions import CLOSED, FailOver, Phase
 from ostraka.errors import OstrakaError, OutcomeUnknown
 from ostraka.mirror.clusters import Source, Target
 from ostraka.mirror.copier import Copier
@@ -89,7 +89,7 @@ def status(arguments: Sequence[str]) -> int:
 def finish(arguments: Sequence[str]) -> int:
     """Run `ostraka mirror finish`. Returns the exit code."""
     parser = _parser("finish", "Let all copied leases expire again. First shut the source down.")
-    return _run(parser.parse_args(arguments), partial(_in_all_keyspaces, lambda target: target.begin(Finish())))
+    return _run(parser.parse_args(arguments), partial(_in_all_keyspaces, Target.finish))
 
 
 def failover(arguments: Sequence[str]) -> int:

@@ -326,3 +326,48 @@ def test_a_field_is_derived_if_its_class_sets_it_before_it_reads_it():
     always = dict.fromkeys(("inherited", "total", "either", "by_method", "by_function"), True)
     assert derived_fields(Hooks) == always | {"sometimes": False, "frozen": False}
     assert derived_fields(Validators) == {"ignored": True, "before": True, "after": True}
+
+
+class Calendar:
+    now = date(2001, 3, 1)
+
+    @classmethod
+    def today(cls):
+        return cls.now
+
+
+def in_days(days):
+    return Calendar.today() + timedelta(days)
+
+
+@dataclass
+class Terms:
+    ends: date = date.min
+    renews: date = date.min
+    reminds: date = date.min
+
+
+@dataclass
+class Contract:
+    start: date
+    days: int
+    note: str = ""
+    terms: Terms = field(default_factory=Terms)
+
+    def __post_init__(self):
+        self.terms.ends = Calendar.today() + timedelta(self.days)
+        self.terms.renews = in_days(self.days)
+        self.terms.reminds = self.start + timedelta(1)
+
+
+def test_a_date_that_an_outer_record_takes_from_the_clock_stays_until_its_inputs_change(monkeypatch):
+    codec, first = Codec(Contract), Terms(date(2001, 3, 11), date(2001, 3, 11), date(2001, 1, 2))
+    stored = codec.encode(Contract(date(2001, 1, 1), 10))
+    row = codec.decode(stored)
+    monkeypatch.setattr(Calendar, "now", date(2001, 3, 3))
+    row.note = "signed"
+    stored = codec.encode(row, stored)
+    row = codec.decode(stored)
+    assert row.terms == first
+    row.days, row.start = 20, date(2001, 2, 1)
+    assert codec.decode(codec.encode(row, stored)).terms == Terms(*[date(2001, 3, 23)] * 2, date(2001, 2, 2))

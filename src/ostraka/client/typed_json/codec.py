@@ -16,7 +16,7 @@ import msgspec
 from ostraka.client.typed_json import plain
 from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.corrections import SUFFIX, add_corrections, apply_corrections, without_corrections
-from ostraka.client.typed_json.derived import derived_fields, source_of
+from ostraka.client.typed_json.derived import derived_fields, sets_from_clock, source_of
 from ostraka.client.typed_json.hooks import hooks_of, validators_of
 from ostraka.client.typed_json.losses import changes, is_loss
 from ostraka.client.typed_json.nodes import Node, node_of
@@ -94,7 +94,7 @@ class Codec:
             if not field and is_loss(each, value, result):
                 raise ValueError(str(each))
             stays = is_same_data(each.before, each.after) or bool(path and path[0] in self._key)
-            stays = stays or _is_stamp(given, computed, path, data)
+            stays = stays or (_is_stamp(given, computed, path, data) and self._has_same_inputs(stored, computed, path))
             if field and not stays:
                 stays = _stays(field, given, computed, old, data, path in unstable)
                 verdicts.setdefault(id(given.along(field)[-2].value), {})[str(field[-1])] = stays
@@ -106,6 +106,13 @@ class Codec:
             result = with_part(result, each.path, each.before)
         # Without its correction, an assignment to an indexed field would look outdated at the next write.
         return self._unindexed._corrected(result, node_of(result).json)
+
+    def _has_same_inputs(self, stored: bytes | None, computed: Node, path: Steps) -> bool:
+        """False if the class computes another value for this part from the stored JSON than for the new value."""
+        with suppress(ValueError):
+            before, after = node_of(self._validated(stored)).at(path) if stored else None, computed.at(path)
+            return not (before and after) or before.json == after.json
+        return True
 
     def _corrected(self, value: Any, json: Any) -> bytes:
         """The JSON of a value, with the corrections that it needs."""
@@ -336,11 +343,14 @@ def _is_today(result: Node, given: bytes) -> bool:
 
 
 def _is_stamp(given: Node, computed: Node, path: Steps, data: bytes) -> bool:
-    """True if an outer record has set this date to today, as with `self.audit.created = date.today()`."""
+    """True if an outer record has set this date from the clock, as with `self.audit.created = date.today()`."""
     before, after = given.at(path), computed.at(path)
-    if not (path and before and after and _is_later(after.json, before.json) and _is_today(after, data)):
+    if not (path and before and after and _is_later(after.json, before.json)):
         return False
-    record = given.along(path)[-2]
+    *outer, record, _ = given.along(path)
+    kinds = [type(each.value) for each in outer if each.fields]
+    if not (_is_today(after, data) or any(sets_from_clock(kind, str(path[-1])) for kind in kinds)):
+        return False
     return path[-1] in record.fields and not (
         hooks_of(kind := type(record.value)) or validators_of(kind, str(path[-1]))
     )

@@ -69,6 +69,15 @@ def _source_of(kind: Any, name: str) -> Source:
 source_of: Final[Callable[[Any, str], Source]] = lru_cache(maxsize=1024)(_source_of)
 
 
+def _sets_from_clock(kind: Any, name: str) -> bool:
+    """True if a class may take a nested record's field from the clock, as with `self.audit.ends = today() + term`."""
+    names = _names_of(kind, hooks_of(kind))
+    return name in names and bool(names & _CLOCKS - set(fields_of(kind) or ())) and source_of(kind, name) != "fields"
+
+
+sets_from_clock: Final[Callable[[Any, str], bool]] = lru_cache(maxsize=1024)(_sets_from_clock)
+
+
 def _may_get_clock(kind: Any, name: str) -> bool:
     """True for each date of a class that reads a clock. There are too many ways to set a field to find them all."""
     fields = fields_of(kind) or {}

@@ -27,7 +27,7 @@ def hooks_of(kind: Any) -> list[Any]:
 
 def validators_of(kind: Any, name: str) -> list[Any]:
     """The functions with which pydantic validates one field."""
-    if not is_model(kind):
+    if not is_model(kind) or name not in kind.model_fields:
         return []
     decorated = [each for each in kind.__pydantic_decorators__.field_validators.values() if name in each.info.fields]
     annotated = [each for each in kind.model_fields[name].metadata if type(each).__name__.endswith("Validator")]

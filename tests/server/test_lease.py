@@ -245,3 +245,22 @@ def test_a_later_keep_alive_does_not_overtake_a_retry() -> None:
     world.clock.turn()
     world.settle()
     assert len(first.heard) == len(second.heard) == 1
+
+
+@pytest.mark.parametrize(("age", "waits"), [(SECOND // 10, False), (SECOND, True), (3 * SECOND, False)])
+def test_only_regular_keep_alives_wait_for_others_at_a_busy_member(age: int, waits: bool) -> None:
+    world = World()
+    granted(world, ttl=5)
+    stream = world.stream(KEEP_ALIVE, keep(7))
+    world.settle()
+    world.clock.time += age
+    world.member.served.default.renewals.renew(8, lambda *_: None)
+    world.clock.turn()
+    world.engine.decide()
+    stream.call.send(keep(7).SerializeToString())
+    world.deliver()
+    world.clock.turn()
+    assert bool(world.engine.proposed) != waits
+    world.clock.advance(world.clock.time + lease_renewals.COMMAND_INTERVAL)
+    world.settle()
+    assert [each.TTL for each in stream.heard] == [5, 5]

@@ -206,7 +206,7 @@ class Execution:
             )
 
     def _execute(self, operation: Operation | None, before: Timestamp, place: int) -> Response:
-        assert isinstance(operation, Put | DeleteRange | Range), "a ticket has only these operations"
+        assert isinstance(operation, (Put, DeleteRange, Range)), "a ticket has only these operations"
         key = operation.key
         old = self._pairs.get(key)
         found = () if old is None else (old,)

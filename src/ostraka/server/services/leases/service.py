@@ -21,12 +21,13 @@ from ostraka.database.commands import (
     LeaseTimeToLive,
 )
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import SECOND, Dice
+from ostraka.model.ids import SECOND, Dice, Instant
 from ostraka.server.rpc.calls import Rpc, parse_message, refuse
 from ostraka.server.rpc.commands import command_handler
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import Result, Steps
+from ostraka.server.services.leases.renewals import can_wait
 from ostraka.sharding.permissions import PermissionsChanged
 from ostraka.translation.leases import grant_response, time_to_live_response
 from ostraka.translation.refusals import NO_LEADER, Refusal
@@ -80,6 +81,7 @@ class KeepAlives:
         # The version of users and roles at which each lease was permitted. A sharded keyspace asks all its
         # data groups. If each renewal repeated it, an outage of one group would end the leases in all others.
         self._permitted: Final[dict[LeaseId, int]] = {}
+        self._answered: Final[dict[LeaseId, tuple[Instant, int]]] = {}  # The time and TTL of each one's last renewal.
         self._pending = 0
         self._half_closed = False
         self._ended = False
@@ -140,11 +142,14 @@ class KeepAlives:
         else:
             if len(self._permitted) >= MAX_PERMITTED_LEASES:
                 self._permitted.clear()
+                self._answered.clear()
             self._permitted[lease] = version
             self._renew(lease)
 
     def _renew(self, lease: LeaseId) -> None:
-        self.rpc.keyspace.renewals.renew(lease, self._call.guarded(self._renewed))
+        answered, ttl = self._answered.get(lease, (0, 0))
+        is_urgent = not can_wait(self._member.host.clock.now() - answered, ttl)
+        self.rpc.keyspace.renewals.renew(lease, self._call.guarded(self._renewed), is_urgent)
 
     def _renewed(self, lease: LeaseId, revision: int, ttl: int, error: OstrakaError | None) -> None:
         self._pending -= 1
@@ -155,6 +160,9 @@ class KeepAlives:
             return
         if not ttl:  # Another user may grant a lease with this id.
             self._permitted.pop(lease, None)
+            self._answered.pop(lease, None)
+        else:
+            self._answered[lease] = self._member.host.clock.now(), ttl
         packed = b"\x10" + varint(lease) if lease else b""
         self._call.send(self.rpc.keyspace.packer.header(revision) + packed + (b"\x18" + varint(ttl) if ttl else b""))
         self._go_on()

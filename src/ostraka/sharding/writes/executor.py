@@ -41,7 +41,7 @@ from ostraka.sharding.commands import (
     Timestamp,
 )
 from ostraka.sharding.footprints import Footprint
-from ostraka.sharding.groups.execution import committed_at, with_revision
+from ostraka.sharding.groups.execution import as_txn, committed_at, is_plain, with_revision
 from ostraka.sharding.groups.locks import contains
 from ostraka.sharding.groups.registry import LEASE_FULL
 from ostraka.sharding.leases import Leases, in_session, leases_of
@@ -133,13 +133,15 @@ class Executor:
         snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
         first_start, pause = snapshot.timestamp, MOVE_PAUSE
         conflict: bytes | None = None  # The start of the range in which an attempt has failed.
+        known = snapshot if _only_puts(command) else None  # A command that reads nothing needs no fresh snapshot.
         while True:
             if conflict is None:
-                reply = yield from self._memory.run(partial(self._attempt, command, first_start, session, False))
+                reply = yield from self._memory.run(partial(self._attempt, command, first_start, session, False, known))
             else:
                 reply = yield from self._execute_in_turn(conflict, command, first_start, session)
             if isinstance(reply, Response | Failure):
                 return reply
+            known = None
             if isinstance(reply, Changed):
                 conflict = reply.range.start
             if isinstance(reply, NotMine):
@@ -153,7 +155,9 @@ class Executor:
         yield from self._rivals.enter(conflict)
         try:
             locks_first = self._attempts.knows(Feature.RANGE_LOCKS)
-            return (yield from self._memory.run(partial(self._attempt, command, first_start, session, locks_first)))
+            return (
+                yield from self._memory.run(partial(self._attempt, command, first_start, session, locks_first, None))
+            )
         finally:
             self._rivals.leave(conflict)
 
@@ -163,11 +167,12 @@ class Executor:
         first_start: Timestamp,
         session: SessionRequest | None,
         locks_first: bool,
+        known: Snapshot | None,
         share: Share,
     ) -> Work[Reply]:
-        """Evaluate a command on a fresh snapshot, lock, and decide. Returns its result, or the reason to try again."""
+        """Evaluate a command on a snapshot, lock, and decide. Returns its result, or the reason to try again."""
         leases = yield from self._leases.alive(leases_of(command))
-        snapshot = yield from fresh_snapshot(self._ledger)
+        snapshot = known or (yield from fresh_snapshot(self._ledger))
         evaluation = Evaluation(self._ledger, snapshot, command, share)
         if self._attempts.knows(Feature.RANGE_LOCKS):
             yield from evaluation.delete_whole_ranges(locks_first)
@@ -209,6 +214,13 @@ def _read_of_own_queue(command: Txn) -> Range | None:
         return None
     joins = any(isinstance(each, Put) and contains(keys_of(last), each.key) for each in command.success)
     return last if joins else None
+
+
+def _only_puts(command: Put | DeleteRange | Txn) -> bool:
+    txn = as_txn(command)
+    return (
+        bool(txn.success) and not txn.compares and all(isinstance(each, Put) and is_plain(each) for each in txn.success)
+    )
 
 
 def _names_revision(command: Put | DeleteRange | Txn) -> bool:

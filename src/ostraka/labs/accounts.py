@@ -101,8 +101,9 @@ class Accounts(Clients):
         for batch, replies in zip(entry.batches, outcome.replies, strict=True):
             for request, reply in zip(unpack(batch.requests), replies, strict=True):
                 command = commands.decode_command(request.payload)
-                if isinstance(command, SHOWN_COMMANDS):
-                    self._show(name, batch.origin, command, commands.decode_reply(reply))
+                step, result = _as_step(command, commands.decode_reply(reply))
+                if isinstance(step, SHOWN_COMMANDS):
+                    self._show(name, batch.origin, step, result)
         if name != "ledger":
             found = group.query(commands.ReadAt(Range(name.removeprefix("group of ").encode()), LATEST)).kvs
             self._balances[name] = found[0].value.decode() if found else "–"
@@ -261,6 +262,18 @@ def balances(transaction: Transaction) -> Program:
     for account in ACCOUNTS:
         found[account] = int((yield from transaction.get(account.encode())))
     return found
+
+
+def _as_step(command: object, reply: object) -> tuple[object, object]:
+    """The commands of a batch as the steps of two-phase commit. In the lab, each batch has one transaction."""
+    if isinstance(command, commands.CommitBatch):
+        return command.decide, reply
+    if not (isinstance(command, commands.LockBatch) and isinstance(reply, commands.BatchLocked)):
+        return command, reply
+    step = commands.Prepare(command.txn, 0, (), tuple([write for part in command.parts for write in part.writes]))
+    if not reply.refused:
+        return step, commands.Prepared(reply.index)
+    return step, next((busy for _, busy in reply.blocked.values()), commands.Changed(commands.ALL_KEYS[0]))
 
 
 def _words(said: Any) -> str:

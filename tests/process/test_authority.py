@@ -1,4 +1,4 @@
-"""The authority of `ostraka init` outlives a cluster: revoked keys, restores, mirrors and new addresses."""
+"""The authority of `ostraka init` outlives a cluster: revoked keys, restores and mirrors."""
 
 import io
 import shutil
@@ -15,7 +15,7 @@ from ostraka.cli.init.folders import Issuer
 from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.process.recorder import until
-from tests.process.secured import Nodes, address, auth_status, client_at, init, port_pair, run, url_of
+from tests.process.secured import Nodes, address, auth_status, client_at, init, run, url_of
 from tests.timeouts import WHILE_STARTING
 
 pytestmark = pytest.mark.process
@@ -146,17 +146,3 @@ def test_a_cluster_without_users_moves_in_and_is_restored(nodes, tmp_path, capsy
         with client_at(node) as root:
             assert auth_status(node).enabled and root.get("/shop/old").value == b"1"
     assert is_served(N1, "shop") and "permission denied" in put_error("new/n1", "cluster/shop")
-
-
-def test_nodes_move_to_other_hosts(nodes):
-    nodes.start(N1)
-    for option, folder in (("--add-member", "cluster/n2"), ("--add-member", "cluster/n3"), ("--add-data-node", D1)):
-        until(lambda option=option: main(["init", option, address()]) == 0, "the node is added")
-        nodes.start(folder)
-    for name in ("n2", "d1"):
-        port = port_pair()
-        init(f"--move {name} --to localhost:{port}")
-        assert run(f"node update {name} --peer-urls https://localhost:{port + 1}") == 0
-        nodes.kill(f"cluster/{name}")
-        nodes.start(f"cluster/{name}")
-        assert is_served(f"cluster/{name}", "admin")

@@ -212,10 +212,10 @@ def _move(options: argparse.Namespace, issuer: Issuer) -> None:
     write_file(path, re.sub(rf"{re.escape(old.client_url)}\b", new.client_url, decode_text(path.read_bytes())).encode())
     for file, content in files.items():
         write_file(options.dir / name / file, content)
-    print(f"Stop {name}, and bring its folder with its data to {new.host}. Copy these files over it:")
-    print(f"  {' '.join(shell_word(str(options.dir / name / file)) for file in files)}")
-    print("Start it there, and tell the cluster:")
+    print("Tell the cluster:")
     print(f"  ostraka node update {name} --peer-urls {shell_word(new.peer_url)}")
+    print(f"Then stop {name}, and move its folder and data to {new.host}. Copy these files into it, and start it:")
+    print(f"  {' '.join(shell_word(str(options.dir / name / file)) for file in files)}")
 
 
 def _renew(options: argparse.Namespace, issuer: Issuer) -> None:

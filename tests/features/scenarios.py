@@ -271,6 +271,9 @@ def replacement(at):
 
     at.run(f"member replace {listed()} --name={at.name} --peer-urls={url} --key={new}", seconded=True)
     at.site.do(f"member remove {listed()}")
+    signed = at.signed_by("n1") if at.site.signs else ""
+    at.run(f"consent list{signed}")
+    at.run(f"consent withdraw 1f{signed}", refusal="no such consent")
 
 
 def data_nodes(at):

@@ -173,9 +173,9 @@ def test_leases_are_renewed_through_a_gateway(start) -> None:
                 assert etcd.LeaseKeepAliveResponse.FromString(next(answers)).TTL == 60
             asked.put(None)
             assert not list(answers)
-            members = channel.unary_unary("/etcdserverpb.Cluster/MemberList")
+            hash_of_a_member = channel.unary_unary("/etcdserverpb.Maintenance/Hash")
             with pytest.raises(grpc.RpcError, match="call that member directly"):
-                members(b"", timeout=30)
+                hash_of_a_member(b"", timeout=30)
 
 
 def test_our_client_gets_correct_replies_while_a_member_lies(start) -> None:

@@ -43,7 +43,7 @@ def withdraw(arguments: Sequence[str]) -> int:
     parser = command_parser("consent withdraw", description)
     parser.add_argument("id", help="the id from `ostraka consent list`")
     options = parser.parse_args(arguments)
-    if not options.user_key:
+    if options.cluster_keys and not options.user_key:
         parser.error("give the key of your organisation's member as --user-key")
     try:
         _execute(options, WithdrawConsent(printable(options.id).lower()))
@@ -56,7 +56,9 @@ def withdraw(arguments: Sequence[str]) -> int:
 def _execute(options: argparse.Namespace, command: Command) -> Reply:
     with open_client(options) as client:
         if not isinstance(calls := calls_of(client), QuorumCalls):
-            raise ConfigurationError("only PBFT has consents: give --cluster-keys, and the endpoints of all members")
+            raise ConfigurationError(
+                "consents exist only with PBFT: give --cluster-keys, and the endpoints of all members"
+            )
         return wait_for(client, calls.administer(command, options.timeout))
 
 

@@ -13,8 +13,6 @@ from nacl.bindings import crypto_core_ed25519_is_valid_point
 
 from ostraka.cli.paths import path_text
 from ostraka.client import Client
-from ostraka.client.access import calls_of as calls_of
-from ostraka.client.access import wait_for as wait_for
 from ostraka.client.connections.login import Login
 from ostraka.client.connections.tls import Tls
 from ostraka.client.environment import VARIABLES, option
@@ -117,12 +115,12 @@ def complete_login(parser: argparse.ArgumentParser, options: argparse.Namespace)
             parser.error(str(error))
 
 
-def open_client(options: argparse.Namespace, endpoints: Sequence[str] = (), keyspace: str = "") -> Client:
-    """A client with the options of the command line. `endpoints`, `keyspace`: default: those of the command line.
+def open_client(options: argparse.Namespace, endpoints: Sequence[str] = ()) -> Client:
+    """A client with the options of the command line. `endpoints`: default: those of the command line.
 
     Raises ConfigurationError.
     """
-    arguments: dict[str, Any] = client_arguments(options) | ({"keyspace": keyspace} if keyspace else {})
+    arguments = client_arguments(options)
     if len(endpoints) == 1 and not options.user_key:  # The command asks one member about itself.
         del arguments["cluster_keys"]
     return Client(endpoints or options.endpoints, **arguments)

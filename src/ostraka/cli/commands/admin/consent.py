@@ -7,9 +7,10 @@ from collections.abc import Sequence
 
 from msgspec.structs import asdict
 
-from ostraka.cli.connection import calls_of, open_client, wait_for
+from ostraka.cli.connection import open_client
 from ostraka.cli.printing import print_as
 from ostraka.cli.request import DONE, command_parser, print_error
+from ostraka.client.access import calls_of, wait_for
 from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.database.access.signed_commands import ListConsents, WithdrawConsent
 from ostraka.database.commands import ChangeMembership, Command, ConsentList, Reply, decode_command

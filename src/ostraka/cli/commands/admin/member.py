@@ -9,7 +9,7 @@ from typing import Any
 from urllib.parse import quote
 
 from ostraka.api import etcd
-from ostraka.cli.connection import calls_of, open_client, public_key, wait_for
+from ostraka.cli.connection import open_client, public_key
 from ostraka.cli.printing import shell_word
 from ostraka.cli.request import (
     DONE,
@@ -20,6 +20,7 @@ from ostraka.cli.request import (
     print_reply,
     send_request,
 )
+from ostraka.client.access import calls_of, wait_for
 from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.database import error_messages
 from ostraka.database.access.signed_commands import DescribeCluster

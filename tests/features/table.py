@@ -36,7 +36,7 @@ SHORT_RUN = {
     "pbft": {"follower": ["default", "sharded"]},
 }
 """The kinds of keyspaces at each kind of node, outside of `make soak`. All combinations take three times as long."""
-PROGRAMS = {"gateway", "bench tpcc"}  # These commands are a server and a load generator, which only call methods.
+PROGRAMS = {"gateway", "dashboard", "bench tpcc"}  # These are servers and a load generator, which only call methods.
 
 
 def _visit(site, scenario):

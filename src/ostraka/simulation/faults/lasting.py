@@ -25,6 +25,7 @@ class LastingFault(Fault):
     hits_all: ClassVar[bool] = False
     stalls: ClassVar[bool] = False  # True: the node runs, but can serve nothing. It must refuse calls.
     added_latency: ClassVar[Duration] = 0  # The time that a fault of all nodes may add to a call.
+    lock_ttl: ClassVar[int] = 5  # Seconds. Locks with this TTL must survive the fault.
 
     victims: tuple[NodeId, ...] = ()
     began: Instant = 0
@@ -119,6 +120,7 @@ class SickDisks(LastingFault):
 class StutteringDisks(StutteringDisk):
     name = "all disks hang together for 3 s of every 10"
     hits_all, added_latency = True, 3 * SECOND
+    lock_ttl = 10  # No node can renew a lease during the hang, which may begin just before a renewal.
     period = 10 * SECOND
 
 

@@ -19,7 +19,7 @@ from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Instant, Node
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import PlannedFault
 from ostraka.simulation.faults.faults import Fault
-from ostraka.simulation.faults.lasting import LASTING_FAULTS, LastingFault
+from ostraka.simulation.faults.lasting import LASTING_FAULTS, LastingFault, SickDisks
 from ostraka.simulation.judges.service import REACTION_TIME, ServiceJudge, TimedCall
 from ostraka.simulation.workloads.mix.caller import Clients, pick
 from ostraka.simulation.workloads.mix.plain_calls import PlainCall, PlainCalls
@@ -30,7 +30,6 @@ SHARDED: Final = "k"
 KEYS: Final = (b"a", b"b", b"c")  # One in each group of the sharded keyspace.
 CALL_INTERVAL: Final = 0.04  # Seconds between two calls of a program.
 CALL_TIMEOUT: Final = 10.0  # Seconds.
-LOCK_TTL: Final = 5  # Seconds.
 SETTLING_TIME: Final[Duration] = 3 * SECOND  # For the preferred leaders to take over.
 USUAL_TIME: Final[Duration] = 3 * SECOND  # The time before the fault, in which the usual latency is measured.
 REFUSAL_TIME: Final[Duration] = 10 * MILLISECOND
@@ -56,14 +55,16 @@ class SteadyService(Programs):
 
     def draw_faults(self, tolerated: Sequence[type[Fault]]) -> list[PlannedFault]:
         dice = self.world.dice("lasting fault")
-        return [PlannedFault(pick(dice, LASTING_FAULTS), 1 + roll(dice, 3))]
+        # PBFT loses locks if all disks are slow: see docs/operate/health.md.
+        kinds = [each for each in LASTING_FAULTS if each is not SickDisks or not self.world.consensus.signs]
+        return [PlannedFault(pick(dice, kinds), 1 + roll(dice, 3))]
 
     @property
     def _fault(self) -> LastingFault | None:
-        """The fault by which the run is judged. One sick node must leave a quorum."""
+        """The fault by which the run is judged. The cluster must be able to spare a node."""
         fault, *more = self.world.faults or [None]
         has_quorum = len(self.world.nodes) >= (4 if self.world.consensus.signs else 3)
-        return fault if isinstance(fault, LastingFault) and not more and (has_quorum or fault.hits_all) else None
+        return fault if isinstance(fault, LastingFault) and not more and has_quorum else None
 
     def set_up(self) -> None:
         world = self.world
@@ -137,7 +138,7 @@ class SteadyService(Programs):
     async def _hold_lock(self, clients: Clients, first: NodeId, name: str) -> None:
         """Hold a lock until the faults end, with a client whose list of all endpoints begins with this node."""
         client = clients.get(name, tuple(sorted(self.world.all_nodes, key=lambda node: node != first)))
-        lock = client.lock(pick(self.dice, KEYS) + b"/lock of %d" % first, ttl=LOCK_TTL)
+        lock = client.lock(pick(self.dice, KEYS) + b"/lock of %d" % first, ttl=(self._fault or LastingFault).lock_ttl)
         with suppress(OstrakaError):  # The release of a lost lock fails.
             async with lock:
                 self.world.counts["a held lock"] += 1

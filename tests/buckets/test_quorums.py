@@ -321,6 +321,71 @@ def test_a_former_owner_does_not_add_a_late_attempt_to_its_retry(meanwhile):
     assert [type(each) for each in late] == [OutcomeUnknown]
 
 
+def with_a_former_owner(kind):
+    """An owner of the key has handed it over, and is cut off before the end of that change. Returns it and the rest."""
+    cluster = ready(4, bucket(kind, 2, 2, 2))
+    cluster.ask(1, Change(1, b"key", Add(1)) if kind is COUNTER else add(b"earlier"))
+    former = owners(cluster, b"key")[0]
+    others = sorted(cluster.members.keys() - {former})
+    cluster.change_ring(others)
+    cluster.run(5)
+    cluster.ask(former, Change(1, b"key", Add(1)) if kind is COUNTER else add(b"earlier"))
+    cluster.divide([former], others, noticed=False)
+    assert cluster.finish_ring_change()
+    cluster.run(0.4)
+    return cluster, former, others
+
+
+@pytest.mark.parametrize("purged", [False, True])
+@pytest.mark.parametrize("is_complete", [False, True])
+@pytest.mark.parametrize("asks_former", [False, True])
+def test_a_retry_is_not_acknowledged_for_a_write_that_a_returning_owner_has_dropped(asks_former, is_complete, purged):
+    """As when a node joins, and another one is drained. `purged`: the clocks count the write as deleted."""
+    cluster, former, others = with_a_former_owner(SET)
+    began, first = cluster.now, []
+    cluster.members[former].ask(add(b"x", request=b"id"), first.append)
+    written = cluster.members[former].replica.data.row(1, b"key").cell.context
+    cluster.run(0.1)
+    cluster.heal()
+    cluster.run(1)
+    assert [type(each) for each in first] == [OutcomeUnknown]
+    for each in others * purged:
+        cluster.members[each].replica.knowledge(1, partition_of(b"key")).adopt(written, written)
+        cluster.members[each].replica.data.changed(1, partition_of(b"key"))
+    cluster.change_ring(cluster.members)
+    assert not is_complete or cluster.run(30, cluster.finish_ring_change)
+    cluster.run(0.4)
+    result = cluster.ask(former if asks_former else others[0], add(b"x", request=b"id", age=cluster.now - began))
+    assert cluster.run(30, cluster.finish_ring_change)
+    cluster.run(5)
+    found = cluster.ask(1, Get(1, b"key", read=3)).value
+    assert (type(result), found) in [(OutcomeUnknown, (b"earlier",)), (Changed, (b"earlier", b"x"))]
+
+
+def test_a_returning_owner_does_not_continue_a_write_that_it_has_dropped():
+    """It hears nothing of the ring in which it was no owner. There, the others have executed the retry."""
+    cluster, former, others = with_a_former_owner(COUNTER)
+    assert cluster.ask(others[0], Change(1, b"key", Add(5), request=b"id", age=1)).value == 7
+    late = []
+    cluster.members[former].ask(Change(1, b"key", Add(5), request=b"id"), late.append)
+    cluster.change_ring(cluster.members)
+    cluster.run(0.4)
+    cluster.heal()
+    assert cluster.run(30, cluster.finish_ring_change)
+    cluster.run(5)
+    assert cluster.ask(1, Get(1, b"key", read=3)).value == 7
+    assert [type(each) for each in late] == [OutcomeUnknown]
+
+
+def test_a_retry_is_not_acknowledged_for_a_write_of_which_only_the_id_is_left():
+    """Earlier releases kept the ids of the writes that they had dropped."""
+    cluster = ready(3, bucket(SET, 2, 2, 2))
+    cluster.ask(1, add(b"earlier"))
+    cluster.members[1].replica.requests.remember(request_ids.place_of(1, b"key", b"id"), (7, 7), cluster.now)
+    for member in cluster.members:
+        assert isinstance(cluster.ask(member, add(b"x", request=b"id", age=1)), OutcomeUnknown)
+
+
 def test_a_retry_is_not_executed_if_an_owner_has_left_since_its_first_attempt():
     """A read may have got the first attempt's write from that owner, without the request's id."""
     cluster = ready(4, bucket(COUNTER, 1, 1, 1))

@@ -492,6 +492,8 @@ def test_a_partition_that_moves_away_and_back_loses_no_write():
         for number in range(40):
             key, element = b"key%d" % (number % 8), b"%d.%d" % (turn, number)
             done = cluster.ask(1 + number % 4, Change(1, key, ChangeSet((element,))))
+            if turn % 2 and number == 0 and isinstance(done, OutcomeUnknown):  # Member 1 did not know that it had left.
+                done = cluster.ask(2, Change(1, key, ChangeSet((element,))))
             assert isinstance(done, Changed), done
             written.setdefault(key, set()).add(element)
             cluster.run(0.05)

@@ -134,6 +134,8 @@ def begin_without_data(replica: BucketReplica, bucket: Bucket, partition: int) -
     while not data.drop(bucket.number, partition, DROP_ROWS):
         pass
     _forget(replica, bucket.number, partition)
+    for place, _ in replica.requests.executed(bucket.number, partition):
+        replica.requests.remember(place, None, replica.now)  # Its write is dropped. Perhaps no other owner has it.
 
 
 def _forget(replica: BucketReplica, bucket: Count, partition: int) -> None:

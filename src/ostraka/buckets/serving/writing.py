@@ -185,6 +185,8 @@ class Writing(Task):
         if not row.cell.context and known.is_purged((origin.actor, origin.count), {}):
             reply(self._result)  # All owners have had the write, and have removed its key with a tombstone.
             return
+        if delta is None and self._gives_up():
+            return
         replica.tasks.begin(self, replica.now + resend_pause(self._sent))
         for owner in replica.owners(bucket, self._partition).everyone:
             if owner != replica.id and replica.is_reachable(owner):
@@ -220,7 +222,7 @@ class Writing(Task):
                 if message.durable:
                     self._durable.add(sender)
             self._check()
-        elif isinstance(message, NeedRow):
+        elif isinstance(message, NeedRow) and not self._gives_up():
             self._send(sender, message.purges)
         elif isinstance(message, NewerRing):
             self._send_missing()
@@ -244,14 +246,27 @@ class Writing(Task):
         replica.tasks.wake(self, min(replica.now + resend_pause(self._sent), self._began + WRITE_TIMEOUT))
         self._send_missing()
 
+    def _gives_up(self) -> bool:
+        """End the task, unless this replica owns the key and has the write. Returns whether it did.
+
+        The owners would confirm a row that lacks the write. And new owners don't ask a former one about retries. So
+        they may have executed one, and must not get this write, even if the key has come back since.
+        """
+        replica, number, dot = self._replica, self._bucket.number, (self._origin.actor, self._origin.count)
+        row = replica.data.row(number, self.request.key)
+        present = {} if row is None else row.cell.context
+        has_write = Seen(present).contains(dot) or replica.knowledge(number, self._partition).is_purged(dot, present)
+        if has_write and replica.id in replica.owners(self._bucket, self._partition).everyone:
+            return False
+        replica.tasks.end(self)
+        self._reply(OutcomeUnknown("the key has moved to other members: repeat it with the same request id"))
+        return True
+
     def _send_missing(self) -> None:
+        if self._gives_up():
+            return
         replica = self._replica
         owners = replica.owners(self._bucket, self._partition)
-        if replica.id not in owners.everyone:
-            # The new owners don't ask this member about retries. So they may have executed one, and must not get this.
-            replica.tasks.end(self)
-            self._reply(OutcomeUnknown("the key has moved to other members: repeat it with the same request id"))
-            return
         is_late = replica.now - self._began >= HINT_DELAY
         fallbacks = _fallbacks(replica, self._bucket, owners)
         for owner in owners.everyone:

@@ -19,7 +19,7 @@ MAX_REMEMBERED = 10_000
 class Remembered(msgspec.Struct, frozen=True, array_like=True):
     """A request that a replica remembers."""
 
-    dot: Dot | None  # Its write; None: the request was refused.
+    dot: Dot | None  # Its write; None: the request was refused, or its write was dropped with its partition.
     attempt: Count = 0  # The attempt that may still execute it.
 
 

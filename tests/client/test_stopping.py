@@ -9,7 +9,7 @@ import pytest
 
 from ostraka.client import AsyncClient, Client
 from ostraka.client.locks import wait_for_any
-from ostraka.errors import Interrupted
+from ostraka.errors import Interrupted, Undone
 from ostraka.recipes import AsyncQueue, Queue, Saga
 
 from .test_background_work import member as member
@@ -76,14 +76,29 @@ async def test_a_step_that_is_ended_early_is_repeated_and_uses_no_attempt(member
         assert [*(await saga.run(client, "1")).values()] == [True] and attempts == [1, 1]
 
 
-def test_a_function_can_close_its_own_client_or_queue(member):
+@pytest.mark.parametrize("closed", ["queue", "client"])
+def test_a_function_that_closes_its_own_queue_or_client_finishes_its_item(member, closed):
     with Client(member) as client:
-        queue = Queue(client, "jobs")
-        queue.put("")
-        queue.work(lambda item: queue.close(), concurrency=1)
-        saga = saga_of(lambda step: client.close())
+        queue = Queue(client, "jobs", attempts=1)
+        queue.put("a")
+        queue.put("b")
+        queue.work(lambda item: (queue if closed == "queue" else client).close(), concurrency=1)
+    with Client(member) as client:
+        assert Queue(client, "jobs").length() == 1 and not client.get_prefix("__jobs/taken/").kvs
+        assert not Queue(client, "jobs").failed()
+
+
+def test_a_step_that_closes_its_own_client_is_saved_and_is_the_last_one(member):
+    def pay(step):
+        client.close()
+        return "paid"
+
+    saga = saga_of(pay, lambda step: "shipped", attempts=1)
+    with Client(member) as client:
         saga.start(client, "1")
         saga.work(client)
+    with Client(member) as other:
+        assert saga.status(other, "1").results == {"pay": "paid"} and not other.get_prefix("saga-locks/").kvs
 
 
 @pytest.mark.parametrize("closed", ["queue", "client"])
@@ -153,3 +168,80 @@ def test_a_program_that_exits_at_sigterm_keeps_its_lock_for_longer_than_the_ttl(
         assert client.get(held.key) == held
         assert program.communicate("paid\n") == ("", "")
         assert saga.status(client, "1").results == {"pay": "paid"} and client.get(held.key) is None
+
+
+async def test_a_cancelled_close_keeps_the_lock_until_the_step_has_ended(member):
+    """A second signal does this. Python then still waits for the step's thread."""
+    saga = saga_of(slow := Slow(), attempts=1)
+    async with AsyncClient(member) as other, AsyncClient(member) as client:
+        await saga.start(other, "1")
+        working = asyncio.create_task(saga.work(client))
+        await until(lambda: slow.calls)
+        closing = asyncio.create_task(client.close())
+        for _ in range(3):
+            await keys(other, "saga-locks/")
+            closing.cancel()
+        await keys(other, "saga-locks/")
+        slow.may_end.set()
+        await asyncio.wait([closing, working])
+        assert closing.cancelled() and (await saga.status(other, "1")).results == {"slow": "paid"}
+        assert not await keys(other, "saga-locks/")
+
+
+def test_an_exit_during_the_start_of_a_steps_thread_waits_for_the_step(member, monkeypatch):
+    def pay(step):
+        has_begun.set()
+        assert threading.Event.wait(step.cancelled, 60)  # Without its noticing it.
+        return "paid"
+
+    def start_and_exit(thread, start=threading.Thread.start):
+        start(thread)
+        if thread.name.startswith("ostraka-step"):
+            assert has_begun.wait(60)
+            sys.exit()
+
+    async def main():
+        async with AsyncClient(member) as client:
+            await saga.run(client, "1")
+
+    saga, has_begun = saga_of(pay, attempts=1), threading.Event()
+    monkeypatch.setattr(threading.Thread, "start", start_and_exit)
+    with pytest.raises(SystemExit):
+        asyncio.run(main())
+    with Client(member) as client:
+        assert saga.status(client, "1").results == {"pay": "paid"}
+
+
+@pytest.mark.parametrize("concurrency", [0, 1.5, "2", None, 10**6])
+async def test_the_work_of_a_queue_refuses_an_odd_concurrency(member, concurrency):
+    async with AsyncClient(member) as client:
+        with pytest.raises(ValueError, match="concurrency is a whole number from 1 to 10,000"):
+            await AsyncQueue(client, "jobs").work(print, concurrency=concurrency)
+
+
+async def test_a_long_message_does_not_displace_the_lines_of_a_traceback(member):
+    def pay(step):
+        raise ValueError("é😀" * 10_000)
+
+    saga = saga_of(pay, attempts=1)
+    async with AsyncClient(member) as client:
+        with pytest.raises(Undone):
+            await saga.run(client, "1")
+        text = (await saga.status(client, "1")).traceback
+        assert "in pay" in text and "ValueError: é😀" in text
+
+
+async def test_steps_that_close_their_client_together_do_not_wait_for_each_other(member):
+    async def pay(step):
+        try:
+            await both.wait()
+        finally:
+            await client.close()
+
+    saga, both = saga_of(pay, attempts=1), asyncio.Barrier(2)
+    async with AsyncClient(member) as client:
+        await saga.start(client, "1")
+        await saga.start(client, "2")
+        await saga.work(client)
+    async with AsyncClient(member) as other:
+        assert not await keys(other, "saga-locks/")

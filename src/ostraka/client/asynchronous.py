@@ -8,6 +8,7 @@ import os
 import ssl
 import warnings
 from collections.abc import Callable, Coroutine, Mapping, Sequence
+from contextvars import Context
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Final, Literal, Self, overload
 
@@ -140,6 +141,9 @@ class AsyncClient(AsyncKV):
         First, workers and runs of sagas stop, and this waits for their running functions.
         Leases are not renewed any more, and expire after their time to live.
         """
+        if await self._work.stop_from_inside():
+            self._closing = asyncio.create_task(self.close(), context=Context())
+            return
         try:
             await self._work.stop()
         finally:

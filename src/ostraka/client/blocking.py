@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import inspect
 import os
 import ssl
+import threading
 import time
 from collections.abc import Callable, Sequence
+from concurrent.futures import CancelledError
+from contextvars import Context
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, Protocol, Self, TypeVar, overload
 
@@ -21,7 +25,7 @@ from ostraka.client.threads import BlockingContext, BlockingWrapper, ThreadShare
 from ostraka.client.transactional import Transactional, TransactionParameter
 from ostraka.client.transactions import Answer, Arguments, AsyncTransaction, Attempts
 from ostraka.client.watch import AsyncWatch, Bookmark, Event, create_request
-from ostraka.errors import Conflict
+from ostraka.errors import Conflict, NotExecuted
 
 if TYPE_CHECKING:
     from ostraka.client.blocking_buckets import Bucket
@@ -338,7 +342,11 @@ class Client(KV[AsyncClient]):
     def close(self) -> None:
         """Stop workers, and close all connections: see `AsyncClient.close`."""
         if self._thread.leave.alive:
-            self._thread.wait(self._wrapped.close())
+            with contextlib.suppress(NotExecuted, CancelledError):  # Another thread has closed it meanwhile.
+                if self._thread.wait(self._wrapped._work.stop_from_inside()):
+                    threading.Thread(target=Context().run, args=(self.close,), name="ostraka-close").start()
+                    return
+                self._thread.wait(self._wrapped.close())
             self._thread.leave()
 
     def session(self, *, consistency: str = "", max_staleness: float = 0.0, token: str = "") -> Session:

@@ -66,14 +66,33 @@ class RunningWork:
         if not task.cancelled():
             task.exception()  # Its caller may be gone.
 
+    async def stop_from_inside(self) -> bool:
+        """True if the work itself calls this. Then all work is cancelled, and another caller must wait for its end."""
+        forks.reset_if_forked()
+        if is_inside := any(mark in _callers.get() for mark in self._tasks.values()):
+            self.is_stopped = True
+            for task in self._tasks:
+                _cancel_once(task)
+        return is_inside
+
     async def stop(self) -> None:
-        """Refuse new work, cancel the present work, and wait for its end. The work that calls this goes on."""
+        """Refuse new work, cancel the present work, and wait for its end. Call `stop_from_inside` first.
+
+        A cancellation, as by a second signal, is raised only after that end: a thread would run on without its lock.
+        """
         forks.reset_if_forked()
         self.is_stopped = True
-        if tasks := [task for task, mark in self._tasks.items() if mark not in _callers.get()]:
+        if tasks := [*self._tasks]:
             for task in tasks:
                 _cancel_once(task)
-            await asyncio.wait(tasks)
+            cancellation = None
+            while not all(task.done() for task in tasks):
+                try:
+                    await asyncio.wait(tasks)
+                except asyncio.CancelledError as error:
+                    cancellation = error
+            if cancellation is not None:
+                raise cancellation
 
 
 def _cancel_once(task: asyncio.Task[Any]) -> None:

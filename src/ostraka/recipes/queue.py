@@ -21,6 +21,7 @@ import asyncio
 import contextlib
 import math
 from collections.abc import Awaitable, Callable
+from contextvars import Context
 from functools import partial
 from typing import Any, Final, Self
 
@@ -68,6 +69,7 @@ from ostraka.recipes.queue_keys import ItemSearch, QueueKeys, count_items, failu
 from ostraka.recipes.queue_worker import FULL_PAUSE, QueueWorker, TakenItem
 from ostraka.recipes.user_calls import UserCall
 
+MAX_CONCURRENCY: Final = 10_000  # `work` has tasks for each item that it may take, even while there is none.
 FAILED_PAGE: Final = 20  # Failed items in one request. Each may have a megabyte.
 TRACE_TTL: Final = 3600  # Seconds for which a due item keeps its trace.
 MAX_RETRY_DELAY: Final = 300.0  # Seconds. The delay after a failure doubles up to this limit.
@@ -145,6 +147,9 @@ class AsyncQueue:
 
         First, `work` stops, and this waits for its running functions.
         """
+        if await self._work.stop_from_inside():
+            Context().run(self._client._calls.in_background, self.close())
+            return
         try:
             await self._work.stop()
         finally:
@@ -249,8 +254,8 @@ class AsyncQueue:
         self, function: Callable[[Any], object], concurrency: int, thread: ThreadShare | None, wrap: Callable[..., Any]
     ) -> None:
         """`thread`: that of a `Client`. `wrap`: converts an item to the function's argument."""
-        if concurrency < 1:
-            raise ValueError(f"concurrency must be 1 or more, not {concurrency!r}")
+        if not isinstance(concurrency, int) or not 1 <= concurrency <= MAX_CONCURRENCY:
+            raise ValueError(f"concurrency is a whole number from 1 to {MAX_CONCURRENCY:,}, not {concurrency!r}")
         require_ordinary(function)
         client, own_work = self._client, self._work
 

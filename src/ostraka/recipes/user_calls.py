@@ -110,13 +110,21 @@ class UserCall:
     def _start(self, function: Callable[[], Any]) -> Future[Any]:
         # The loop's own pool has few threads. Slow steps would delay the others, and the lookups of members' names.
         thread = ThreadPoolExecutor(1, "ostraka-step")
+        ended: Future[Any] = Future()
+        self._in_thread = ended
         try:
-            self._in_thread = thread.submit(contextvars.copy_context().run, _in_thread, function)
+            thread.submit(contextvars.copy_context().run, _in_thread, function, ended)
         except RuntimeError as error:  # The interpreter ends, or has no more threads. That is not the step's failure.
             log.warning("%s can't begin: %s", self._name, error)
+            ended.cancel()
             raise asyncio.CancelledError from None
-        thread.shutdown(wait=False)
-        return self._in_thread
+        except (SystemExit, KeyboardInterrupt) as error:  # From a signal, while the start of the thread is awaited.
+            if ended.cancel():
+                raise
+            asyncio.get_running_loop().call_soon(_raise, error)  # It must end the loop, but not the lock's owner.
+        finally:
+            thread.shutdown(wait=False)
+        return ended
 
     async def _after(self, in_thread: Future[Any]) -> Any:
         result = await asyncio.wrap_future(in_thread)
@@ -139,11 +147,23 @@ class UserCall:
             raise RuntimeError(f"the step has raised {error!r}") from error
 
 
-def _in_thread(function: Callable[[], Any]) -> Any:
+def _in_thread(function: Callable[[], Any], ended: Future[Any]) -> None:
+    if ended.set_running_or_notify_cancel():
+        try:
+            ended.set_result(_without_exit(function))
+        except BaseException as error:  # noqa: BLE001 - the functions are the user's.
+            ended.set_exception(error)
+
+
+def _without_exit(function: Callable[[], Any]) -> Any:
     try:
         return function()
     except (SystemExit, KeyboardInterrupt, StopIteration) as error:  # They would end the loop, or never arrive there.
         raise RuntimeError(f"the step has raised {error!r}") from error
+
+
+def _raise(error: BaseException) -> None:
+    raise error
 
 
 def _is_from_signal(error: BaseException) -> bool:

@@ -99,6 +99,13 @@ def test_a_consent_outlasts_restarts_and_other_changes(four):
     assert four.do(3, SWAP) == errors.IMPOSSIBLE_CHANGE and four.listed() == four.read(ListAgreedChanges()) == []
 
 
+def test_a_consent_outlasts_any_number_of_changes_of_users_by_others(four):
+    four.do(4, SWAP)
+    for number in range(MAX_STATEMENTS + 1):
+        four.agree(c.RoleAdd(f"role{number}"))
+    assert four.listed() == [(4, SWAP)] and four.do(3, SWAP) == c.Done()
+
+
 def test_a_consent_expires_and_can_be_withdrawn_until_the_change_is_agreed(four):
     four.do(1, SWAP)
     four.now += CHANGE_CONSENT_LIFETIME + 1

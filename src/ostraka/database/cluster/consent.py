@@ -22,7 +22,8 @@ from ostraka.model.requests import Members
 
 CONSENT_LIFETIME: Final[Duration] = 300 * SECOND
 """The time in which the other voters must agree. Without a limit, a faulty one could choose any later moment."""
-MAX_STATEMENTS: Final = 64  # For each voter. A further one replaces its oldest.
+MAX_STATEMENTS: Final = 64
+"""Listed consents of each voter, and as many other statements. A further one replaces the oldest of its kind."""
 
 _MEMBERS_KEY: Final = b"zc"
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -68,6 +69,7 @@ class Consent:
         """List the consent that this voter has just given."""
         if voter in self.members.voters:
             self._table.put(_row_key(voter) + _digest(subject), _encode((until, subject)))
+            self._store(voter, self._statements(voter))
 
     def listed(self) -> list[tuple[NodeId, ClusterTime, bytes]]:
         """The voter, the end and the subject of each listed consent, also of expired ones."""
@@ -96,16 +98,23 @@ class Consent:
             return []
         digest = _digest(subject)
         earlier = [each for each in self._statements(voter).items() if each[0] != digest]
-        statements = [*earlier, (digest, number)]
-        for evicted, _ in statements[:-MAX_STATEMENTS]:
-            self._unlist(voter, evicted)
-        self._table.put(_row_key(voter), _encode(dict(statements[-MAX_STATEMENTS:])))
+        self._store(voter, dict([*earlier, (digest, number)]))
         found = [self._statements(each) for each in self.members.voters]
         return sorted([each[digest] for each in found if digest in each], reverse=True)
 
     def forget(self, subject: bytes) -> None:
         for voter in self.members.voters:
             self._take(voter, subject)
+
+    def _store(self, voter: NodeId, statements: dict[bytes, int]) -> None:
+        """Listed consents have their own limit, since the changes of others add statements: see `expect_late`."""
+        if len(statements) > MAX_STATEMENTS:
+            listed = [each for each in statements if self._table.get(_row_key(voter) + each) is not None]
+            others = [each for each in statements if each not in listed]
+            for evicted in listed[:-MAX_STATEMENTS] + others[:-MAX_STATEMENTS]:
+                del statements[evicted]
+                self._unlist(voter, evicted)
+        self._table.put(_row_key(voter), _encode(statements))
 
     def _take(self, voter: NodeId, subject: bytes) -> int | None:
         statements = self._statements(voter)

@@ -103,6 +103,13 @@ async def test_retired_founders_mislead_no_client_with_a_founding_file(tmp_path)
             assert not client._calls.trusted.voters.cluster
 
 
+def test_a_new_member_with_a_plain_list_is_told_to_use_the_founding_file():
+    answers, roster = JoinAnswers(FOUNDERS._replace(is_founded=False), KEYS[8].public), CertifiedRoster(())
+    for signer in (1, 2, 3, 4):
+        signed = replace(roster, signature=KEYS[signer].sign(domain(CLUSTER, 1) + roster_statement(roster)))
+        assert "has a founding file" in answers.add(CLUSTER, signed)
+
+
 def test_a_new_member_believes_only_the_certified_voters_beside_its_own_key():
     answers = JoinAnswers(FOUNDERS, KEYS[8].public)
 

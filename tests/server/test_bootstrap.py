@@ -301,3 +301,19 @@ def test_a_founding_file_gives_the_ids_and_the_administrators(tmp_path):
     config.cluster_keys.write_text(f"{plain}cluster=ledger\nrestored=1f\n")
     with pytest.raises(ConfigurationError, match="founds a cluster from a backup"):
         load_or_create_identity(config, MemoryDisk(), Random(1), None, read_keys(config)[1])
+
+
+@pytest.mark.parametrize("first, began_with", [("", "a plain list"), ("cluster=ledger\n", "another founding file")])
+def test_a_restart_refuses_a_founding_file_that_would_have_no_effect(tmp_path, first, began_with):
+    config, disk = keyed(tmp_path), MemoryDisk()
+    plain = config.cluster_keys.read_text()
+    config.cluster_keys.write_text(plain + first)
+    keys = read_keys(config)[1]
+    identity, birth = load_or_create_identity(config, disk, Random(1), None, keys)
+    write_identity(disk, identity)
+    for edit in ("cluster=other\n", f"cluster=ledger\nadministrator=ann {'0a' * 32}\n"):
+        config.cluster_keys.write_text(plain + edit)
+        with pytest.raises(WrongIdentity, match=f"began with {began_with}"):
+            load_or_create_identity(config, disk, Random(2), None, keys)
+    config.cluster_keys.write_text(f"# A comment.\n{first}{plain}", encoding="utf-16")
+    assert load_or_create_identity(config, disk, Random(2), None, keys) == (identity, birth)

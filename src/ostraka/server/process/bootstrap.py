@@ -292,6 +292,13 @@ def check_identity(config: ServerConfig, found: Identity, birth: Birth) -> None:
     if config.is_data_node or birth.machine:
         _check_data_node(config, found, birth)
         return
+    if (file := founding_file(config)) is not None and file.cluster_id != found.cluster:
+        began_with = "a plain list of keys" if birth.administrators is None else "another founding file"
+        raise WrongIdentity(
+            f"{config.data_dir} belongs to cluster {found.cluster:016x}, which began with {began_with}, so "
+            f"{config.cluster_keys} would have no effect: give the original as --cluster-keys, and make changes with "
+            "`ostraka user` and `ostraka member`"
+        )
     if birth.token != config.token and not config.existing:
         raise WrongIdentity(
             f"{config.data_dir} belongs to cluster {found.cluster:016x}, which began with the token {birth.token!r}: "

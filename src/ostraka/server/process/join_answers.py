@@ -56,6 +56,8 @@ class JoinAnswers:
 
         trusted = self._trusted
         if not trusted.is_founded:
+            if isinstance(roster, wire.CertifiedRoster):  # This member could not prove the changes to later ones.
+                return "its cluster has a founding file: give that as --cluster-keys, in place of a plain list"
             return trusted._replace(cluster=cluster)
         if cluster != trusted.cluster or not isinstance(roster, wire.CertifiedRoster):
             return f"it is in cluster {cluster:x}, and --cluster-keys founds {trusted.cluster:x}: compare the files"

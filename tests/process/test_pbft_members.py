@@ -12,7 +12,7 @@ from nacl.signing import SigningKey
 
 from ostraka.client import Client
 from ostraka.harness.cluster import Cluster, MemberProcess, choose_addresses
-from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, NO_KEY, TOO_FEW_VOTERS
+from ostraka.server.services.cluster.member_changes import NO_KEY, TOO_FEW_VOTERS
 from ostraka.transport.keys import add_key
 from tests.preloaded import run
 from tests.process.conftest import Start
@@ -100,7 +100,12 @@ def test_a_change_requested_from_one_member_has_no_effect(start: Start) -> None:
     cluster = start(4, "pbft")
     key = f"--key={SigningKey(bytes(32)).verify_key.encode().hex()}"
     words = ("member", "add", "n5", "--peer-urls=http://127.0.0.1:1", key)
-    alone = ostraka(cluster.endpoints[:1], *words)
-    assert alone.returncode == 3 and ASK_ANOTHER_MEMBER[1] in alone.stderr
+
+    def is_recorded() -> bool:  # A new cluster logs no consent until its command version has risen.
+        alone = ostraka(cluster.endpoints[:1], *words)
+        assert alone.returncode == 3, alone.stderr
+        return "your consent is recorded" in alone.stderr
+
+    until(is_recorded, "the consent is recorded", cluster)
     assert len(json.loads(ostraka(cluster.endpoints, "members", "-o", "json").stdout)["members"]) == 4
     assert ostraka(cluster.endpoints[1:2], *words).returncode == 0

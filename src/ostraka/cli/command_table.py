@@ -144,8 +144,8 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
             ),
             "list": Command("commands.admin.member.members", "list the members"),
         },
-        notes=f"{OPTIONS} For a PBFT cluster, give the endpoints of all members:\n"
-        "a change is requested from more members than may be faulty.",
+        notes=f"{OPTIONS} With PBFT, f + 1 organisations run the same command,\n"
+        "each with only its own member in --endpoints, and that member's key as --user-key.",
     ),
     "consent": Group(
         "list or withdraw the consents of a PBFT cluster's organisations",

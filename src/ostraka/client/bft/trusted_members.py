@@ -70,7 +70,7 @@ class TrustedMembers:
     def _missing(self) -> str:
         if self.founded:
             return (
-                f"no {2 * self.voters.faulty + 1} voters of cluster {self.founded:x} have answered in time: check that "
+                f"too few voters of cluster {self.founded:x} have answered in time: check that "
                 "the founding file is the same as the members', the endpoints"
             )
         return f"no {self.voters.faulty + 1} members have named the same cluster in time: check the endpoints"

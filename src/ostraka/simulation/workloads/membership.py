@@ -26,7 +26,7 @@ from ostraka.model.faults import faulty
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
 from ostraka.model.requests import Members, SnapshotMeta
 from ostraka.server.process.join_answers import JoinAnswers, JoinInfo
-from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, MemberReplace
+from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, CONSENT_IS_LOGGED, MemberReplace
 from ostraka.simulation.cluster.keys import is_valid, key_of
 from ostraka.simulation.cluster.member import CLUSTER, peer_url
 from ostraka.simulation.cluster.network import Link
@@ -142,10 +142,13 @@ class SlowOrganisations(Verifying):
             change.abandoned = lambda: world.now > deadline or member.host is not host
             change.begin(RETRY_INTERVAL)
 
+        def is_answered() -> bool:
+            return any(each in (None, ASK_ANOTHER_MEMBER, CONSENT_IS_LOGGED) for each in answers)
+
         def has_consented() -> bool:
             member.post(begin)
-            world.run_until(lambda: None in answers or ASK_ANOTHER_MEMBER in answers, ATTEMPT_TIME)
-            return None in answers or ASK_ANOTHER_MEMBER in answers or new in world.member_churn.members.voters
+            world.run_until(is_answered, ATTEMPT_TIME)
+            return is_answered() or new in world.member_churn.members.voters
 
         world.wait_until(has_consented, "members have recorded a consent")
         return new

@@ -26,7 +26,7 @@ from ostraka.database import error_messages
 from ostraka.database.access.signed_commands import DescribeCluster
 from ostraka.database.commands import ClusterDescription
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown
-from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER
+from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, CONSENT_IS_LOGGED
 from ostraka.server.services.cluster.service import KEY, REPLACES, member_message
 from ostraka.text import printable
 from ostraka.transport.urls import listen_url
@@ -277,8 +277,7 @@ def _change(
             print_reply(options, reply, lines, _MEMBERS_TABLE)
             return DONE
     assert failure is not None, "there is an endpoint"
-    awaits_consent = options.user_key and ASK_ANOTHER_MEMBER[1] in str(failure)  # Others would refuse this key.
-    return print_error(OutcomeUnknown(_AWAITS_CONSENT) if awaits_consent else failure)
+    return print_error(OutcomeUnknown(_AWAITS_CONSENT) if CONSENT_IS_LOGGED[1] in str(failure) else failure)
 
 
 def _add_urls(parser: argparse.ArgumentParser) -> None:

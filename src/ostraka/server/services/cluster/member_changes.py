@@ -78,6 +78,8 @@ ASK_ANOTHER_MEMBER: Final[Refusal] = (
     Status.UNAVAILABLE,
     "ostraka: members may lie, so more of them than could must be asked for this: ask another one the same, soon",
 )
+CONSENT_IS_LOGGED: Final[Refusal] = (Status.UNAVAILABLE, f"{ASK_ANOTHER_MEMBER[1]}; its consent lasts 24 hours")
+"""Commands of earlier releases look for the first part."""
 FOLLOWS_ITS_SERVER: Final[Refusal] = (
     Status.FAILED_PRECONDITION,
     "ostraka: a further process gets its address from its server: update the first process; nothing was done",
@@ -254,7 +256,7 @@ class MemberChange:
 
     def _ask_another_member(self) -> None:
         if not self.abandoned():
-            self._answer(ASK_ANOTHER_MEMBER)
+            self._answer(CONSENT_IS_LOGGED if self._has_consented else ASK_ANOTHER_MEMBER)
 
     def _changed(self, error: OstrakaError | None) -> None:
         if error is None:

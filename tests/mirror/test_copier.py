@@ -374,6 +374,7 @@ def test_each_side_has_its_own_certificates(tmp_path):
 def test_the_commands_of_the_manual(tmp_path, capsys):
     """Moves from etcd to Ostraka, and then fails over to a standby of that."""
     page = (Path(__file__).parents[2] / "docs/operate/mirror.md").read_text()
+    page = re.sub(r" --from-cacert .*\\\n.*", "", page)  # These clusters are open. tests/soak/operating.py has TLS.
     with ExitStack() as started:
         commands = {"etcd": ETCD, "new": SERVE, "standby": SERVE}
         clusters = {name: started.enter_context(cluster(tmp_path / name, 1, each)) for name, each in commands.items()}

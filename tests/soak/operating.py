@@ -75,9 +75,9 @@ class Manual:
         assert code == 0, f"{text}: {output}"
         return output
 
-    def follow(self, nodes, pattern, *replaced, also=""):
+    def follow(self, nodes, pattern, *replaced):
         """Start a copier, and wait until the mirror follows."""
-        text = f"{self.text(pattern, replaced)} {also}"
+        text = self.text(pattern, replaced)
         nodes.processes[text] = subprocess.Popen([*SERVE[:-1], *self.words(text)])
         status = "mirror status" + (" --keyspace orders" if "--keyspace" in text else "")
         until(lambda: main(self.words(status)) == 0 and "following" in self.capsys.readouterr().out, text)
@@ -219,10 +219,7 @@ def fail_over(manual, nodes):
     manual.run("init: init db4", ("db4 db5 db6", address()))
     nodes.start("standby/n1")
     manual.directory = "standby"
-    login = (
-        "--from-cacert cluster/admin/ca.crt --from-cert cluster/admin/client.crt --from-key cluster/admin/client.key"
-    )
-    manual.follow(nodes, "mirror: mirror follow --from new1", ("new1:2379", url_of("cluster/n1")), also=login)
+    manual.follow(nodes, "mirror: mirror follow --from new1", ("new1:2379", url_of("cluster/n1")))
     until(lambda: manual.do("mirror status").count("following") == 4, "all keyspaces follow")
     assert auth_status("standby/n1").authRevision == auth_status("cluster/n1").authRevision
     nodes.kill(*lost)

@@ -14,6 +14,7 @@ from msgspec import UNSET
 from ostraka.admin import Catalog
 from ostraka.backup.whole.manifest import Origin
 from ostraka.cli.__main__ import main
+from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.times import past_time
 from ostraka.errors import Corruption, NotExecuted, Refused
 from tests.backup.saver import MIDNIGHT
@@ -36,6 +37,16 @@ def test_a_time_chooses_the_last_backup_that_had_ended(saver):
     assert [chosen(saver, before) for before in (1.5, 2, 2.01, 2.5)] == [1, 1, 1, 2]
     with pytest.raises(Refused, match="the oldest one has ended at 2025-01-31 01:01"):
         chosen(saver, 1)
+
+
+def test_a_time_shows_the_age_even_of_a_single_backup(saver, capsys):
+    saver.save(1)
+    [path] = saver.place.glob("*.manifest.json")
+    Catalog(path).choose(before=past_time("1s"), reporter=TERMINAL)
+    assert "which has ended at 2025-01-31 01:01" in capsys.readouterr().err
+    assert main(["backup", "list", str(saver.place.parent)]) == 1
+    shown = capsys.readouterr()
+    assert not shown.out and "subfolders are not searched" in shown.err
 
 
 def test_a_whole_backup_comes_before_a_newer_incomplete_one(saver):

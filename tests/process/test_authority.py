@@ -84,6 +84,28 @@ def test_a_leaked_key_never_works_again(nodes):
     assert is_revoked("new/n1", "cluster/shop")
 
 
+def test_a_restore_into_the_old_folders_revives_no_key(nodes):
+    nodes.start(N1)
+    init("--add-user shop --prefix /shop/")
+    assert run("backup save backup") == 0
+    shutil.copytree("cluster/shop", "cluster/leaked")
+    init("--replace-key shop")
+    nodes.kill(N1)
+    shutil.rmtree(f"{N1}/data")
+    nodes.start(N1)
+    assert run("backup restore backup") == 0
+    assert is_served(N1, "shop") and is_revoked(N1, "leaked")
+
+
+def test_no_user_is_added_for_a_missing_keyspace(nodes, capsys):
+    nodes.start(N1)
+    assert main(["init", "--add-user=shop", "--prefix=/shop/", "--keyspace=typo"]) == 1
+    assert "no sharded keyspace 'typo'" in capsys.readouterr().err
+    assert run("user get shop") == run("role get shop") == 1
+    init("--add-user shop --prefix /shop/ --keyspace default")
+    assert is_served(N1, "shop")
+
+
 def test_only_root_is_served_until_users_are_enabled(nodes):
     issuer = Issuer.read(Path("cluster/admin"), 1)
     Path("cluster/shop").mkdir()

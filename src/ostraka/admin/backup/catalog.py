@@ -150,7 +150,12 @@ class Catalog:
                 f"`ostraka backup list`, and give {option}the path of a manifest"
             )
         self._require_readable(chosen.began, min(latest, (before or latest).astimezone()))
-        self._report(chosen, own, reporter)
+        if self._is_series or not prefers_manual:  # The chosen one may be much older than the time that was given.
+            reporter.say(
+                f"using {Path(chosen.path).name}, which has ended at {chosen._shown_end()}; for another backup, give "
+                "the path of its manifest"
+            )
+        self._report_newer(chosen, own, reporter)
         return chosen
 
     def _of_cluster(self, cluster: str) -> list[Backup]:
@@ -176,10 +181,7 @@ class Catalog:
             if name == MANIFEST or _stamp(start) < time_of(name.removesuffix(WHOLE)) <= _stamp(end):
                 raise error
 
-    def _report(self, chosen: Backup, own: list[Backup], reporter: Reporter) -> None:
-        if self._is_series:
-            name = Path(chosen.path).name
-            reporter.say(f"using {name} of {chosen._shown_end()}; for another backup, give the path of its manifest")
+    def _report_newer(self, chosen: Backup, own: list[Backup], reporter: Reporter) -> None:
         if chosen._name == MANIFEST and own[-1] is not chosen:
             reporter.warn(f"{own[-1].path} is newer")
         elif own[-1].missing and own[-1] is not chosen:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import argparse
+import os
 from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from rich.filesize import decimal
@@ -14,9 +16,12 @@ from ostraka.api import etcd
 from ostraka.cli.backup import progress
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import open_client
+from ostraka.cli.init.folders import read_revocations
+from ostraka.cli.init.users import revoke_again
 from ostraka.cli.printing import FORMATS, print_as
 from ostraka.cli.request import DONE, NOT_DONE, Subcommand, call_when_ready, command_parser, print_error
 from ostraka.cli.times import past_time
+from ostraka.client.environment import CONFIG_VARIABLE
 from ostraka.errors import NotExecuted, OstrakaError, Refused
 
 _LOCATION: Final = "a directory, or s3://BUCKET/PREFIX"
@@ -50,13 +55,13 @@ def list_backups(arguments: Sequence[str]) -> int:
         arguments
     )
     catalog = Catalog(options.location)
+    if not (catalog.backups or catalog.unreadable):
+        raise Refused(f"{options.location} has no backup: check the location; its subfolders are not searched")
     columns = ("ended", "cluster", "size", "state", "manifest")
     rows = [(each._shown_end(), each.cluster, each.size, _state(each), each.path) for each in catalog.backups]
     print_as(options.output or "table", [], columns, rows, [dict(zip(columns, row, strict=True)) for row in rows])
     for name, error in catalog.unreadable.items():
         TERMINAL.warn(f"{name} can't be read: {error}")
-    if not (rows or catalog.unreadable):
-        raise Refused(f"{options.location} has no backup: check the location")
     return NOT_DONE if catalog.unreadable else DONE
 
 
@@ -81,6 +86,8 @@ def restore(arguments: Sequence[str]) -> int:
     parser.add_argument("--incomplete", action="store_true", help="accept a backup that lacks keyspaces or buckets")
     _add_choice_options(parser)
     options = parser.parse_args(arguments)
+    config = options.config or os.environ.get(CONFIG_VARIABLE)
+    revoked = read_revocations(Path(config).parent) if config else {}
     with open_client(options) as client:
         backup = _chosen(options)
         backup.verify(incomplete=options.incomplete, reporter=TERMINAL)
@@ -88,6 +95,7 @@ def restore(arguments: Sequence[str]) -> int:
             members = etcd.MemberListRequest(linearizable=True)
             call_when_ready(client, "/etcdserverpb.Cluster/MemberList", members, options.timeout)
         restore_backup(client, backup, incomplete=options.incomplete, reporter=TERMINAL)
+        revoke_again(client, revoked)
     return _print_result(options, backup, "is restored")
 
 

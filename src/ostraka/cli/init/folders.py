@@ -77,9 +77,8 @@ class Issuer(NamedTuple):
         if not (admin / MEMBERS_FILE).is_file():
             raise ConfigurationError(f"there is no folder {admin} with {MEMBERS_FILE}: give one of `ostraka init`")
         settings = (_read_text(admin / MEMBERS_FILE).rstrip() + "\n").encode()
-        revoked, service = (_read_text(admin / name).strip() for name in (REVOKED_FILE, SERVICE_FILE))
         authorities = Authority.read(admin, "ca"), Authority.read(admin, "peer-ca")
-        return cls(*authorities, settings, days, revocations.parse(",".join(revoked.split())), service)
+        return cls(*authorities, settings, days, read_revocations(admin), _read_text(admin / SERVICE_FILE).strip())
 
     def revoking(self, admin: Path, minimums: Mapping[str, int]) -> Self:
         """Record these minimum generations in the administrator's folder, and return an issuer that knows them."""
@@ -176,6 +175,11 @@ class Issuer(NamedTuple):
                         f"{path} is not from this cluster's CA, and nothing was renewed: move its folder elsewhere"
                     ) from None
         return found
+
+
+def read_revocations(folder: Path) -> dict[str, int]:
+    """The minimum generations that an administrator's folder records. Raises ConfigurationError, OSError."""
+    return revocations.parse(",".join(_read_text(folder / REVOKED_FILE).split()))
 
 
 def require_new(folder: Path) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -33,6 +33,8 @@ def add(issuer: Issuer, directory: Path, name: str, prefixes: Sequence[str], key
     with connect(directory) as client:
         if prefixes:
             endpoints = endpoints_of(members_of(client))
+            if keyspace not in ("", "default"):  # A wrong name is refused before the user is added.
+                client.call("/ostraka.v1.Keyspaces/Describe", etcd.KeyspaceDescribeRequest(name=keyspace))
             issuer = _create(with_revocations(issuer, directory, client), directory, client, name)
             _grant(client, name, prefixes, keyspace)
         else:
@@ -106,6 +108,22 @@ def revoke(issuer: Issuer, directory: Path, name: str, replaces: bool) -> None:
             f"them, so repeat the command: {error}"
         ) from error
     print(f"The old keys of {name} are revoked.")
+
+
+def revoke_again(client: Client, revoked: Mapping[str, int]) -> None:
+    """Give a restored cluster the revocations that are newer than its backup. Raises OutcomeUnknown."""
+    if not revoked:
+        return
+    try:
+        restored = revocations.minimums({}, _roles(client))
+        for name, generation in revoked.items():
+            if restored.get(name, 0) < generation:
+                _publish(client, name, generation)
+    except OstrakaError as error:
+        raise OutcomeUnknown(
+            f"the backup is restored, but revoked keys of {', '.join(revoked)} may work again, so run `ostraka init "
+            f"--replace-key` or `--revoke` for each: {error}"
+        ) from error
 
 
 def with_revocations(issuer: Issuer, directory: Path, client: Client) -> Issuer:

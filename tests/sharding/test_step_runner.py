@@ -161,3 +161,21 @@ def test_the_time_limit_also_ends_works_that_run_together(keyspace):
     [fast, slow] = keyspace.run(work())
     assert fast == "fast" and isinstance(slow, TimedOut)
     assert keyspace.clock.time - began == 5 * SECOND
+
+
+@pytest.mark.parametrize("has_batches", [False, True])
+def test_a_write_that_meets_a_suspension_of_its_node_hinders_no_later_one(keyspace, has_batches):
+    def late_put():
+        yield Pause(MILLISECOND)
+        yield from keyspace.coordinator.execute(Put(b"x"))
+
+    if not has_batches:
+        keyspace.use_general_way()
+    keyspace.start(late_put())
+    keyspace.host.suspension = "another history"
+    keyspace.advance(6 * SECOND)
+    keyspace.host.suspension = ""
+    keyspace.run(keyspace.coordinator.execute(Put(b"y")))
+    keyspace.run(keyspace.coordinator.execute(Put(b"x")))
+    keyspace.advance(10 * MILLISECOND)
+    assert not any(keyspace.locks().values())

@@ -64,7 +64,13 @@ class StepRunner:
             refused = partial(done, None, NotExecuted(self.host.suspension))
             self.clock.call_at(self.clock.now() + ROUND_PAUSE, partial(self.host.attempt, refused))
             return
-        run = _Run(self, work, done, abort)
+        self._begin(_Run(self, work, done, abort))
+
+    def start(self, work: Work[Any], abort: Abort | None) -> None:
+        """Run the work of a `Start`. On a suspended node it times out: unlike a refusal, that runs its clean-up."""
+        self._begin(_Run(self, work, _ignore, abort, is_late=bool(self.host.suspension)))
+
+    def _begin(self, run: _Run) -> None:
         self._running[run] = self.clock.now() + self._timeout
         if not self._alarm_is_set:
             self._set_alarm()
@@ -108,13 +114,20 @@ class _Run:
 
     __slots__ = ("_abort", "_children", "_done", "_runner", "_timed_out", "_turn", "_work")
 
-    def __init__(self, runner: StepRunner, work: Generator[Step, Any, Any], done: Done, abort: Abort | None) -> None:
+    def __init__(
+        self,
+        runner: StepRunner,
+        work: Generator[Step, Any, Any],
+        done: Done,
+        abort: Abort | None,
+        is_late: bool = False,
+    ) -> None:
         self._abort = abort
         self._runner = runner
         self._work = work
         self._done = done
         self._turn = 0  # The number of the present step; `_ENDED` after the last one. Late results are ignored.
-        self._timed_out = runner.is_stopped
+        self._timed_out = is_late or runner.is_stopped
         self._children: list[_Run] = []  # The works of the present `Together`.
 
     def resume(self, result: Any) -> None:
@@ -162,7 +175,7 @@ class _Run:
                 if value is not MUST_WAIT:
                     continue
             if type(step) is Start:
-                runner.run(step.work, _ignore, self._abort)
+                runner.start(step.work, self._abort)
             elif self._timed_out:
                 act, value = self._work.throw, _timed_out()
             elif type(step) is Propose and not step.is_long:

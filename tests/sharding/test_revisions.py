@@ -5,24 +5,32 @@ from __future__ import annotations
 import pytest
 
 from ostraka.database.commands import Compare, DeleteRange, LeaseGrant, Put, Range, Txn
+from ostraka.errors import Conflict, LeaseNotFound
 from ostraka.model.ids import SECOND
 from ostraka.sharding import cleanup
 from ostraka.sharding.commands import (
     BeginMove,
     BeginSession,
+    CommitBatch,
     Decide,
+    DecideOnTerms,
     ExpireLeases,
     KeyRange,
+    Leased,
+    Prepare,
     ReadClock,
     ReadLeases,
     SessionRequest,
     Sweep,
+    Terms,
+    TxnId,
     Write,
 )
+from ostraka.sharding.reads import KNOWN
 from ostraka.sharding.recovery import propose
 
 from .local_group import LocalGroup, make_ledger_shard, txn
-from .local_keyspace import LEDGER, LEFT, LocalKeyspace
+from .local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
 
 EVERYTHING = KeyRange(b"", b"")
 
@@ -103,6 +111,32 @@ def test_many_transactions_without_a_change_are_forgotten_at_the_price_of_one_re
         assert snapshot(keyspace).timestamp == revision
     tidy(keyspace, 3, 61 * SECOND)
     assert snapshot(keyspace).forgotten == snapshot(keyspace).timestamp == 3
+
+
+def test_a_transaction_whose_lease_was_missing_commits_in_its_next_attempt_without_other_writers(keyspace):
+    def attempt(lease):
+        start = snapshot(keyspace).timestamp
+        write = Write(b"z", Leased(b"", lease), 0)
+        return keyspace.run(keyspace.coordinator.commit(start, (KeyRange(b"x", b"x\0"),), (write,), b"request"))
+
+    with pytest.raises(LeaseNotFound):
+        attempt(7)
+    keyspace.run(keyspace.coordinator.leases.grant(LeaseGrant(8, 60)))
+    with pytest.raises(Conflict):
+        attempt(8)
+    assert attempt(8).timestamp == snapshot(keyspace).timestamp
+
+
+@pytest.mark.parametrize("is_batch", [False, True])
+def test_a_weak_read_does_not_wait_for_the_locks_of_a_transaction_without_a_change(keyspace, is_batch):
+    tidy(keyspace, 3, 61 * SECOND)
+    holder, deletion = TxnId(2, 9, 9, 1), Write(b"y", None, 0)
+    locked = ((RIGHT, keyspace.run(propose(RIGHT, Prepare(holder, 2, (), (deletion,)))).index),)
+    batch = CommitBatch(Decide(holder, locked), 0, 1, (), (0,), (), (), (), {}, {}, (), {})
+    keyspace.run(propose(LEDGER, batch if is_batch else DecideOnTerms(holder, locked, terms=Terms(is_change=False))))
+    keyspace.groups[RIGHT].propose = lambda *_: None  # The group has lost its majority.
+    found = keyspace.run(keyspace.coordinator.read(Range(b"x", b"z"), KNOWN))
+    assert (found.revision, found.count) == (2, 1)
 
 
 def test_the_commands_of_earlier_releases_still_take_a_revision_each():

@@ -26,7 +26,6 @@ from ostraka.database.ranges.pages import Page
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, Index
 from ostraka.sharding.commands import (
-    ABORTED,
     CLOSED,
     Forgotten,
     FoundAt,
@@ -303,7 +302,7 @@ def wait_for_versions(ledger: GroupId, group: GroupId, snapshot: Snapshot) -> Wo
 def are_versions(
     ledger: GroupId, group: GroupId, holders: tuple[TxnId, ...], at: Timestamp, wait: Duration = 0
 ) -> Work[bool]:
-    """True if none of these transactions has committed at or before a timestamp. Otherwise wait for their versions.
+    """True if none of these transactions has changed keys up to a timestamp. Otherwise wait for their versions.
 
     `wait`: that of a `KnownSnapshot`.
     """
@@ -313,7 +312,7 @@ def are_versions(
         if isinstance(outcome, Forgotten):  # It was resolved long ago, so this replica lags behind.
             complete = False
             yield ReadIndex(group)
-        elif outcome is not None and ABORTED < outcome.timestamp <= at:
+        elif outcome is not None and holder.start < outcome.timestamp <= at:  # A change commits after its start.
             complete = False
             if (yield Released(group, holder, min(wait or RESOLVE_TIMEOUT, RESOLVE_TIMEOUT))):
                 continue

@@ -35,6 +35,7 @@ from ostraka.sharding.commands import (
     Leased,
     NotMine,
     Outcome,
+    RaiseClock,
     ReadOutcomes,
     ReadRequest,
     Snapshot,
@@ -273,4 +274,7 @@ class Committer:
             raise Conflict(
                 f"{what} was changed after this transaction had read it; the transaction was not executed: run it again"
             )
+        # The client's next attempt has the same request, so it needs a new start, also if no key changes.
+        if self._attempts.knows(Feature.SHARDED_COMMITS):
+            yield from propose(self._ledger, RaiseClock(start + 1))
         raise Conflict("the transaction took too long, and was not executed: run it again")

@@ -228,10 +228,12 @@ class World(Simulation):
         self.wait_until(self._removed_members_ended, "removed nodes have ended")
         self.data_nodes.stop_unreachable()
         self.wait_until(lambda: all(map(self.data_nodes.has_joined, self.data_nodes.ids)), "data nodes have joined")
-        self.wait_until(
-            lambda: len(self.workload.served) == len(self.serving_nodes), "nodes have served a client", self._excuse
-        )
+        self.wait_until(self._all_have_served, "nodes have served a client", self._excuse)
         self.wait_until(self._all_know_the_leader, "nodes know the leader")
+
+    def _all_have_served(self) -> bool:
+        """True if all nodes have served a client. A removal that was requested during the faults may come only now."""
+        return self._removed_members_ended() and self.workload.served.keys() >= {*self.serving_nodes}
 
     def _all_know_the_leader(self) -> bool:
         """True if all nodes name the same leader to their clients, and that node leads.

@@ -170,11 +170,14 @@ class Executor:
         known: Snapshot | None,
         share: Share,
     ) -> Work[Reply]:
-        """Evaluate a command on a snapshot, lock, and decide. Returns its result, or the reason to try again."""
-        leases = yield from self._leases.alive(leases_of(command))
+        """Evaluate a command on a snapshot, lock, and decide. Returns its result, or the reason to try again.
+
+        `known`: a snapshot that may be old, for a command that has only puts without leases.
+        """
+        leases = yield from self._leases.alive(leases_of(command) if known is None else ())
         snapshot = known or (yield from fresh_snapshot(self._ledger))
         evaluation = Evaluation(self._ledger, snapshot, command, share)
-        if self._attempts.knows(Feature.RANGE_LOCKS):
+        if known is None and self._attempts.knows(Feature.RANGE_LOCKS):
             yield from evaluation.delete_whole_ranges(locks_first)
         response, footprint = yield from evaluation.run(leases)
         if response == COMPACTED and not _names_revision(command):  # A compaction has overtaken the snapshot.

@@ -143,11 +143,12 @@ def pay(step):
     return sys.stdin.readline().strip()
 
 async def main():
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, sys.exit)
     async with AsyncClient(sys.argv[1]) as client:
         await saga.work(client)
 
-signal.signal(signal.SIGTERM, lambda *arguments: sys.exit())
 if sys.argv[2] == "threads":
+    signal.signal(signal.SIGTERM, lambda *arguments: sys.exit())
     with Client(sys.argv[1]) as client:
         saga.work(client)
 else:

@@ -154,8 +154,9 @@ def test_exactly_the_listed_modules_are_compiled(modules: set[str]) -> None:
 @pytest.mark.skipif(not ostraka.is_compiled(), reason="only compiled code checks the types of its arguments")
 @pytest.mark.parametrize("workload", WORKLOADS)
 def test_the_stand_ins_of_each_workload_fit_the_compiled_code(workload: str) -> None:
-    consensus = ENGINES["pbft" if workload == "verifying" else "raft"]
-    World(1, consensus=consensus, workload=workload, nodes=1, clients=1, calls=5, faults=[]).run(SECOND // 2)
+    consensus = ENGINES["pbft" if workload in ("verifying", "membership") else "raft"]
+    nodes = 4 if workload == "membership" else 1
+    World(1, consensus=consensus, workload=workload, nodes=nodes, clients=1, calls=5, faults=[]).run(SECOND // 2)
 
 
 @pytest.mark.skipif(not ostraka.is_compiled(), reason="compares the compiled build with the source")

@@ -45,7 +45,7 @@ def test_a_node_that_knows_a_commit_but_not_its_versions_shows_the_state_before(
     reader = min(set(HOLDERS) - {leader})
     replica, txn, port = cluster.nodes[reader].host.groups[group], TxnId(3, 9, 9, 1), Port(cluster, reader)
     if not has_lock:
-        replica.received = lambda *_: None  # Its group goes on without it.
+        cluster.networks[reader].deaf_groups.add(group)  # Its group goes on without it.
     locked = cluster.run(leader, propose(group, Prepare(txn, 3, (), (Write(b"x", b"new", 0),))))
     cluster.run(leader, propose(ledger, Decide(txn, ((group, locked.index),))))
     assert Port(cluster, leader).ask(PUT, key=b"a", value=b"later").header.revision == 5

@@ -67,7 +67,7 @@ class Verifying(Programs):
 
     def __init__(self, world: Simulation, dice: Dice) -> None:
         if not world.consensus.signs:
-            raise ValueError("the workload verifying needs signatures: use it with --consensus pbft")
+            raise ValueError("this workload needs signatures: use it with --engine pbft")
         super().__init__(world, dice)
         self.judge: Final = SignedUsersJudge()
         self.judge.agreed.update((commands.UserAdd(ROOT), commands.UserGrantRole(ROOT, ROOT)))

@@ -23,8 +23,8 @@ from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId
 from ostraka.model.requests import Request
 from ostraka.node.flush_policy import FlushPolicy
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.node.placement.planner import first_nodes
+from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.simulation.cluster import base
 from ostraka.simulation.cluster import world as simulator
 from ostraka.simulation.cluster.computer import Process

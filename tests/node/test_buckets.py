@@ -15,8 +15,8 @@ from ostraka.model.buckets import RingMember, ValueType
 from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members
+from ostraka.node import buckets
 from ostraka.node.durable_log import MAX_SEGMENTS
-from ostraka.node.keyspaces import buckets
 
 from .small_cluster import Cluster
 from .test_rollback import copy_of, roll_back

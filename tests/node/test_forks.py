@@ -8,7 +8,7 @@ from ostraka.database import commands as c
 from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.requests import Entry
-from ostraka.node.recovery.forks import Eras
+from ostraka.node.divergence.forks import Eras
 from tests.database.dict_table import DictTable
 from tests.node.small_cluster import Cluster
 

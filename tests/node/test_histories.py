@@ -12,7 +12,7 @@ from ostraka.database.cluster import catalog, lineage
 from ostraka.errors import NotExecuted
 from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
-from ostraka.node.admission import clones
+from ostraka.node.divergence import clones
 from ostraka.node.placement import placer
 from ostraka.node.placement.findings import problems
 from ostraka.transport.wire import Objection

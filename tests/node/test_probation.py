@@ -6,7 +6,7 @@ from ostraka.consensus.quorum import majority
 from ostraka.errors import WrongIdentity
 from ostraka.model import events
 from ostraka.model.requests import Members
-from ostraka.node.recovery.probation import Probation
+from ostraka.node.divergence.probation import Probation
 from ostraka.transport import wire
 from tests.node.scripted import Scene, Word
 

@@ -10,7 +10,7 @@ from ostraka.consensus.raft.messages import AnnounceLogRecovery
 from ostraka.database import commands as c
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.requests import Members, Request
-from ostraka.node.recovery.rollback import OLDER_COPY
+from ostraka.node.divergence.rollback import OLDER_COPY
 from ostraka.storage.log.hard_state import FILE
 from ostraka.transport import wire
 from tests.node.small_cluster import Cluster, Network

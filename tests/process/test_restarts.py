@@ -13,7 +13,7 @@ from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.harness.cluster import SERVE, MemberProcess, choose_addresses
-from ostraka.node.recovery.rollback import OLDER_COPY
+from ostraka.node.divergence.rollback import OLDER_COPY
 from tests.process.conftest import FAST
 from tests.process.recorder import until
 from tests.timeouts import DURING_FAULTS

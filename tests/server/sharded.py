@@ -13,7 +13,7 @@ from ostraka.database.commands import (
 )
 from ostraka.model.ids import MILLISECOND
 from ostraka.model.requests import Members
-from ostraka.node.keyspaces.changes.feed import ROUND_PAUSE
+from ostraka.node.sharding.changes.feed import ROUND_PAUSE
 from ostraka.transport.http2.client import Outcome as Ending
 from tests.sharding.local_keyspace import LocalKeyspace
 

@@ -107,7 +107,7 @@ def test_a_compaction_during_the_steps_loses_no_previous_key(world):
 @pytest.mark.parametrize("where", [ORDERS])
 @pytest.mark.parametrize("long", [50, 4000], ids=["in parts", "whole"])
 def test_only_the_watches_of_a_sharded_deletion_wait_for_it(world, long, monkeypatch):
-    monkeypatch.setattr("ostraka.node.keyspaces.changes.merging.LONG_REVISION_CHANGES", long)
+    monkeypatch.setattr("ostraka.node.sharding.changes.merging.LONG_REVISION_CHANGES", long)
     inside, beside = [
         world.stream("/etcdserverpb.Watch/Watch", etcd.WatchRequest(create_request=fields), **ORDERS).heard
         for fields in (ALL | {"prev_kv": True}, {"key": b"a"})

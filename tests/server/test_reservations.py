@@ -21,7 +21,7 @@ from ostraka.database.commands import (
 )
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Request
-from ostraka.node.keyspaces.reservations import MAX_PASSES, MAX_RESERVATIONS, RESERVATION_TIMEOUT, Reservations
+from ostraka.node.sharding.reservations import MAX_PASSES, MAX_RESERVATIONS, RESERVATION_TIMEOUT, Reservations
 from tests.node.scripted import ManualClock
 
 from .scripted import World

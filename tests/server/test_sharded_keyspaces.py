@@ -12,7 +12,7 @@ from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.database.commands import CreateKeyspace, ForUser, InKeyspace, Put, RoleRevokePermission, encode
 from ostraka.errors import NotLeader, OutcomeUnknown, StorageError, TimedOut
 from ostraka.model.requests import Members, Request
-from ostraka.node.keyspaces.reservations import RESERVATION_TIMEOUT
+from ostraka.node.sharding.reservations import RESERVATION_TIMEOUT
 from ostraka.server.rpc import large_requests
 from ostraka.server.rpc.options import OPENING_CHECK_INTERVAL
 from ostraka.server.rpc.router import MAX_OPENING_CHECKS, port_router

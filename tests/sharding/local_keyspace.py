@@ -8,11 +8,11 @@ from ostraka.errors import OstrakaError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members, unpack
+from ostraka.node.divergence.tears import GroupChecks
 from ostraka.node.host import Host
-from ostraka.node.keyspaces.checks import GroupChecks
-from ostraka.node.keyspaces.routes import Routes
-from ostraka.node.keyspaces.sharded import machines
-from ostraka.node.keyspaces.step_runner import StepRunner
+from ostraka.node.sharding.keyspaces import machines
+from ostraka.node.sharding.routes import Routes
+from ostraka.node.sharding.step_runner import StepRunner
 from ostraka.sharding.commands import KeyRange, ListPrepared, decode_command
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.steps import Signal, Start, Together, Wait

@@ -7,7 +7,7 @@ import pytest
 from ostraka.database.commands import Put
 from ostraka.errors import NotExecuted, TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND
-from ostraka.node.keyspaces.long_proposals import MAX_GROUP_WAIT
+from ostraka.node.sharding.long_proposals import MAX_GROUP_WAIT
 from ostraka.sharding.commands import ABORTED, Execute, ListPrepared, ReadClock, Resolve, TxnId
 from ostraka.sharding.steps import (
     Applied,

@@ -509,7 +509,7 @@ class CommitTransaction(Command, frozen=True, tag=81):
 
 
 class ReserveKeys(Command, frozen=True, tag=82):
-    """Tell all members the keys of a transaction that had a conflict: see `node.keyspaces.reservations`.
+    """Tell all members the keys of a transaction that had a conflict: see `node.sharding.reservations`.
 
     It changes no state. In a ledger, one without keys ends the reservation. Since version 12.
     """

@@ -15,7 +15,7 @@ from ostraka.model.ids import GroupId, Index, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request, unpack
 from ostraka.node.group import Group
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.sharding import commands
 from ostraka.sharding.commands import bytes_of
 from ostraka.sharding.steps import Ask, Work

@@ -16,7 +16,7 @@ from ostraka.model.effects import Record
 from ostraka.model.events import Event
 from ostraka.model.ids import Duration, GroupId, Index, Instant, NodeId, SaveToken
 from ostraka.model.placement import log_id
-from ostraka.node.recovery.forks import Eras
+from ostraka.node.divergence.forks import Eras
 from ostraka.node.replica_ids import ReplicaIds
 
 

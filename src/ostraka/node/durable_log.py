@@ -18,10 +18,10 @@ from ostraka.errors import StorageError
 from ostraka.model import effects, events
 from ostraka.model.effects import Record
 from ostraka.model.ids import Duration, GroupId, Index, Instant
+from ostraka.node.divergence.rollback import OwnLog
 from ostraka.node.driver import Driver
 from ostraka.node.host_core import HostCore
 from ostraka.node.recovery.log_damage import open_log
-from ostraka.node.recovery.rollback import OwnLog
 from ostraka.storage.identity import Identity
 from ostraka.storage.log.hard_state import HardStates, Kept
 from ostraka.transport import wire
@@ -219,7 +219,7 @@ class DurableLog:
         self.hard_states.keep(driver.log_id, Kept(records, driver.can_recover_log, log_damage))
 
     def begin_generation(self, generation: int) -> None:
-        """Continue in this generation after a rollback, once it is durable: see `node.recovery.rollback`."""
+        """Continue in this generation after a rollback, once it is durable: see `node.divergence.rollback`."""
         self.hard_states.keep_generation(generation)
         self.save_hard_states()
 

@@ -11,10 +11,10 @@ from typing import Final
 
 from ostraka.errors import StorageError
 from ostraka.model.ids import DEFAULT_GROUP, GroupId, Instant
+from ostraka.node.divergence.rollback import OwnLog
 from ostraka.node.driver import Driver
 from ostraka.node.flush_policy import COMMIT_INTERVAL
 from ostraka.node.host_core import HostCore
-from ostraka.node.recovery.rollback import OwnLog
 from ostraka.storage.table.table import Compacted
 
 

@@ -14,6 +14,7 @@ from ostraka.model.placement import log_id
 from ostraka.model.requests import Members, SnapshotMeta
 from ostraka.node.catalog.directory import Directory
 from ostraka.node.clock import Clock
+from ostraka.node.divergence.rollback import OLDER_COPY
 from ostraka.node.driver import Driver
 from ostraka.node.durable_log import DurableLog
 from ostraka.node.flush_policy import FlushPolicy
@@ -23,7 +24,6 @@ from ostraka.node.host_core import HostCore
 from ostraka.node.links import Links
 from ostraka.node.metrics import NodeMetrics
 from ostraka.node.recovery.log_damage import RECOVERS, require_other_quorum
-from ostraka.node.recovery.rollback import OLDER_COPY
 from ostraka.node.recovery.rollback_recovery import RollbackRecovery
 from ostraka.node.signing import GroupSigner, NoSigner, Signer
 from ostraka.node.snapshots.state_location import claim_state, group_prefix, record_decoder

@@ -62,7 +62,7 @@ class HostCore:
         self.drivers: Final[dict[GroupId, Driver]] = {}  # The drivers of all groups, and that of the buckets.
         self.connected: Final[set[NodeId]] = set()  # The peers to which there is a link.
         self.problems: Final[dict[str, Problem]] = {}  # By the keys of `report`.
-        self.suspension = ""  # The reason why sharded keyspaces and buckets are not served: see `admission.strangers`.
+        self.suspension = ""  # The reason why sharded keyspaces and buckets are not served: see `divergence.strangers`.
         self.suspends_all = False  # True if that also holds for the default keyspace.
         self.started = self.stopped = False
         self.failed: StorageError | None = None

@@ -12,13 +12,13 @@ from ostraka.errors import Removed, StorageError, WrongIdentity
 from ostraka.model import events
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, Instant, NodeId
 from ostraka.node.catalog.directory import Directory
+from ostraka.node.divergence import forks
+from ostraka.node.divergence.probation import Probation
 from ostraka.node.driver import Driver
 from ostraka.node.group import Group
 from ostraka.node.host_core import HostCore, Problem
-from ostraka.node.keyspaces.calls import PeerCalls
-from ostraka.node.recovery import forks
-from ostraka.node.recovery.probation import Probation
 from ostraka.node.recovery.rollback_recovery import RollbackRecovery
+from ostraka.node.sharding.calls import PeerCalls
 from ostraka.storage.identity import Identity
 from ostraka.transport import wire
 

@@ -1,4 +1,4 @@
-"""The format in which steps and their results travel between nodes: see `node.keyspaces.routes`.
+"""The format in which steps and their results travel between nodes: see `node.sharding.routes`.
 
 Numbers and the order of fields never change. New fields and queries are added at the end. A `Reply` gets no new
 field, because older nodes refuse it.
@@ -70,7 +70,7 @@ class RemoteStep(msgspec.Struct, frozen=True, array_like=True, gc=False):
     body: bytes  # The command or query.
     query: int  # The number of the query.
     wait: Duration  # While the answer is True, the replica waits for up to this time.
-    era_at: Index = 0  # Not 0: the answer is the era of this entry, which `node.keyspaces.removed_replicas` compares.
+    era_at: Index = 0  # Not 0: the answer is the era of this entry, which `node.sharding.removed_replicas` compares.
 
 
 class Fate(IntEnum):

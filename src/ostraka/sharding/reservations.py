@@ -6,7 +6,7 @@ shorter ones. If it has a reservation, younger transactions wait for it, for up 
 A reservation is an attempt of the transaction that never ends. Others treat it like one whose coordinator has crashed,
 so they remove it if the client does not commit.
 
-After its first conflicts, a transaction only waits in order, without locks: see `node.keyspaces.reservations`.
+After its first conflicts, a transaction only waits in order, without locks: see `node.sharding.reservations`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Steps of a coordinator: its requests to the groups of its keyspace.
 
 A coordinator is a generator. It yields a step, and is resumed with the step's result; a step that fails raises its
-error at the `yield`. `node.keyspaces.step_runner` carries out the steps in production and in the simulator, and tests
+error at the `yield`. `node.sharding.step_runner` carries out the steps in production and in the simulator, and tests
 carry them out in any order, on state machines without a log.
 
 Each step goes to some replica of its group, on this node or on another one. To the works of one node, these replicas

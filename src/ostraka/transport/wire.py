@@ -48,7 +48,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Greeting(msgspec.Struct, frozen=True, array_like=True):
-    """A node's history and process: see `node.admission`."""
+    """A node's history and process: see `node.divergence.gate`."""
 
     name: Annotated[str, msgspec.Meta(max_length=MAX_NAME_LENGTH)]
     lineage: Lineage
@@ -109,7 +109,7 @@ class Frame(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Era(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A part of a group's history: see `node.recovery.forks`."""
+    """A part of a group's history: see `node.divergence.forks`."""
 
     first: Index
     epoch: Epoch
@@ -117,7 +117,7 @@ class Era(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ConsensusMessage(Frame, frozen=True, gc=False, tag=1):
-    """A consensus message, which the engine decodes, and the sender's log: see `node.recovery.rollback`."""
+    """A consensus message, which the engine decodes, and the sender's log: see `node.divergence.rollback`."""
 
     group: GroupId
     message: msgspec.Raw
@@ -205,7 +205,7 @@ class CertifiedRoster(Roster, frozen=True, gc=False, tag=200):
 
 
 class CheckDisk(Frame, frozen=True, gc=False, tag=6):
-    """A member with a blank disk asks whether another disk is registered for it. See `node.recovery.probation`."""
+    """A member with a blank disk asks whether another disk is registered for it. See `node.divergence.probation`."""
 
     group: GroupId
     disk: int
@@ -238,7 +238,7 @@ class Witnessed(msgspec.Struct, array_like=True, gc=False, tag=8):
 
 
 class Calls(Frame, frozen=True, gc=False, tag=20):
-    """Calls to replicas on the receiver: see `node.keyspaces.calls`. Without the ticket, it asks for one."""
+    """Calls to replicas on the receiver: see `node.sharding.calls`. Without the ticket, it asks for one."""
 
     session: int
     ticket: int
@@ -291,7 +291,7 @@ class CatalogRows(Frame, frozen=True, gc=False, tag=31):
 
 
 class Probe(Frame, frozen=True, gc=False, tag=32):
-    """Asks a process if it still runs, since another one has called with its id: see `node.admission.clones`."""
+    """Asks a process if it still runs, since another one has called with its id: see `node.divergence.clones`."""
 
     group: GroupId  # The default group.
     life: int

@@ -10,8 +10,8 @@ import pytest
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.node.host_core import HostCore
-from ostraka.node.keyspaces.calls import NO_REPLICA, WINDOW_BYTES, PeerCalls
 from ostraka.node.metrics import NodeMetrics
+from ostraka.node.sharding.calls import NO_REPLICA, WINDOW_BYTES, PeerCalls
 from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.transport import wire
 from tests.node.small_cluster import Disk, Loop

@@ -10,7 +10,7 @@ from ostraka.database.mvcc import UNREAD
 from ostraka.database.watches.watch import EventFilter, Watcher, Watchers, WatchLimits
 from ostraka.database.watches.watch_index import interval_of
 from ostraka.errors import Refused
-from ostraka.node.keyspaces.changes import feed, sources
+from ostraka.node.sharding.changes import feed, sources
 from ostraka.sharding.commands import BeginMove, Decide
 from ostraka.sharding.groups import changes, shard
 from ostraka.sharding.permissions import permitted, require

@@ -3,7 +3,7 @@
 import pytest
 
 from ostraka.model.ids import MILLISECOND
-from ostraka.node.keyspaces.read_rounds import MAX_ROUND_WAIT, ReadRounds
+from ostraka.node.sharding.read_rounds import MAX_ROUND_WAIT, ReadRounds
 from ostraka.sharding.returning_callers import MAX_CALLER_WAIT
 from tests.node.scripted import ManualClock
 

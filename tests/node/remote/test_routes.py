@@ -10,7 +10,7 @@ import ostraka
 from ostraka.database import commands as c
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.ids import MILLISECOND, SECOND
-from ostraka.node.keyspaces.routes import AVOIDING_TIME
+from ostraka.node.sharding.routes import AVOIDING_TIME
 from ostraka.sharding import balancing
 from ostraka.sharding.commands import (
     Decide,

@@ -9,7 +9,7 @@ from pathlib import Path
 from ostraka.database.cluster import lineage, nodes
 from ostraka.errors import WrongIdentity
 from ostraka.model.machine import Table
-from ostraka.node.recovery.forks import have_forked
+from ostraka.node.divergence.forks import have_forked
 
 
 def changes(catalog: Table) -> int:

@@ -30,7 +30,7 @@ from ostraka.model.ids import GroupId, Index
 from ostraka.model.machine import Machine, Table
 from ostraka.model.placement import log_id
 from ostraka.model.requests import Batch, Entry, Kind, Members, Request, genesis, pack
-from ostraka.node.keyspaces.sharded import machines
+from ostraka.node.sharding.keyspaces import machines
 from ostraka.sharding.commands import (
     ABORTED,
     HeldRanges,

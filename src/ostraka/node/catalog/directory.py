@@ -10,9 +10,9 @@ from ostraka.errors import StorageError
 from ostraka.model.ids import GroupId, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
+from ostraka.node.divergence.probation import Probation
 from ostraka.node.group import Group
 from ostraka.node.host_core import HostCore
-from ostraka.node.recovery.probation import Probation
 from ostraka.transport.urls import is_valid
 
 

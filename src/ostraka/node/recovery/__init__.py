@@ -1,1 +1,1 @@
-"""Recovery of a member whose disk is damaged, blank, or an older copy."""
+"""Recovery of a member whose disk is damaged, or an older copy."""

@@ -2,7 +2,7 @@
 
 If the log is damaged before its tail, it is set aside, and each group recovers its part from the other members
 (`consensus.raft.log_recovery`, docs/decisions/0006). The same happens if the state that the log continues is lost, or
-if other members report that the disk is an older copy (`node.recovery.rollback`).
+if other members report that the disk is an older copy (`node.divergence.rollback`).
 
 Only the default group can refuse the start. A keyspace's replica without a quorum of others is *stranded*: it neither
 votes nor serves, the node reports it, and its other groups go on.

@@ -1,6 +1,6 @@
 """Recovery from a rollback: other members report it, and the member that was rolled back recovers its logs.
 
-`node.recovery.rollback` has the rules by which a rollback is detected.
+`node.divergence.rollback` has the rules by which a rollback is detected.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ from typing import Final
 
 from ostraka.consensus.quorum import weak
 from ostraka.model.ids import DEFAULT_GROUP, GroupId, NodeId
+from ostraka.node.divergence.rollback import OLDER_COPY, Witness
 from ostraka.node.durable_log import DurableLog
 from ostraka.node.group import Group
 from ostraka.node.host_core import HostCore
 from ostraka.node.recovery.log_damage import RECOVERS, has_quorum_without
-from ostraka.node.recovery.rollback import OLDER_COPY, Witness
 from ostraka.transport import wire
 
 

@@ -44,8 +44,8 @@ from ostraka.model.machine import TableView
 from ostraka.model.requests import Request
 from ostraka.node.catalog.follower import CatalogFollower
 from ostraka.node.group import Group
-from ostraka.node.keyspaces.reservations import Reservations
-from ostraka.node.keyspaces.routes import Done
+from ostraka.node.sharding.reservations import Reservations
+from ostraka.node.sharding.routes import Done
 from ostraka.server.keyspaces.interface import KeyspaceStatus, LocalHistory, ServedKeyspace
 from ostraka.server.kv.default import DefaultKV, propose_write, request_of
 from ostraka.server.kv.levels import Levels

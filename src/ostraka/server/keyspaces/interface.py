@@ -26,8 +26,8 @@ from ostraka.database.commands import (
 from ostraka.model.ids import Index, NodeId
 from ostraka.model.machine import TableView
 from ostraka.node.group import Group
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
-from ostraka.node.keyspaces.routes import Done
+from ostraka.node.sharding.open_keyspace import OpenKeyspace
+from ostraka.node.sharding.routes import Done
 from ostraka.server.rpc.steps import Result, Steps
 from ostraka.translation.refusals import ENDED_BY_STALL, NO_LEADER, Refusal, suspended
 from ostraka.transport.http2.headers import RequestHead

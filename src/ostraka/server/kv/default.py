@@ -43,7 +43,7 @@ from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import Instant
 from ostraka.model.requests import Request
-from ostraka.node.keyspaces.reservations import Reservations
+from ostraka.node.sharding.reservations import Reservations
 from ostraka.server.kv import deletions
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, parse_point_read, response_of
 from ostraka.server.kv.levels import Levels

@@ -1,4 +1,4 @@
-"""etcd's KV service. It checks each request, and passes it to the call's keyspace: `default` or `sharded`."""
+"""etcd's KV service. It checks each request, and passes it to the call's keyspace: `default` or `sharding.kv`."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from ostraka.database.txn import has_puts, is_read_only, txn_error
 from ostraka.server.kv.cold_reads import after_loading
 from ostraka.server.kv.keyspace import Read, parse_read
 from ostraka.server.kv.levels import read_served_by
-from ostraka.server.kv.sharded import recall_write
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, Result, Steps
+from ostraka.server.sharding.kv import recall_write
 from ostraka.translation.operations import (
     count_operations,
     delete_of,

@@ -18,12 +18,12 @@ from ostraka.database.commands import DeleteRange, Failure, Range, ReserveKeys, 
 from ostraka.database.error_messages import EMPTY_KEY, LEASE_NOT_FOUND, NO_TRANSACTIONS_YET
 from ostraka.database.features import Feature
 from ostraka.errors import LeaseNotFound, OutcomeUnknown
-from ostraka.server.kv.sharded import coordinate
-from ostraka.server.kv.sharded_commands import caller_of, recording_deletions, using_leases
 from ostraka.server.rpc.calls import Rpc, parse_message
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, Coordinate, Result, Steps
+from ostraka.server.sharding.commands import caller_of, recording_deletions, using_leases
+from ostraka.server.sharding.kv import coordinate
 from ostraka.sharding.commands import ExecutedBefore, KeyRange, Leased, Write, bytes_of, value_with
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.permissions import permitted, permitted_before, refuse_request

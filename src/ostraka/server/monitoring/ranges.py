@@ -11,8 +11,8 @@ from typing import Final
 
 from ostraka.api.monitoring import Load
 from ostraka.model.ids import GroupId
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
-from ostraka.node.keyspaces.range_load import RangeLoad
+from ostraka.node.sharding.open_keyspace import OpenKeyspace
+from ostraka.node.sharding.range_load import RangeLoad
 from ostraka.server.monitoring.records import MAX_LOADS
 from ostraka.server.rpc.member import Member
 from ostraka.sharding.commands import ListHeldRanges, OwnedRange

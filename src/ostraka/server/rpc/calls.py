@@ -47,7 +47,7 @@ from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import ServerCall
 
 if TYPE_CHECKING:
-    from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+    from ostraka.node.sharding.open_keyspace import OpenKeyspace
     from ostraka.server.rpc.member import Member
 
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10  # Bytes of a message beyond the largest request, as in etcd.

@@ -26,8 +26,8 @@ from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import ServerCall
 
 if TYPE_CHECKING:
-    from ostraka.node.keyspaces.buckets import Buckets
-    from ostraka.node.keyspaces.sharded import Keyspaces
+    from ostraka.node.buckets import Buckets
+    from ostraka.node.sharding.keyspaces import Keyspaces
     from ostraka.server.services.cluster.snapshot import StartBackup
     from ostraka.server.services.watch.service import Watch
 

@@ -7,10 +7,9 @@ from functools import partial
 from ostraka.database.watches.watch import WatchLimits
 from ostraka.model.ids import Duration
 from ostraka.model.signing import ATTESTED_BY
-from ostraka.node.keyspaces.reservations import Reservations
+from ostraka.node.sharding.reservations import Reservations
 from ostraka.server.keyspaces.default import DefaultKeyspace
 from ostraka.server.keyspaces.interface import ServedKeyspaces
-from ostraka.server.keyspaces.sharded import ShardedKeyspace
 from ostraka.server.kv.service import KV
 from ostraka.server.kv.transactions import Transactions
 from ostraka.server.process.config import WATCH_PROGRESS_INTERVAL
@@ -38,6 +37,7 @@ from ostraka.server.services.routing import Routing
 from ostraka.server.services.sessions import Sessions
 from ostraka.server.services.signed import Signed
 from ostraka.server.services.watch.service import PATH
+from ostraka.server.sharding.keyspace import ShardedKeyspace
 from ostraka.transport.http2.server import Router
 
 

@@ -10,10 +10,10 @@ from typing import Any
 from ostraka.api import etcd
 from ostraka.api.services import LOCAL_KEYS
 from ostraka.database.etcd_enums import PermissionKind
-from ostraka.server.kv.sharded_commands import caller_of
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import Result
+from ostraka.server.sharding.commands import caller_of
 from ostraka.sharding.commands import OwnedRange
 from ostraka.sharding.routing import NOW, owner_at
 

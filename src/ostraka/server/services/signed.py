@@ -39,7 +39,7 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import KEY_BYTES, Entry, Request, claim_of
 from ostraka.model.signing import Transcript, members_to_sign, reply_to_sign
 from ostraka.node.group import Answer
-from ostraka.node.keyspaces.reservations import Reservations
+from ostraka.node.sharding.reservations import Reservations
 from ostraka.server.kv.deletions import when_counted
 from ostraka.server.rpc.calls import Rpc, malformed
 from ostraka.server.rpc.member import Member, ServedBy

@@ -12,7 +12,7 @@ from ostraka.database.features import Feature
 from ostraka.database.mvcc import encode_change_id
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, GroupId
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.server.tasks.backup_process import BackupProcess
 from ostraka.sharding.cleanup import saved_compaction
 from ostraka.sharding.commands import (

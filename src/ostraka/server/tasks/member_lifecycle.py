@@ -49,10 +49,10 @@ from ostraka.model.ids import Duration, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Members, Request
 from ostraka.node.catalog.directory import CatalogDirectory
+from ostraka.node.divergence.probation import Probation
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
-from ostraka.node.recovery.probation import Probation
 from ostraka.storage.birth_record import Birth
 from ostraka.transport.urls import with_tls
 

@@ -15,11 +15,11 @@ from ostraka.database.machine import MakeApplication
 from ostraka.errors import Corruption, NewerFormat, Removed, StorageError, WrongIdentity
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, roll
 from ostraka.model.machine import Machine, Table
+from ostraka.node.buckets import Buckets
 from ostraka.node.clock import Clock
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.keyspaces.buckets import Buckets
-from ostraka.node.keyspaces.sharded import Keyspaces
+from ostraka.node.sharding.keyspaces import Keyspaces
 from ostraka.server.assembly.node import ServerNode
 from ostraka.server.assembly.platform import Platform
 from ostraka.server.data_nodes.joining import describe

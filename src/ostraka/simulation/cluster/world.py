@@ -12,9 +12,9 @@ from ostraka.consensus.raft import RAFT
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.faults import faulty
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Instant, NodeId, roll
+from ostraka.node.buckets import Buckets
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.keyspaces.buckets import Buckets
 from ostraka.simulation.cluster.base import MAX_EVENTS as MAX_EVENTS
 from ostraka.simulation.cluster.base import RECOVERY_TIMEOUT as RECOVERY_TIMEOUT
 from ostraka.simulation.cluster.base import dice_of, without_logging

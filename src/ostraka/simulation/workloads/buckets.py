@@ -25,7 +25,7 @@ from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import MILLISECOND, SECOND, Count, Dice, Duration, NodeId, roll
 from ostraka.model.requests import Request
-from ostraka.node.keyspaces.buckets import Buckets
+from ostraka.node.buckets import Buckets
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.data_loss import OlderDisks
 from ostraka.simulation.faults.fault_plan import COMMON_FAULTS, STORAGE_FAULTS, PlannedFault, draw_faults

@@ -10,7 +10,7 @@ from ostraka.model.ids import GroupId, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, unpack
 from ostraka.node.group import Group
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.sharding.commands import (
     BatchCommitted,
     CommitBatch,

@@ -14,8 +14,8 @@ from ostraka.database.commands import AuthDisable, AuthEnable, Command, ForUser,
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, Dice, Duration, roll
 from ostraka.model.requests import Request
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
-from ostraka.node.keyspaces.routes import Done
+from ostraka.node.sharding.open_keyspace import OpenKeyspace
+from ostraka.node.sharding.routes import Done
 from ostraka.sharding.permissions import permitted
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.steps import Work

@@ -25,8 +25,8 @@ from ostraka.errors import ConfigurationError, Conflict, NotExecuted, OstrakaErr
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, roll
 from ostraka.model.placement import DEFAULT_REPLICAS
 from ostraka.model.requests import Request
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
 from ostraka.node.placement.planner import first_nodes
+from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.sharding.commands import BeginMove, EndMove, KeyRange, ListPrepared, Merge, Split, Write
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.steps import Work

@@ -19,7 +19,7 @@ from ostraka.backup.pages import framed
 from ostraka.backup.whole.moment import KeyspaceMoment, Moment
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Duration
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.runner import answer
 from ostraka.server.rpc.steps import CallRefused, Pause, ReadIndex, Result, Steps, Wait

@@ -21,7 +21,7 @@ from ostraka.model.requests import Request
 from ostraka.node.clock import Timer
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.sharding.commands import RenewLeases
 from ostraka.sharding.recovery import propose
 

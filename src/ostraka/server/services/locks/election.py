@@ -17,7 +17,6 @@ from ostraka.database.watches.watch_index import Interval
 from ostraka.errors import OstrakaError
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
-from ostraka.server.kv.sharded_commands import execute_for
 from ostraka.server.rpc.calls import Rpc, parse_message, refuse
 from ostraka.server.rpc.commands import command_handler
 from ostraka.server.rpc.member import Member
@@ -26,7 +25,8 @@ from ostraka.server.rpc.steps import Result, Steps
 from ostraka.server.services.locks.lock_call import LockCall
 from ostraka.server.services.locks.lock_queue import LockQueue, LockWaiter
 from ostraka.server.services.locks.queue_index import ByQueue
-from ostraka.server.services.watch.sharded import InnerWatch
+from ostraka.server.sharding.commands import execute_for
+from ostraka.server.sharding.watch import InnerWatch
 from ostraka.translation.elections import (
     CAMPAIGN,
     LEADER,

@@ -25,7 +25,7 @@ from ostraka.client import (
 from ostraka.client.kv import AsyncKV
 from ostraka.errors import Conflict, EventsLost, NotExecuted, OstrakaError, Refused
 from ostraka.model.ids import Dice, roll
-from ostraka.node.keyspaces.read_rounds import MIN_READS_TO_WAIT
+from ostraka.node.sharding.read_rounds import MIN_READS_TO_WAIT
 from ostraka.simulation.cluster.network import DATA_NODE_IDS
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.judges.keyspaces import (

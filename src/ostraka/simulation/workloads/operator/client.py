@@ -9,7 +9,7 @@ from ostraka.database.commands import Command, Compare, Failure, Put, Range, Ran
 from ostraka.database.etcd_enums import CompareResult, CompareTarget
 from ostraka.model.ids import SECOND, Dice, Duration, NodeId, roll
 from ostraka.model.requests import Request
-from ostraka.node.keyspaces.routes import Done
+from ostraka.node.sharding.routes import Done
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.judges.mishaps import Answers, Values
 

@@ -38,12 +38,9 @@ from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import GroupId, NodeId
 from ostraka.model.machine import TableView
 from ostraka.node.group import Group
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
-from ostraka.node.keyspaces.routes import Done
+from ostraka.node.sharding.open_keyspace import OpenKeyspace
+from ostraka.node.sharding.routes import Done
 from ostraka.server.keyspaces.interface import KeyspaceStatus, LocalHistory, ServedKeyspace
-from ostraka.server.kv.sharded import ShardedKV, reply_of
-from ostraka.server.kv.sharded_commands import caller_of, using_leases, work_of
-from ostraka.server.kv.sharded_pages import hash_keys
 from ostraka.server.kv.transactions import commit_sharded, reserve_sharded
 from ostraka.server.rpc.calls import Call, Rpc
 from ostraka.server.rpc.catching_up import RANGE, RUN, WATCH, reads_local_state
@@ -55,8 +52,11 @@ from ostraka.server.services.cluster.snapshot import Source, StartBackup
 from ostraka.server.services.leases.renewals import LeaseRenewals
 from ostraka.server.services.locks.election import Election, Observer, ShardedObserver
 from ostraka.server.services.locks.lock_queue import LockWaiter
-from ostraka.server.services.locks.sharded_waiter import ShardedWaiter
-from ostraka.server.services.watch.sharded import ShardedWatch
+from ostraka.server.sharding.commands import caller_of, using_leases, work_of
+from ostraka.server.sharding.kv import ShardedKV, reply_of
+from ostraka.server.sharding.lock_waiter import ShardedWaiter
+from ostraka.server.sharding.pages import hash_keys
+from ostraka.server.sharding.watch import ShardedWatch
 from ostraka.server.tasks.keyspace_backup import KeyspaceBackup
 from ostraka.sharding import steps
 from ostraka.sharding.commands import FindTime, HeldRanges, HoldHistory, ListHeldRanges, RequestComparison, Snapshot

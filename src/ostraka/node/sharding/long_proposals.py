@@ -12,7 +12,7 @@ from typing import Final
 
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
-from ostraka.node.keyspaces.routes import Done, Routes
+from ostraka.node.sharding.routes import Done, Routes
 
 MAX_GROUP_WAIT: Final[Duration] = 100 * MILLISECOND
 """The time after which the next group goes on without a reply of the present one, which may have no leader."""

@@ -13,7 +13,7 @@ from typing import Any, Final
 from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
-from ostraka.node.keyspaces.routes import Done, Routes
+from ostraka.node.sharding.routes import Done, Routes
 from ostraka.sharding.commands import ReadSize
 from ostraka.sharding.steps import Ask, ReadIndex, Work
 

@@ -20,11 +20,11 @@ from msgspec.structs import replace
 from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, NotLeader, OstrakaError, OutcomeUnknown, Overloaded, Refused
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Epoch, GroupId, Index, Instant, NodeId
+from ostraka.node.divergence.tears import GroupChecks
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.keyspaces.calls import PeerCall
-from ostraka.node.keyspaces.checks import GroupChecks
-from ostraka.node.keyspaces.local_replica import LocalReplica
+from ostraka.node.sharding.calls import PeerCall
+from ostraka.node.sharding.local_replica import LocalReplica
 from ostraka.sharding.commands import OwnedRange, ReadAt, ReadClock, ReadKeys, ReadLoad, ReadProgress, Snapshot, encode
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.remote_steps import (

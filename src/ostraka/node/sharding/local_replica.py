@@ -13,14 +13,14 @@ from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Overloaded
 from ostraka.model.ids import Duration, Index
 from ostraka.model.machine import Outcome, TableView
 from ostraka.model.requests import Entry, Members
+from ostraka.node.divergence.tears import GroupChecks
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.keyspaces.backup_holds import BackupHolds
-from ostraka.node.keyspaces.calls import NO_REPLICA, Respond
-from ostraka.node.keyspaces.checks import GroupChecks
-from ostraka.node.keyspaces.reservations import Reservations
 from ostraka.node.reads.cold import KeyLoader
 from ostraka.node.reads.waiting import Ready
+from ostraka.node.sharding.backup_holds import BackupHolds
+from ostraka.node.sharding.calls import NO_REPLICA, Respond
+from ostraka.node.sharding.reservations import Reservations
 from ostraka.sharding.balancing import MAX_SAMPLE_BYTES, READ_WEIGHT, SCAN_WEIGHT, Sampler
 from ostraka.sharding.commands import (
     GroupLoad,

@@ -28,7 +28,7 @@ from ostraka.database.error_messages import PERMISSION_DENIED
 from ostraka.database.etcd_enums import PermissionKind
 from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
+from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.server.rpc.calls import Rpc
 from ostraka.sharding.commands import BeginSession, KeyRange, SessionRequest
 from ostraka.sharding.leases import leases_of

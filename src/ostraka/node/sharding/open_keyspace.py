@@ -17,14 +17,14 @@ from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.ids import Duration, GroupId, NodeId
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
+from ostraka.node.divergence.tears import GroupChecks
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.keyspaces.checks import GroupChecks
-from ostraka.node.keyspaces.contacts import Contacts
-from ostraka.node.keyspaces.range_load import RangeLoad
-from ostraka.node.keyspaces.read_rounds import ReadRounds
-from ostraka.node.keyspaces.routes import MUST_WAIT, ROUND_PAUSE, Routes
-from ostraka.node.keyspaces.step_runner import Abort, StepRunner
+from ostraka.node.sharding.contacts import Contacts
+from ostraka.node.sharding.range_load import RangeLoad
+from ostraka.node.sharding.read_rounds import ReadRounds
+from ostraka.node.sharding.routes import MUST_WAIT, ROUND_PAUSE, Routes
+from ostraka.node.sharding.step_runner import Abort, StepRunner
 from ostraka.sharding import mirroring
 from ostraka.sharding.commands import (
     CLOSED,

@@ -2,7 +2,7 @@
 
 The catalog only says that the group had them at the end of the move. The node may learn that much later, when its copy
 is the last one. The proof is a read index, which needs a quorum of the present replicas, and the era of the
-copy's last entry (`node.recovery.forks`).
+copy's last entry (`node.divergence.forks`).
 
 Evidence: tests/node/test_histories.py.
 """
@@ -17,10 +17,10 @@ import msgspec
 
 from ostraka.model.ids import SECOND, Duration, GroupId, Index, NodeId
 from ostraka.model.placement import log_id
+from ostraka.node.divergence.forks import Eras
 from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
-from ostraka.node.keyspaces.holdings import NodeHoldings
-from ostraka.node.recovery.forks import Eras
+from ostraka.node.sharding.holdings import NodeHoldings
 from ostraka.node.snapshots.state_location import APPLIED, decode_meta, stored_descriptor, stored_since
 from ostraka.sharding.commands import encode
 from ostraka.sharding.remote_steps import Action, Fate, RemoteStep, decode_result

@@ -50,10 +50,10 @@ from ostraka.model.requests import Entry, Members, Request
 from ostraka.node.clock import Timer
 from ostraka.node.group import Group, OperationDone
 from ostraka.node.host import Host
-from ostraka.node.keyspaces.holdings import NodeHoldings
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
-from ostraka.node.keyspaces.removed_replicas import RemovedReplicas
 from ostraka.node.placement.placer import Placer
+from ostraka.node.sharding.holdings import NodeHoldings
+from ostraka.node.sharding.open_keyspace import OpenKeyspace
+from ostraka.node.sharding.removed_replicas import RemovedReplicas
 from ostraka.sharding.commands import (
     KeyRange,
     OwnedRange,

@@ -13,10 +13,10 @@ from ostraka.database.commands import Failure, Range, Txn
 from ostraka.database.watches.watch_index import Interval
 from ostraka.errors import OstrakaError
 from ostraka.model.machine import Change
-from ostraka.server.kv.sharded_commands import execute_for
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.services.locks.lock_queue import LockWaiter
-from ostraka.server.services.watch.sharded import InnerWatch
+from ostraka.server.sharding.commands import execute_for
+from ostraka.server.sharding.watch import InnerWatch
 from ostraka.translation.locks import SESSION_EXPIRED, predecessor_query
 
 

@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from ostraka.buckets.engine import BucketStatus
     from ostraka.node.group import Group
     from ostraka.node.host import Host
-    from ostraka.node.keyspaces.sharded import Keyspaces
+    from ostraka.node.sharding.keyspaces import Keyspaces
 
 MAX_PENDING_REQUESTS = 10_000
 """Maximum number of clients' requests that one member coordinates at a time. More are refused as Overloaded."""

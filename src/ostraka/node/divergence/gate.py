@@ -20,8 +20,8 @@ from ostraka.model.ids import NodeId
 from ostraka.model.lineage import Lineage
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
-from ostraka.node.admission.clones import Clones
-from ostraka.node.admission.strangers import Strangers
+from ostraka.node.divergence.clones import Clones
+from ostraka.node.divergence.strangers import Strangers
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.transport.wire import MAX_NAME_LENGTH, Greeting, Objection

@@ -20,10 +20,10 @@ from ostraka.database.watches.watch_index import Interval
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.model.machine import Change
-from ostraka.node.keyspaces.changes.merging import EVERY_KEY, Merge, Selection, Stretch
-from ostraka.node.keyspaces.changes.sources import Sources
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
-from ostraka.node.keyspaces.step_runner import Abort
+from ostraka.node.sharding.changes.merging import EVERY_KEY, Merge, Selection, Stretch
+from ostraka.node.sharding.changes.sources import Sources
+from ostraka.node.sharding.open_keyspace import OpenKeyspace
+from ostraka.node.sharding.step_runner import Abort
 from ostraka.sharding.commands import Snapshot, Timestamp
 from ostraka.sharding.reads import MAX_MOVE_PAUSE, snapshot_since
 from ostraka.sharding.steps import ClockPassed, Pause, Work

@@ -13,9 +13,9 @@ from typing import Final
 from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Duration, GroupId
-from ostraka.node.keyspaces.changes.merging import Cursor, Gap, Merge
-from ostraka.node.keyspaces.open_keyspace import OpenKeyspace
-from ostraka.node.keyspaces.step_runner import Abort
+from ostraka.node.sharding.changes.merging import Cursor, Gap, Merge
+from ostraka.node.sharding.open_keyspace import OpenKeyspace
+from ostraka.node.sharding.step_runner import Abort
 from ostraka.sharding.commands import (
     ABORTED,
     ALL_KEYS,

@@ -26,19 +26,19 @@ from ostraka.database.ranges.listing import Counting
 from ostraka.errors import OstrakaError
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import GroupId
-from ostraka.node.keyspaces.read_rounds import ReadRounds, Round
-from ostraka.node.keyspaces.routes import MUST_WAIT, Done
+from ostraka.node.sharding.read_rounds import ReadRounds, Round
+from ostraka.node.sharding.routes import MUST_WAIT, Done
 from ostraka.server.kv import deletions
 from ostraka.server.kv.default import NUMBER_USED, session_named_by
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, response_of
 from ostraka.server.kv.ranges import counting_of
-from ostraka.server.kv.sharded_commands import caller_of, work_of
-from ostraka.server.kv.sharded_pages import stream_pages
-from ostraka.server.kv.sharded_writes import SmallWrites
 from ostraka.server.rpc.calls import Rpc, abort_all
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.runner import answer, refuse_sharded
 from ostraka.server.rpc.steps import CallRefused, Coordinate, ReadIndex, Result, Steps
+from ostraka.server.sharding.commands import caller_of, work_of
+from ostraka.server.sharding.pages import stream_pages
+from ostraka.server.sharding.writes import SmallWrites
 from ostraka.sharding.commands import FoundKeys, ReadKeys, SessionRequest, Snapshot, Timestamp
 from ostraka.sharding.permissions import PermissionsChanged, permitted, permitted_before
 from ostraka.sharding.reads import KNOWN, fresh_snapshot, read_keys, snapshot_since

@@ -12,9 +12,9 @@ from typing import Any, Final, TypeVar
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, TimedOut
 from ostraka.model.ids import Duration, Instant
 from ostraka.node.clock import Clock
-from ostraka.node.keyspaces.long_proposals import LongProposals
-from ostraka.node.keyspaces.reservations import RESERVATION_TIMEOUT
-from ostraka.node.keyspaces.routes import MUST_WAIT, ROUND_PAUSE, Done, GroupRoute, Routes
+from ostraka.node.sharding.long_proposals import LongProposals
+from ostraka.node.sharding.reservations import RESERVATION_TIMEOUT
+from ostraka.node.sharding.routes import MUST_WAIT, ROUND_PAUSE, Done, GroupRoute, Routes
 from ostraka.sharding.commands import HasLocks, IsNewest, IsQueued, decode_reply, encode
 from ostraka.sharding.steps import (
     Applied,

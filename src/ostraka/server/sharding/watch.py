@@ -1,4 +1,4 @@
-"""etcd's Watch service on sharded keyspaces. It differs from `watch` in the source of the changes."""
+"""etcd's Watch service on sharded keyspaces. It differs from `services.watch` in the source of the changes."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from ostraka.database.watches.watch import BeforeHistory, ChangeBatch, EventFilt
 from ostraka.database.watches.watch_index import Interval
 from ostraka.model.ids import Duration
 from ostraka.model.machine import Change
-from ostraka.node.keyspaces.changes.feed import ChangeFeed
-from ostraka.node.keyspaces.changes.merging import keys_of
+from ostraka.node.sharding.changes.feed import ChangeFeed
+from ostraka.node.sharding.changes.merging import keys_of
 from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.calls import Call
 from ostraka.server.services.watch.service import Watch, WatchStream

@@ -1,1 +1,0 @@
-"""Sharded keyspaces and buckets on one node."""

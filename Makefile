@@ -57,8 +57,8 @@ test-lowest: install
 	$(BIN)/python -m tests.lowest_versions > $(LOWEST)/requirements.txt
 	$(LOWEST)/bin/python -m pip install --quiet --requirement $(LOWEST)/requirements.txt --editable . \
 		grpcio grpcio-health-checking hypothesis psutil pytest pytest-timeout pytest-xdist
-	$(LOWEST)/bin/pytest -n 3 tests/transport/http2 tests/storage/test_table.py tests/server/test_listener.py \
-		tests/server/test_probes.py tests/server/test_gateway.py tests/process/test_serve.py
+	$(LOWEST)/bin/pytest -n 3 tests/transport/http2 tests/storage/test_table.py tests/server/connections/test_listener.py \
+		tests/server/connections/test_probes.py tests/server/connections/test_gateway.py tests/process/test_serve.py
 
 check: check-python check-js check-go
 

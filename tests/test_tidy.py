@@ -16,6 +16,7 @@ BANNED_NAMES = re.compile(r"(^|_)(utils?|helpers?|managers?|common|misc)($|_)", 
 BANNED_CLASSES = re.compile(r"(Utils?|Helpers?|Manager|Common|Misc)$")
 UNEXPLAINED = re.compile(r"#\s*(TODO|FIXME|XXX|HACK)\b(?!\((?:#\d+|[^)]{10,})\):)")
 LONG_TIMEOUT = re.compile(r"Client\([^#]*\btimeout=[1-9]\d+[^#]*$")  # Without a comment.
+IMPORTS_TESTS = re.compile(r"^\s*(from|import) [\w. ,]*\btest_\w+")
 
 
 def named(path: Path) -> str:
@@ -44,6 +45,8 @@ def test_a_file_is_tidy(path: Path) -> None:
             wrong.append(f"line {number}: {line.strip()}: write the reason in brackets, or do it")
         if path.name.startswith("test_") and LONG_TIMEOUT.search(line):
             wrong.append(f"line {number}: use the default timeout, or give a reason: see tests/timeouts.py")
+        if IMPORTS_TESTS.search(line):
+            wrong.append(f"line {number}: move what is imported from a file of tests into a module named for its job")
     assert not wrong, f"{named(path)}:\n  " + "\n  ".join(wrong)
 
 
@@ -66,3 +69,4 @@ def test_violations_are_found() -> None:
     assert BANNED_NAMES.search("string_utils") and BANNED_CLASSES.search("ConnectionManager")
     assert LONG_TIMEOUT.search("Client(url, time" + "out=30)") and not LONG_TIMEOUT.search("Client(url, timeout=0.5)")
     assert UNEXPLAINED.search("# TO" + "DO: later") and not UNEXPLAINED.search("# TO" + "DO(needs wire version 2): x")
+    assert IMPORTS_TESTS.search("from .test_log import entry") and IMPORTS_TESTS.search("from . import test_log")

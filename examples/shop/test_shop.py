@@ -1,18 +1,12 @@
 """The replicas of the shop lose and repeat nothing, while they are killed or replaced under load."""
 
 import importlib.util
-import json
 import os
-import socket
-import subprocess
-import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
-from http.client import HTTPConnection, HTTPException
-from pathlib import Path
 from random import Random
 from uuid import UUID, uuid4
 
@@ -20,10 +14,10 @@ import pytest
 
 from ostraka.recipes import Queue
 from shop.app import Mail, Order, Payment, Product, Purchase, checkout
+from shop.replica import FIRST_VERSION, Replica
 
 STOCK = {"tea": 100_000, "cups": 10}
 CUSTOMERS = 4
-FIRST_VERSION = Path(__file__).parent
 INVOICE = """
 @checkout.step
 async def invoice(step: Step[Purchase], t: AsyncTransaction) -> None:
@@ -59,36 +53,6 @@ def ship(step):
         raise Impossible("no delivery")
 """
 RESTARTS = int(os.environ.get("SHOP_RESTARTS", "2"))
-
-
-class Replica:
-    def __init__(self, endpoints, version=FIRST_VERSION):
-        self.socket = socket.create_server(("127.0.0.1", 0))
-        self.environment = os.environ | {"OSTRAKA_ENDPOINTS": ",".join(endpoints)}
-        self.orders = []  # The orders in its answers.
-        self.start(version)
-
-    def start(self, version=FIRST_VERSION):
-        port = self.socket.fileno()
-        command = [sys.executable, "-m", "uvicorn", "app:app", "--fd", str(port), "--log-level", "warning"]
-        self.process = subprocess.Popen(command, cwd=version, env=self.environment, pass_fds=[port])
-
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
-
-    def close(self):
-        self.kill()
-        self.socket.close()
-
-    def post(self, path, **body):
-        """The status of the answer. None: there is none."""
-        with suppress(OSError, HTTPException), closing(HTTPConnection(*self.socket.getsockname(), 60)) as connection:
-            connection.request("POST", path, json.dumps(body), {"Content-Type": "application/json"})
-            answer = connection.getresponse()
-            if (path, answer.status) == ("/orders", 200):
-                self.orders.append(json.load(answer))
-            return answer.status
 
 
 @pytest.fixture

@@ -11,9 +11,10 @@ from ostraka.consensus.shared import log_recovery
 from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
 from ostraka.storage.identity import RECOVER_ADVICE, REJOIN_ADVICE, RESTORE_ADVICE
 from ostraka.storage.table.damage import mark_damaged
+from tests.advice.recovery import recover
 from tests.server.machines import Machines, add_member, keyspace_on, kill, ostraka, restored, start, until
-from tests.server.test_histories import complaint
-from tests.server.test_listener import in_loop
+from tests.server.ports import in_loop
+from tests.server.running import complaint
 
 
 def damage(machine, pattern, offset=0):
@@ -25,17 +26,6 @@ def damage(machine, pattern, offset=0):
 
 def damage_log(machine):
     damage(machine, "wal-*", 80)
-
-
-async def recover(first, *others, options=()):
-    """Follow `RECOVER_ADVICE`, and start the new cluster. Returns the output of the command."""
-    await kill(first, *others)
-    old, first.directory = first.directory, first.directory.with_name("recovered")
-    printed = await ostraka(
-        "recover", old, *[each.directory for each in others], f"--data-dir={first.directory}", *options
-    )
-    await first.start()
-    return printed
 
 
 async def run_printed_commands(machine, printed):

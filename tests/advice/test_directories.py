@@ -12,9 +12,9 @@ from ostraka.harness.cluster import free_ports
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.server.process import platform
 from tests.server.machines import Machines, add_member, keyspace_on, ostraka, until
-from tests.server.test_listener import in_loop
+from tests.server.ports import in_loop
 
-from .test_damage import recover
+from .recovery import recover
 
 
 def delete_as_advised(message):

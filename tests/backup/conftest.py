@@ -9,8 +9,8 @@ import pytest
 
 from ostraka.admin.backup.saving import ClusterSave
 from ostraka.database.commands import Put
+from tests.backup.random_databases import saved
 from tests.backup.saver import Saver, save_zeros
-from tests.backup.test_restore import saved
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 

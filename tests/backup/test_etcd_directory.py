@@ -19,8 +19,8 @@ from ostraka.server.process.adoption import adopt_etcd_data
 from ostraka.server.process.bootstrap import must_join
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles
-from tests.backup.test_migration import ETCD, cluster, restore_flags, restores, tool
-from tests.backup.test_restore import random_database, saved
+from tests.backup.etcd_tools import ETCD, cluster, restore_flags, restores, tool
+from tests.backup.random_databases import random_database, saved
 
 pytestmark = pytest.mark.process
 

@@ -11,11 +11,11 @@ from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node.snapshots.state_location import Descriptor
 from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import TABLE_DIRECTORY
-from tests.backup.test_recover import write
-from tests.backup.test_restore import restored
+from tests.backup.data_directories import write
+from tests.backup.random_databases import restored
 from tests.database.dict_table import DictTable
+from tests.database.large_deletions import filled, use_small_steps
 from tests.database.local_database import LocalDatabase
-from tests.database.test_deletions import filled, use_small_steps
 
 
 @pytest.mark.parametrize("way", ["backup", "recover"])

@@ -17,8 +17,8 @@ from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.node.snapshots.state_location import Descriptor
 from ostraka.storage.table import rocks_store
 from ostraka.storage.table.table import TABLE_DIRECTORY
-from tests.backup.test_recover import NEWEST, values, write
-from tests.backup.test_restore import restored
+from tests.backup.data_directories import NEWEST, values, write
+from tests.backup.random_databases import restored
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 

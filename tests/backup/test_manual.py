@@ -16,7 +16,7 @@ import pytest
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.harness.cluster import MemberProcess, choose_addresses
-from tests.backup.test_migration import TOOLS
+from tests.backup.etcd_tools import TOOLS
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
 from tests.releases import BLOCK, ROOT

@@ -19,9 +19,9 @@ from ostraka.database.commands import Put
 from ostraka.server.services.cluster import moment
 from ostraka.sharding import cleanup
 from ostraka.sharding.commands import ListHeldRanges
-from tests.backup.test_migration import TOOLS
+from tests.backup.etcd_tools import TOOLS
 from tests.server.machines import Machines, keyspace_on, until
-from tests.server.test_listener import in_loop
+from tests.server.ports import in_loop
 from tests.timeouts import WHILE_STARTING
 
 

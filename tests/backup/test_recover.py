@@ -14,7 +14,6 @@ import pytest
 import ostraka
 from ostraka.backup.contents import open_backup
 from ostraka.backup.export import backup, read_state
-from ostraka.backup.new_directory import write_directory
 from ostraka.backup.recovery.survivors import Recovered, read_survivor
 from ostraka.cli.__main__ import main
 from ostraka.database.access.users import ReadAuth
@@ -39,26 +38,12 @@ from ostraka.model.buckets import ValueType
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.node.snapshots.state_location import Descriptor
 from ostraka.storage import read_only
-from ostraka.storage.birth_record import Birth
-from ostraka.storage.identity import Identity
 from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import TABLE_DIRECTORY
-from tests.backup.test_restore import EVERYTHING, answers, random_database, restored
+from tests.backup.data_directories import NEWEST, values, write
+from tests.backup.random_databases import answers, random_database, restored
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
-
-
-def write(directory: Path, database: LocalDatabase, cluster: int = 1, member: int = 1, consensus: str = "raft") -> str:
-    """Write the data directory of one of two members. Its log is empty."""
-
-    def fill(table, commit):
-        for key, value in database.table.scan(b"", None):
-            table.put(key, value)
-
-    urls = {1: ("http://127.0.0.1:1",), 2: ("http://127.0.0.1:2",)}
-    birth = Birth("token", (1, 2), urls, f"n{member}", consensus)
-    write_directory(directory, Identity(cluster, member, member), birth, fill, 700, 5 * SECOND)
-    return str(directory)
 
 
 def test_history_leases_and_users_are_kept_if_no_write_can_be_missing(tmp_path, capsys):
@@ -168,9 +153,6 @@ def test_keyspaces_are_saved_for_each_new_member_but_replace_no_other_file(tmp_p
     assert [each.read_bytes() for each in file.parent.iterdir()] == [b"an older backup"]
 
 
-NEWEST = [(b"again", b"3"), (b"changed", b"2")]
-
-
 @pytest.fixture
 def with_deferred_rows(tmp_path: Path) -> Path:
     """The data directory of a member that has ended with deferred rows. Its keys and values are `NEWEST`."""
@@ -186,10 +168,6 @@ def with_deferred_rows(tmp_path: Path) -> Path:
     assert decode_pair(store.read(prefix + b"cchanged")).value == b"1"
     store.close()
     return directory
-
-
-def values(database: LocalDatabase) -> list[tuple[bytes, bytes]]:
-    return [(pair.key, pair.value) for pair in database.read(**EVERYTHING).kvs]
 
 
 def test_deferred_rows_are_recovered(with_deferred_rows, tmp_path):

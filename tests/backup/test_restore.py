@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from random import Random
 
 import pytest
 
-from ostraka.backup import bbolt, new_directory, revisions
+from ostraka.backup import new_directory, revisions
 from ostraka.backup.contents import newest_pairs, open_backup, summary
-from ostraka.backup.export import MemberState, backup, read_state, with_digest
+from ostraka.backup.export import read_state, with_digest
 from ostraka.backup.history import change_row
-from ostraka.backup.restore import fill
 from ostraka.cli.__main__ import main
 from ostraka.database.access.users import ReadAuth
 from ostraka.database.commands import (
@@ -21,82 +19,26 @@ from ostraka.database.commands import (
     Code,
     CommitDone,
     CommitTransaction,
-    Compact,
-    DeleteRange,
     Failure,
     KeyValue,
-    LeaseGrant,
-    LeaseRevoke,
-    LeaseTimeToLive,
     Permission,
     Put,
     RaiseRevision,
     ReadStatus,
     RoleAdd,
     RoleGrantPermission,
-    Txn,
     UserAdd,
     UserGrantRole,
 )
 from ostraka.database.etcd_enums import PermissionKind
 from ostraka.database.mvcc import encode_change_id
-from ostraka.database.state import STATE_KEY, decode_state
 from ostraka.errors import StorageError
-from ostraka.model.requests import Members, SnapshotMeta
 from ostraka.server.process.config import ServerConfig
 from ostraka.storage.disk import ThreadDisk
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles, choose_log_directory, log_directory
-from tests.database.dict_table import DictTable
+from tests.backup.random_databases import EVERYTHING, answers, random_database, restored, saved
 from tests.database.local_database import LocalDatabase
-
-EVERYTHING = {"key": b"\0", "range_end": b"\0"}
-APPLIED = SnapshotMeta(3, 700, 0, Members((1,)))
-
-
-def random_database(dice: Random) -> LocalDatabase:
-    """A database after some hundred random commands. Its last compaction may not be finished."""
-    database = LocalDatabase(DictTable())
-    for _ in range(dice.randrange(400)):
-        key, other = (b"k%02d" % dice.randrange(20) for _ in range(2))
-        put = Put(key, dice.randbytes(dice.randrange(20)), lease=dice.choice((0, 0, 1, 2)))
-        revision = database.read(**EVERYTHING).revision
-        database.do(
-            dice.choice(
-                (
-                    put,
-                    put,
-                    put,
-                    DeleteRange(min(key, other), max(key, other)),
-                    Txn(success=(Put(b"a", b""), put, DeleteRange(b"b"), Put(b"z", b""))),
-                    LeaseGrant(dice.choice((1, 2)), 60),
-                    LeaseRevoke(dice.choice((1, 2))) if dice.random() < 0.2 else put,
-                    Compact(revision - dice.randrange(50)) if dice.random() < 0.2 else put,
-                )
-            )
-        )
-    return database
-
-
-def saved(database: LocalDatabase, path: Path) -> bbolt.BboltFile:
-    row = database.table.get(STATE_KEY)
-    assert row is not None, "the database is empty"
-    path.write_bytes(b"".join(backup(MemberState(APPLIED, decode_state(row), database.table))))
-    return open_backup(path)
-
-
-def restored(file: bbolt.BboltFile, bump: int | None = 0, mark_compacted: bool = False) -> LocalDatabase:
-    table = DictTable()
-    fill(table, lambda: None, file, bump, mark_compacted)
-    return LocalDatabase(table)
-
-
-def answers(database: LocalDatabase) -> list[object]:
-    """All keys at each revision that can be read, and the leases with their keys."""
-    status = database.database.read(ReadStatus(), database.table)
-    found: list[object] = [status.revision, status.compact_revision]
-    found += [database.read(**EVERYTHING, revision=each) for each in range(1, status.revision + 1)]
-    return [*found, *(database.do(LeaseTimeToLive(lease, True)) for lease in (1, 2))]
 
 
 @pytest.mark.parametrize("seed", range(60))

@@ -33,10 +33,10 @@ from ostraka.errors import Compacted, ConfigurationError, PermissionDenied, Refu
 from ostraka.harness.cluster import Cluster, choose_addresses
 from ostraka.mirror.clusters import Target
 from ostraka.server.process.server import Server
+from tests.backup.etcd_tools import TOOLS
 from tests.backup.minio import running_minio
-from tests.backup.test_migration import TOOLS
 from tests.server import machines
-from tests.server.test_listener import in_loop
+from tests.server.ports import in_loop
 from tests.timeouts import WHILE_STARTING
 
 pytestmark = pytest.mark.process

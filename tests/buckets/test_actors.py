@@ -6,20 +6,14 @@ import msgspec
 import pytest
 
 from ostraka.buckets.operations import Add, ChangeMap, ChangeSet, Delete
-from ostraka.buckets.requests import Change, Changed, DataLost, Get
+from ostraka.buckets.requests import Change, DataLost, Get
 from ostraka.errors import NotExecuted, Refused, RightsElsewhere
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import SECOND
 
-from .test_quorums import BOUNDED, COUNTER, SET, add, bucket, owners, ready
+from .replicas import BOUNDED, COUNTER, SET, add, bucket, change, owners, ready
 
 KEYS = [b"key%d" % number for number in range(20)]
-
-
-def change(cluster, member, operation, key=b"key", **fields):
-    done = cluster.ask(member, Change(1, key, operation, **fields))
-    assert isinstance(done, Changed), done
-    return done
 
 
 # ---- Older disks -----------------------------------------------------------------------------------------------------

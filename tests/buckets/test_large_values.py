@@ -10,9 +10,7 @@ from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Configure, Get, Scan, Session
 from ostraka.buckets.state import data
 
-from .test_actors import change
-from .test_quorums import SET, add, bucket, ready
-from .test_repair import are_equal, rows
+from .replicas import SET, add, are_equal, bucket, change, ready, rows
 from .worlds import World
 
 

@@ -11,34 +11,13 @@ from ostraka.buckets.requests import Change, Changed, Get
 from ostraka.buckets.serving import writing
 from ostraka.buckets.state import kept_hints, request_ids
 from ostraka.errors import NotExecuted, OutcomeUnknown, PartlyWritten, Refused, RightsElsewhere, TooFewReplicas
-from ostraka.model.buckets import Bucket, ValueType
+from ostraka.model.buckets import ValueType
 from ostraka.model.effects import Save, Send
 from ostraka.model.events import Receive
 from ostraka.model.ids import SECOND
 
-from .cluster import Cluster, decode
-
-SET, COUNTER, BOUNDED = ValueType.ADD_WINS_SET, ValueType.COUNTER, ValueType.BOUNDED_COUNTER
-
-
-def bucket(kind: ValueType, read: int, write: int, durable: int, sloppy: bool = True, replicas: int = 3) -> Bucket:
-    return Bucket("bucket", 1, kind, replicas, read, write, durable, sloppy)
-
-
-def ready(members: int, settings: Bucket) -> Cluster:
-    """A cluster whose members know each other."""
-    cluster = Cluster(1, members, settings)
-    cluster.run(2)
-    return cluster
-
-
-def owners(cluster: Cluster, key: bytes) -> tuple[int, ...]:
-    replica = cluster.members[1].replica
-    return replica.owners(cluster.buckets[0], partition_of(key)).now
-
-
-def add(element: bytes, **fields) -> Change:
-    return Change(1, b"key", ChangeSet((element,)), **fields)
+from .cluster import decode
+from .replicas import BOUNDED, COUNTER, SET, add, bucket, owners, ready
 
 
 def test_every_member_serves_every_key():

@@ -18,9 +18,7 @@ from ostraka.errors import NotExecuted, Refused, TooFewReplicas
 from ostraka.model.buckets import ValueType as T
 
 from .cluster import decode
-from .test_actors import change
-from .test_quorums import BOUNDED, SET, add, bucket, ready
-from .test_repair import rows
+from .replicas import BOUNDED, SET, add, bucket, change, ready, rows
 
 ADD, REMOVE = ChangeSet((b"x",)), ChangeSet((), (b"x",))
 OPPOSITES = [

@@ -25,7 +25,7 @@ from ostraka.model.ids import SECOND
 from ostraka.simulation.judges.buckets import differences
 
 from .cluster import Cluster, decode
-from .test_quorums import SET, add, bucket, owners, ready
+from .replicas import SET, add, are_equal, bucket, owners, ready, rows
 
 REGISTER = ValueType.MULTI_VALUE_REGISTER
 CHANGED = min(10_000, 4 * int(os.environ.get("OSTRAKA_SEEDS", "50")))
@@ -35,17 +35,6 @@ CHANGED = min(10_000, 4 * int(os.environ.get("OSTRAKA_SEEDS", "50")))
 def put(cluster: Cluster, member: int, key: bytes, value: bytes = b"value") -> None:
     done = cluster.ask(member, Change(1, key, Assign(value)))
     assert isinstance(done, Changed), done
-
-
-def rows(cluster: Cluster, member: int) -> dict[bytes, bytes]:
-    """The encoded rows of a member's bucket."""
-    replica = cluster.members[member].replica
-    return dict(replica.data.store.scan(b"c", b"d"))
-
-
-def are_equal(cluster: Cluster) -> bool:
-    first, *others = (rows(cluster, member) for member in cluster.members)
-    return all(each == first for each in others)
 
 
 # ---- Anti-entropy ----------------------------------------------------------------------------------------------------

@@ -29,9 +29,9 @@ ELSEWHERE = {
     "docs/use/buckets.md": r"",  # tests/process/test_buckets.py
     "docs/use/cli.md": r"",  # tests/cli/test_auth.py
     "docs/operate/dashboard.md": r"ostraka dashboard",  # tests/dashboard/test_certificate_login.py
-    "docs/operate/data-nodes.md": r"",  # tests/server/test_data_nodes.py, tests/process/test_data_nodes.py
+    "docs/operate/data-nodes.md": r"",  # tests/server/data_nodes/test_data_nodes.py, tests/process/test_data_nodes.py
     "docs/operate/deploying.md": r"",  # tests/deploy renders the chart: it needs Kubernetes.
-    "docs/use/gateway.md": r"",  # tests/server/test_gateway.py
+    "docs/use/gateway.md": r"",  # tests/server/connections/test_gateway.py
     "docs/use/keyspaces.md": r"",  # tests/process/test_keyspaces.py
     "docs/operate/mirror.md": r"",  # tests/mirror/test_copier.py
     "docs/internals/protocols/pbft.md": r"",  # tests/process/test_pbft.py

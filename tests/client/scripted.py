@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from ostraka.api import etcd
+from ostraka.transport.http2 import ErrorCode, Status
 from ostraka.transport.http2.server import Router, ServerCall, ServerConnection
 
 Handler = Callable[[ServerCall, bytes], None]
@@ -154,3 +155,11 @@ def after(count: int, first: Handler, then: Handler) -> Handler:
         (first if left[0] >= 0 else then)(call, message)
 
     return handle
+
+
+NO_LEADER = fails(Status.UNAVAILABLE, "etcdserver: no leader")
+
+
+def hang_up(call: ServerCall, message: bytes) -> None:
+    """Close the connection after the request, without a reply."""
+    call.connection.close(ErrorCode.INTERNAL_ERROR, "dies")

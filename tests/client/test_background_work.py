@@ -9,7 +9,6 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
-from types import SimpleNamespace
 
 import pydantic
 import pytest
@@ -28,36 +27,15 @@ from ostraka.errors import (
     TooLarge,
     Undone,
 )
-from ostraka.recipes import AsyncElection, AsyncQueue, Saga, base, blocking, locks, saga_worker
-from ostraka.recipes import saga as sagas
+from ostraka.recipes import AsyncElection, AsyncQueue, Saga
 
-from .test_recipe_limits import Outage, full, require_empty, sharing, taken
-from .test_recipes import keys, until
-from .test_saga import Crash, saga_of
+from .hardships import Outage, full, require_empty, sharing, taken
+from .recipe_steps import Crash, keys, saga_of, until
+from .workers import clock as clock
+from .workers import member as member
+from .workers import short_pauses as short_pauses
 
 pytestmark = pytest.mark.process
-
-
-@pytest.fixture(autouse=True)
-def short_pauses(monkeypatch):
-    monkeypatch.setattr(sagas, "FIRST_RETRY_PAUSE", 0.0)
-    for module in (base, blocking, locks, saga_worker):
-        monkeypatch.setattr(module, "RESTART_PAUSE", 0.02)
-
-
-@pytest.fixture
-def clock(monkeypatch):
-    """The recipes' time, which only the test changes."""
-    clock = SimpleNamespace(seconds=1_800_000_000, time_ns=lambda: clock.seconds * 10**9)
-    monkeypatch.setattr(base, "time", clock)
-    return clock
-
-
-@pytest.fixture
-def member(endpoint, is_etcd):
-    if is_etcd:
-        pytest.skip("etcd has no interactive transactions")
-    return endpoint
 
 
 async def fail(queue):

@@ -3,14 +3,13 @@
 import json
 from base64 import b64decode, b64encode
 from collections import Counter, deque
-from dataclasses import dataclass, field, is_dataclass, make_dataclass
+from dataclasses import dataclass, field, is_dataclass
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from enum import Enum, StrEnum
 from functools import partial
 from typing import Annotated, Any, Literal, TypedDict
 from uuid import UUID, uuid4
-from zoneinfo import ZoneInfo
 
 import msgspec
 import pydantic
@@ -18,22 +17,7 @@ import pytest
 
 from ostraka.client.typed_json import Codec
 
-BERLIN = ZoneInfo("Europe/Berlin")
-TWICE = datetime(2026, 10, 25, 2, 30, tzinfo=BERLIN, fold=1)  # Clocks show this time twice.
-KINDS = ("dataclass", "struct", "model")
-
-
-def record(kind, name="Row", /, **fields):
-    """A class with these fields. Each is a type, or a type and its default. A callable default is a factory."""
-    declare = {"dataclass": field, "struct": msgspec.field, "model": pydantic.Field}[kind]
-    declared = []
-    for key, each in fields.items():
-        hint, *default = each if isinstance(each, tuple) else (each,)
-        options = {"default_factory" if callable(value) else "default": value for value in default}
-        declared.append((key, hint, declare(**options)))
-    if kind == "model":
-        return pydantic.create_model(name, **{key: (hint, default) for key, hint, default in declared})
-    return (make_dataclass if kind == "dataclass" else msgspec.defstruct)(name, declared, kw_only=True)
+from .records import BERLIN, KINDS, TWICE, Price, record
 
 
 def again(value):
@@ -122,16 +106,6 @@ def test_a_union_of_equal_classes_needs_tags():
     assert again(row) == row
     stored = Codec(type(row)).encode(row, b'{"entry": {"kind": "Credit", "bank": "x"}}')
     assert json.loads(stored) == {"entry": {"kind": "Debit"}}
-
-
-@dataclass
-class Price:
-    cents: int
-    log: list[str] = field(default_factory=list)
-
-    def __post_init__(self):
-        self.cents *= 100
-        self.log.append("created")
 
 
 class Account(pydantic.BaseModel):

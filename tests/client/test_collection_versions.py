@@ -12,8 +12,8 @@ from uuid import UUID
 import pytest
 
 from ostraka.client import Client
-from tests.client.test_codec import BERLIN, KINDS, record
-from tests.client.test_collections import client, keyspace, pytestmark  # noqa: F401
+from tests.client.both_keyspaces import client, keyspace, pytestmark  # noqa: F401
+from tests.client.records import BERLIN, KINDS, record
 from tests.releases.values import programs
 
 ROWS = 12  # The fixture `keyspace` reduces pages and steps to 3 rows.

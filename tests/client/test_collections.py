@@ -18,15 +18,13 @@ import msgspec
 import pydantic
 import pytest
 
-from ostraka.cli.__main__ import main
-from ostraka.client import AsyncClient, Client, unique
-from ostraka.client.collections import asynchronous, indexes, rewrite
+from ostraka.client import AsyncClient, unique
 from ostraka.client.typed_json.advice import warn_once
 from ostraka.errors import AlreadyExists, Conflict, Refused
-from tests.client.test_codec import record
-from tests.conftest import CONSENSUS
-
-pytestmark = [pytest.mark.process, pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)]
+from tests.client.both_keyspaces import client as client
+from tests.client.both_keyspaces import keyspace as keyspace
+from tests.client.both_keyspaces import pytestmark as pytestmark
+from tests.client.records import record
 
 
 @dataclass
@@ -58,27 +56,6 @@ class AsModel(pydantic.BaseModel, validate_by_name=True):
     shop_id: UUID = pydantic.Field(alias="shop")
     at: pydantic.AwareDatetime
     price: Decimal | None
-
-
-@pytest.fixture(params=["default", "rows"])
-def keyspace(request, endpoint, monkeypatch):
-    monkeypatch.setattr(indexes, "STEP_ROWS", 3)
-    monkeypatch.setattr(asynchronous, "READ_ROWS", 3)
-    monkeypatch.setattr(rewrite, "MAX_STEP_ROWS", 3)
-    if request.param != "default":
-        if CONSENSUS == "pbft":
-            pytest.skip("PBFT clusters have no sharded keyspaces")
-        main(
-            ["keyspace", "create", "rows", "--sharded", "--split", "orders/@r", "--endpoints", endpoint]
-        )  # Or it exists.
-    return request.param
-
-
-@pytest.fixture
-def client(endpoint, keyspace):
-    with Client(endpoint, keyspace=keyspace) as connected:
-        connected.delete(prefix="")
-        yield connected
 
 
 def orders_of(client, *declared):

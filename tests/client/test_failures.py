@@ -21,20 +21,13 @@ from ostraka.transport.http2.server import ServerCall
 from tests.timeouts import NEVER_REACHED
 from tests.virtual_time import VirtualLoop
 
-from .scripted import Server, after, fails, found, header, put_done
-
-NO_LEADER = fails(Status.UNAVAILABLE, "etcdserver: no leader")
+from .scripted import NO_LEADER, Server, after, fails, found, hang_up, header, put_done
 
 
 def unused() -> str:
     """An endpoint without a server."""
     with socket.create_server(("127.0.0.1", 0)) as sock:
         return f"127.0.0.1:{sock.getsockname()[1]}"
-
-
-def hang_up(call: ServerCall, message: bytes) -> None:
-    """Close the connection after the request, without a reply."""
-    call.connection.close(ErrorCode.INTERNAL_ERROR, "dies")
 
 
 def refuse_stream(call: ServerCall, message: bytes) -> None:

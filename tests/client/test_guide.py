@@ -12,17 +12,10 @@ import sys
 import pytest
 
 from ostraka.cli.__main__ import main
+from tests.client.guide_pages import PAGES
 from tests.conftest import CONSENSUS
 from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, read
 
-PAGES = (
-    "README.md",
-    "docs/use/client.md",
-    "docs/use/collections.md",
-    "docs/start/consistency.md",
-    "docs/use/recipes.md",
-    "docs/use/sagas.md",
-)
 ADDRESS = re.compile(r"127\.0\.0\.1:\d+")
 
 pytestmark = pytest.mark.process

@@ -24,7 +24,7 @@ from ostraka.transport.http2.server import ServerCall
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, NodeKey, make_keys, read_node_key
 
 from .scripted import header
-from .test_quorum_calls import CLUSTER, NAMES, SigningMember, correct
+from .signing_members import CLUSTER, NAMES, SigningMember, correct
 
 Fault = Callable[[Any], Iterator[Any]]
 """The messages that a faulty member sends in the place of a correct one."""

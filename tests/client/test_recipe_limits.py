@@ -11,7 +11,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.client import AsyncClient, locks
 from ostraka.client.kv import TXN
-from ostraka.client.lease import KEEP_ALIVE, REVOKE
+from ostraka.client.lease import REVOKE
 from ostraka.errors import (
     LeaseExists,
     Lost,
@@ -19,7 +19,6 @@ from ostraka.errors import (
     OutcomeUnknown,
     Overloaded,
     PermissionDenied,
-    Refused,
     TooLarge,
     Unavailable,
 )
@@ -42,10 +41,10 @@ from ostraka.recipes import (
 from ostraka.recipes.blocking import in_thread
 from ostraka.recipes.saga import Saga
 
-from .test_recipes import keys, until
+from .hardships import Outage, full, require_empty, sharing, taken
+from .recipe_steps import keys, until
 
 pytestmark = pytest.mark.process
-ALARM = "/etcdserverpb.Maintenance/Alarm"
 
 
 @pytest.fixture(autouse=True)
@@ -53,17 +52,6 @@ def short_pauses(monkeypatch):
     monkeypatch.setattr(queue, "FULL_PAUSE", 0.02, raising=False)
     monkeypatch.setattr(queue_worker, "FULL_PAUSE", 0.02)
     monkeypatch.setattr(registry, "REGISTER_PAUSE", 0.02, raising=False)
-
-
-async def taken(jobs):
-    item = jobs.take()
-    await item.wait(10)
-    return item
-
-
-async def require_empty(jobs):
-    with pytest.raises(TimeoutError):
-        await jobs.take().wait(0.1)
 
 
 @pytest.mark.parametrize("other", ["mail/urgent", "mail/1", "mail/taken", "mail/workers", "mail/waiting"])
@@ -130,25 +118,6 @@ async def test_the_largest_item_is_taken_by_one_worker_at_a_time(endpoint):
             await second.done()
         await third.done()
         assert first.token < second.token < third.token and not await keys(client, "jobs/")
-
-
-@contextlib.asynccontextmanager
-async def full(client):
-    [member] = await client.members()
-
-    async def raise_alarm():
-        with contextlib.suppress(Refused):  # A new member has not chosen the cluster's version yet.
-            return await client.call(ALARM, etcd.AlarmRequest(action="ACTIVATE", memberID=member.id, alarm="NOSPACE"))
-
-    await until(raise_alarm)
-    try:
-        yield
-    finally:
-        await client.call(ALARM, etcd.AlarmRequest(action="DEACTIVATE", memberID=member.id, alarm="NOSPACE"))
-
-
-def sharing(client, **options):
-    return AsyncQueue(client, "jobs", share_when_full=True, **options)
 
 
 async def test_only_the_oldest_worker_takes_items_of_a_full_database(endpoint):
@@ -237,30 +206,6 @@ async def test_a_queue_can_be_emptied_while_the_database_is_full(endpoint):
             await asyncio.sleep(0.05)
         await giving_back
         assert (await taken(new)).value == b"a"
-
-
-class Outage:
-    """Makes the calls of a client fail after some of them. The reply to the last one may be lost."""
-
-    def __init__(self, client, after=0, loses_reply=False, error=Unavailable):
-        self.left, self.loses_reply, self.error, self.refused = after, loses_reply, error, 0
-        self.calls, self.unary = client._calls, client._calls.unary
-        self.calls.unary = self.call
-
-    async def call(self, path, request, *arguments, **options):
-        if path != KEEP_ALIVE:
-            self.left -= 1
-        if self.left < 0:
-            self.refused += 1
-            raise self.error("there is an outage")
-        is_last = self.left == 0
-        reply = await self.unary(path, request, *arguments, **options)
-        if is_last and self.loses_reply and path == TXN:
-            raise OutcomeUnknown("the reply is lost")
-        return reply
-
-    def end(self):
-        self.calls.unary = self.unary
 
 
 async def test_an_instance_registers_again_after_an_outage(endpoint, caplog):

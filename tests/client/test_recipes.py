@@ -26,17 +26,9 @@ from ostraka.recipes import (
     blocking,
 )
 
+from .recipe_steps import keys, until
+
 pytestmark = pytest.mark.process
-
-
-async def keys(client, prefix):
-    return [pair.key.decode() for pair in (await client.get_prefix(prefix)).kvs]
-
-
-async def until(condition):
-    """Wait until a condition holds."""
-    while not (await found if inspect.isawaitable(found := condition()) else found):
-        await asyncio.sleep(0.01)
 
 
 async def test_waits_have_a_limit_and_leave_nothing_behind(endpoint):

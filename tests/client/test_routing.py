@@ -12,8 +12,7 @@ from ostraka.errors import OutcomeUnknown
 from ostraka.model.ids import SECOND
 from tests.timeouts import NEVER_REACHED
 
-from .scripted import COMMIT, Server, found, put_done
-from .test_failures import NO_LEADER, hang_up
+from .scripted import COMMIT, NO_LEADER, Server, found, hang_up, put_done
 
 THIRDS = [b"", b"h"], [b"h", b"p"], [b"p"]
 

@@ -20,6 +20,8 @@ from ostraka.errors import ConfigurationError, Lost, NotExecuted, OutcomeUnknown
 from ostraka.recipes import saga as sagas
 from ostraka.recipes.saga import Impossible, Saga
 
+from .recipe_steps import Crash, saga_of
+
 pytestmark = pytest.mark.process
 
 
@@ -158,17 +160,6 @@ async def test_progress_that_was_perhaps_saved_is_not_called_lost(endpoint, monk
         monkeypatch.setattr(type(client.txn()), "commit", lose_reply)
         with pytest.raises(Lost, match="may have been written"):
             await trip([]).run(client, "1", "ada")
-
-
-class Crash(BaseException):
-    """The end of a process in a step."""
-
-
-def saga_of(*steps, **options):
-    saga = Saga("trip", **options)
-    for each in steps:
-        saga.step(each)
-    return saga
 
 
 @dataclass

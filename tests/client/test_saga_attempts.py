@@ -20,11 +20,10 @@ from ostraka.client.locks import wait_for_any
 from ostraka.errors import ConfigurationError, KeyNotFound, Refused, Undone
 from ostraka.recipes import Impossible, Queue, Saga, saga_worker, user_calls
 
-from .test_background_work import clock as clock
-from .test_background_work import member as member
-from .test_background_work import short_pauses as short_pauses
-from .test_recipes import keys, until
-from .test_saga import saga_of
+from .recipe_steps import keys, saga_of, until
+from .workers import clock as clock
+from .workers import member as member
+from .workers import short_pauses as short_pauses
 
 pytestmark = pytest.mark.process
 

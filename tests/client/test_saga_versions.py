@@ -21,9 +21,9 @@ from ostraka.recipes.saga_records import DATA, Progress, decode, encode
 from ostraka.recipes.saga_values import RecordValues
 from tests.releases import check_out, needs_history
 
-from .test_background_work import clock as clock
-from .test_background_work import member as member
-from .test_saga import saga_of
+from .recipe_steps import saga_of
+from .workers import clock as clock
+from .workers import member as member
 
 pytestmark = pytest.mark.process
 NOON = datetime(2027, 3, 27, 12, tzinfo=ZoneInfo("Europe/Berlin"))

@@ -12,9 +12,8 @@ from ostraka.client.locks import wait_for_any
 from ostraka.errors import Interrupted, Undone
 from ostraka.recipes import AsyncQueue, Queue, Saga
 
-from .test_background_work import member as member
-from .test_recipes import keys, until
-from .test_saga import saga_of
+from .recipe_steps import keys, saga_of, until
+from .workers import member as member
 
 pytestmark = pytest.mark.process
 

@@ -10,8 +10,8 @@ from ostraka.client import AsyncClient, Client
 from ostraka.errors import Undone
 from ostraka.recipes import AsyncQueue, Queue
 
-from .test_background_work import member as member
-from .test_saga import saga_of
+from .recipe_steps import saga_of
+from .workers import member as member
 
 pytestmark = pytest.mark.process
 sdk = pytest.importorskip("opentelemetry.sdk.trace", reason="OpenTelemetry's SDK is not installed")

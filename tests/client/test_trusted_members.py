@@ -22,7 +22,7 @@ from ostraka.simulation.workloads.verifying import user_key
 from ostraka.transport.voters import Voters
 from ostraka.transport.wire import CertifiedRoster, roster_statement
 
-from .test_quorum_calls import CLUSTER, SigningMember, correct
+from .signing_members import CLUSTER, SigningMember, correct
 
 KEYS = {node: user_key(str(node)) for node in range(1, 10)}
 

@@ -26,7 +26,7 @@ from ostraka.simulation.workloads.permissions import USERS, draw_auth_command
 
 from .dict_table import DictTable
 from .local_database import LocalDatabase, entry
-from .test_machine import random_command
+from .random_entries import random_command
 
 READ, WRITE, BOTH = PermissionKind
 GRANTS = (

@@ -17,7 +17,7 @@ from ostraka.simulation.workloads.permissions import draw_auth_command
 
 from .dict_table import DictTable
 from .local_database import LocalDatabase
-from .test_against_etcd import ask_etcd, channel, comparable, random_command
+from .real_etcd import ask_etcd, channel, comparable, random_command
 
 __all__ = ["channel"]
 PASSWORD = "p"

@@ -10,49 +10,16 @@ from ostraka.database import commands as c
 from ostraka.database import digest, error_messages, results
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.cluster.consent import CONSENT_LIFETIME
-from ostraka.database.cluster.members import with_version
 from ostraka.database.deletions import steps
 from ostraka.database.machine import Database
 from ostraka.database.state import RESTORED_KEY
 from ostraka.errors import NewerFormat
 from ostraka.model.ids import SECOND
-from ostraka.model.requests import Batch, Entry, Kind, Members, Request, pack
+from ostraka.model.requests import Entry, Kind, Members
 from ostraka.simulation.faults.arbitrary import arbitrary
 
 from .dict_table import DictTable
-
-LEARNER = 5
-RISE = c.ClusterVersion(c.COMMAND_VERSION)
-
-
-class Four:
-    """The database of four voters and a learner."""
-
-    def __init__(self, upgraded=(1, 2, 3, 4)):
-        self.table, self.index, self.now, self.members = DictTable(), 0, 0, Members((1, 2, 3, 4), (LEARNER,))
-        self.restart()
-        for node in upgraded:
-            self.start(node, c.COMMAND_VERSION)
-        self.do(1, RISE)
-
-    def restart(self):
-        self.database = Database(self.table, byzantine=True)
-
-    def start(self, node, version):
-        assert self.do(node, c.Publish(with_version(c.MemberInfo(node, "n", ("url",), ()), version), 7)) == c.Done()
-
-    def do(self, by, command):
-        self.index += 1
-        batch = Batch(by, 1, self.index, pack((Request(c.encode(command)),)))
-        outcome = self.database.apply(Entry(self.index, 0, self.now, Kind.REQUESTS, (batch,), self.members), self.table)
-        return c.decode_reply(outcome.replies[0][0])
-
-    def read(self, query):
-        return self.database.read(query, self.table)
-
-    @property
-    def status(self):
-        return self.read(c.ReadStatus())
+from .pbft_database import LEARNER, RISE, Four
 
 
 def test_the_version_rises_once_all_voters_have_announced_it_and_an_older_program_then_refuses_the_table():

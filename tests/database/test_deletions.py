@@ -23,34 +23,15 @@ from ostraka.storage.table.memory_store import UNLIMITED, MemoryStore
 from ostraka.translation.locks import owner_query
 
 from .dict_table import DictTable
+from .large_deletions import KEYS, filled, finish, use_small_steps
 from .local_database import LocalDatabase
 
-KEYS = [bytes([letter]) + end for letter in b"abcdefg" for end in (b"", b"\0")]
 ALL = b"\0", b"\0"
-
-
-def use_small_steps(monkeypatch, rows_per_step=2):
-    monkeypatch.setattr(steps, "ROWS_PER_ENTRY", 1)
-    monkeypatch.setattr(steps, "MIN_ROWS", 1)
-    monkeypatch.setattr(steps, "ROWS_PER_STEP", rows_per_step)
 
 
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch):
     use_small_steps(monkeypatch)
-
-
-def filled(table=None, version=c.VERSION_12):
-    store = LocalDatabase(table or DictTable())
-    store.do(c.ClusterVersion(version))
-    for key in KEYS:
-        store.do(c.Put(key, b"v"))
-    return store
-
-
-def finish(store):
-    while store.do(c.Sweep()).more:
-        pass
 
 
 def random_command(dice, reference):

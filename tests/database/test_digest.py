@@ -14,7 +14,7 @@ from ostraka.model.requests import Request
 
 from .dict_table import DictTable
 from .local_database import LocalDatabase
-from .test_machine import ALICE, BOB, random_entries
+from .random_entries import ALICE, BOB, random_entries
 
 
 @pytest.mark.parametrize("every", [1, 7])

@@ -34,8 +34,7 @@ from ostraka.model.requests import Entry, Kind, Members
 from ostraka.simulation.faults.arbitrary import arbitrary
 
 from .dict_table import DictTable
-from .test_consent import LEARNER
-from .test_signed_users import ANN, STRANGER, Signing, key_of
+from .pbft_database import ANN, LEARNER, STRANGER, Signing, key_of
 
 SWAP, ADD = c.ChangeMembership(4, key_of(6), ("six",)), c.ChangeMembership(0, key_of(7), ("seven",))
 NOSPACE = c.SetAlarm(0, AlarmKind.NOSPACE, True)

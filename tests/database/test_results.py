@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import tracemalloc
-from contextlib import contextmanager
-
 import msgspec
 import pytest
 
@@ -14,37 +11,11 @@ from ostraka.database import error_messages, results, txn
 from ostraka.database.etcd_enums import CompareResult, SortOrder, SortTarget
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
-from tests.database.dict_table import DictTable
+from tests.database.large_results import MB, VALUE, at_most, database, gets
 from tests.database.local_database import LocalDatabase, entry
 from tests.server.scripted import World
 
-MB = 1 << 20
-VALUE = bytes(MB)
 ALL = (b"k", b"l")
-
-
-def database(version: int = 12, keys: int = 1, value: bytes = VALUE) -> LocalDatabase:
-    db = LocalDatabase(DictTable())
-    db.do(c.ClusterVersion(version))
-    db.do(c.LeaseGrant(7, 60))
-    for number in range(keys):
-        db.do(c.Put(b"k%d" % number, value, 7))
-    db.changes.clear()
-    return db
-
-
-def gets(count: int, first: c.Operation | None = None, get: c.Range | None = None) -> c.Txn:
-    return c.Txn((), (first or c.Put(b"mark"), c.Txn((), (get or c.Range(b"k0"),) * count)))
-
-
-@contextmanager
-def at_most(megabytes: int):
-    tracemalloc.start()
-    try:
-        yield
-        assert tracemalloc.get_traced_memory()[1] < megabytes * MB
-    finally:
-        tracemalloc.stop()
 
 
 @pytest.fixture

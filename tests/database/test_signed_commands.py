@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from random import Random
-from typing import Any
 
 import pytest
 from msgspec import inspect
@@ -13,38 +12,11 @@ from ostraka.database.machine import Database
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 
+from .arbitrary_values import any_value
 from .dict_table import DictTable
 from .local_database import entry
 
-NUMBERS = (0, 0, 0, 1, 1, 2, 3, -1, 2**31, 2**32, 2**63 - 1, -(2**63), 2**63, 2**64 - 1)
-TEXTS = ("", "a", "b", "\0", "z", "é\n", "x" * 300)
 SIGNATURE = bytes(96)
-
-
-def any_value(kind: inspect.Type, dice: Random, depth: int = 0) -> Any:
-    """A value of this type. Numbers ignore their bounds."""
-    match kind:
-        case inspect.StructType():
-            return kind.cls(*(any_value(field.type, dice, depth + 1) for field in kind.fields))
-        case inspect.UnionType():
-            return any_value(dice.choice(kind.types), dice, depth)
-        case inspect.VarTupleType():
-            return tuple(any_value(kind.item_type, dice, depth) for _ in range(dice.randrange(3) if depth < 4 else 0))
-        case inspect.TupleType():
-            return tuple(any_value(each, dice, depth) for each in kind.item_types)
-        case inspect.DictType():
-            return {any_value(kind.key_type, dice): any_value(kind.value_type, dice, depth)}
-        case inspect.IntType() | inspect.EnumType():
-            return dice.choice(NUMBERS) if dice.random() < 0.6 else 0
-        case inspect.BoolType():
-            return dice.random() < 0.3
-        case inspect.StrType():
-            return dice.choice(TEXTS)
-        case inspect.BytesType():
-            return dice.choice(TEXTS).encode()
-        case _:
-            assert isinstance(kind, inspect.NoneType), f"no values for {kind}"
-            return None
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -14,39 +14,9 @@ from ostraka.database.access.signed_commands import CloseSession, CommandBatch, 
 from ostraka.database.access.users import ReadAuth, stored_key
 from ostraka.database.execution.signed import USER_CONSENT_LIFETIME
 from ostraka.database.machine import Database
-from ostraka.model.requests import Batch, Entry, Kind, Members, Request, pack
 
-from .test_consent import LEARNER, Four
-from .test_signed_commands import any_value
-
-ANN, STRANGER = 10, 11
-
-
-def key_of(signer):
-    return bytes([signer]) * 32
-
-
-class Signing(Four):
-    def __init__(self, **options):
-        super().__init__(**options)
-        self.members = Members((1, 2, 3, 4), (LEARNER,), keys=tuple((node, key_of(node)) for node in range(1, 6)))
-        self.sessions = {}
-
-    def send(self, signer, command, *numbers):
-        self.index += 1
-        batch = Batch(1, 1, self.index, pack((Request(c.encode(command), *numbers, signature=key_of(signer) * 3),)))
-        entry = Entry(self.index, 0, self.now, Kind.REQUESTS, (batch,), self.members)
-        return c.decode_reply(self.database.apply(entry, self.table, awaited=()).replies[0][0])
-
-    def sign(self, signer, command):
-        if signer not in self.sessions:
-            self.sessions[signer] = self.send(signer, OpenSession(1)).client
-        return self.send(signer, command, self.sessions[signer], self.index, self.index - 1)
-
-    def agree(self, *changes):
-        for change in changes:
-            assert self.sign(1, change) == errors.CONSENT_RECORDED
-            assert isinstance(self.sign(2, change), c.AuthDone)
+from .arbitrary_values import any_value
+from .pbft_database import ANN, LEARNER, STRANGER, Signing, key_of
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.process.recorder import until
 
-from .test_against_etcd import ETCD
+from .comparison import ETCD
 
 ALARM = "/etcdserverpb.Maintenance/Alarm"
 ACTIVATE, DEACTIVATE = etcd.AlarmRequest.ACTIVATE, etcd.AlarmRequest.DEACTIVATE

@@ -24,8 +24,7 @@ from ostraka.server.rpc.options import SHARDED_METHODS
 from tests.client.conftest import IS_SHARDED, create_keyspace
 from tests.conftest import CONSENSUS
 
-from .test_against_etcd import ETCD, FLAGS
-from .test_sharded_against_etcd import SHARDED
+from .comparison import ETCD, FLAGS, SHARDED
 
 pytestmark = pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no passwords")
 

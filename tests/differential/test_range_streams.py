@@ -16,8 +16,8 @@ from tests.client.conftest import create_keyspace
 from tests.server.machines import ostraka
 from tests.timeouts import WHILE_STARTING
 
+from .comparison import ETCD, FLAGS
 from .streams import DELETE, PUT, RANGE
-from .test_against_etcd import ETCD, FLAGS
 
 pytestmark = pytest.mark.process
 

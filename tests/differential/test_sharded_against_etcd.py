@@ -8,16 +8,13 @@ from __future__ import annotations
 import grpc
 import pytest
 
-from ostraka.api.services import KEYSPACE
 from tests.client.conftest import create_keyspace
 
-from . import test_recipes_against_etcd as scripts
-from .test_against_etcd import CLIENTS, OURS, REQUESTS, THEIRS, Comparison, compare
-from .test_against_etcd import sides as sides
+from . import scripts
+from .comparison import CLIENTS, OURS, REQUESTS, SHARDED, THEIRS, Comparison, compare
+from .comparison import sides as sides
 
 pytestmark = pytest.mark.process
-
-SHARDED = ((KEYSPACE, "sharded"),)
 
 
 @pytest.mark.timeout(60 + REQUESTS // 100)

@@ -30,8 +30,8 @@ from ostraka.harness.cluster import SERVE, Cluster
 from ostraka.transport.http2.client import Outcome
 from tests.client.conftest import IS_SHARDED, create_keyspace
 
+from .comparison import SHARDED
 from .streams import COMPACT, Ask, Rev, Stream
-from .test_sharded_against_etcd import SHARDED
 from .wire import Connection, settle
 
 STEPS = int(os.environ.get("OSTRAKA_DIFFERENTIAL", "30000")) // 30

@@ -17,8 +17,9 @@ from ostraka.database.commands import ReadApplication
 from ostraka.embed import Node, blocking, read, replicate
 from ostraka.embed.objects import ReplicatedObjects
 from ostraka.errors import ConfigurationError, NotExecuted, OutcomeUnknown, Refused
+from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.embed.addresses import free_addresses
-from tests.embed.test_node import CLUSTER_KEYS_FILE, QUICK, make_keys
+from tests.embed.quick_settings import QUICK
 
 
 @dataclass(frozen=True)

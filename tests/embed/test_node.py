@@ -21,16 +21,14 @@ from ostraka.errors import (
     TimedOut,
     TooLarge,
 )
-from ostraka.model.engine import Settings
-from ostraka.model.ids import MILLISECOND, SECOND
+from ostraka.model.ids import SECOND
 from ostraka.server.process.config import CorruptionChecks
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from ostraka.transport.tls import TlsConfig
 from tests.embed.addresses import free_addresses
 from tests.embed.machines import Counter, Groups, Notes
+from tests.embed.quick_settings import QUICK
 from tests.own_process import in_own_process
-
-QUICK = Settings(heartbeat=20 * MILLISECOND, election_timeout=200 * MILLISECOND)
 
 
 def test_a_member_alone_keeps_its_data(tmp_path):

@@ -11,7 +11,7 @@ from ostraka.mirror import deletions, snapshots
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 
-from .test_steps import ALL, Mirror, created, snapshot_of
+from .local_mirror import ALL, Mirror, created, snapshot_of
 
 KEYS = [b"k%02d" % number for number in range(60)]
 

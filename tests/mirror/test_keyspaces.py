@@ -17,10 +17,9 @@ from ostraka.harness.cluster import SERVE, environment
 from ostraka.mirror.clusters import Target
 from ostraka.mirror.copier import Copier
 from ostraka.mirror.switch import Switchover
-from tests.backup.test_migration import TTL
+from tests.backup.etcd_tools import TTL
 from tests.client.proxy import Proxy
-from tests.mirror.test_copier import WAIT, Site, lose_reply, pytestmark, quick_polls, stop, switch_with
-from tests.mirror.test_losses import PAUSE, run
+from tests.mirror.sites import PAUSE, WAIT, Site, lose_reply, pytestmark, quick_polls, run, stop, switch_with
 
 __all__ = ["pytestmark", "quick_polls"]
 

@@ -9,21 +9,14 @@ from contextlib import suppress
 import pytest
 
 from ostraka.api import etcd
-from ostraka.cli.__main__ import main
 from ostraka.client import AsyncClient
 from ostraka.errors import NoSpace, NotExecuted, PermissionDenied, Refused
 from ostraka.harness.cluster import SERVE
 from ostraka.mirror.copier import Copier
 from ostraka.mirror.switch import Switchover
-from tests.mirror.test_copier import Site, pytestmark, quick_polls, stop
+from tests.mirror.sites import PAUSE, Site, pytestmark, quick_polls, run, stop
 
 __all__ = ["pytestmark", "quick_polls"]
-
-PAUSE = 30  # The --max-pause of a switch that must succeed on a busy machine.
-
-
-async def run(cluster, line):
-    return await asyncio.to_thread(main, [*line.split(), "--endpoints", *cluster.endpoints])
 
 
 async def test_later_buckets_are_named_need_force_and_are_stopped_on_each_node(tmp_path, capsys):

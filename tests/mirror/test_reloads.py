@@ -10,7 +10,7 @@ from ostraka.database.error_messages import COMPACTED
 from ostraka.database.mirror import actions as a
 from ostraka.database.mirror.steps import STILL_LOADING
 from ostraka.server.rpc.router import Pipeline
-from tests.mirror.test_steps import created
+from tests.mirror.local_mirror import created
 from tests.node.small_cluster import Cluster
 from tests.server.placed import RANGE, Port
 

@@ -23,8 +23,8 @@ from ostraka.sharding.steps import ask
 from ostraka.sharding.tears import find_tear
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
-from tests.mirror.test_steps import ALL, created
-from tests.sharding.test_worlds import FORGETFUL
+from tests.mirror.local_mirror import ALL, created
+from tests.sharding.sweeps import FORGETFUL
 from tests.sharding.worlds import LEDGER, NO_FAULTS, World
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "300")) // 50

@@ -18,40 +18,14 @@ from ostraka.model.requests import Members
 from ostraka.node import buckets
 from ostraka.node.durable_log import MAX_SEGMENTS
 
+from .bucket_requests import add, ask, ring, with_bucket
+from .interventions import copy_of, roll_back
 from .small_cluster import Cluster
-from .test_rollback import copy_of, roll_back
 
 
 @pytest.fixture
 def cluster():
     return with_bucket(Cluster())
-
-
-def with_bucket(cluster, quorum=2):
-    """A cluster with a bucket of counters, which all nodes have opened."""
-    quorums = 3, quorum, quorum, quorum
-    cluster.do(c.CreateBucket("hits", ValueType.COUNTER, *quorums, True, (1, 2, 3)))
-    cluster.until(lambda: all(node.buckets.get("hits") for node in cluster.nodes.values()))
-    return cluster
-
-
-def ask(cluster, node, request):
-    """The reply to a request, or its error."""
-    answers = []
-    cluster.nodes[node].buckets.ask(request, lambda *got: answers.append(got))
-    cluster.until(lambda: answers)
-    [(reply, error)] = answers
-    return error or reply
-
-
-def add(cluster, node, key, amount=1):
-    done = ask(cluster, node, Change(1, key, Add(amount)))
-    assert isinstance(done, Changed), done
-    return done.value
-
-
-def ring(cluster):
-    return cluster.leader(DEFAULT_GROUP).buckets.known().ring
 
 
 def test_data_survive_the_crash_of_all_nodes_and_the_log_is_shortened():

@@ -16,8 +16,8 @@ from ostraka.node.catalog import publisher
 from ostraka.node.placement import placer
 from ostraka.storage.table.memory_store import MemoryStore
 
+from .interventions import copy_of, roll_back
 from .small_cluster import Cluster
-from .test_rollback import copy_of, roll_back
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from ostraka.model.engine import Consensus, Settings
 from ostraka.node.snapshots.state_location import group_prefix
 from ostraka.transport import wire
 from tests.node.scripted import MEMBERS, Echo, Note, Scene, ScriptedEngine, Word
-from tests.node.test_snapshots import META, asked, holding, question
+from tests.node.snapshot_hosts import META, asked, holding, question
 
 GROUP = 2
 

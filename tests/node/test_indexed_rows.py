@@ -16,38 +16,10 @@ from ostraka.storage.table.memory_store import UNLIMITED, MemoryStore
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 
+from .indexed_cluster import EVERYTHING, IndexedCluster
+from .indexed_cluster import no_cache as no_cache
 from .small_cluster import Cluster, Node
-from .test_deferred_rows import KEYS, NEW, OLD, served, stored, values
-
-EVERYTHING = {"key": b"\0", "range_end": b"\0"}
-
-
-class IndexedCluster(Cluster):
-    """A cluster whose tables have an index."""
-
-    def start(self, number, files=None, store=None, voters=(1, 2, 3)):
-        return super().start(number, files, store or MemoryStore(self.loop.call_soon, 0), voters)
-
-    def outdate(self) -> Node:
-        """Store the values `OLD`, and put the values `NEW`. Returns the leader."""
-        for pairs in (OLD, NEW):
-            for key, value in pairs.items():
-                self.do(c.Put(key, value))
-            self.wait(0.1)
-        leader = self.leader(DEFAULT_GROUP)
-        assert values(stored(leader)) == OLD and INDEX_SETTINGS in stored(leader)
-        return leader
-
-    def flush(self) -> None:
-        for node in self.nodes.values():
-            node.host.flusher.flush(lambda: None)
-        self.wait(0.1)
-
-
-@pytest.fixture(autouse=True)
-def no_cache(monkeypatch):
-    """Each read then needs the index or the store."""
-    monkeypatch.setattr(group, "TABLE_CACHE_BYTES", 0)
+from .stored_rows import KEYS, NEW, OLD, served, stored, values
 
 
 def with_short_logs() -> IndexedCluster:

@@ -14,6 +14,7 @@ from ostraka.node.durable_log import MAX_SEGMENTS, MAX_SEGMENTS_FOR_SHORT_LOGS
 from ostraka.node.links import LEAVE_DELAY
 from ostraka.server.tasks.member_lifecycle import was_removed
 
+from .interventions import change_default_group
 from .small_cluster import Cluster
 
 
@@ -38,15 +39,6 @@ def test_a_killed_node_opens_its_groups_again(cluster):
         assert sorted(node.host.groups) == [1, 2, 3, 4], "before it takes part in the cluster"
         cluster.until(lambda: all(cluster.leader(group) for group in (1, 2, 3, 4)))
         assert cluster.get(number, b"a") == b"1"
-
-
-def change_default_group(cluster, members):
-    """Change the members of the default group. A change is refused while the other groups follow the last one."""
-    answers = []
-    while None not in answers:
-        answers.clear()
-        cluster.leader(DEFAULT_GROUP).default.change_members(members, answers.append)
-        cluster.until(lambda: answers)
 
 
 def change_members(cluster, members):

@@ -13,23 +13,10 @@ from ostraka.model.requests import Members, Request
 from ostraka.node.divergence.rollback import OLDER_COPY
 from ostraka.storage.log.hard_state import FILE
 from ostraka.transport import wire
+from tests.node.interventions import copy_of, roll_back
 from tests.node.small_cluster import Cluster, Network
 
 engines = pytest.mark.parametrize("engine", [RAFT, MULTIPAXOS], ids=lambda engine: engine.name)
-
-
-def copy_of(node):
-    """A volume snapshot of a node."""
-    store = node.store.copy()
-    store.crash()
-    return {name: bytes(data) for name, data in node.disk.files.items()}, store
-
-
-def roll_back(cluster, number, copy):
-    if number in cluster.nodes:
-        cluster.kill(number)
-    files, store = copy
-    return cluster.start(number, {name: bytearray(data) for name, data in files.items()}, store.copy())
 
 
 def put(cluster, *keys):

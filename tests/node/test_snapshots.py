@@ -20,29 +20,13 @@ from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.transport import wire
 from tests.database.local_database import LocalDatabase
 from tests.node.scripted import MEMBERS, Scene, entry
-
-META = SnapshotMeta(1, 5, 50, MEMBERS)
-
-
-def holding(**upkeep: int) -> Scene:
-    """A host that holds a snapshot of five entries, in small pieces."""
-    source = Scene(**{"chunk_bytes": 8, **upkeep})
-    source.does(effects.Commit(tuple(entry(index, b"x%d" % index) for index in range(1, 6))), effects.TakeSnapshot(5))
-    source.network.sent.clear()
-    return source
+from tests.node.snapshot_hosts import META, asked, holding, question
 
 
 def pulling(*sources: int) -> Scene:
     follower = Scene()
     follower.does(effects.FetchSnapshot(META, sources or (1,)))
     return follower
-
-
-def question(follower: Scene) -> wire.AskChunk:
-    """The follower's latest request."""
-    ask = follower.network.sent[-1][1]
-    assert isinstance(ask, wire.AskChunk)
-    return ask
 
 
 def answer(source: Scene, follower: Scene) -> wire.Chunk | wire.NoChunk:
@@ -140,14 +124,6 @@ def test_useless_bytes_delay_a_repetition_only_for_a_limited_time() -> None:
     follower.host.connected.add(1)
     follower.network.bulk_bytes_from = lambda peer: follower.clock.time  # type: ignore[method-assign]
     assert asked(follower, 14) == [] and asked(follower, 2) == [1]
-
-
-def asked(follower: Scene, seconds: int) -> list[int]:
-    """The sources that the follower asks while it gets no reply."""
-    sent = len(follower.network.sent)
-    for _ in range(seconds):
-        follower.clock.advance(follower.clock.time + SECOND)
-    return [to for to, frame, *_ in follower.network.sent[sent:] if isinstance(frame, wire.AskChunk)]
 
 
 def test_other_sources_replace_one_that_never_answers() -> None:

@@ -14,6 +14,8 @@ from ostraka.harness.cluster import SERVE, _reserve, free_ports
 from tests.process.recorder import until
 from tests.timeouts import WHILE_STARTING
 
+ADMIN = "cluster/admin/client.yaml"
+
 
 def port_pair():
     """A free port whose successor is free, too."""
@@ -71,3 +73,8 @@ class Nodes:
 
     def close(self):
         self.kill(*self.processes)
+
+
+def has_users(port):
+    with suppress(OstrakaError), Client(f"127.0.0.1:{port}", config=ADMIN) as client:
+        return client.call("/etcdserverpb.Auth/AuthStatus", etcd.AuthStatusRequest()).enabled

@@ -20,7 +20,7 @@ from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import NotExecuted, OutcomeUnknown
-from ostraka.harness.cluster import Cluster, MemberProcess, free_ports
+from ostraka.harness.cluster import Cluster, free_ports
 from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.storage.disk import ThreadDisk
 from ostraka.storage.identity import read_identity
@@ -28,23 +28,11 @@ from ostraka.storage.log.wal import Wal
 from ostraka.storage.table.rocks_store import _FORMAT_KEY, RocksStore
 from tests.conftest import CONSENSUS
 from tests.process.conftest import Start
+from tests.process.damage import SEGMENT, bytes_of, flip, log_after_failure
 from tests.process.recorder import fetch, leader_of, put, until
 from tests.timeouts import WHILE_STARTING
 
 REFUSED = "is registered for it"
-SEGMENT = "wal-0000000000000001"
-
-
-def log_after_failure(node: MemberProcess) -> str:
-    """The log of a node that must stop by itself with an error."""
-    assert node.process is not None
-    try:
-        code = node.process.wait(60)
-    except subprocess.TimeoutExpired:
-        raise AssertionError(f"{node.name} goes on, though it should refuse.\n{node.log_tail()}") from None
-    assert code > 0, f"{node.name} ended with {code}, which does not tell of a refusal.\n{node.log_tail()}"
-    assert "Traceback" not in node.output(), node.log_tail()
-    return node.output()
 
 
 def refusal(cluster: Cluster, *flags: str) -> str:
@@ -71,11 +59,6 @@ def one_with_data(start: Start) -> Cluster:
         put(cluster.endpoints, b"key%d" % number, b"value of %d" % number)
     cluster.nodes[0].kill()
     return cluster
-
-
-def bytes_of(directory: Path) -> dict[str, bytes]:
-    """The contents of all files by name, except lock files."""
-    return {str(path): path.read_bytes() for path in directory.rglob("*") if path.is_file() and path.name != "LOCK"}
 
 
 def test_a_log_of_another_engine_is_refused(start: Start) -> None:
@@ -197,13 +180,6 @@ def test_a_record_of_a_newer_version_is_refused(start: Start, record: list[objec
     said = refusal(cluster)
     assert "a record that this version of Ostraka doesn't know" in said and "start the newer version" in said, said
     assert main(["wal", "dump", str(data)]) == 1
-
-
-def flip(path: Path, *offsets: int) -> None:
-    content = bytearray(path.read_bytes())
-    for offset in offsets:
-        content[offset] ^= 0x10
-    path.write_bytes(content)
 
 
 def test_a_damaged_log_is_refused_and_left_unchanged(start: Start) -> None:

@@ -14,9 +14,9 @@ from ostraka.errors import NotExecuted
 from ostraka.harness.cluster import Cluster, MemberProcess
 from tests.conftest import CONSENSUS, size
 from tests.process.conftest import FAST, Start
+from tests.process.damage import SEGMENT, flip, log_after_failure
 from tests.process.lying_server import COMPACTS
 from tests.process.recorder import Recorder, fetch, leader, put, settled, until, verify
-from tests.process.test_data_directory import SEGMENT, flip, log_after_failure
 
 RECOVERED = "it votes and serves again"
 NEEDS_LOG_RECOVERY = pytest.mark.skipif(

@@ -16,7 +16,7 @@ from tests.certificates import Authority
 from tests.conftest import size
 from tests.process.conftest import COMMAND
 from tests.process.recorder import until
-from tests.process.test_tls import context, etcdctl, flags
+from tests.process.tls_settings import context, etcdctl, flags
 
 
 @pytest.mark.skipif(not shutil.which("go"), reason="Go is not installed")

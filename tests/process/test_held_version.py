@@ -9,9 +9,9 @@ from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.database.commands import COMMAND_VERSION
 from tests.process.conftest import FAST
+from tests.process.formats import STORED
 from tests.process.recorder import until
 from tests.process.stored.make_cluster import ZONES, MovableCluster
-from tests.process.test_stored_cluster import STORED
 from tests.timeouts import WHILE_STARTING
 
 RAISED = f"the cluster uses version {COMMAND_VERSION} of the commands"

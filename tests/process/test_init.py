@@ -3,22 +3,20 @@
 import socket
 import ssl
 import subprocess
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
-from ostraka.errors import OstrakaError, PermissionDenied, TlsError
+from ostraka.errors import PermissionDenied, TlsError
 from ostraka.harness.cluster import SERVE
 from tests.process.recorder import until
-from tests.process.secured import port_pair
+from tests.process.secured import ADMIN, has_users, port_pair
 from tests.timeouts import DURING_FAULTS, WHILE_STARTING
 
 pytestmark = pytest.mark.process
-ADMIN = "cluster/admin/client.yaml"
 
 
 @pytest.fixture
@@ -32,11 +30,6 @@ def start(tmp_path, monkeypatch):
             until(lambda: has_users(port), f"users at {name}")
 
         yield start
-
-
-def has_users(port):
-    with suppress(OstrakaError), Client(f"127.0.0.1:{port}", config=ADMIN) as client:
-        return client.call("/etcdserverpb.Auth/AuthStatus", etcd.AuthStatusRequest()).enabled
 
 
 def served_certificate(port):

@@ -28,7 +28,7 @@ from tests.conftest import CONSENSUS
 from tests.timeouts import DURING_FAULTS
 
 from .conftest import FAST
-from .test_members import Members
+from .member_changes import Members
 
 pytestmark = pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no sharded keyspaces")
 

@@ -18,8 +18,8 @@ from ostraka.api import etcd
 from ostraka.client import Client
 from ostraka.errors import PermissionDenied, Unauthenticated
 from tests.process.organisations import Person, commands_of
+from tests.process.pbft_programs import etcdctl, gateway
 from tests.process.recorder import until
-from tests.process.test_pbft import etcdctl, gateway
 from tests.timeouts import DURING_FAULTS
 
 IS_SOAK = bool(os.environ.get("OSTRAKA_EVERY"))

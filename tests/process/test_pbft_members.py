@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 from typing import Any
 
 import pytest
@@ -14,16 +12,10 @@ from ostraka.client import Client
 from ostraka.harness.cluster import Cluster, MemberProcess, choose_addresses
 from ostraka.server.services.cluster.member_changes import NO_KEY, TOO_FEW_VOTERS
 from ostraka.transport.keys import add_key
-from tests.preloaded import run
 from tests.process.conftest import Start
+from tests.process.pbft_programs import ostraka
 from tests.process.recorder import Recorder, until, verify
 from tests.timeouts import DURING_FAULTS
-
-OSTRAKA = (sys.executable, "-P", "-m", "ostraka.cli")
-
-
-def ostraka(endpoints: list[str], *words: str) -> subprocess.CompletedProcess[str]:
-    return run([*OSTRAKA, *words, f"--endpoints={','.join(endpoints)}", f"--timeout={DURING_FAULTS}"])
 
 
 def change(cluster: Cluster, *words: str) -> None:

@@ -13,9 +13,8 @@ from ostraka.client.bft.gateway import RUN
 from ostraka.errors import PermissionDenied, Unauthenticated
 from ostraka.transport.keys import new_key
 from tests.preloaded import run
+from tests.process.pbft_programs import OSTRAKA, etcdctl, gateway, ostraka
 from tests.process.recorder import until
-from tests.process.test_pbft import etcdctl, gateway
-from tests.process.test_pbft_members import OSTRAKA, ostraka
 from tests.timeouts import DURING_FAULTS
 
 

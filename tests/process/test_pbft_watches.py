@@ -20,9 +20,9 @@ from ostraka.api.services import METHODS
 from ostraka.checkers.watch import Request, check
 from ostraka.client import AsyncClient, Client
 from ostraka.transport.keys import CLUSTER_KEYS_FILE
+from tests.process.pbft_programs import ETCDCTL, TWO_FACED, etcdctl, gateway
 from tests.process.recorder import until
-from tests.process.test_pbft import ETCDCTL, TWO_FACED, etcdctl, gateway
-from tests.process.test_watches import EVERYTHING, Listening, Watcher
+from tests.process.watchers import EVERYTHING, Listening, Watcher
 from tests.timeouts import DURING_FAULTS
 
 

@@ -19,13 +19,11 @@ from ostraka.errors import EventsLost, NotExecuted, OstrakaError, OutcomeUnknown
 from ostraka.harness.cluster import Cluster, MemberProcess, choose_addresses
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles
-from ostraka.storage.read_only import ReadOnlyStore
-from ostraka.storage.table.rocks_store import NEWEST_FORMAT
-from ostraka.storage.table.table import TABLE_DIRECTORY
 from tests.conftest import CONSENSUS
 from tests.process.conftest import Start
+from tests.process.damage import SEGMENT, bytes_of, flip
+from tests.process.formats import has_newest_format
 from tests.process.recorder import State, contents, fetch, put, settled, until
-from tests.process.test_data_directory import SEGMENT, bytes_of, flip
 from tests.timeouts import DURING_FAULTS
 
 
@@ -33,14 +31,6 @@ def cluster_of(directory: Path) -> int:
     identity = read_identity(DirectoryFiles(directory))
     assert identity is not None
     return identity.cluster
-
-
-def has_newest_format(node: MemberProcess) -> bool:
-    table = ReadOnlyStore(node.data / TABLE_DIRECTORY)
-    try:
-        return table.read(b"\0format") == b"%d" % NEWEST_FORMAT
-    finally:
-        table.close()
 
 
 def voters(node: MemberProcess) -> int:

@@ -15,14 +15,13 @@ from ostraka.client import Client
 from ostraka.errors import AlreadyExists, NotExecuted, Undone
 from ostraka.recipes import Queue
 from tests.process.conftest import FAST
+from tests.process.formats import STORED
 from tests.process.stored import program
 from tests.process.stored.make import ask
 from tests.process.stored.make_cluster import KEYSPACES, ZONES, MovableCluster, list_nodes, run
 from tests.process.stored.program import CUSTOMER, ORDERS, UNDECLARED, VISIT, Order
 from tests.releases import since
 from tests.timeouts import WHILE_STARTING
-
-STORED = Path(__file__).with_name("stored")
 
 
 @pytest.fixture(params=since("77ad1288"))

@@ -27,10 +27,10 @@ from ostraka.storage.table.backing import successor
 from ostraka.storage.table.rocks_store import FORMAT, NEWEST_FORMAT, RocksStore
 from ostraka.storage.table.table import TABLE_DIRECTORY
 from tests.process.conftest import COMMAND, FAST
+from tests.process.formats import has_newest_format
 from tests.process.recorder import until
 from tests.process.stored.make import ask
 from tests.process.stored.make_objects import CALLS_FOR_A_CHECKPOINT, Item, Shelf
-from tests.process.test_recover import has_newest_format
 from tests.releases import RELEASES, since
 
 STORED = Path(__file__).with_name("stored")

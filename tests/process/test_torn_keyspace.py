@@ -10,7 +10,7 @@ from ostraka.errors import Refused
 from ostraka.harness.cluster import Cluster
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
-from tests.process.test_without_replicas import connect, has_one_group_on_each_node, run, saved_pairs
+from tests.process.spread_keyspace import connect, has_one_group_on_each_node, run, saved_pairs
 
 
 def balances(moved):

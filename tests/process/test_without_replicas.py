@@ -3,34 +3,16 @@
 import pytest
 
 from ostraka.api import etcd
-from ostraka.backup.contents import lease_ttls, newest_pairs, open_backup
+from ostraka.backup.contents import lease_ttls, open_backup
 from ostraka.backup.recovery.survivors import Survivor
 from ostraka.cli.__main__ import main
-from ostraka.client import Client
 from ostraka.harness.cluster import Cluster
 from ostraka.model.placement import PlacedReplica
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
-from tests.timeouts import DURING_FAULTS
+from tests.process.spread_keyspace import connect, has_one_group_on_each_node, run, saved_pairs
 
 PAIRS = {b"%c%d" % (first, number): b"%d" % number * 300_000 for number in range(3) for first in b"xka"}
-
-
-def saved_pairs(path):
-    return {pair.key: pair.value for pair in newest_pairs(open_backup(path))}
-
-
-def run(node, *words):
-    return main([*words, "--endpoints", node.endpoint, f"--timeout={DURING_FAULTS}"])
-
-
-def connect(node):
-    return Client(node.endpoint, keyspace="orders", timeout=DURING_FAULTS)
-
-
-def has_one_group_on_each_node(member):
-    with Client(member.endpoint, timeout=DURING_FAULTS) as client:
-        return all(each.replicas == 1 for each in client.call("/ostraka.v1.Nodes/List", etcd.NodeListRequest()).nodes)
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ import pytest
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.harness.cluster import SERVE, Cluster
-from tests.client.test_guide import PAGES
+from tests.client.guide_pages import PAGES
 from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, check_out, git, needs_history, read, released_path, since
 
 pytestmark = [pytest.mark.process, needs_history]

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from .test_with_etcds_tools import CALL_TIMEOUT, OURS, TOOLS, Process
+from .etcd_tools import CALL_TIMEOUT, OURS, TOOLS, Process
 
 IDS = re.compile(r'"(cluster_id|member_id|raft_term|leader|raftIndex|raftTerm|raftAppliedIndex|dbSize\w*)":"\d+"')
 MEMBERS = re.compile(r'(?<="ID":")\d{15,}(?=")|127\.0\.0\.1:\d+')

@@ -16,7 +16,7 @@ from ostraka.transport.keys import make_keys
 from tests.preloaded import run
 from tests.timeouts import WHILE_STARTING
 
-from .test_data_nodes import prepare
+from .forwarded_calls import prepare
 
 
 def new_url():

@@ -55,23 +55,12 @@ from ostraka.sharding.writes.interactive import Committed
 
 from .local_group import LocalGroup, key, make_ledger_shard, make_shard, prepare, txn
 from .local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
-from .test_coordinator import put, values
+from .works import put, start_together, together, values
 
 
 @pytest.fixture
 def keyspace():
     return LocalKeyspace()
-
-
-def start_together(keyspace, *works):
-    """Start works in one turn, so that they form a batch."""
-    return [keyspace.start(work) for work in works]
-
-
-def together(keyspace, *works):
-    started = start_together(keyspace, *works)
-    keyspace.advance(100 * MILLISECOND)
-    return [result for [result] in started]
 
 
 def part(place, writes="", reads="", start=1):

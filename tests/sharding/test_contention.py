@@ -18,8 +18,8 @@ from ostraka.sharding.recovery import propose
 from tests.node.remote.spread import Spread
 
 from .local_keyspace import LEDGER, RIGHT, LocalKeyspace
-from .test_coordinator import tampered
-from .test_worlds import SEEDS
+from .sweeps import SEEDS
+from .works import tampered
 from .worlds import World
 
 

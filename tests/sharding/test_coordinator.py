@@ -42,7 +42,6 @@ from ostraka.sharding.commands import (
     ReadOutcomes,
     Resolve,
     TxnId,
-    Write,
 )
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.groups import shard
@@ -51,8 +50,7 @@ from ostraka.sharding.writes.interactive import Committed
 from ostraka.sharding.writes.key_queues import MAX_BURST
 from tests.database.dict_table import DictTable
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
-
-ALL = Range(b"\0", b"\0")
+from tests.sharding.works import ALL, put, tampered, values
 
 
 @pytest.fixture
@@ -62,16 +60,6 @@ def keyspace():
 
 def key(name):
     return KeyRange(name, name + b"\0")
-
-
-def put(name, value):
-    return Write(name, value, 0)
-
-
-def values(keyspace, at=0):
-    """All keys with their values, from all groups."""
-    found = keyspace.run(keyspace.coordinator.read(ALL, at))
-    return {pair.key.decode(): pair.value.decode() for pair in found.kvs}
 
 
 def propose(group, command):
@@ -490,21 +478,6 @@ def lagging(work, snapshot):
     """Run a work on a member whose replica of the ledger has this snapshot, until its first read index."""
     assert work.send(None) == Ask(LEDGER, ReadClock())
     return (yield from tampered(work, None, snapshot))
-
-
-def tampered(work, steps, value=None):
-    """Run a work. `steps` may replace its steps by other works."""
-    act = work.send
-    while True:
-        try:
-            step = act(value)
-        except StopIteration as end:
-            return end.value
-        try:
-            other = steps and steps(step)
-            act, value = work.send, (yield from other) if other else (yield step)
-        except (NotExecuted, OutcomeUnknown) as error:
-            act, value = work.throw, error
 
 
 @pytest.mark.parametrize("writes", [(put(b"z", b"1"),), (DeleteRange(b"a", b"c"),), (DeleteRange(b"y", b"\0"),)])

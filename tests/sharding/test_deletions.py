@@ -29,11 +29,10 @@ from ostraka.sharding.commands import (
 from ostraka.sharding.groups import deletions, overlay
 from ostraka.sharding.recovery import REMOVAL_TIMEOUT, propose, resolve
 
+from .filled_group import do, group_with
 from .local_group import txn
 from .local_keyspace import LEDGER, RIGHT, LocalKeyspace
-from .test_coordinator import values
-from .test_limits import do, group_with
-from .test_step_runner import pause
+from .works import pause, values
 
 NAMES = [b"%c%02d" % (letter, number) for letter in b"bx" for number in range(60)]
 BOTH = DeleteRange(b"b", b"y")

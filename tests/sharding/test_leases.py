@@ -44,8 +44,7 @@ from ostraka.sharding.recovery import propose
 
 from .local_group import LocalGroup, key, make_ledger_shard, make_shard, prepare, txn
 from .local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
-from .test_batches import start_together, together
-from .test_coordinator import tampered, values
+from .works import start_together, tampered, together, values
 
 DEAD = TxnId(1, 9, 9, 1)
 

@@ -38,6 +38,7 @@ from ostraka.sharding.groups.rows import PreparedTxn
 from ostraka.sharding.reads import RANGE_TOO_LARGE
 from tests.database.dict_table import DictTable
 
+from .filled_group import do, group_with
 from .local_group import LocalGroup, make_ledger_shard, txn
 from .local_keyspace import LEDGER, RIGHT, LocalKeyspace
 
@@ -51,10 +52,6 @@ def keyspace(request):
     keyspace = LocalKeyspace()
     keyspace.coordinator = Coordinator(LEDGER, (LEDGER, RIGHT), 1, 1, lambda: request.param)
     return keyspace
-
-
-def do(keyspace, command):
-    return keyspace.run(keyspace.coordinator.execute(command))
 
 
 def count(keyspace):
@@ -86,15 +83,6 @@ def calls_of(action):
 def many_reads(*first):
     """A transaction that reads the key `a` 4,032 times."""
     return Txn((), (*first, *[Txn((), (Range(b"a"),) * 64)] * 63))
-
-
-def group_with(pairs):
-    group = LocalGroup(make_ledger_shard)
-    group.submit(
-        Prepare(txn(1, 0), 1, (), tuple(Write(*pair, sub) for sub, pair in enumerate(pairs))),
-        Resolve(((txn(1, 0), 2),)),
-    )
-    return group
 
 
 # ---- Results ---------------------------------------------------------------------------------------------------------

@@ -22,6 +22,7 @@ from ostraka.sharding.steps import (
     Wait,
 )
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
+from tests.sharding.works import pause
 
 HOLDER = TxnId(1, 9, 9, 1)
 
@@ -29,11 +30,6 @@ HOLDER = TxnId(1, 9, 9, 1)
 @pytest.fixture
 def keyspace():
     return LocalKeyspace()
-
-
-def pause(duration, result=None):
-    yield Pause(duration)
-    return result
 
 
 def fail():

@@ -5,23 +5,15 @@
 
 from __future__ import annotations
 
-import os
 from collections import Counter
 
 from .clients import Clients, check_order
 from .small_commands import SmallCommands
+from .sweeps import FORGETFUL, SEEDS
 from .workloads import Bank, HotKey, ListAppend, LongFork, Phantoms, Registers, Scattered, Together, Workload, WriteSkew
 from .worlds import Faults, World
 
-SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "300")) // 20
-"""The number of seeds for each workload."""
-
 MUST_SEE = ("crashes", "repeated commits", "Abort", "Floored", "Split", "Adopt")
-
-FORGETFUL = Faults(
-    slowness=13, refused=0.02, unknown=0.1, repeated=0.2, stalls=0.05, crashes=2, cleanups=20, jumps=0.8, moves=0.3
-)
-"""Time often jumps by more than a minute, so the groups forget transactions whose messages are still under way."""
 
 
 def run(workload: type[Workload], seed: int, faults: Faults | None = None, crowd: int = 0) -> World:

@@ -13,7 +13,7 @@ from ostraka.simulation.cluster.network import DATA_NODE_IDS
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults import data_loss, faults, link_faults
 
-from .test_the_world_finds_bugs import rewrite
+from .mutations import rewrite
 
 FIRST_ID, SECOND_ID = DATA_NODE_IDS[:2]
 

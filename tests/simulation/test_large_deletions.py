@@ -19,8 +19,8 @@ from ostraka.simulation.judges.judge import Judge
 from ostraka.simulation.judges.reference import plain
 from ostraka.simulation.workloads import watches
 from tests.database.dict_table import DictTable
+from tests.database.large_deletions import finish, use_small_steps
 from tests.database.local_database import LocalDatabase
-from tests.database.test_deletions import finish, use_small_steps
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 75
 

@@ -36,7 +36,7 @@ from ostraka.simulation.faults.faults import (
 from ostraka.simulation.judges.raft import RaftJudge
 from tests.seeds import until_enough, until_seen
 
-from .test_the_world_finds_bugs import Patch, rewrite
+from .mutations import Patch, rewrite
 
 
 @pytest.fixture(autouse=True)

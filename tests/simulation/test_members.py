@@ -33,7 +33,7 @@ from ostraka.simulation.faults.faults import (
 )
 from tests.seeds import long_search, until_enough, until_seen
 
-from .test_the_world_finds_bugs import rewrite
+from .mutations import rewrite
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 15
 FAULTS: tuple[type[Fault], ...] = (

@@ -21,7 +21,7 @@ from ostraka.simulation.faults.faults import Crashes
 from ostraka.simulation.faults.upgrades import Upgrades
 from tests.seeds import long_search, until_seen
 
-from .test_the_world_finds_bugs import rewrite
+from .mutations import rewrite
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "300")) // 20
 FAULT_DURATION = 4 * SECOND

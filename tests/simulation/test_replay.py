@@ -8,8 +8,8 @@ from ostraka.database import error_messages
 from ostraka.database.results import PAIR_BYTES, SMALL_RESULT_BYTES
 from ostraka.model.requests import Request
 from ostraka.simulation.judges.replay import is_same_outcome
+from tests.database.large_results import database, gets
 from tests.database.local_database import entry
-from tests.database.test_results import database, gets
 
 OMITTED = c.encode(error_messages.RESULTS_OMITTED)
 

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import os
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
@@ -18,9 +17,9 @@ from ostraka.simulation.judges.judge import ENGINE_JUDGES
 from ostraka.simulation.tools.shrink import from_file
 from ostraka.simulation.tools.sweep import run
 from tests.seeds import until_seen
+from tests.simulation.sweeps import SEEDS
 
 KEPT = Path(__file__).parent / "kept"
-SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150"))
 CHUNK = max(150, SEEDS // 40)
 MUST_SEE = (
     "a conflict truncation",

@@ -14,7 +14,7 @@ from ostraka.simulation.faults.faulty_clients import FaultyClients
 from ostraka.simulation.faults.signed_lies import SignedLies
 from ostraka.simulation.faults.traitors import Censors, Rollbacks, Twins, traitors_of
 
-from .test_seeds import SEEDS
+from .sweeps import SEEDS
 
 MORE = SEEDS // 8 if SEEDS > 300 else 2
 CHUNK = 250

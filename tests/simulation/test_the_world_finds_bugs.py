@@ -5,11 +5,8 @@ Each mutant has a kind of bug that a real system once had. The numbers limit the
 
 from __future__ import annotations
 
-import inspect
-import textwrap
 from collections.abc import Callable
 from importlib import import_module
-from types import ModuleType
 from typing import Any
 
 import pytest
@@ -20,7 +17,6 @@ from ostraka.consensus.raft.engine import ON_MESSAGE
 from ostraka.consensus.raft.log import Log
 from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.shared import log_recovery
-from ostraka.database.sessions import Sessions
 from ostraka.node.flushing import Flusher
 from ostraka.node.group import Group
 from ostraka.simulation.cluster.world import SeedFailed, World
@@ -42,11 +38,10 @@ from ostraka.simulation.faults.faults import (
 from ostraka.storage.log import hard_state
 from ostraka.storage.log.wal import SYNC_POINTS
 from ostraka.transport import wire
-from tests.conftest import is_built_in
 
 from .lying_disk import skip_sync
+from .mutations import Patch, executes_a_retry_again, reads_without_a_quorum, rewrite
 
-Patch = pytest.MonkeyPatch
 Kinds = tuple[type[Fault], ...] | None
 # `import_module` is needed because the package also has a function with this name.
 RESTORE = import_module("ostraka.consensus.raft.restore")
@@ -122,15 +117,6 @@ def truncates_matching_entries(patch: Patch) -> None:
 
 def accepts_a_forward_twice(patch: Patch) -> None:
     patch.setattr(pending_requests.SeenNumbers, "first_time", lambda seen, number: True)
-
-
-def executes_a_retry_again(patch: Patch) -> None:
-    patch.setattr(Sessions, "earlier_reply", lambda sessions, request, index, position: None)
-
-
-def reads_without_a_quorum(patch: Patch) -> None:
-    rewrite(patch, reads, "confirm", "if reached(replica.quorum, rounds) < role.round:", "if False:")
-    rewrite(patch, election, "check_timeouts", "quorum_contact(replica, role) + timeout", "replica.now + timeout")
 
 
 def reads_before_its_term_has_committed(patch: Patch) -> None:
@@ -238,19 +224,3 @@ def first_failure(most: int, kinds: Kinds) -> int:
         except SeedFailed:
             return seed
     raise AssertionError(f"not found in {most} seeds")
-
-
-def rewrite(patch: Patch, module: ModuleType, name: str, old: str, new: str) -> None:
-    """A mutant: replace a function by a copy in which one part of the source is changed."""
-    owner: Any = module
-    *path, last = name.split(".")
-    for part in path:
-        owner = getattr(owner, part)
-    if is_built_in(owner, last):
-        pytest.skip(f"{name} is compiled")
-    text = textwrap.dedent(inspect.getsource(getattr(owner, last)))
-    assert text.count(old) == 1, f"{module.__name__}.{name} has changed: it contains {old!r} {text.count(old)} times"
-    found: dict[str, Any] = {}
-    code = compile("from __future__ import annotations\n" + text.replace(old, new), module.__file__ or "", "exec")
-    exec(code, module.__dict__, found)
-    patch.setattr(owner, last, found[last])

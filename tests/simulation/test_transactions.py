@@ -19,7 +19,7 @@ from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Fault, Partitions
 from tests.seeds import until_seen
 
-from .test_the_world_finds_bugs import executes_a_retry_again, reads_without_a_quorum, rewrite
+from .mutations import executes_a_retry_again, reads_without_a_quorum, rewrite
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 3
 CHUNK = max(50, SEEDS // 20)

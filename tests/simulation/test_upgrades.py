@@ -16,7 +16,7 @@ from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Crashes, Losses, MemberChanges, Partitions
 from ostraka.simulation.faults.upgrades import Upgrades
 
-from .test_the_world_finds_bugs import rewrite
+from .mutations import rewrite
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 20
 Patch = pytest.MonkeyPatch

@@ -13,7 +13,7 @@ from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.errors import NoSpace
 from ostraka.harness.cluster import Cluster, free_ports
-from tests.process.test_data_nodes import children, has_ended
+from tests.process.children import children, has_ended
 
 
 class Operator:

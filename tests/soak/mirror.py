@@ -24,7 +24,7 @@ from ostraka.client import AsyncClient
 from ostraka.database.mirror.actions import Phase
 from ostraka.errors import Refused
 from ostraka.harness.cluster import HOST, SERVE, Cluster, environment, free_ports
-from tests.backup.test_migration import ETCD
+from tests.backup.etcd_tools import ETCD
 from tests.client.proxy import Proxy
 from tests.soak import kubernetes
 

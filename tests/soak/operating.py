@@ -20,8 +20,8 @@ from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.harness.cluster import SERVE, Cluster
 from shop.app import Order
-from shop.test_shop import Replica
-from tests.backup.test_migration import ETCD
+from shop.replica import Replica
+from tests.backup.etcd_tools import ETCD
 from tests.client.proxy import Proxy
 from tests.process.recorder import until
 from tests.process.secured import Nodes, address, auth_status, client_at, init, port_pair, url_of

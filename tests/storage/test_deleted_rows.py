@@ -10,7 +10,7 @@ from ostraka.errors import Overloaded
 from ostraka.storage.table import deleted_rows
 from ostraka.storage.table.deleted_rows import has_many_deleted
 from ostraka.storage.table.rocks_store import RocksStore
-from tests.storage.test_table import P
+from tests.storage.table_steps import P
 
 KEYS = [P + b"c%04d" % number for number in range(2000)]
 END = P + b"d"

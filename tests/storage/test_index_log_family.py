@@ -17,10 +17,10 @@ from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.table import rocks_store
 from ostraka.storage.table.backing import successor
 from ostraka.storage.table.rocks_store import RocksStore
-from tests.database.test_deferred import KEYS
-from tests.database.test_indexed import MISSES, IndexedHistory, visible_rows
-from tests.storage.test_table import LOOPS, P, flush
-from tests.storage.test_table_on_disk import LINUX
+from tests.database.indexed_histories import MISSES, IndexedHistory, visible_rows
+from tests.database.table_histories import KEYS
+from tests.storage.open_files import LINUX
+from tests.storage.table_steps import LOOPS, P, flush
 
 LOG = P + INDEX_LOG
 OTHER_TABLE = b"group-2/gen0/"

@@ -8,7 +8,7 @@ import pytest
 
 from ostraka.storage.index import key_index
 from ostraka.storage.index.key_index import HASH_BYTES, MAX_CHANGES_PER_RECORD, KeyIndex
-from tests.storage.test_table_model import SEEDS
+from tests.storage.table_model import SEEDS
 
 VALUE_BYTES = 40
 ENTRY_BYTES = HASH_BYTES + 1 + VALUE_BYTES

@@ -17,16 +17,13 @@ from hypothesis import strategies as st
 from ostraka.database.digest import scan_in_slices
 from ostraka.database.mvcc import decode_pair
 from ostraka.database.rows.table import MvccTable
-from ostraka.errors import Corruption, OstrakaError, StorageError
+from ostraka.errors import Corruption
 from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import MAX_PENDING_BYTES, MAX_PENDING_ROWS, Store, Table
 from tests.database.change_rows import change_row, original_of
-from tests.database.test_results import MB, at_most
-
-P = b"group-1/gen0/"  # As long as the prefix of a group.
-Loop = SimpleQueue[Callable[[], None]]
-LOOPS: dict[Store, Loop] = {}  # For each store of a test, the loop that runs its callbacks.
+from tests.database.large_results import MB, at_most
+from tests.storage.table_steps import LOOPS, Loop, P, compact, flush
 
 
 @pytest.fixture(params=["rocksdb", "rocksdb in format 2", "memory"])
@@ -39,14 +36,6 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Store]:
     yield made
     made.close()
     LOOPS.clear()
-
-
-def flush(store: Store) -> None:
-    outcome: list[StorageError | None] = []
-    store.flush(outcome.append)
-    assert outcome == [], "`done` must not be called before the method returns"
-    LOOPS[store].get(timeout=60)()
-    assert outcome == [None]
 
 
 def filled(store: Store, prefix: bytes = P) -> Table:
@@ -250,16 +239,6 @@ def test_drop_deletes_one_prefix(store: Store) -> None:
 
 _KEYS = st.sampled_from([b"", b"a", b"a\x00", b"ab", b"b", b"\x00", b"\xff", b"\xff\xff"])
 _STEPS = st.lists(st.tuples(st.sampled_from(["put", "delete", "commit", "flush", "scan"]), _KEYS, _KEYS), max_size=40)
-
-
-def compact(store: Store) -> OstrakaError | None:
-    outcome: list[OstrakaError | None] = []
-    store.compact(outcome.append)
-    store.compact(outcome.append)  # Both callers get the same outcome.
-    while len(outcome) < 2:
-        LOOPS[store].get(timeout=60)()
-    assert outcome[0] == outcome[1]
-    return outcome[0]
 
 
 def test_compaction_frees_the_space_of_overwritten_values(store: Store) -> None:

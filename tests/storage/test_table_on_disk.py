@@ -5,11 +5,9 @@ from __future__ import annotations
 import contextlib
 import gc
 import os
-import resource
 import shutil
-import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from queue import SimpleQueue
 from threading import Event, Thread
@@ -27,13 +25,8 @@ from ostraka.storage.table import rocks_store as module
 from ostraka.storage.table.rocks import FILES_PER_COMPACTION, FLUSHES_PER_MERGE
 from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import Table
-from tests.storage.test_table import LOOPS, Loop, P, compact, flush
-
-LINUX = pytest.mark.skipif(sys.platform != "linux", reason="/proc makes the errors")
-
-
-def _tables(path: Path) -> list[Path]:
-    return sorted(path.glob("*.sst"))
+from tests.storage.open_files import LINUX, _tables, few_files, write_many_files
+from tests.storage.table_steps import LOOPS, Loop, P, compact, flush
 
 
 def test_damaged_blocks_are_refused(tmp_path: Path) -> None:
@@ -257,34 +250,6 @@ def test_an_unknown_format_is_refused_untouched(tmp_path: Path, number: int, rea
     with pytest.raises(NewerFormat, match=f"format {number}, and {reason}"):
         RocksStore(tmp_path, lambda callback: None)
     assert before == {path.name: path.read_bytes() for path in tmp_path.iterdir() if not path.name.startswith("LOG")}
-
-
-@contextlib.contextmanager
-def few_files(more: int) -> Iterator[None]:
-    """Limit the number of further files that this process may open, unless it raises the limit."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    gc.collect()  # The garbage of earlier tests may have open files.
-    # The limit applies to the numbers of files, and earlier tests leave gaps among those.
-    free = [os.open(os.devnull, os.O_RDONLY) for _ in range(more + 1)]
-    for number in free:
-        os.close(number)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (free[-1], hard))
-    try:
-        yield
-    finally:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-
-
-def write_many_files(path: Path, count: int) -> None:
-    store = RocksStore(path, SimpleQueue().put)
-    store._families.common.set_options({"disable_auto_compactions": "true"})
-    table = store.table(P)
-    for number in range(count):
-        table.put(b"%d" % number, b"value")
-        table.commit()
-        store._flush_db()
-    store.close()
-    assert len(_tables(path)) > count
 
 
 def test_a_table_can_have_more_files_than_the_process_may_open(tmp_path: Path) -> None:

@@ -3,7 +3,7 @@
 An outage needs evidence that requests fail. A node that is late, or that does not vote, is at most a warning.
 (docs/decisions/0048-one-list-of-findings.md)
 
-Evidence: tests/server/test_findings.py.
+Evidence: tests/server/monitoring/test_findings.py.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Follows:  protobuf's JSON mapping, with etcd's options: fields have their names 
           are left out, unknown fields are ignored; 64-bit integers are strings; bytes are base64.
 Departs:  with `plain`, bytes are text in both directions, which is easier to type. Bytes that are not UTF-8 become
           lone surrogates (0x80 is "\\udc80"), which are converted back to the same bytes.
-Evidence: tests/api/test_json_mapping.py; tests/server/test_gateway_against_etcd.py.
+Evidence: tests/api/test_json_mapping.py; tests/server/connections/test_gateway_against_etcd.py.
 
 `google.protobuf.json_format` is not used, since it accepts invalid base64, and can't write a long reply in pieces,
 between which other requests are served.

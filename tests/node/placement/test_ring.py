@@ -14,8 +14,8 @@ from ostraka.node.placement.findings import problems
 from ostraka.node.placement.overview import Contact, NodeView, Overview
 from ostraka.node.placement.planner import plan
 from ostraka.node.placement.ring import next_ring
+from tests.node.bucket_requests import add, ask, ring, with_bucket
 from tests.node.small_cluster import Cluster
-from tests.node.test_buckets import add, ask, ring, with_bucket
 
 DEAD, SILENT, FULL = {"contact": Contact.DEAD}, {"contact": Contact.SILENT}, {"room": 0}
 

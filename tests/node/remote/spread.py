@@ -6,7 +6,7 @@ from ostraka.database import commands as c
 from ostraka.model.ids import MILLISECOND
 from ostraka.sharding.remote_steps import decode_step
 from ostraka.transport import wire
-from tests.node.placement.test_replicas import Five
+from tests.node.placement.five_members import Five
 
 LEDGER, MIDDLE, RIGHT = 2, 3, 4
 """The groups. They begin with the keys before "h", those before "p", and the others."""

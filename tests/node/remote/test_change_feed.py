@@ -16,8 +16,8 @@ from ostraka.sharding.groups import changes, shard
 from ostraka.sharding.permissions import permitted, require
 from ostraka.sharding.steps import Propose
 
+from .held_lock import LOCK, TXN
 from .spread import LEDGER, MIDDLE, NODES, RIGHT, step
-from .test_routes import LOCK, TXN
 
 
 class Watches:

@@ -16,13 +16,10 @@ from ostraka.sharding.commands import (
     Decide,
     HasLocks,
     ListPrepared,
-    Prepare,
     ReadKeys,
     ReadOutcomes,
     Resolve,
     Split,
-    TxnId,
-    Write,
 )
 from ostraka.sharding.permissions import PermissionsChanged, close, permitted, require
 from ostraka.sharding.reads import KNOWN, READ_CLOCK, read_keys
@@ -32,10 +29,8 @@ from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Ask, Propose, Released
 from ostraka.transport import wire
 
+from .held_lock import LOCK, TXN
 from .spread import LEDGER, MIDDLE, NODES, RIGHT, step
-
-TXN = TxnId(1, 9, 9, 9)
-LOCK = Propose(MIDDLE, Prepare(TXN, 1, (), (Write(b"k", b"locked", 0),)))
 
 
 def lag(cluster, node, group):

@@ -4,7 +4,7 @@ import pytest
 
 from ostraka.database import commands as c
 from ostraka.errors import Refused
-from ostraka.node.placement import placer
+from tests.node.remote.fixed_placement import no_moves as no_moves
 from tests.node.small_cluster import Cluster
 
 LEDGER_NODE, GROUP_NODE = 4, 5
@@ -35,11 +35,6 @@ class Bank(Cluster):
         self.start_from(number, image)
         self.wait(2)
         return image
-
-
-@pytest.fixture(autouse=True)
-def no_moves(monkeypatch):
-    monkeypatch.setattr(placer, "plan", lambda overview: [])
 
 
 @pytest.mark.parametrize(("older", "text"), [(LEDGER_NODE, "ledger has lost"), (GROUP_NODE, "has lost changes")])

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator
 
 import grpc
 import pytest
-from tests.server.test_listener import Port, a_port, in_loop
+from tests.server.ports import Port, a_port, in_loop
 
 from ostraka.api import etcd
 from ostraka.transport.http2 import frames as f

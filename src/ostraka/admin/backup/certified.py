@@ -3,7 +3,7 @@
 One member sends a checkpoint, with the signatures of its digest. The digest covers a list of pieces, and so their rows.
 The rows are checked, collected in a temporary table, and converted like those of any other backup.
 
-Evidence: tests/server/test_pbft_backups.py.
+Evidence: tests/server/services/test_pbft_backups.py.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ A log entry proves itself by its certificate, so it may come from any directory.
 was flushed between two checkpoints. So each table is continued with the certified entries, in memory, and the result
 counts if f + 1 directories arrive at it.
 
-Evidence: tests/server/test_pbft_backups.py.
+Evidence: tests/server/services/test_pbft_backups.py.
 """
 
 from __future__ import annotations

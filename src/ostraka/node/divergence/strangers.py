@@ -7,7 +7,7 @@
 | has forked from this history | sharded keyspaces and buckets | it is removed, or fits again |
 | any other | nothing | |
 
-Evidence: tests/node/test_histories.py, tests/server/test_histories.py.
+Evidence: tests/node/test_histories.py, tests/server/process/test_histories.py.
 """
 
 from __future__ import annotations

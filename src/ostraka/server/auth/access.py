@@ -4,7 +4,7 @@ Follows:  etcd's `server/auth/store.go`: a call has the user of its token, or el
 Departs:  a member may lag behind, and not know a new token yet. So a call with an unknown token first waits for a read
           index, where etcd waits for the log index in the token. A read is checked and executed in one callback of the
           event loop, so permissions can't change between the two.
-Evidence: tests/server/test_access.py; tests/differential/test_auth_against_etcd.py.
+Evidence: tests/server/auth/test_access.py; tests/differential/test_auth_against_etcd.py.
 
 Writes carry the caller's name and auth revision in the log (`ForUser`), and every member checks the permissions when it
 executes them. While authentication is disabled, no call is identified or checked.

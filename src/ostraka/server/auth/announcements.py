@@ -4,7 +4,7 @@ Buckets have no ledger that refuses old permissions. A node that is cut off from
 would show new values to a deleted user. With these announcements, the link that brings such values first brings the
 version. A partition in which no node has heard of a change keeps serving its own values.
 
-Evidence: tests/server/test_keyspace_permissions.py.
+Evidence: tests/server/auth/test_keyspace_permissions.py.
 """
 
 from __future__ import annotations

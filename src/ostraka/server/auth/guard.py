@@ -3,7 +3,7 @@
 `NEEDS` has the requirement of each method. The default is the role `root`, so that a new method is protected. The
 services check the permissions for keys themselves, since these depend on the request.
 
-Evidence: tests/server/test_access.py.
+Evidence: tests/server/auth/test_access.py.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Follows:  etcd's `server/auth/jwt.go`: the claims are `username`, `revision` and, for tokens that expire, `exp`.
 Departs:  verified tokens are cached, since the check of a signature can take as long as the rest of a request.
-Evidence: tests/server/test_jwt_tokens.py.
+Evidence: tests/server/auth/test_jwt_tokens.py.
 """
 
 from __future__ import annotations

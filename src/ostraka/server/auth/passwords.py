@@ -6,7 +6,7 @@ Departs:  a hash takes about 60 ms of CPU time. In etcd each login takes that lo
           overload the server. Here bcrypt runs in a separate thread, and a fast keyed hash of each correct password is
           cached. The answer to a wrong password is delayed, and the delay doubles with each further one for the same
           user and address.
-Evidence: tests/server/test_passwords.py.
+Evidence: tests/server/auth/test_passwords.py.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 A password or a bearer token would let a faulty member act as its caller. So the token of each call is a signature of
 just this call: see `model.signing.CallToken`.
 
-Evidence: tests/server/test_signed.py. Design: docs/decisions/0052-users-are-keys.md.
+Evidence: tests/server/auth/test_signed.py. Design: docs/decisions/0052-users-are-keys.md.
 """
 
 from __future__ import annotations

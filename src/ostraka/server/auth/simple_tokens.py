@@ -2,7 +2,7 @@
 
 Follows:  etcd's `server/auth/simple_token.go`: 16 letters, a dot, and the index of the token's log entry.
 Departs:  tokens are replicated, and survive restarts. A use of a token on one member renews it on all members.
-Evidence: tests/server/test_auth.py.
+Evidence: tests/server/auth/test_auth.py.
 
 A member renews a token by a log entry when the token is used, but at most `RENEWALS_PER_TTL` times in its lifetime. The
 leader removes expired tokens (`process.lease_expiry`).

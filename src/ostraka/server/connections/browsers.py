@@ -8,7 +8,7 @@ A proxy may replace `Host`, so that it differs from `Origin`. The dashboard ther
 which a browser sends to another origin only with its consent (CORS). Then the name in `Origin` is checked like `Host`.
 
 Departs:  etcd accepts all hosts and origins by default, and checks hosts only while authentication is disabled.
-Evidence: tests/server/test_browsers.py.
+Evidence: tests/server/connections/test_browsers.py.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ line, each as `{"result": ...}`. Its request body may hold several objects, and 
 
 Departs:  an invalid document is a client error (400) in a stream, too, where etcd answers 500 or nothing. With
           `?utf8=1`, keys and values are plain text. Our additions to etcd's error texts are in `details`.
-Evidence: tests/server/test_gateway.py; tests/server/test_gateway_against_etcd.py.
+Evidence: tests/server/connections/test_gateway.py; tests/server/connections/test_gateway_against_etcd.py.
 """
 
 from __future__ import annotations

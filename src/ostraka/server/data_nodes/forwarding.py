@@ -4,7 +4,7 @@ Each client connection gets its own connection to the member's peer port, which 
 of its certificate. The member serves it like any other client, so it checks permissions and applies its limits itself.
 A call is never repeated here: only the client knows if that is safe.
 
-Evidence: tests/server/test_data_nodes.py.
+Evidence: tests/server/data_nodes/test_data_nodes.py.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 A node draws the id of its disk, and derives its own id from that. So a blank disk always is a new node. The drawn id is
 durable before the cluster hears of it, so a start that was interrupted continues as the same node.
 
-Evidence: tests/server/test_data_nodes.py.
+Evidence: tests/server/data_nodes/test_data_nodes.py.
 """
 
 from __future__ import annotations

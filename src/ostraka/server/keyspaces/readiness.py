@@ -1,6 +1,6 @@
 """The readiness of a whole node, from the health of its keyspaces.
 
-Evidence: tests/server/test_keyspace_health.py.
+Evidence: tests/server/keyspaces/test_keyspace_health.py.
 """
 
 from __future__ import annotations

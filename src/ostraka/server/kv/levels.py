@@ -3,7 +3,7 @@
 A call that names a level gets its session's new token in the trailers, and a read also the age of the state. Without a
 level, a read is linearizable, unless its request says `serializable`. Writes are the same at all levels.
 
-Evidence: tests/server/test_levels.py.
+Evidence: tests/server/kv/test_levels.py.
 """
 
 from __future__ import annotations

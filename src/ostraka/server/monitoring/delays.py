@@ -1,6 +1,6 @@
 """The delays of a node in the last seconds: of its event loop, and of the writes to its log.
 
-Evidence: tests/server/test_health.py.
+Evidence: tests/server/monitoring/test_health.py.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ running cluster still waits for this founder. A member that does not answer may 
 enough. Otherwise it waits until the cluster has added it. Meanwhile it answers the same question of the others, and
 /livez, so that an orchestrator lets it wait.
 
-Evidence: tests/server/test_discovery.py, tests/deploy/test_deploy.py.
+Evidence: tests/server/process/test_discovery.py, tests/deploy/test_deploy.py.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 With PBFT, f + 1 voters must sign the same list. With a founding file, they must be voters of a configuration that its
 founders' certificates lead to, and that has the new member's key. So retired keys can't offer an earlier one.
 
-Evidence: tests/server/test_bootstrap.py, tests/simulation/test_membership_of_pbft.py.
+Evidence: tests/server/process/test_bootstrap.py, tests/simulation/test_membership_of_pbft.py.
 """
 
 from __future__ import annotations

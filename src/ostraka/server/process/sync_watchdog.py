@@ -6,7 +6,7 @@ needs peers that are better off. They can't be asked, but their regular reports 
 
 The thread touches the node's objects only while the loop is inside a sync, and the loop waits for it afterwards.
 
-Evidence: tests/server/test_sync_watchdog.py.
+Evidence: tests/server/process/test_sync_watchdog.py.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ A member starts with the state of its last flush, which may be older than a stat
 methods that can answer from the local state wait until that state has been current once. Reads that name a consistency
 level wait in `node.reads.levels`.
 
-Evidence: tests/server/test_catching_up.py.
+Evidence: tests/server/rpc/test_catching_up.py.
 """
 
 from __future__ import annotations

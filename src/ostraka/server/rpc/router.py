@@ -8,7 +8,8 @@
 5. It is admitted, if this member can serve it now: see `Member.admission_refusal`.
 6. Its handler runs, and the call is answered with the result: see `steps`.
 
-Evidence: tests/server/test_services.py, test_access.py, test_sharded_keyspaces.py.
+Evidence: tests/server/services/test_services.py, tests/server/auth/test_access.py,
+tests/server/keyspaces/test_sharded_keyspaces.py.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Each node refuses these writes once it knows the alarm. A node that is cut off does not know it, and a restarted one may
 have lost it. So `ostraka mirror switch` waits until every node has confirmed the alarm.
 
-Evidence: tests/server/test_write_fence.py, tests/mirror/test_losses.py.
+Evidence: tests/server/rpc/test_write_fence.py, tests/mirror/test_losses.py.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Departs:  a new user with an empty password can't log in with it; in etcd, anybody can. A password can't be changed to
           an empty one. A user that was added without a password can get one; etcd ignores that change. An
           administrator gets a token for its certificate, by a login without a name.
-Evidence: tests/server/test_auth.py; tests/differential/test_auth_against_etcd.py.
+Evidence: tests/server/auth/test_auth.py; tests/differential/test_auth_against_etcd.py.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 A member serves the values without a leader, with the buckets, users and roles that it knew last. Changes of the
 buckets themselves become log entries.
 
-Evidence: tests/server/test_buckets.py.
+Evidence: tests/server/services/test_buckets.py.
 """
 
 from __future__ import annotations

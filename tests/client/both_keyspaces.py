@@ -1,0 +1,33 @@
+"""Fixtures that run a test in both kinds of keyspace."""
+
+from __future__ import annotations
+
+import pytest
+
+from ostraka.cli.__main__ import main
+from ostraka.client import Client
+from ostraka.client.collections import asynchronous, indexes, rewrite
+from tests.conftest import CONSENSUS
+
+pytestmark = [pytest.mark.process, pytest.mark.parametrize("cluster", ["ostraka"], indirect=True)]
+
+
+@pytest.fixture(params=["default", "rows"])
+def keyspace(request, endpoint, monkeypatch):
+    monkeypatch.setattr(indexes, "STEP_ROWS", 3)
+    monkeypatch.setattr(asynchronous, "READ_ROWS", 3)
+    monkeypatch.setattr(rewrite, "MAX_STEP_ROWS", 3)
+    if request.param != "default":
+        if CONSENSUS == "pbft":
+            pytest.skip("PBFT clusters have no sharded keyspaces")
+        main(
+            ["keyspace", "create", "rows", "--sharded", "--split", "orders/@r", "--endpoints", endpoint]
+        )  # Or it exists.
+    return request.param
+
+
+@pytest.fixture
+def client(endpoint, keyspace):
+    with Client(endpoint, keyspace=keyspace) as connected:
+        connected.delete(prefix="")
+        yield connected

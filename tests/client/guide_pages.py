@@ -1,0 +1,12 @@
+"""The pages whose examples of the client are run."""
+
+from __future__ import annotations
+
+PAGES = (
+    "README.md",
+    "docs/use/client.md",
+    "docs/use/collections.md",
+    "docs/start/consistency.md",
+    "docs/use/recipes.md",
+    "docs/use/sagas.md",
+)

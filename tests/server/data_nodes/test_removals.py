@@ -1,0 +1,56 @@
+"""The planned removal of a node fails no call."""
+
+import asyncio
+
+from ostraka.api import etcd
+from ostraka.model.requests import Members
+from tests.node.small_cluster import Cluster
+from tests.server.forwarded_calls import call
+from tests.server.machines import Machines, until
+from tests.server.placed import Port
+from tests.server.ports import in_loop
+
+
+@in_loop
+async def test_a_removed_data_node_finishes_its_calls(tmp_path, monkeypatch):
+    async with Machines(tmp_path) as machines:
+        [member] = await machines.found(1)
+        await member.command("keyspace", "create", "orders", "--sharded", "--groups=1", "--replicas=1")
+        node = await machines.join("d", member, "--election-timeout=20000")  # Its calls wait for long.
+        await node.put(keyspace="orders")
+        await member.command("node", "drain", "d")
+        calls, held = member.server.host.links.calls, []
+        with monkeypatch.context() as patch:
+            patch.setitem(calls.servers, 2, lambda *step: held.append(step))
+            put = asyncio.create_task(node.put("last", keyspace="orders"))
+            await until(lambda: any(each.rpc.writes for each in node.server.member.pending_calls))
+            async with member.client() as client:
+                assert (await call(client, "/ostraka.v1.Nodes/Remove", node="d")).removed
+            await until(lambda: node.server.listener.is_stopping)
+        for step in held:
+            calls.servers[2](*step)
+        await put
+        assert "was removed" in await node.ended()
+        assert await member.has("last", keyspace="orders")
+        await until(lambda: node.id not in member.server.host.network.members)
+
+
+def test_two_members_of_version_11_create_no_keyspace_that_a_removal_leaves_without_a_quorum():
+    cluster, ends = Cluster(version=11), []
+    leader = cluster.leader(1)
+    other, third = {1, 2, 3} - {leader.number}
+    leader.default.change_members(Members(tuple(sorted((leader.number, other)))), ends.append)
+    cluster.wait(1)
+    cluster.kill(third)
+    port = Port(cluster, leader.number, "")
+    outcomes = port.call("/ostraka.v1.Keyspaces/Create", etcd.KeyspaceCreateRequest(name="orders", sharded=True))
+    while not outcomes and not any(each.rpc.writes for each in port.member.pending_calls):
+        cluster.loop.turn()
+        port.deliver()
+    cluster.wait(0.00005)  # The creation is in the log, but not applied.
+    leader.default.change_members(Members((leader.number,)), ends.append)
+    port.until(lambda: outcomes and ends == [None, None])
+    cluster.kill(other)
+    assert "two voters" in outcomes[0].message
+    assert port.ask("/ostraka.v1.Keyspaces/Create", name="orders", sharded=True).keyspace
+    cluster.until(lambda: cluster.leader(2))

@@ -1,0 +1,64 @@
+"""Serializable and eventual reads of a sharded keyspace need no majority, and show one committed state."""
+
+import pytest
+
+from ostraka.api import etcd
+from ostraka.model.consistency import CONSISTENCY
+from ostraka.sharding.commands import Decide, Prepare, TxnId, Write
+from ostraka.sharding.recovery import propose
+from tests.node.remote.fixed_placement import no_moves  # noqa: F401
+from tests.server.placed import HOLDERS, PUT, RANGE, Placed, Port
+
+TXN = "/etcdserverpb.KV/Txn"
+READER = HOLDERS[0]
+
+
+def weak_reads(port):
+    """The header's revision and the values of "a" and "x", from each kind of weak read."""
+    gets = [{"key": key, "serializable": True} for key in (b"a", b"x")]
+    lists = [
+        port.ask(RANGE, key=b"a", range_end=b"z", serializable=True),
+        port.ask(RANGE, {CONSISTENCY: "eventual"}, key=b"a", range_end=b"z"),
+    ]
+    txn = port.ask(TXN, success=[{"request_range": each} for each in gets])
+    assert not any(isinstance(each, str) for each in (*lists, txn)), (lists, txn)
+    lists.append(etcd.RangeResponse(header=txn.header, kvs=[each.response_range.kvs[0] for each in txn.responses]))
+    assert (
+        port.ask(RANGE, key=b"a", range_end=b"z", serializable=True, revision=txn.header.revision).kvs == lists[0].kvs
+    )
+    assert port.ask(RANGE, **gets[1]).kvs[0] == lists[0].kvs[1]
+    return {(each.header.revision, *[pair.value for pair in each.kvs]) for each in lists}
+
+
+def test_an_idle_node_without_a_majority_shows_its_newest_state():
+    cluster = Placed()
+    cluster.cut((READER,), cluster.nodes)
+    assert weak_reads(Port(cluster, READER)) == {(3, b"100", b"100")}
+
+
+@pytest.mark.parametrize("has_lock", [True, False], ids=["unresolved", "unprepared"])
+def test_a_node_that_knows_a_commit_but_not_its_versions_shows_the_state_before(has_lock):
+    cluster = Placed()
+    ledger, group = cluster.orders.data
+    leader = cluster.nodes[READER].host.groups[group].leader
+    reader = min(set(HOLDERS) - {leader})
+    replica, txn, port = cluster.nodes[reader].host.groups[group], TxnId(3, 9, 9, 1), Port(cluster, reader)
+    if not has_lock:
+        cluster.networks[reader].deaf_groups.add(group)  # Its group goes on without it.
+    locked = cluster.run(leader, propose(group, Prepare(txn, 3, (), (Write(b"x", b"new", 0),))))
+    cluster.run(leader, propose(ledger, Decide(txn, ((group, locked.index),))))
+    assert Port(cluster, leader).ask(PUT, key=b"a", value=b"later").header.revision == 5
+    cluster.wait(0.3)
+    cluster.cut((reader,), cluster.nodes)
+    assert port.member.keyspaces.get("orders").revision == 5 and (replica.applied >= locked.index) == has_lock
+    assert weak_reads(port) == {(3, b"100", b"100")}
+
+
+def test_a_progress_answer_is_not_older_than_a_put_at_the_same_node():
+    port = Port(Placed(), READER)
+    stream = port.watch_keys()
+    for key in (b"a", b"x") * 3:
+        revision, before = port.ask(PUT, key=key).header.revision, len(stream.heard)
+        stream.call.send(etcd.WatchRequest(progress_request={}).SerializeToString())
+        port.until(lambda before=before: any(not each.events for each in stream.heard[before:]))
+        assert stream.heard[-1].header.revision == revision

@@ -1,0 +1,165 @@
+"""The schedule of regular backups, and their process."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from ostraka.backup.whole.schedule import BackupRecord
+from ostraka.database.mirror.actions import MirrorState, Phase
+from ostraka.errors import NotLeader
+from ostraka.model.ids import SECOND
+from ostraka.node.metrics import NodeMetrics
+from ostraka.node.timeline import Timeline
+from ostraka.server.monitoring.records import Report
+from ostraka.server.tasks import backup_schedule
+from ostraka.server.tasks.backup_schedule import BackupSchedule
+from tests.server.machines import Machines, ostraka, start, until
+from tests.server.ports import in_loop
+from tests.server.scripted import SteppedClock
+
+EPOCH = 10**9  # The members' time at the start, in seconds.
+
+
+class Scheduled:
+    """A member with a backup every 100 s, as far as the schedule sees it."""
+
+    shares_disk = False
+
+    def __init__(self, cluster, number):
+        self.id, self.cluster, self.failure, self.problems = number, cluster, "", {}
+        self.mirror, self.saved, self.request_timeout = MirrorState(), BackupRecord(""), 7 * SECOND
+        self.host = SimpleNamespace(stopped=False, clock=cluster.clock, metrics=NodeMetrics(), timeline=Timeline())
+        self.host.report, self.host.attempt = self.problems.__setitem__, lambda act: act()
+        self.group = SimpleNamespace(read_index=lambda ready: ready(None), query=self.query, byzantine=False)
+        self.group.meta = SimpleNamespace(members=SimpleNamespace(everyone=lambda: cluster.members))
+        self.fence, self.records = SimpleNamespace(alarms=()), SimpleNamespace(of={}, backups=None)
+
+    def query(self, query):
+        return self.mirror
+
+    def record(self):
+        return self.saved
+
+    def save(self, time, heard, done):
+        self.cluster.attempts.append(self.id)
+        self.heard = heard
+        if not self.failure:
+            self.saved = BackupRecord("", newest=f"of {self.id}", saved_at=time, shares_disk=self.shares_disk)
+        done(self.failure, "")
+
+
+class Cluster:
+    def __init__(self, size, saved_at=0):
+        self.clock, self.attempts = SteppedClock(), []
+        self.members = [Scheduled(self, number + 1) for number in range(size)]
+        self.members[-1].saved.saved_at, offset = saved_at, EPOCH * SECOND - self.clock.now()
+        for each in self.members:
+            BackupSchedule(each, 100 * SECOND, lambda: offset + self.clock.now(), each).start()
+
+    def run(self, seconds):
+        """Returns the member of each attempt in this time."""
+        self.attempts = []
+        for _ in range(seconds):
+            running = [each for each in self.members if not each.host.stopped]
+            for member in running:
+                member.records.of = {each.id: SimpleNamespace(details=each.records) for each in running}
+            self.clock.pass_time(SECOND)
+            self.clock.turn()
+        return self.attempts
+
+
+def test_one_member_saves_and_another_continues_when_it_dies():
+    cluster = Cluster(3)
+    assert cluster.run(150) == [1, 1]
+    cluster.members[0].host.stopped = True
+    assert cluster.run(40) == [] and cluster.run(150) == [2, 2]
+    assert "of 1" in cluster.members[1].heard
+    assert cluster.members[2].host.metrics.last_backup == cluster.members[1].saved.saved_at
+
+
+def test_the_next_member_repeats_a_failed_backup_soon():
+    cluster = Cluster(2)
+    first, second = cluster.members
+    first.failure = second.failure = "no room"
+    assert cluster.run(30) == [1, 2, 1] and first.problems["backup_failed"]
+    second.failure = ""
+    assert cluster.run(150) == [2, 2] and not first.problems["backup_failed"]
+
+
+def test_a_shared_disk_is_a_finding_until_another_member_saves():
+    cluster = Cluster(2)
+    first, second = cluster.members
+    first.shares_disk = True
+    assert cluster.run(10) == [1] and first.problems["backup_disk"] and not second.problems["backup_disk"]
+    first.failure = "no room"
+    assert cluster.run(120) == [1, 2] and not first.problems["backup_disk"]
+
+
+@pytest.mark.parametrize(("saved_at", "expected"), [(EPOCH - 50, []), (EPOCH - 90, [1]), (EPOCH + 999, [1])])
+def test_the_interval_continues_after_a_restart_unless_a_clock_was_wrong(saved_at, expected):
+    assert Cluster(2, saved_at).run(40) == expected
+
+
+def test_with_pbft_no_member_relies_on_the_backups_of_another():
+    cluster = Cluster(2)
+    for each in cluster.members:
+        each.group.byzantine = True
+    assert sorted(cluster.run(50)) == [1, 2]
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_a_member_that_is_cut_off_saves_nothing_until_it_is_current(is_silent, caplog):
+    cluster = Cluster(1)
+    [member], answers = cluster.members, [None, NotLeader("")]
+    member.group.read_index = lambda ready: is_silent or ready(NotLeader("no leader"))
+    assert cluster.run(12) == [] and "majority" in caplog.text
+    member.group.read_index = lambda ready: ready(answers.pop())
+    assert cluster.run(20) == [1] and member.host.metrics.backups_failed == 1
+
+
+def test_a_corrupt_member_a_stale_mirror_and_a_restore_save_nothing():
+    cluster = Cluster(1)
+    [member] = cluster.members
+    for alarms, mirror in (
+        ((1,), MirrorState()),
+        ((), MirrorState(Phase.FOLLOWING, complete_at=1)),
+        ((), MirrorState(Phase.LOADING, restores=True)),
+    ):
+        member.fence.alarms, member.mirror = alarms, mirror
+        assert cluster.run(15) == []
+    member.mirror = MirrorState(Phase.FOLLOWING, complete_at=EPOCH * 1000)
+    assert cluster.run(15) == [1]
+
+
+@pytest.mark.parametrize(("size", "flag"), [(1, "--consensus=raft"), (4, "--consensus=pbft")])
+@in_loop
+async def test_the_process_needs_no_login_and_saves_an_ordinary_backup(tmp_path, monkeypatch, size, flag):
+    monkeypatch.setattr(backup_schedule, "START_DELAY", 0)
+    async with Machines(tmp_path, flag) as machines:
+        first, *_ = await machines.found(size)
+        if size == 1:
+            await first.command("user", "add", "root", "--no-password")
+            await first.command("auth", "enable")
+        await first.kill()
+        first.flags += [f"--backup-dir={tmp_path}/saved", "--backup-interval=30s"]
+        await start(first)
+        await until(lambda: first.server.host.metrics.backups_saved)
+        assert not first.server.member.access.backup_token
+        await until(lambda: "backup_disk" in first.server.host.problems)
+    assert len(list(tmp_path.glob("saved/m0-*Z-2.db"))) == 1
+    assert "can be restored" in await ostraka("backup", "verify", tmp_path / "saved")
+
+
+@in_loop
+async def test_a_late_report_of_a_removed_member_is_forgotten(tmp_path):
+    """Otherwise the schedule would wait for this member's backup for ever."""
+    async with Machines(tmp_path) as machines:
+        first, second = await machines.found(2)
+        records = first.server.member.records.of
+        await until(lambda: records[second.id].details)
+        records[99].add(Report(records[second.id].health, details=records[second.id].details))
+        assert records[99].details
+        await until(lambda: records[99].details is None)
+        assert records[first.id].details and records[second.id].details

@@ -38,6 +38,13 @@ def test_a_refusal_says_whether_waiting_helps():
     assert Feature.USERS.refusal(COMMAND_VERSION, byzantine=True) is None
 
 
+def test_an_engine_can_have_a_feature_alone_or_early():
+    assert Feature.CONSENT.is_on(COMMAND_VERSION, byzantine=True) and not Feature.CONSENT.is_on(1, byzantine=True)
+    assert Feature.CONSENT.refusal(COMMAND_VERSION, byzantine=False).code == Code.UNIMPLEMENTED
+    assert Feature.REPLICATED_OBJECTS.is_on(1, byzantine=True)
+    assert not Feature.REPLICATED_OBJECTS.is_on(1, byzantine=False)
+
+
 def test_the_refusal_that_members_compare_is_that_of_earlier_releases():
     assert error_messages.NO_USERS_YET.message == (
         "ostraka: users and roles need a newer command version than a member of this cluster has announced; start all "

@@ -9,20 +9,30 @@ Evidence: tests/database/test_features.py.
 
 from __future__ import annotations
 
-from enum import Enum, unique
+from enum import Enum, auto, unique
+from typing import Final
 
 from ostraka.database.commands import VERSION_11, VERSION_12, VERSION_13, VERSION_14, Code, Failure
+
+_FIRST_FORMAT: Final = "its members certify the stored objects, which therefore keep their first format"
+
+
+class Pbft(Enum):
+    """A rule for PBFT that differs from the one for the other engines."""
+
+    ONLY = auto()  # The other engines lack the feature.
+    AT_ANY_VERSION = auto()  # PBFT does not wait for the feature's version.
 
 
 @unique
 class Feature(Enum):
-    """A feature: its first command version, its name for users in the plural, and the reason if PBFT lacks it."""
+    """A feature: its first command version, its name for users in the plural, and PBFT's rule or reason to lack it."""
 
     USERS = VERSION_11, "users and roles"
     SHARDED_KEYSPACES = VERSION_11, "sharded keyspaces", "a group can't prove to the others yet what it has prepared"
     BUCKETS = VERSION_11, "buckets", "their replicas trust each other, so one faulty member could change all values"
-    REPLICATED_OBJECTS = VERSION_11, "replicated objects"
-    LONG_JOURNALS = VERSION_11, "longer journals of replicated objects"
+    REPLICATED_OBJECTS = VERSION_11, "replicated objects", Pbft.AT_ANY_VERSION
+    LONG_JOURNALS = VERSION_11, "longer journals of replicated objects", _FIRST_FORMAT
     CORRUPTION_CHECKS = VERSION_11, "corruption checks", "PBFT compares the states at each checkpoint"
     CLIENT_ALARMS = VERSION_11, "alarms that clients raise"
     NEWEST_TABLE = VERSION_11, "tables of format 7"
@@ -41,7 +51,7 @@ class Feature(Enum):
     DELAYED_COMPACTION = VERSION_12, "delayed removals of sharded history"
     KEYSPACE_CLOSING = VERSION_12, "keyspaces that close before their deletion"
     BUCKET_DELTAS = VERSION_12, "deltas in buckets"
-    EXACT_OBJECTS = VERSION_12, "exact states of replicated objects"
+    EXACT_OBJECTS = VERSION_12, "exact states of replicated objects", _FIRST_FORMAT
 
     LINEAGE = VERSION_13, "checks for other histories"
     TEAR_CHECKS = VERSION_13, "checks for torn keyspaces"
@@ -61,13 +71,13 @@ class Feature(Enum):
     KEYSPACE_URLS = VERSION_13, "member lists at a keyspace's port"
     AUTH_ANNOUNCEMENTS = VERSION_13, "announcements of changed users to buckets"
     ACTIVE_RINGS = VERSION_13, "rings without draining nodes"
-    TYPED_CALLS = VERSION_13, "types and time zones in calls of replicated objects"
+    TYPED_CALLS = VERSION_13, "types and time zones in calls of replicated objects", _FIRST_FORMAT
     SHARDED_MIRRORS = VERSION_13, "mirrors and restores of sharded keyspaces"
     MIRROR_FENCES = VERSION_13, "fences of single keyspaces"
     MIRROR_COVERAGE = VERSION_13, "mirrors' lists of missing data"
     MIRROR_DELETIONS = VERSION_13, "range deletions in mirrors"
     RESTORED_USERS = VERSION_13, "restores into clusters that require users"
-    CONSENT = VERSION_13, "PBFT's consents, users and signed handshakes"
+    CONSENT = VERSION_13, "PBFT's consents, users and signed handshakes", Pbft.ONLY
 
     REPAIR_PERMITS = VERSION_14, "permits for one repair at a time"
     FINISHED_SOURCES = VERSION_14, "finished sources that renew no lease"
@@ -78,17 +88,26 @@ class Feature(Enum):
     LATE_PASSWORDS = VERSION_14, "passwords for users that were added without one"
     MIRROR_LOGINS = VERSION_14, "mirrors that require users"
     PLAIN_CALLS = VERSION_14, "plain calls for replicated objects that are older than version 13"
-    FOUNDING_FILES = VERSION_14, "PBFT's founding files"
-    LOGGED_CONSENT = VERSION_14, "PBFT's listed consents, and its gateway's status and alarms"
+    FOUNDING_FILES = VERSION_14, "PBFT's founding files", Pbft.ONLY
+    LOGGED_CONSENT = VERSION_14, "PBFT's listed consents, and its gateway's status and alarms", Pbft.ONLY
 
-    def __init__(self, version: int, title: str, why_not_pbft: str = "") -> None:
+    def __init__(self, version: int, title: str, pbft: Pbft | str = "") -> None:
         self.version = version
         self.title = title
-        self.why_not_pbft = why_not_pbft
+        self.pbft = pbft
+        self.why_not_pbft = pbft if isinstance(pbft, str) else ""
 
     def is_in(self, version: int) -> bool:
         """True if a node or a cluster with this command version knows the feature."""
         return version >= self.version
+
+    def works_with(self, byzantine: bool) -> bool:
+        """True if an engine has the feature at some version. `byzantine`: its members may lie, as with PBFT."""
+        return not self.why_not_pbft if byzantine else self.pbft is not Pbft.ONLY
+
+    def is_on(self, version: int, byzantine: bool) -> bool:
+        """True if a cluster with this command version and engine has the feature."""
+        return self.works_with(byzantine) and (self.is_in(version) or (byzantine and self.pbft is Pbft.AT_ANY_VERSION))
 
     def too_early(self) -> Failure:
         """The refusal while a node may not know the feature. PBFT's members compare it, so its text must stay."""
@@ -100,8 +119,10 @@ class Feature(Enum):
 
     def engine_refusal(self, byzantine: bool) -> Failure | None:
         """The refusal if the cluster's engine lacks the feature in any version."""
-        if not (byzantine and self.why_not_pbft):
+        if self.works_with(byzantine):
             return None
+        if not byzantine:
+            return Failure(Code.UNIMPLEMENTED, f"ostraka: {self.title} need --consensus pbft; nothing was done")
         return Failure(
             Code.UNIMPLEMENTED,
             f"ostraka: PBFT clusters have no {self.title}, since {self.why_not_pbft}; use Raft or Multi-Paxos; nothing "
@@ -110,4 +131,4 @@ class Feature(Enum):
 
     def refusal(self, version: int, byzantine: bool) -> Failure | None:
         """The refusal of a cluster with this command version and engine; None if it has the feature."""
-        return self.engine_refusal(byzantine) or (None if self.is_in(version) else self.too_early())
+        return self.engine_refusal(byzantine) or (None if self.is_on(version, byzantine) else self.too_early())

@@ -21,7 +21,6 @@ from ostraka.database import error_messages
 from ostraka.database.commands import (
     Calls,
     CallsDone,
-    DatabaseStatus,
     Failure,
     ReadApplication,
     ReadStatus,
@@ -127,6 +126,7 @@ class CallQueue:
         self._reads: Final[dict[_Request, None]] = {}  # Unanswered reads, the oldest first.
         self._alarm_is_set = False
         self._version = 1  # The command version of the cluster, as far as calls depend on it.
+        self._may_have_types: Final = Feature.TYPED_CALLS.works_with(group.byzantine)
         self._is_plain = False  # True if values without annotation are plain data, as before `Feature.TYPED_CALLS`.
 
     def call(self, call: Call) -> None:
@@ -166,8 +166,7 @@ class CallQueue:
     @property
     def is_supported(self) -> bool:
         """True if all members know the command `Calls`. In a new cluster, each of them must first start once."""
-        status: DatabaseStatus = self._group.query(ReadStatus())
-        return self._group.byzantine or status.knows(Feature.REPLICATED_OBJECTS)
+        return self._group.supports(Feature.REPLICATED_OBJECTS)
 
     @property
     def application(self) -> ReplicatedObjects:
@@ -189,7 +188,7 @@ class CallQueue:
 
     def _read_version(self) -> None:
         """Find out which forms of values this cluster has. Once it knows typed calls, they stay the same."""
-        if not Feature.TYPED_CALLS.is_in(self._version) and not self._group.byzantine:
+        if not Feature.TYPED_CALLS.is_in(self._version) and self._may_have_types:
             self._version = self._group.query(ReadStatus()).cluster_version
             is_old = Feature.REPLICATED_OBJECTS.is_in(self._version) and not Feature.TYPED_CALLS.is_in(self._version)
             self._is_plain = is_old or self.application.has_plain_calls
@@ -206,7 +205,7 @@ class CallQueue:
         if call.refusal:
             warn_once(f"{method.full_name}: {call.refusal}")
         if method.reads or Feature.TYPED_CALLS.is_in(self._version):  # No other member decodes a read.
-            return call.plain if self._is_plain or self._group.byzantine else bytes(call)
+            return call.plain if self._is_plain or not self._may_have_types else bytes(call)
         if call.plain != call.uncorrected:
             warn_once(f"with PBFT or beside older members, arguments of {method.full_name} lose their time zones")
         return call.uncorrected

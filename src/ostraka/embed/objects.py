@@ -116,7 +116,7 @@ class ReplicatedObjects:
     ) -> None:
         """Restore the objects. Raises NewerFormat if a newer version of a class has written them."""
         self._checkpoint_bytes: Final = checkpoint_bytes
-        self._byzantine: Final = byzantine
+        self._may_be_exact: Final = Feature.EXACT_OBJECTS.works_with(byzantine)
         self._journal_ratio: Final = 1 if byzantine else 2  # The size of a full journal, relative to the checkpoint.
         self._compared: Final = table
         self._table: Final = table if byzantine else table.table
@@ -141,7 +141,7 @@ class ReplicatedObjects:
         }
         methods = [(each, method) for each in self.objects.values() for method in each.definition.methods.values()]
         self._methods: Final = {method.call_type: (each, method) for each, method in methods}
-        if not byzantine:  # PBFT keeps the first format.
+        if Feature.TYPED_CALLS.works_with(byzantine):
             self._methods.update((method.corrected_call_type, (each, method)) for each, method in methods)
         self.awaited: Final[WeakSet[LocalResults]] = WeakSet()  # One for each open request of this member's program.
         self._decode_calls: Final[Callable[[bytes], list[Any]]] = msgspec.msgpack.Decoder(
@@ -172,7 +172,7 @@ class ReplicatedObjects:
         return replies
 
     def _decode(self, encoded: bytes) -> list[Any]:
-        calls = encoded if self._byzantine else encoded.removeprefix(EXACT)  # PBFT keeps the first format.
+        calls = encoded.removeprefix(EXACT) if self._may_be_exact else encoded
         try:
             return self._decode_calls(calls)
         except RecursionError:  # Older programs send any depth that their stack can encode, which may be too deep here.

@@ -238,7 +238,7 @@ class Buckets:
         keyspaces.placer.reports.bucket_size = self.live_size
         group.notice_observers.append(self._applied)
         group.on_installed.append(self._follow_default_group)
-        if not group.byzantine:
+        if Feature.BUCKETS.works_with(group.byzantine):
             host.clock.call_at(host.clock.now() + MAINTENANCE_INTERVAL, self._maintain)
 
     def known(self) -> KnownBuckets:

@@ -13,6 +13,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from ostraka.consensus.quorum import faulty
+from ostraka.database.commands import ReadStatus
+from ostraka.database.features import Feature
 from ostraka.database.rows.table import MvccTable
 from ostraka.errors import MembersChanged, OstrakaError, OutcomeUnknown, StorageError
 from ostraka.model import effects, events
@@ -104,6 +107,7 @@ class Group(Driver):
         self._make_machine: Final = machine
         self.engine_name: Final = consensus.name
         self.byzantine: Final = consensus.signs  # True if members may lie, as with PBFT.
+        self.can_transfer_leadership: Final = not consensus.signs  # With PBFT, a view's number names its primary.
         self._decode: Final = msgspec.msgpack.Decoder(consensus.message).decode
         self._decode_record: Final = record_decoder(consensus.record)
         self._can_wait: Final = consensus.can_wait
@@ -280,6 +284,14 @@ class Group(Driver):
     def query(self, query: Any) -> Any:
         """Read the applied state of this node at once. The answer is serializable, and may be stale."""
         return self.machine.read(query, self.table)
+
+    def supports(self, feature: Feature) -> bool:
+        """True if the cluster has a feature, with its engine and its command version. Only the default group knows."""
+        return feature.is_on(self.query(ReadStatus()).cluster_version, self.byzantine)
+
+    def max_liars(self, voters: int) -> int:
+        """The number of lying members that the engine tolerates among this many voters."""
+        return faulty(voters) if self.byzantine else 0
 
     def pin(self) -> Pinned:
         """A snapshot of the applied state, for longer reads. The caller releases it. Raises StorageError."""

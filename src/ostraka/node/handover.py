@@ -63,8 +63,10 @@ class Handover:
         return is_busy
 
     def _targets(self, group: Group) -> tuple[NodeId, ...]:
-        """The other connected voters, if possible healthy ones. PBFT has none: a view's number names its primary."""
-        voters = set() if group.byzantine else self._host.connected.intersection(group.status().members.voters)
+        """The other connected voters, if possible healthy ones."""
+        if not group.can_transfer_leadership:
+            return ()
+        voters = self._host.connected.intersection(group.status().members.voters)
         return tuple(sorted(voters - self._host.health.avoided or voters))
 
     def _ended(self, group: GroupId, error: OstrakaError | None) -> None:

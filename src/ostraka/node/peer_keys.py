@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from ostraka.database.commands import ReadStatus
 from ostraka.database.features import Feature
 from ostraka.model.ids import NodeId
 from ostraka.node.group import Group
@@ -28,4 +27,4 @@ class MemberKeys:
         return answers == [True]
 
     def are_required(self) -> bool:
-        return bool(self._group.query(ReadStatus()).knows(Feature.CONSENT))
+        return self._group.supports(Feature.CONSENT)

@@ -25,6 +25,7 @@ from ostraka.cli.demo.dashboard import DemoDashboard
 from ostraka.cli.demo.failover import FailoverDemo
 from ostraka.cli.paths import path_argument, path_text
 from ostraka.consensus.engines import ENGINES
+from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import SERVE
 from ostraka.harness.proxies import Proxied
@@ -99,7 +100,8 @@ def main(arguments: Sequence[str]) -> int:
 def _grows(options: argparse.Namespace, directory: Path) -> bool:
     """True if the demo has data nodes. PBFT has none, and a directory keeps its number of members."""
     has_all_members = (directory / f"n{options.nodes}").exists()
-    return options.nodes > MAX_MEMBERS and not ENGINES[options.consensus].signs and not has_all_members
+    may_grow = Feature.DATA_NODES.works_with(ENGINES[options.consensus].signs)
+    return options.nodes > MAX_MEMBERS and may_grow and not has_all_members
 
 
 def _parse(arguments: Sequence[str]) -> argparse.Namespace:

@@ -77,13 +77,17 @@ class Context:
         self.notices.append(command)
         return Done()
 
+    def supports(self, feature: Feature) -> bool:
+        """True if the cluster has a feature, with its engine and its present command version."""
+        return feature.is_on(self.state.cluster_version, self.byzantine)
+
     def needs_consent(self) -> bool:
         """True if members may lie, and all of them know the rules of `cluster.consent` and `cluster.witnesses`."""
-        return self.byzantine and self.state.knows(Feature.CONSENT)
+        return self.supports(Feature.CONSENT)
 
     def lists_consents(self) -> bool:
         """True if members may lie, and all of them know the rules of `execution.consents`."""
-        return self.byzantine and self.state.knows(Feature.LOGGED_CONSENT)
+        return self.supports(Feature.LOGGED_CONSENT)
 
     def is_full(self) -> bool:
         """True if commands that need disk space are refused: members lack space, or a client has raised NOSPACE."""

@@ -91,7 +91,7 @@ def choose(context: Context) -> None:
     for feature, kinds in _COMMANDS_OF.items():
         if not context.state.knows(feature):
             context.handlers |= dict.fromkeys(kinds, _refuse_unknown)
-    if not context.state.knows(Feature.REPLICATED_OBJECTS) and not context.byzantine:  # PBFT has them at version 1.
+    if not context.supports(Feature.REPLICATED_OBJECTS):
         context.handlers[commands.Calls] = _refuse_unknown
     if context.byzantine:
         byzantine.restrict(context)

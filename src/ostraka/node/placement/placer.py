@@ -16,7 +16,6 @@ from ostraka.database.commands import (
     ListKeyspaces,
     ListNodes,
     NodeState,
-    ReadStatus,
     RemoveDataGroup,
     SetNodeState,
     decode_reply,
@@ -172,10 +171,10 @@ class Placer:
         """
         catalog, members = self._catalog, self._catalog.meta.members
         node = catalog.query(FindNode(member))
-        if catalog.byzantine or node is None or node.state is not NodeState.ACTIVE or member not in members.voters:
+        if node is None or node.state is not NodeState.ACTIVE or member not in members.voters:
             return ""
         others = Members(tuple([each for each in members.everyone() if each != member]))
-        if not catalog.query(ReadStatus()).knows(Feature.PLACEMENT) or self._member_change_refusal(others):
+        if not catalog.supports(Feature.PLACEMENT) or self._member_change_refusal(others):
             return ""  # Older members know no draining, and a removal that will be refused must change nothing.
         catalog.propose(Request(encode(SetNodeState(member, NodeState.DRAINING))), lambda reply, error: None)
         return f"member {member:x} may still get new data; nothing was removed; try again"

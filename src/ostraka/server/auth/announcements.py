@@ -28,7 +28,7 @@ class Announcements:
         self._host: Final = host
         self._group: Final = group
         self._access: Final = access
-        if not group.byzantine:  # It has no buckets.
+        if Feature.BUCKETS.works_with(group.byzantine):
             host.links.handlers[wire.AuthVersion] = lambda _, frame: self._hear(frame.version)
             host.links.on_link_up.append(self._tell)
             access.on_change.append(lambda: self._hear(access.state.version))

@@ -168,8 +168,8 @@ class DefaultKeyspace(ServedKeyspace):
         return LocalHistory(status.revision, max(status.compact_revision, 0), group if leads else None)
 
     def _needs_consent(self) -> bool:
-        status = self.member.query(ReadStatus()) if self.member.group.byzantine else None
-        return status is not None and status.knows(Feature.CONSENT)
+        status = self.member.query(ReadStatus())
+        return status is not None and Feature.CONSENT.is_on(status.cluster_version, self.member.group.byzantine)
 
     def auto_compact(self, revision: int, done: Done) -> None:
         wrap = ForServer if self._needs_consent() else self.member.access.for_server
@@ -183,8 +183,7 @@ class DefaultKeyspace(ServedKeyspace):
         return [] if isinstance(self.member.group.engine, CatalogFollower) else [self.member.group]
 
     def can_compare(self) -> bool:
-        group = self.member.group
-        return Feature.CORRUPTION_CHECKS.refusal(group.query(ReadStatus()).cluster_version, group.byzantine) is None
+        return self.member.group.supports(Feature.CORRUPTION_CHECKS)
 
     def compacted(self, replica: Group) -> int:
         overview: DatabaseStatus = replica.query(ReadStatus())

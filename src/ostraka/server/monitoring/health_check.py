@@ -15,7 +15,6 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final
 
-from ostraka.consensus.quorum import faulty
 from ostraka.errors import OstrakaError
 from ostraka.model import events
 from ostraka.model.ids import SECOND, Duration, GroupId, Instant, NodeId
@@ -158,7 +157,7 @@ class HealthCheck:
     def _give_up_leaderships(self, now: Instant) -> None:
         """PBFT has no transfers. Its backups replace a primary that they avoid."""
         for group in self._host.groups.values():
-            if group.role == "leader" and not group.byzantine and now >= self._transfer_at.get(group.id, now):
+            if group.role == "leader" and group.can_transfer_leadership and now >= self._transfer_at.get(group.id, now):
                 faster = _quorum_among(group, self._faster())
                 if targets := [each for each in faster if each not in self._health.avoided] or faster:
                     self._transfer_at[group.id] = now + TRANSFER_RETRY * self.unit
@@ -185,4 +184,4 @@ def _quorum_among(group: Group, peers: Collection[NodeId]) -> list[NodeId]:
     """The group's voters among these peers, if they are a quorum; otherwise none."""
     voters = group.status().members.voters
     found = [each for each in voters if each in peers]
-    return found if 2 * len(found) > len(voters) + (faulty(len(voters)) if group.byzantine else 0) else []
+    return found if 2 * len(found) > len(voters) + group.max_liars(len(voters)) else []

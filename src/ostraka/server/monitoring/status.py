@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from ostraka import __version__
 from ostraka.api.findings import KINDS
 from ostraka.api.monitoring import Finding, Health, NodeStatus
-from ostraka.consensus.quorum import faulty
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import DatabaseStatus, ListNodes, Node, NodeState, ReadStatus
 from ostraka.node.placement.findings import problems
@@ -48,7 +47,7 @@ def own_health(member: Member) -> Health:
         max_txn_ops=member.max_txn_ops,
         fenced_by=tuple([f"{each:x}" for each in member.fence.confirmed]),
         version=f"ostraka {__version__}",
-        tolerated_faults=faulty(len(group.meta.members.voters)) if group.byzantine else 0,
+        tolerated_faults=group.max_liars(len(group.meta.members.voters)),
         last_backup=member.host.metrics.last_backup,
         condition=member.host.health.condition.value,
     )

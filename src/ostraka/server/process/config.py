@@ -12,6 +12,7 @@ import msgspec
 
 from ostraka.consensus.engines import find_engine
 from ostraka.consensus.quorum import phases
+from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError
 from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId
@@ -270,7 +271,7 @@ def _check_paths(config: ServerConfig) -> None:
 def _check_nodes(config: ServerConfig) -> None:
     check_label("--zone", config.zone)
     for flag, is_given in (("join", config.join), ("zone", config.zone), ("processes", config.processes > 1)):
-        if is_given and config.engine.signs:
+        if is_given and not Feature.DATA_NODES.works_with(config.engine.signs):
             raise ConfigurationError(f"--{flag}: a PBFT cluster has no data nodes and no zones: leave it out")
     if config.processes > MAX_PROCESSES:
         raise ConfigurationError(

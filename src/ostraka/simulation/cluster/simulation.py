@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from ostraka.database.features import Feature
 from ostraka.database.machine import MakeApplication
 from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.model.events import Event
@@ -39,7 +40,7 @@ class Simulation(BaseCluster):
     max_restart_delay: Duration = 20 * MILLISECOND  # Maximum time from a crash to the next start.
 
     def __init__(self, scenario: Scenario, config: ClusterConfig, sink: Sink | None) -> None:
-        if config.consensus.signs and (scenario.data_nodes or scenario.zones):
+        if (scenario.data_nodes or scenario.zones) and not Feature.DATA_NODES.works_with(config.consensus.signs):
             raise ConfigurationError("PBFT has neither data nodes nor zones; use raft or multipaxos")
         super().__init__(scenario, config, sink)
         self._world_dice: Final = self.dice("world")

@@ -200,8 +200,8 @@ class Replay:
                 assert plain(each) == expected, f"{command} returned {each}, but the reference model {expected}"
 
     @property
-    def _has_witnesses(self) -> bool:
-        return self._byzantine and Feature.CONSENT.is_in(self._auth.version)
+    def _needs_consent(self) -> bool:
+        return Feature.CONSENT.is_on(self._auth.version, self._byzantine)
 
     def _user_of(self, request: Request) -> str:
         """The user of a request; "" if it has none, or is not a command of the current version."""
@@ -222,7 +222,7 @@ class Replay:
         if request.payload == NEXT_VERSION_COMMAND:
             return  # The model does not have this command. The judge compares the states of the nodes instead.
         command, done = commands.decode_command(request.payload), commands.decode_reply(reply)
-        if self._has_witnesses and done in (error_messages.USER_EMPTY, error_messages.NOT_WITH_PBFT):
+        if self._needs_consent and done in (error_messages.USER_EMPTY, error_messages.NOT_WITH_PBFT):
             return
         caller = NOBODY
         if isinstance(command, commands.Calls) and isinstance(done, commands.CallsDone):
@@ -239,7 +239,7 @@ class Replay:
             return  # A member of a PBFT cluster is too old.
         if self._byzantine and done == error_messages.NOT_WITH_PBFT and not isinstance(command, _MODELLED):
             return
-        if self._has_witnesses and isinstance(done, commands.LeaseExpired):
+        if self._needs_consent and isinstance(done, commands.LeaseExpired):
             # Cluster time says nothing here. The workloads check by real time that no lease ends early.
             for each in done.expired:
                 self._reference.end(each)

@@ -21,6 +21,7 @@ from ostraka.checkers.buckets import check_counters, check_sets
 from ostraka.checkers.domain import Failure
 from ostraka.checkers.history import Operation, Type, Value
 from ostraka.database.commands import CreateBucket, encode
+from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import MILLISECOND, SECOND, Count, Dice, Duration, NodeId, roll
@@ -70,7 +71,7 @@ class BucketClients(RecordedWorkload):
     uses_data_nodes = True
 
     def __init__(self, world: Simulation, dice: Dice) -> None:
-        if world.consensus.signs:
+        if not Feature.BUCKETS.works_with(world.consensus.signs):
             raise ConfigurationError("PBFT does not run this workload; use raft or multipaxos")
         super().__init__(world, dice)
         self.types = TYPES

@@ -120,7 +120,7 @@ class ShardedWorkload(RecordedWorkload):
     KEYS: ClassVar[tuple[bytes, ...]]  # The second group begins with the second key. Ranges may be split at each.
 
     def __init__(self, world: Simulation, dice: Dice) -> None:
-        if world.consensus.signs:
+        if not Feature.SHARDED_KEYSPACES.works_with(world.consensus.signs):
             raise ConfigurationError("PBFT has no sharded keyspaces; use raft or multipaxos for this workload")
         super().__init__(world, dice)
         self.min_fault_duration = 4 * SECOND if world.scenario.data_nodes else 0  # Repairs take some seconds.

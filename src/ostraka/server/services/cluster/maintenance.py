@@ -126,7 +126,7 @@ class Maintenance:
         group = self.member.group
         if KEYSPACE_PORT in rpc.call.metadata:
             return _PLACED_LEADERS
-        if group.byzantine:
+        if not group.can_transfer_leadership:
             return NO_CHOICE
         if group.role != "leader":
             return _NOT_LEADER

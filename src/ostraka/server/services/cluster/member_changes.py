@@ -28,7 +28,6 @@ from ostraka.database.commands import (
     Command,
     Failure,
     Node,
-    ReadStatus,
     UpdateMember,
     UpdateNode,
     decode_reply,
@@ -203,8 +202,7 @@ class MemberChange:
                 self.group.propose(Request(encode(command)), self.guarded(self._consented))
 
     def _logged_consent(self) -> ChangeMembership | None:
-        is_logged = self.group.byzantine and self.group.query(ReadStatus()).knows(Feature.LOGGED_CONSENT)
-        return self.consent() if is_logged else None
+        return self.consent() if self.group.supports(Feature.LOGGED_CONSENT) else None
 
     def _lag(self) -> str:
         """The reason not to consent to a promotion yet. An agreed change no longer waits for the learner."""
@@ -370,7 +368,7 @@ class MemberReplace(MemberAddWithKey):
         return by_id or [node for node, each in view.registrations.items() if each.member.name == self._wanted]
 
     def objection(self, view: MembershipView) -> Refusal | None:
-        if not view.byzantine or not self.group.query(ReadStatus()).knows(Feature.CONSENT):
+        if not self.group.supports(Feature.CONSENT):
             return NO_REPLACEMENT
         if len(self.key) != KEY_BYTES:
             return NO_KEY

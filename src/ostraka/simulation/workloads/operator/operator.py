@@ -18,6 +18,7 @@ from ostraka.database.commands import (
     ListNodes,
     ReadStatus,
 )
+from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
 from ostraka.model.machine import Outcome
@@ -50,7 +51,7 @@ class Operator:
     """No answer is wrong once all nodes have met, and no node deletes the last copy of a write."""
 
     def __init__(self, world: Simulation, dice: Dice) -> None:
-        if world.consensus.signs:
+        if not Feature.SHARDED_KEYSPACES.works_with(world.consensus.signs):
             raise ConfigurationError("PBFT has no sharded keyspaces; use raft or multipaxos for this workload")
         self.served: Final[dict[NodeId, int]] = {}
         self.copies: Final[list[dict[NodeId, Volume]]] = []  # The disks of all nodes, at several moments.

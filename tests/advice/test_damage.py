@@ -189,7 +189,7 @@ async def test_the_smaller_side_of_a_fork_is_saved_before_it_is_replaced(tmp_pat
         for each in members:
             await each.flush()
         await kill(*members)
-        assert "2 different histories" in await complaint("recover", *[each.directory for each in members])
+        assert "2 different lineages" in await complaint("recover", *[each.directory for each in members])
         await start(*older)
         await recover(alone)
         assert await alone.has("forgotten")

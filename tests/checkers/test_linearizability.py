@@ -190,7 +190,7 @@ def test_agrees_with_exhaustive_search_on_small_random_histories(kind: str, way:
         verdict = check(history, model)
         assert verdict.holds == exhaustive(history, model), "\n".join(map(str, history))
         if not verdict.holds:
-            assert not exhaustive(list(verdict.culprits), model), "the witness is a violation by itself"
+            assert not exhaustive(list(verdict.culprits), model), "the culprits alone are a violation"
         verdicts[bool(verdict.holds)] += 1
     assert min(verdicts.values()) > 50, f"the histories are too much alike: {verdicts}"
 
@@ -241,7 +241,7 @@ def test_agrees_with_exhaustive_search_where_elements_are_written_once(kind: str
         verdict = check(history, model)
         assert verdict.holds == exhaustive(history, model), "\n".join([*map(str, history), str(verdict)])
         if not verdict.holds:
-            assert not exhaustive(list(verdict.culprits), model), "the witness is a violation by itself"
+            assert not exhaustive(list(verdict.culprits), model), "the culprits alone are a violation"
         verdicts[bool(verdict.holds)] += 1
     assert min(verdicts.values()) > 50, f"the histories are too much alike: {verdicts}"
 
@@ -357,7 +357,7 @@ def test_agrees_with_exhaustive_search_on_nearly_right_histories(kind: str, way:
         verdict = check(history, model)
         assert verdict.holds == exhaustive(history, model), "\n".join([*map(str, history), str(verdict)])
         if not verdict.holds:
-            assert not exhaustive(list(verdict.culprits), model), "the witness is a violation by itself"
+            assert not exhaustive(list(verdict.culprits), model), "the culprits alone are a violation"
         verdicts[bool(verdict.holds)] += 1
     assert min(verdicts.values()) > 100, f"the histories are too much alike: {verdicts}"
 
@@ -381,7 +381,7 @@ def test_agrees_with_exhaustive_search_on_transactions_without_an_answer(
         verdict = check(history, MultiRegister())
         assert verdict.holds == exhaustive(history, MultiRegister()), "\n".join([*map(str, history), str(verdict)])
         if not verdict.holds:
-            assert not exhaustive(list(verdict.culprits), MultiRegister()), "the witness is a violation by itself"
+            assert not exhaustive(list(verdict.culprits), MultiRegister()), "the culprits alone are a violation"
         verdicts[bool(verdict.holds)] += 1
     assert min(verdicts.values()) > 30, f"the histories are too much alike: {verdicts}"
 
@@ -410,7 +410,7 @@ def test_agrees_with_exhaustive_search_on_mutexes(way: str) -> None:
         verdict = check(history, Mutex())
         assert verdict.holds == exhaustive(history, Mutex()), "\n".join([*map(str, history), str(verdict)])
         if not verdict.holds:
-            assert not exhaustive(list(verdict.culprits), Mutex()), "the witness is a violation by itself"
+            assert not exhaustive(list(verdict.culprits), Mutex()), "the culprits alone are a violation"
         verdicts[bool(verdict.holds)] += 1
     assert min(verdicts.values()) > 100, f"the histories are too much alike: {verdicts}"
 
@@ -479,7 +479,7 @@ def test_a_hard_part_does_not_hide_a_violation_in_another() -> None:
     assert "of 1 was ended" in verdict.why
 
 
-def test_the_witness_of_a_stale_read_is_small() -> None:
+def test_the_counterexample_of_a_stale_read_is_small() -> None:
     history = []
     for n in range(1000):
         history += [write("abc"[n % 3], 4 * n, 4 * n + 7, n % 2), read("abc"[n % 3], 4 * n + 6, 4 * n + 9, 2 + n % 2)]

@@ -41,7 +41,7 @@ def serving(cluster, images):
 
 @pytest.mark.parametrize("later", ["x", "xyz", "uvwxyz"])
 @pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda each: each.name)
-def test_the_member_with_another_history_serves_nothing_and_keeps_its_keys(consensus, later):
+def test_the_member_with_another_lineage_serves_nothing_and_keeps_its_keys(consensus, later):
     cluster = Cluster(consensus)
     old = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
     newest = continue_from(cluster, old, "abc")
@@ -49,13 +49,13 @@ def test_the_member_with_another_history_serves_nothing_and_keeps_its_keys(conse
     assert serving(cluster, newest | forked) == {1: later, 2: later}
     assert keys_of(cluster.nodes[3]) == "abc"
     reports = [each.what for node in cluster.nodes.values() for each in node.host.problems.values()]
-    assert reports and all("different histories" in each and "side of 3 has no quorum" in each for each in reports)
+    assert reports and all("different lineages" in each and "side of 3 has no quorum" in each for each in reports)
     kept = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
     assert serving(cluster, newest | {3: kept[3]}) == dict.fromkeys((1, 2, 3), "abc")
 
 
 @pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda each: each.name)
-def test_no_snapshot_of_another_history_replaces_a_state(consensus):
+def test_no_snapshot_of_another_lineage_replaces_a_state(consensus):
     cluster = Cluster(consensus, Settings(tail=1, compact_every=1))
     old = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
     newest = continue_from(cluster, old, "abc")
@@ -68,7 +68,7 @@ def test_no_snapshot_of_another_history_replaces_a_state(consensus):
         cluster.wait(0.1)
     assert set(serving(cluster, {3: newest[3]})) == {1, 2}
     assert keys_of(cluster.nodes[3]) == "abc"
-    assert "different histories" in str([node.host.problems for node in cluster.nodes.values()])
+    assert "different lineages" in str([node.host.problems for node in cluster.nodes.values()])
     pulled = cluster.nodes[3].default.snapshots.pulled_pieces
     cluster.wait(60)
     assert cluster.nodes[3].default.snapshots.pulled_pieces == pulled, "it pulls the snapshot again and again"

@@ -102,9 +102,9 @@ def test_members_from_older_copies_serve_and_delete_nothing_until_their_latest_d
     for number in range(new_keyspaces):
         site.place(f"other{number}", 2)
     site.restore(data_nodes)
-    assert site.suspended() == {1, 2, 3, 4, 5} and "history of n4, n5" in site.problems(2)
+    assert site.suspended() == {1, 2, 3, 4, 5} and "lineage of n4, n5" in site.problems(2)
     for number in (1, 5):
-        with pytest.raises(NotExecuted, match="history"):
+        with pytest.raises(NotExecuted, match="lineage"):
             site.get(number, b"k")
     site.restore(latest)
     assert site.get(1, b"k") == b"2"
@@ -126,7 +126,7 @@ def test_both_sides_remember_a_fork_until_all_have_copies_of_one_time():
     assert not site.suspended() and site.get(5, b"k") == b"1"
 
 
-def test_a_node_that_joined_in_the_lost_history_suspends_all_until_it_is_removed():
+def test_a_node_that_joined_in_the_lost_lineage_suspends_all_until_it_is_removed():
     site = Site()
     older = site.copies(*site.nodes)
     site.join(6)

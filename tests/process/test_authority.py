@@ -140,8 +140,8 @@ def test_an_old_data_node_stops_writing_when_a_new_cluster_has_its_members_addre
     nodes.kill(N1)
     init(f"{url_of(N1).removeprefix('https://')} {authority} --dir new")
     nodes.start("new/n1")
-    until(lambda: doctor_says("another history than this cluster", "new/n1", capsys), "the new cluster reports it")
-    until(lambda: "another history" in put_error(D1, "admin", keyspace="orders", timeout=1), "the old node refuses")
+    until(lambda: doctor_says("another lineage than this cluster", "new/n1", capsys), "the new cluster reports it")
+    until(lambda: "another lineage" in put_error(D1, "admin", keyspace="orders", timeout=1), "the old node refuses")
 
 
 def test_a_cluster_without_users_moves_in_and_is_restored(nodes, tmp_path, capsys):

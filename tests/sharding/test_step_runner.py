@@ -168,7 +168,7 @@ def test_a_write_that_meets_a_suspension_of_its_node_hinders_no_later_one(keyspa
     if not has_batches:
         keyspace.use_general_way()
     keyspace.start(late_put())
-    keyspace.host.suspension = "another history"
+    keyspace.host.suspension = "another lineage"
     keyspace.advance(6 * SECOND)
     keyspace.host.suspension = ""
     keyspace.run(keyspace.coordinator.execute(Put(b"y")))

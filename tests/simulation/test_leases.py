@@ -196,7 +196,7 @@ def test_the_history_shows_that_a_leader_does_not_wait(monkeypatch: Patch) -> No
     """The history of the clients shows stale reads, even if the judge does not check the leases."""
     set_lease_duration(monkeypatch, 600)
     never_waits(monkeypatch)
-    monkeypatch.setattr(RaftJudge, "_check_leases", lambda witness, node, replica: None)
+    monkeypatch.setattr(RaftJudge, "_check_leases", lambda judge, node, replica: None)
     assert "not linearizable" in first_failure(30, Partitions)
 
 

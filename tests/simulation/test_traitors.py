@@ -20,7 +20,7 @@ from ostraka.simulation.tools.trace import Digest, Event, Sent
 @pytest.fixture(autouse=True)
 def without_invariants(monkeypatch: pytest.MonkeyPatch) -> None:
     """Disable Raft's invariants. They need the logs of all members, but the judge does not observe traitors."""
-    monkeypatch.setattr(RaftJudge, "after_turn", lambda witness, node, replica: None)
+    monkeypatch.setattr(RaftJudge, "after_turn", lambda judge, node, replica: None)
 
 
 def drop_message(message: Any, to: NodeId, dice: Dice) -> Sequence[Any]:

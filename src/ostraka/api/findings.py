@@ -40,7 +40,7 @@ KINDS: Final = {
     "placement": "replicas can't be placed as they should be",
     "hot_range": "a range gets much more load than the others",
     "buckets": "the copies of buckets are not in step",
-    "history": "the nodes disagree on the cluster's history",
+    "history": "the nodes disagree on the cluster's lineage",
     "corruption": "the data of replicas differ",
     "faulty": "a member has broken the protocol",
     "other": "there is a problem",

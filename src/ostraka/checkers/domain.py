@@ -112,17 +112,17 @@ def set_full(history: Sequence[Operation]) -> Iterator[Failure | None]:
                 yield Failure(f"{show(element)} was read, though its add failed", (add, seen))
             continue
         known = ends(add)  # From this instant on, reads must have the element.
-        witness = add
+        proof = add
         for read, found in zip(reads, contents, strict=True):
             if element in found and ends(read) < known:
-                known, witness = ends(read), read
+                known, proof = ends(read), read
         after = [(read, element in found) for read, found in zip(reads, contents, strict=True) if read.called > known]
         missing = next((read for read, present in after if not present), None)
         if missing is not None:
             found_later = after[-1][1]
             was_read = any(element in found for found in contents)
             kind = "stale: it was missing for a while" if found_later else "lost" if was_read else "never read"
-            yield Failure(f"{show(element)} was {kind}", tuple(dict.fromkeys((add, witness, missing))))
+            yield Failure(f"{show(element)} was {kind}", tuple(dict.fromkeys((add, proof, missing))))
 
 
 @Check

@@ -24,9 +24,9 @@ import msgspec
 
 from ostraka.checkers.history import Operation, Type, Value, ends, show
 from ostraka.checkers.models import Impossible, Model, Register
+from ostraka.checkers.search.counterexamples import minimize
 from ostraka.checkers.search.general_search import GeneralSearch, is_known
 from ostraka.checkers.search.model_search import ModelSearch, model_search
-from ostraka.checkers.search.witness import minimize
 from ostraka.checkers.search.written_once import HOLDS, judge_written_once
 
 FIRST_BUDGET: Final = 50_000  # Search steps for each object in the first round. Each further round doubles them.

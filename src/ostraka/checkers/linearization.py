@@ -15,9 +15,9 @@ import msgspec
 
 from ostraka.checkers.history import Operation, Type, Value, ends
 from ostraka.checkers.models import Independent, Model
+from ostraka.checkers.search.counterexamples import OutOfTime
 from ostraka.checkers.search.general_search import GeneralSearch
 from ostraka.checkers.search.model_search import model_search
-from ostraka.checkers.search.witness import OutOfTime
 from ostraka.checkers.search.written_once import HOLDS, judge_written_once
 
 

@@ -27,6 +27,7 @@ from ostraka.checkers.isolation import (
     micro_operations,
     name,
 )
+from ostraka.checkers.search.counterexamples import OutOfTime
 from ostraka.checkers.search.cycles import Edge, Graph, Kind, SearchBudget, add_real_time_order, add_session_order
 from ostraka.checkers.search.orders import (
     ConditionalEdge,
@@ -37,7 +38,6 @@ from ostraka.checkers.search.orders import (
     is_allowed,
     minimal_violation,
 )
-from ostraka.checkers.search.witness import OutOfTime
 
 MAX_EDGES: Final = 100_000_000
 """Maximum number of edges that all searches for cycles in the dependency graph may visit together."""

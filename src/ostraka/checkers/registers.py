@@ -29,6 +29,7 @@ from ostraka.checkers.isolation import (
     micro_operations,
     name,
 )
+from ostraka.checkers.search.counterexamples import OutOfTime, minimize
 from ostraka.checkers.search.cycles import Edge, Graph, Kind, SearchBudget, add_real_time_order, add_session_order
 from ostraka.checkers.search.orders import (
     MAX_ROUNDS,
@@ -40,7 +41,6 @@ from ostraka.checkers.search.orders import (
     has_allowed_order,
     nodes_in_possible_cycles,
 )
-from ostraka.checkers.search.witness import OutOfTime, minimize
 
 _FORBIDDEN: Final[dict[Level, frozenset[str]]] = {
     Level.READ_COMMITTED: frozenset({"unwritten-value", "future-read", "G1a", "G1b", "internal", "read-committed"}),

@@ -23,7 +23,7 @@ import msgspec
 
 from ostraka.checkers.history import Operation, Process, Type, Value, show
 from ostraka.checkers.models import IMPOSSIBLE, Model
-from ostraka.checkers.search.witness import OutOfTime, minimize
+from ostraka.checkers.search.counterexamples import OutOfTime, minimize
 
 
 class Guarantee(StrEnum):

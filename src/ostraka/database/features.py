@@ -53,7 +53,7 @@ class Feature(Enum):
     BUCKET_DELTAS = VERSION_12, "deltas in buckets"
     EXACT_OBJECTS = VERSION_12, "exact states of replicated objects", _FIRST_FORMAT
 
-    LINEAGE = VERSION_13, "checks for other histories"
+    LINEAGE = VERSION_13, "checks for other lineages"
     TEAR_CHECKS = VERSION_13, "checks for torn keyspaces"
     BACKUP_MOMENTS = VERSION_13, "backups from one moment"
     HISTORY_HOLDS = VERSION_13, "holds on sharded history"

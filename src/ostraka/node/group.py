@@ -180,7 +180,7 @@ class Group(Driver):
         self._keep_catching_up()
 
     def note_fork(self) -> None:
-        """React to a replica with another history: see `divergence.forks`."""
+        """React to a replica with another lineage: see `divergence.forks`."""
         self.catch_up()  # Only the side with a quorum serves local reads again.
         self._flusher.flush_soon()  # `ostraka recover` finds the fork in the tables.
 

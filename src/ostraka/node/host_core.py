@@ -83,7 +83,7 @@ class HostCore:
     def suspend(self, problem: Problem | None, is_total: bool) -> None:
         """Refuse calls because of this problem. None: serve them again."""
         if self.suspension and problem is None:
-            self.say("no other history puts this node's data in doubt any more: it serves again")
+            self.say("no other lineage puts this node's data in doubt any more: it serves again")
         self.suspension = "" if problem is None else f"{problem.what}: {problem.advice}"
         self.suspends_all = is_total
         self.report("suspension", problem)

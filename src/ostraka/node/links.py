@@ -173,7 +173,7 @@ class Links:
 
     def _deliver(self, driver: Driver, sender: NodeId, said: wire.ConsensusMessage) -> None:
         """Pass on a message, unless it is for an earlier or a later replica of its group on this node."""
-        if not self._has_same_history(driver, sender, said):
+        if not self._has_same_lineage(driver, sender, said):
             return
         ids = driver.ids
         if type(said) is wire.ReplicaMessage:
@@ -185,7 +185,7 @@ class Links:
         else:
             self._host.metrics.messages_discarded += 1
 
-    def _has_same_history(self, driver: Driver, sender: NodeId, said: wire.ConsensusMessage) -> bool:
+    def _has_same_lineage(self, driver: Driver, sender: NodeId, said: wire.ConsensusMessage) -> bool:
         was_admitted = sender not in driver.eras.forked
         is_admitted = driver.eras.admits(sender, said, driver.applied)
         if is_admitted != was_admitted:

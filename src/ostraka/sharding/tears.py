@@ -38,7 +38,7 @@ class Tear(Enum):
 
 
 def find_tear(ledger: GroupId, group: GroupId) -> Work[Tear | None]:
-    """Compare a data group with its ledger, while both may be in use. None: they have the same history.
+    """Compare a data group with its ledger, while both may be in use. None: they have the same lineage.
 
     The group must have what the ledger knew before, and the ledger must afterwards know what the group had.
     """

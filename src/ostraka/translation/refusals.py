@@ -34,5 +34,5 @@ TOO_LARGE: Final[Refusal] = (Status.INVALID_ARGUMENT, "etcdserver: request is to
 
 
 def suspended(reason: str) -> Refusal:
-    """The refusal by a node that has met another history. Another node may serve the call."""
+    """The refusal by a node that has met another lineage. Another node may serve the call."""
     return Status.UNAVAILABLE, f"ostraka: this node has suspended its service: {reason}"

@@ -37,7 +37,7 @@ class Receiver(Protocol):
 
 
 class Gate(Protocol):
-    """The node's part of the handshake. It comes first: a node of another history can't tell that one was removed."""
+    """The node's part of the handshake. It comes first: a node of another lineage can't tell that one was removed."""
 
     def greeting(self) -> Greeting:
         """This node's own greeting."""

@@ -63,7 +63,7 @@ class Voters(NamedTuple):
             votes = {keys.get(node): vote for node, vote in change.proof.checkpoints}
             signers = {voters.signer_of(signed, vote, key) for key, vote in votes.items() if key in voters.keys}
             if None in signers:
-                break  # The history is forged. Checking all of it could take seconds.
+                break  # The chain is forged. Checking all of it could take seconds.
             if number == 0 and None in votes:  # No change has the key of a member that the first one removes.
                 signers.add(voters.signer_of(signed, votes[None]))
             # A plain list may lack a key, or have further ones. All other steps may pass through retired keys.

@@ -48,7 +48,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Greeting(msgspec.Struct, frozen=True, array_like=True):
-    """A node's history and process: see `node.divergence.gate`."""
+    """A node's lineage and process: see `node.divergence.gate`."""
 
     name: Annotated[str, msgspec.Meta(max_length=MAX_NAME_LENGTH)]
     lineage: Lineage
@@ -71,8 +71,8 @@ class Objection(IntEnum):
 
 
 OBJECTIONS: Final = {
-    Objection.FOREIGN: ("node {member:x} comes with disk {disk:x} of another history: see docs/operate/histories.md"),
-    Objection.FORKED: "the histories of the two nodes have forked: see docs/operate/histories.md",
+    Objection.FOREIGN: ("node {member:x} comes with disk {disk:x} of another lineage: see docs/operate/histories.md"),
+    Objection.FORKED: "the lineages of the two nodes have forked: see docs/operate/histories.md",
     Objection.PROBING: "another process of this node is still connected, and is asked if it runs",
     Objection.CLONE: "another process runs with a copy of the same data directory",
 }
@@ -109,7 +109,7 @@ class Frame(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Era(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A part of a group's history: see `node.divergence.forks`."""
+    """A part of a group's lineage: see `node.divergence.forks`."""
 
     first: Index
     epoch: Epoch

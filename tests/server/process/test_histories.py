@@ -90,7 +90,7 @@ async def test_all_data_is_saved_after_the_member_has_lost_its_latest_directory(
         await assert_refuses(member, "orders")
         await assert_refuses(node, "orders")
         for printed in (await member.command("nodes"), await doctor(member)):
-            assert "lack a part of the history of d," in printed and "partition" not in printed
+            assert "lack a part of the lineage of d," in printed and "partition" not in printed
         await kill(member, node)
         targets = f"--save-keyspaces={tmp_path / 'saved'}", f"--data-dir={tmp_path / 'recovered'}"
         printed = await ostraka("recover", member.directory, node.directory, *targets)

@@ -415,12 +415,12 @@ def test_a_stream_that_requires_a_leader_ends_without_one(world):
     assert world.watch.watchers.count == 0 and len(world.watch.keyspace.streams) == 1
 
 
-def test_a_stream_ends_when_its_member_meets_another_history(world):
+def test_a_stream_ends_when_its_member_meets_another_lineage(world):
     stream, host = Stream(world), world.member.host
     stream.create(b"k")
-    host.suspension, host.suspends_all = "another history", True
+    host.suspension, host.suspends_all = "another lineage", True
     world.member.expire_calls(0)
-    assert stream.take() == [] and "another history" in stream.outcome.message and not world.watch.keyspace.streams
+    assert stream.take() == [] and "another lineage" in stream.outcome.message and not world.watch.keyspace.streams
 
 
 def test_a_learner_refuses_watches(world):

@@ -90,7 +90,7 @@ def continue_all(survivors: Sequence[Survivor]) -> list[Continued]:
     return found
 
 
-def needed_witnesses(states: Sequence[Continued]) -> int:
+def needed_confirmations(states: Sequence[Continued]) -> int:
     """f + 1, by the largest configuration: a forged directory could claim to be a whole cluster."""
     return 1 + max([faulty(len(each.state.applied.members.voters)) for each in states], default=0)
 

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from ostraka.backup.new_directory import require_finished
-from ostraka.backup.recovery.histories import changes, continues, require_no_fork, require_one_history
+from ostraka.backup.recovery.divergence import changes, continues, require_no_fork, require_one_lineage
 from ostraka.backup.recovery.lost_files import find_birth, find_identity
 from ostraka.backup.recovery.surviving_log import CONTINUE, Continuation, have_all_commits
 from ostraka.backup.restore import PartialCommits, raise_revision
@@ -228,7 +228,7 @@ class Recovered:
         voters = next((each.birth.voters for each in members if each.birth.voters), ())
         self.base, self.table = _most_advanced_table(members)
         catalogs = _readable_catalogs(self.survivors)
-        require_one_history(catalogs)
+        require_one_lineage(catalogs)
         self.state: Final = self.base.applied or genesis(Members(voters))
         runs = [run for each in members for run in each.runs]
         self.log: Final[Continuation] = CONTINUE[birth.consensus.partition(":")[0]](self.state, runs)
@@ -247,7 +247,7 @@ class Recovered:
         undamaged = {each.identity.member for each in self.survivors if self.is_intact(each)}
         is_quorum = have_all_commits(birth.consensus, self.log.members, undamaged)
         if is_quorum:  # Then the entries of the logs count as committed, so they must fit, too.
-            require_one_history(catalogs)
+            require_one_lineage(catalogs)
         newer = [each for each in catalogs.values() if not continues(self.table, each)]
         self.catalog: Final = max(newer, key=changes, default=self.table)  # A data node may know more than the members.
         self.has_all_commits: Final = is_quorum and not newer

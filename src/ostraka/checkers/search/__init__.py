@@ -1,1 +1,1 @@
-"""The searches behind the checkers: for linearizations, cycles, orders of writes, and small witnesses."""
+"""The searches behind the checkers: for linearizations, cycles, orders of writes, and small counterexamples."""

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from ostraka.checkers.history import Operation, Value, ends
-from ostraka.checkers.search.witness import OutOfTime
+from ostraka.checkers.search.counterexamples import OutOfTime
 
 
 class Kind(IntFlag):

@@ -17,8 +17,8 @@ from itertools import combinations, pairwise
 from typing import Final, NamedTuple
 
 from ostraka.checkers.history import Value
+from ostraka.checkers.search.counterexamples import OutOfTime, minimize
 from ostraka.checkers.search.cycles import Edge, Graph, Kind, SearchBudget
-from ostraka.checkers.search.witness import OutOfTime, minimize
 
 try:
     from pysat.solvers import Solver

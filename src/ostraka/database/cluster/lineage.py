@@ -1,4 +1,4 @@
-"""The history of the catalog as a chain of hashes, and the nodes whose history has forked from it.
+"""The lineage of the catalog as a chain of hashes, and the nodes whose lineage has forked from it.
 
 The row `zi` holds the present `Lineage`, and a row `zi` and a number the hash after that change. A row `zd` and an id
 holds a forked `Node`. (docs/decisions/0040-a-cluster-knows-its-history.md)

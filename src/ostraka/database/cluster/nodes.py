@@ -84,7 +84,7 @@ def update(table: TrackedTable, command: UpdateNode) -> Done | Failure:
 def set_state(table: TrackedTable, command: SetNodeState) -> Done | Failure:
     """Change a node's state. A removal is final."""
     node = find(table.table, command.id)
-    if node is None and command.state is NodeState.REMOVED:  # It may have joined in a lost part of the history.
+    if node is None and command.state is NodeState.REMOVED:  # It may have joined in a lost part of the lineage.
         node = forked_nodes(table.table).get(command.id)
     if node is None:
         return unknown(f"{command.id:x}")

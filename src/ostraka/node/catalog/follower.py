@@ -59,7 +59,7 @@ class CatalogFollower:
         self._leader: NodeId = 0
         self._leader_until: Instant = 0
         self._pending: Final[dict[Token, _Pending]] = {}
-        self._checked: Final[dict[NodeId, int]] = {}  # For each member, the life whose history fits the copy.
+        self._checked: Final[dict[NodeId, int]] = {}  # For each member, the life whose lineage fits the copy.
         self._effects: list[Effect] = []
         self._saves = 0
         self._is_recovering = self._is_catching_up = False
@@ -197,7 +197,7 @@ class CatalogFollower:
         return member in avoided and self._leader in self._host.connected and self._leader not in avoided
 
     def _check(self, member: NodeId, frame: CatalogRows) -> bool:
-        """Handle an answer of a process whose history is not known yet. Returns False if it must be ignored."""
+        """Handle an answer of a process whose lineage is not known yet. Returns False if it must be ignored."""
         own = lineage.present(self.group.table)
         if own.identity:
             if not frame.is_whole or lineage.compare(frame.rows, own) is not lineage.Relation.CONTAINED:

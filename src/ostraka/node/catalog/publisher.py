@@ -2,7 +2,7 @@
 
 The version of the catalog is the index of the last applied entry, so it means the same on all members. A member
 remembers the rows that have changed recently. A data node with an older version gets all rows. So does one that has not
-checked the history of this process yet.
+checked the lineage of this process yet.
 
 Evidence: tests/node/test_data_nodes.py.
 """

@@ -86,12 +86,12 @@ class Clones:
             self._has_called_itself = True
             self._host.network.call_itself(url, answered)
 
-    def give_way(self, witness: str) -> None:
+    def give_way(self, peer: str) -> None:
         """Stop, since a peer has chosen another process of this node. Don't if that peer may lie."""
         if not self._byzantine:
             reason = "is older" if self.is_at_url else "stays, since the peer URL does not lead to this one"
             self._host.links.disowned(
-                f"this process is a clone: {witness} is connected to another one with a copy of the same data "
+                f"this process is a clone: {peer} is connected to another one with a copy of the same data "
                 f"directory, which {reason}; {_ADVICE}"
             )
 

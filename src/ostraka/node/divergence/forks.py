@@ -39,7 +39,7 @@ def describe(group: GroupId, own: str, others: str, has_leader: bool) -> str:
     name = "the default group" if group == DEFAULT_GROUP else f"the group {group}"
     sides = " and ".join(sorted((own, others)))
     return (
-        f"{sides} have different histories of {name}, since some disks are older copies, and the side of "
+        f"{sides} have different lineages of {name}, since some disks are older copies, and the side of "
         f"{others if has_leader else own} has no quorum"
     )
 

@@ -1,7 +1,7 @@
-"""The node's part of the handshake: it compares its history with that of each peer.
+"""The node's part of the handshake: it compares its lineage with that of each peer.
 
 The node with more changes can check the other one's hash at once. The node with fewer changes usually just lags, so it
-admits the peer, and asks for a read index. After that it has all changes that were ever committed in its own history.
+admits the peer, and asks for a read index. After that it has all changes that were ever committed in its own lineage.
 If it still lacks the peer's, the members have lost them. No timeout takes part, so no delay raises a false alarm.
 
 Evidence: tests/node/test_histories.py. Design: docs/decisions/0040-a-cluster-knows-its-history.md.
@@ -55,7 +55,7 @@ class PeerGate:
         if self._host.stopped:
             return Objection.NONE
         try:
-            if disk == self._disk_of(peer):  # A clone must stop, even if it has begun a history of its own.
+            if disk == self._disk_of(peer):  # A clone must stop, even if it has begun a lineage of its own.
                 return self._clones.objection(peer, greeting) or self._compare(peer, disk, greeting)
             return self._compare(peer, disk, greeting) or self._clones.objection(peer, greeting)
         except StorageError as failure:
@@ -79,7 +79,7 @@ class PeerGate:
 
     def _compare(self, peer: NodeId, disk: int, greeting: Greeting) -> Objection:
         registered, relation = self._disk_of(peer), lineage.compare(self._catalog.table, greeting.lineage)
-        # A history has one disk for each node. This rule also serves catalogs without a lineage, as those of PBFT.
+        # A lineage has one disk for each node. This rule also serves catalogs without a lineage, as those of PBFT.
         if relation is Relation.FOREIGN or (greeting.is_registered and registered not in (0, disk)):
             objection = Objection.FOREIGN
         elif relation is Relation.FORKED or (relation is Relation.AHEAD and self._lost.get(peer) == greeting.lineage):
@@ -122,7 +122,7 @@ class PeerGate:
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         # A restarted member applies its log only when a leader tells it to. So only the table can protect it from a
-        # leader of another history, whose entries have the same indexes and terms.
+        # leader of another lineage, whose entries have the same indexes and terms.
         if any(isinstance(each, Publish | ClusterVersion) for each in outcome.notices):
             self._host.flusher.flush_after_turn()
         self._read_catalog()

@@ -1,10 +1,10 @@
-"""Strangers: nodes of another history or authority. A node reports them, and suspends the service that is in doubt.
+"""Strangers: nodes of another lineage or authority. A node reports them, and suspends the service that is in doubt.
 
 | the stranger | this node refuses | until |
 |---|---|---|
-| has taken a member's place, and no leader is left | all calls | a leader of its own history answers |
+| has taken a member's place, and no leader is left | all calls | a leader of its own lineage answers |
 | leads a cluster in which this node has taken a member's place | all calls | it stops calling |
-| has forked from this history | sharded keyspaces and buckets | it is removed, or fits again |
+| has forked from this lineage | sharded keyspaces and buckets | it is removed, or fits again |
 | any other | nothing | |
 
 Evidence: tests/node/test_histories.py, tests/server/process/test_histories.py.
@@ -36,7 +36,7 @@ MAX_NAMED: Final = 8  # Maximum number of names in a message.
 _ORPHANED_KEY: Final = b"orphaned"  # A row among the descriptors, so that a restart does not end the suspension.
 _SAVE: Final = "`ostraka recover --save-keyspaces` (docs/operate/histories.md)"
 _ORPHANED: Final = Problem(
-    "the members have another history than this node, since they were restored, recovered or started empty",
+    "the members have another lineage than this node, since they were restored, recovered or started empty",
     f"give the members their latest data directories, or stop this node, and save its data with {_SAVE}",
     outage=True,
 )
@@ -165,7 +165,7 @@ class Strangers:
 
 def _fork(names: Iterable[str]) -> Problem:
     return Problem(
-        f"the members lack a part of the history of {_listed(names)}, as after a start from older copies, so sharded "
+        f"the members lack a part of the lineage of {_listed(names)}, as after a start from older copies, so sharded "
         "keyspaces and buckets are not served",
         f"give the members their latest data directories; if these are lost, stop all nodes, and run {_SAVE}; or give "
         "up the data of each of those nodes with `ostraka node remove`",
@@ -175,7 +175,7 @@ def _fork(names: Iterable[str]) -> Problem:
 
 def _replaced(names: Iterable[str]) -> Problem:
     return Problem(
-        f"this member has begun another history at the place of a member of a running cluster, led by {_listed(names)}",
+        f"this member has begun another lineage at the place of a member of a running cluster, led by {_listed(names)}",
         "stop it, and give it back its data directory; if that is lost, remove the member there, and add it again with "
         "a new directory (docs/operate/histories.md)",
         outage=True,
@@ -184,7 +184,7 @@ def _replaced(names: Iterable[str]) -> Problem:
 
 def _refused(names: Iterable[str]) -> Problem:
     return Problem(
-        f"these nodes have another history than this cluster, and are refused: {_listed(names)}",
+        f"these nodes have another lineage than this cluster, and are refused: {_listed(names)}",
         f"stop them, save the data that you need with {_SAVE}, and add them again with new directories",
     )
 

@@ -93,7 +93,7 @@ class Overview(msgspec.Struct, frozen=True):
     stalled: frozenset[tuple[GroupId, NodeId]] = frozenset()  # Group and target of recent moves without progress.
     buckets: tuple[Bucket, ...] = ()
     ring: Ring = NO_RING
-    forked: frozenset[NodeId] = frozenset()  # The nodes with another history, also removed ones.
+    forked: frozenset[NodeId] = frozenset()  # The nodes with another lineage, also removed ones.
     sick: frozenset[NodeId] = frozenset()  # See `NodeHealth.avoided`. They get only what no other node can take.
 
     @property

@@ -141,7 +141,7 @@ class GroupSnapshots:
         assert self._pull is not None
         applied = self._pull.table.get(APPLIED)
         ok = self._pull.complete and applied is not None and decode_meta(applied).position == meta.position
-        # A leader may offer its snapshot before it has heard this replica, whose state may be the last of its history.
+        # A leader may offer its snapshot before it has heard this replica, whose state may be the last of its lineage.
         ok = ok and self._group.eras.admits_snapshot(sources[0], self._pull.table, meta.index, self._group.applied)
         self._group.add_event(events.SnapshotFetched(meta, ok))
 

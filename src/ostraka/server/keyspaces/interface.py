@@ -182,7 +182,7 @@ class ServedKeyspace(ABC):
     # Health.
 
     def suspension(self) -> Refusal | None:
-        """The refusal of calls while another history puts the keyspace's data in doubt, or None."""
+        """The refusal of calls while another lineage puts the keyspace's data in doubt, or None."""
         host = self.member.host
         return suspended(host.suspension) if host.suspension and (host.suspends_all or self.name) else None
 

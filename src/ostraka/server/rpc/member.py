@@ -167,7 +167,7 @@ class Member:
         )
 
     def suspension_refusal(self, head: RequestHead) -> Refusal | None:
-        """The refusal of a call whose data another history puts in doubt, or None."""
+        """The refusal of a call whose data another lineage puts in doubt, or None."""
         if not self.host.suspension or head.path.startswith(_DIAGNOSTIC_SERVICES):
             return None
         return self.served.named_by(head).suspension()

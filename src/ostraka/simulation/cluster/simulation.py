@@ -92,7 +92,7 @@ class Simulation(BaseCluster):
 
     def turned(self, member: SimulatedMember) -> None:
         """Check that a member with an empty disk takes no part in the consensus, and that no alarm is false."""
-        if member.host is not None and self.judge.has_one_history:
+        if member.host is not None and self.judge.has_one_lineage:
             alarms = ALARMS[1:] if self.traitors else ALARMS  # A traitor can call itself a stranger.
             alarm = member.host.suspension or [
                 each for key, each in member.host.problems.items() if key.startswith(alarms)

@@ -80,7 +80,7 @@ class FalseFrames(NodeAttack):
 
 
 class FalseHandshakes(NodeAttack):
-    """Traitors tell the others that they were removed, have a wrong disk, are clones, or have another history."""
+    """Traitors tell the others that they were removed, have a wrong disk, are clones, or have another lineage."""
 
     name = "a member lies in its handshakes"
 

@@ -62,7 +62,7 @@ class OlderCatalogs(Mishap):
     name = "the members lose changes of the catalog, and make others"
 
     def happen(self, world: Simulation, operator: Operations) -> None:
-        """`OlderCopies` seldom lets the new history become longer than the lost one, which counters can't show."""
+        """`OlderCopies` seldom lets the new lineage become longer than the lost one, which counters can't show."""
         copies = operator.copy_disks()
         for _ in range(2):
             operator.move_group()

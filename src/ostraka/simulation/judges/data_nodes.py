@@ -76,7 +76,7 @@ class DataNodes:
 
     def applied(self, group: Group) -> None:
         """Remember the catalog of a member that has executed an entry."""
-        if not self._judge.has_one_history:
+        if not self._judge.has_one_lineage:
             return
         if (self.ids or self._catalogs) and group.applied not in self._catalogs:
             self._catalogs[group.applied] = catalog.rows(group.table)

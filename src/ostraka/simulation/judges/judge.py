@@ -84,7 +84,7 @@ class Judge:
     """
 
     def __init__(self, world: BaseCluster, member_churn: MemberChurn) -> None:
-        self.has_one_history = True  # False: an operator makes disks go back, so `judges.mishaps` takes over.
+        self.has_one_lineage = True  # False: an operator makes disks go back, so `judges.mishaps` takes over.
         self.replay: Final = Replay(world.consensus.signs)
         self.effects: Final = self.replay.effects
         self._world: Final = world
@@ -105,7 +105,7 @@ class Judge:
 
     def checks(self) -> dict[str, object]:
         """The objects that make the checks, by the name of the check."""
-        if not self.has_one_history:
+        if not self.has_one_lineage:
             return {"answers and last copies": self._world.workload}
         engine = {
             re.sub(r"\B([A-Z])", r" \1", type(each).__name__).lower(): each for each in self._engine_judge.invariants
@@ -128,7 +128,7 @@ class Judge:
         return ""
 
     def _is_checked(self, node: NodeId) -> bool:
-        return self.has_one_history and node not in self._world.traitors
+        return self.has_one_lineage and node not in self._world.traitors
 
     @property
     def length(self) -> Index:

@@ -11,7 +11,7 @@ from typing import Final
 
 from ostraka.backup.bucket_file import SUFFIX
 from ostraka.backup.export import backup
-from ostraka.backup.recovery.confirmed_state import continue_all, latest_confirmed, needed_witnesses
+from ostraka.backup.recovery.confirmed_state import continue_all, latest_confirmed, needed_confirmations
 from ostraka.backup.recovery.surviving_bucket import SurvivingBuckets
 from ostraka.backup.recovery.surviving_keyspace import SurvivingKeyspace
 from ostraka.backup.recovery.survivors import Recovered, Survivor, read_survivor
@@ -117,7 +117,7 @@ def _save_confirmed(survivors: Sequence[Survivor], options: argparse.Namespace) 
             print(printable(f"{each.path}: damaged: {damage}"))
     for survivor, state, digest, _ in states:
         print(f"{survivor.path}: entry {state.applied.index}, revision {state.database.revision}, hash {digest.hex()}")
-    needed = 1 if options.unconfirmed and len(survivors) == 1 else needed_witnesses(states)
+    needed = 1 if options.unconfirmed and len(survivors) == 1 else needed_confirmations(states)
     if not (alike := latest_confirmed(states, needed)):
         raise ConfigurationError(
             f"fewer than {needed} of these directories have the same state, and each may be forged: add those of other "

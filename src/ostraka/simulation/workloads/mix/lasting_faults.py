@@ -127,7 +127,7 @@ def alter_values(world: Simulation, dice: Dice) -> None:
     if not replicas:
         return
     node, group = pick(dice, replicas)
-    world.judge.has_one_history = False  # The judge would notice it before the nodes do.
+    world.judge.has_one_lineage = False  # The judge would notice it before the nodes do.
     world.note(f"n{node}: the values of group {group.id} are altered")
     world.counts["a replica with altered values"] += 1
     for key, row in _rows_with(group, WRITTEN):

@@ -65,7 +65,7 @@ class Operator:
         self._changes: Final = self._any(([self._change_range], of_catalog, [*of_catalog, self._change_range]))
         self._backup: Values = {}
         self._further_keyspaces = 0
-        world.judge.has_one_history = False
+        world.judge.has_one_lineage = False
         world.max_restart_delay = SECOND  # A node that refuses to run is started again and again.
 
     def draw_faults(self) -> list[PlannedFault]:
@@ -219,7 +219,7 @@ class Operator:
         world.run_for(ELECTION_TIME)
 
     def meet(self) -> None:
-        """Start all nodes, and give them the time to compare their histories."""
+        """Start all nodes, and give them the time to compare their lineages."""
         self.start(self._world.all_nodes)
         self._world.run_for(MEETING_TIME)
 

@@ -1,4 +1,4 @@
-"""The check that surviving data directories have one history. Groups of two histories have the same ids."""
+"""The check that surviving data directories have one lineage. Groups of two lineages have the same ids."""
 
 from __future__ import annotations
 
@@ -13,24 +13,24 @@ from ostraka.node.divergence.forks import have_forked
 
 
 def changes(catalog: Table) -> int:
-    """The length of a catalog's history."""
+    """The length of a catalog's lineage."""
     return lineage.present(catalog).changes
 
 
 def continues(catalog: Table, earlier: Table) -> bool:
-    """True if the first catalog has the whole history of the second. Without lineages, only the disks can tell."""
+    """True if the first catalog has the whole lineage of the second. Without stored hashes, only the disks can tell."""
     disks = {each.id: each.disk for each in nodes.known(catalog) if each.disk}
     has_same_disks = all(disks.get(each.id, each.disk) == each.disk for each in nodes.known(earlier) if each.disk)
     return has_same_disks and lineage.compare(catalog, lineage.present(earlier)) is lineage.Relation.CONTAINED
 
 
-def require_one_history(catalogs: Mapping[Path, Table]) -> None:
+def require_one_lineage(catalogs: Mapping[Path, Table]) -> None:
     """Raise WrongIdentity unless one of these directories' catalogs continues all others."""
-    histories: list[list[Path]] = []
+    lineages: list[list[Path]] = []
     for newest in sorted(catalogs, key=lambda path: -changes(catalogs[path])):
-        if not any(newest in each for each in histories):
-            histories.append([path for path in sorted(catalogs) if continues(catalogs[newest], catalogs[path])])
-    _refuse_several(histories)
+        if not any(newest in each for each in lineages):
+            lineages.append([path for path in sorted(catalogs) if continues(catalogs[newest], catalogs[path])])
+    _refuse_several(lineages)
 
 
 def require_no_fork(paths: Sequence[Path], groups: Sequence[Mapping[Path, Table]]) -> None:
@@ -38,21 +38,21 @@ def require_no_fork(paths: Sequence[Path], groups: Sequence[Mapping[Path, Table]
     forked = {
         pair for tables in groups for pair in permutations(tables, 2) if have_forked(tables[pair[0]], tables[pair[1]])
     }
-    histories: list[list[Path]] = []
+    lineages: list[list[Path]] = []
     for first in paths:
-        if not any(first in each for each in histories):
+        if not any(first in each for each in lineages):
             side = {first}
             for path in paths:
                 if not any((path, other) in forked for other in side):
                     side.add(path)
-            histories.append(sorted(side))
-    _refuse_several(histories)
+            lineages.append(sorted(side))
+    _refuse_several(lineages)
 
 
-def _refuse_several(histories: list[list[Path]]) -> None:
-    if histories[1:]:
-        listed = ", and once for ".join(" ".join(map(str, each)) for each in histories)
+def _refuse_several(lineages: list[list[Path]]) -> None:
+    if lineages[1:]:
+        listed = ", and once for ".join(" ".join(map(str, each)) for each in lineages)
         raise WrongIdentity(
-            f"these directories have {len(histories)} different histories: run this command once for {listed}, each "
+            f"these directories have {len(lineages)} different lineages: run this command once for {listed}, each "
             "time with another directory for --save-keyspaces; nothing was changed"
         )

@@ -238,10 +238,10 @@ class Witnessed(msgspec.Struct, array_like=True, gc=False, tag=8):
 
 
 class Calls(Frame, frozen=True, gc=False, tag=20):
-    """Calls to replicas on the receiver: see `node.sharding.calls`. Without the ticket, it asks for one."""
+    """Calls to replicas on the receiver: see `node.sharding.calls`. Without the nonce, it asks for one."""
 
     session: int
-    ticket: int
+    nonce: int
     number: int  # Counts the frames.
     received: int  # The highest `Answers.sent` that has arrived in this session.
     calls: list[tuple[int, GroupId, bytes]]  # The number, group and request of each call.
@@ -251,7 +251,7 @@ class Answers(Frame, frozen=True, gc=False, tag=21):
     """Answers to the receiver's calls."""
 
     session: int
-    ticket: int
+    nonce: int
     sent: int  # Bytes of all answers in this session so far.
     answers: list[tuple[int, bytes]]  # Each with the number of its call.
 

@@ -81,7 +81,7 @@ def test_the_calls_of_a_turn_share_a_frame_and_so_do_their_answers():
     for number in range(100):
         pair.call(b"%d" % number)
     pair.finish()
-    assert len(pair.served) == 100 and len(pair.sizes) == 4, "the first two frames are for the ticket"
+    assert len(pair.served) == 100 and len(pair.sizes) == 4, "the first two frames are for the nonce"
 
 
 @pytest.mark.parametrize(("asked", "answered"), [(1, 1 << 20), (1 << 20, 1)])

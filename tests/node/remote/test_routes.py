@@ -46,7 +46,7 @@ def only_reach(cluster, caller, callee):
     )
     for node in cluster.nodes:
         cluster.nodes[caller].host.links.calls.link_down(node)
-    cluster.nodes[caller].host.links.calls.to(callee).ask_for_ticket()
+    cluster.nodes[caller].host.links.calls.to(callee).ask_for_nonce()
     cluster.pause(1)
 
 
@@ -159,7 +159,7 @@ def test_gets_ignore_only_locks_after_the_entry_that_the_snapshot_needs(cluster)
 def test_gets_go_to_a_replica_in_the_same_zone_unless_it_has_just_failed(cluster):
     links = cluster.nodes[5].host.links
     links.directory.zones = {2: "a", 3: "b", 4: "c", 5: "c"}
-    links.calls.to(4).ask_for_ticket()
+    links.calls.to(4).ask_for_nonce()
     lag(cluster, 4, MIDDLE)
     cluster.put(2, b"k", b"new")
     cluster.pause(20)

@@ -79,7 +79,7 @@ class PeerGate:
 
     def _compare(self, peer: NodeId, disk: int, greeting: Greeting) -> Objection:
         registered, relation = self._disk_of(peer), lineage.compare(self._catalog.table, greeting.lineage)
-        # A lineage has one disk for each node. This rule also serves catalogs without a lineage, as those of PBFT.
+        # A lineage has one disk for each node. This rule also serves catalogs without hashes, as those of PBFT.
         if relation is Relation.FOREIGN or (greeting.is_registered and registered not in (0, disk)):
             objection = Objection.FOREIGN
         elif relation is Relation.FORKED or (relation is Relation.AHEAD and self._lost.get(peer) == greeting.lineage):

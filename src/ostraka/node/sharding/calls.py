@@ -1,8 +1,8 @@
 """Calls from one node to a group's replica on another node, over a network that loses, doubles and reorders frames.
 
 Each call is carried out at most once. Otherwise the callee could refuse a proposal, and then execute a late copy of it.
-So a caller first gets a *ticket*, and numbers its frames. The callee accepts each number once, and only with the last
-ticket that it has given to this caller. A restart makes all tickets invalid.
+So a caller first gets a *nonce*, and numbers its frames. The callee accepts each number once, and only with the last
+nonce that it has given to this caller. A restart makes all nonces invalid.
 
 All calls of a turn to one node share a frame, and so do the answers. Only `WINDOW_BYTES` are on their way in each
 direction, so that calls can neither fill the memory nor delay the consensus messages on the same connection for long.
@@ -28,7 +28,7 @@ MAX_WAITING_ANSWERS: Final = 100_000
 REMEMBERED_FRAMES: Final = 256
 """A frame may be dropped if this number of later frames have overtaken it."""
 CHECK_INTERVAL: Final[Duration] = 100 * MILLISECOND
-"""The time between two searches for calls that have timed out, and between two requests for a ticket."""
+"""The time between two searches for calls that have timed out, and between two requests for a nonce."""
 
 NO_REPLICA: Final = b""
 """The answer to a call that has certainly not reached a replica of its group, and never will."""
@@ -76,7 +76,7 @@ class PeerCalls:
 
     def link_up(self, peer: NodeId) -> None:
         if peer in self._callees:
-            self._callees[peer].ask_for_ticket()
+            self._callees[peer].ask_for_nonce()
 
     def link_down(self, peer: NodeId) -> None:
         if peer in self._callees and not self._host.stopped:
@@ -91,7 +91,7 @@ class PeerCalls:
         caller = self._callers.get(sender)
         if caller is None or caller.session != frame.session:
             caller = self._callers[sender] = _Caller(self._host, sender, frame.session)
-        if frame.ticket != caller.ticket:
+        if frame.nonce != caller.nonce:
             caller.send([])
         elif caller.accepts(frame):
             for number, group, request in frame.calls:
@@ -110,7 +110,7 @@ class Callee:
         self._node: Final = node
         self._need_link: Final = need_link
         self._session = host.dice.getrandbits(62)  # Answers for an earlier process have another one.
-        self._ticket = 0
+        self._nonce = 0
         self._frames = self._calls = 0  # The last numbers that were used.
         self._queued = deque[PeerCall]()
         self._sent: Final[dict[int, PeerCall]] = {}
@@ -120,12 +120,12 @@ class Callee:
         self._flush_is_due = self._check_is_due = False
 
     def is_ready(self) -> bool:
-        """True if calls can be sent at once. Otherwise, it asks for a ticket."""
-        if not self._ticket and self._host.clock.now() >= self._asked_at + CHECK_INTERVAL:
-            self.ask_for_ticket()
-        return self._ticket != 0
+        """True if calls can be sent at once. Otherwise, it asks for a nonce."""
+        if not self._nonce and self._host.clock.now() >= self._asked_at + CHECK_INTERVAL:
+            self.ask_for_nonce()
+        return self._nonce != 0
 
-    def ask_for_ticket(self) -> None:
+    def ask_for_nonce(self) -> None:
         if not self._host.stopped:
             self._asked_at = self._host.clock.now()
             self._need_link(self._node)
@@ -145,11 +145,11 @@ class Callee:
     def received(self, frame: wire.Answers) -> None:
         if frame.session != self._session:
             return
-        if self._ticket and frame.ticket != self._ticket:  # The callee has restarted.
+        if self._nonce and frame.nonce != self._nonce:  # The callee has restarted.
             self.end_session()
-            self.ask_for_ticket()
+            self.ask_for_nonce()
             return
-        self._ticket, self._heard_at = frame.ticket, self._host.clock.now()
+        self._nonce, self._heard_at = frame.nonce, self._host.clock.now()
         self._received = max(self._received, frame.sent)
         for number, answer in frame.answers:
             self._end(number, answer)
@@ -159,7 +159,7 @@ class Callee:
     def end_session(self) -> None:
         """End all calls, since the callee can't be reached or has forgotten them."""
         self._session += 1
-        self._ticket = self._received = self._confirmed = 0
+        self._nonce = self._received = self._confirmed = 0
         self._end_queued(lambda _: True)
         for number in list(self._sent):
             self._end(number, None)
@@ -202,7 +202,7 @@ class Callee:
     def _send(self, calls: list[tuple[int, GroupId, bytes]]) -> None:
         self._frames += 1
         self._confirmed = self._received
-        frame = wire.Calls(self._session, self._ticket, self._frames, self._received, calls)
+        frame = wire.Calls(self._session, self._nonce, self._frames, self._received, calls)
         self._host.network.send(self._node, wire.encode(frame))
 
     def _check_later(self) -> None:
@@ -230,7 +230,7 @@ class _Caller:
 
     def __init__(self, host: HostCore, node: NodeId, session: int) -> None:
         self.session: Final = session
-        self.ticket: Final = 1 + host.dice.getrandbits(62)
+        self.nonce: Final = 1 + host.dice.getrandbits(62)
         self._host: Final = host
         self._node: Final = node
         self._numbers: Final = [0] * REMEMBERED_FRAMES  # The highest accepted number with each remainder.
@@ -269,4 +269,4 @@ class _Caller:
             self.send(answers)
 
     def send(self, answers: list[tuple[int, bytes]]) -> None:
-        self._host.network.send(self._node, wire.encode(wire.Answers(self.session, self.ticket, self._sent, answers)))
+        self._host.network.send(self._node, wire.encode(wire.Answers(self.session, self.nonce, self._sent, answers)))

@@ -76,7 +76,7 @@ WITHOUT_HISTORY: Final = "ostraka-without-history"
 AT_REVISION: Final = "ostraka-at-revision"
 """The metadata with the revision for a snapshot of a sharded keyspace."""
 HOLD_HISTORY: Final = "/ostraka.v1.History/Hold"
-HOLD_INTERVAL: Final = 2  # Seconds between two renewals. A new leader must get one before its clean-up removes history.
+HOLD_INTERVAL: Final = 2  # Seconds between two renewals of a hold.
 
 DATA_NODE: Final = "ostraka-data-node"
 """The metadata with which a data node gives its own status, and not a member's. The reply ends with its quoted name."""

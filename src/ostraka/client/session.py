@@ -23,10 +23,7 @@ from ostraka.model.consistency import SessionToken
 
 REGISTER: Final = "/ostraka.v1.Sessions/Register"
 REQUEST_WINDOW: Final = 128
-"""Maximum difference between the numbers of the oldest and the newest pending request.
-
-The cluster keeps twice as many replies.
-"""
+"""Maximum difference between the numbers of the oldest and the newest pending request."""
 
 
 class ClusterSession:

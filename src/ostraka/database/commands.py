@@ -34,7 +34,8 @@ so it is proposed once all members know it. (docs/decisions/0012-versions-side-b
 RELEASED_VERSIONS: Final = (1, VERSION_11, VERSION_12, VERSION_13, VERSION_14)
 
 MAX_RAISED_REVISION: Final = 1 << 62
-"""The highest revision to which a restore may raise a keyspace. Revisions must stay below 2^63."""
+"""The highest revision to which a restore may raise a keyspace."""
+assert 2 * MAX_RAISED_REVISION <= 1 << 63, "as many later revisions must fit into etcd's int64"
 
 Unsigned = Annotated[int, msgspec.Meta(ge=0)]
 """An id or a counter, up to 64 bits."""

@@ -29,7 +29,8 @@ from ostraka.model.ids import SECOND, ClusterTime
 from ostraka.model.machine import Table, TableView
 
 MAX_TTL: Final = 9_000_000_000
-"""The longest TTL in seconds, as in etcd. It keeps deadlines, in nanoseconds, below 2^63."""
+"""The longest TTL in seconds, as in etcd."""
+assert MAX_TTL * SECOND < 1 << 63, "deadlines are 64 bits of nanoseconds"
 
 HELD: Final[ClusterTime] = (1 << 63) - 1
 """The deadline of a lease that a mirror has copied. Its owner may still renew it at the source."""

@@ -58,12 +58,14 @@ from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.reads.levels import LeveledReads
+from ostraka.transport.wire import MAX_FRAME
 
 MAX_WAITING_CALLS: Final = 100_000  # Above this, calls are refused.
 MAX_OPEN_REQUESTS: Final = 16  # Unanswered requests. The cluster keeps more replies of a session.
 MAX_REQUEST_BYTES: Final = 512 << 10  # A request has at least one call, which may be larger.
 MIN_SPLIT_BYTES: Final = 512 << 10  # From this size on, the calls of one turn are sent as two requests.
-MAX_CALL_BYTES: Final = 64 << 20  # Members send one another a request in one frame: see `wire.MAX_FRAME`.
+MAX_CALL_BYTES: Final = 64 << 20  # Maximum size of one encoded call.
+assert MAX_REQUEST_BYTES + MAX_CALL_BYTES < MAX_FRAME, "a request travels in one frame"
 RETRY_PAUSE: Final[Duration] = 20 * MILLISECOND
 ARRAY: Final = b"\xdd"  # Begins a list in msgpack, before its length in four bytes.
 

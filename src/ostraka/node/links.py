@@ -10,6 +10,7 @@ import msgspec
 
 from ostraka.errors import Removed, StorageError, WrongIdentity
 from ostraka.model import events
+from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, GroupId, Instant, NodeId
 from ostraka.node.catalog.directory import Directory
 from ostraka.node.divergence import forks
@@ -23,7 +24,8 @@ from ostraka.storage.identity import Identity
 from ostraka.transport import wire
 
 LEAVE_DELAY: Final[Duration] = 3 * SECOND
-"""A removed member stops if no group of a keyspace has needed it for this time, which is longer than an election."""
+"""A removed member stops if no group of a keyspace has needed it for this time."""
+assert 2 * Settings().election_timeout < LEAVE_DELAY, "a group may first have to elect a leader"
 
 LEAVE_CHECK_INTERVAL: Final[Duration] = SECOND // 4
 """Time between two checks that groups of keyspaces still need a removed member."""

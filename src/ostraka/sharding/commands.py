@@ -55,10 +55,11 @@ ABORTED: Final[Timestamp] = 0
 """The commit timestamp of an aborted transaction."""
 
 MAX_RAISED_CLOCK: Final = 1 << 61
-"""The highest revision to which a keyspace can be raised. From there, its clock never reaches `UNDECIDED_REVISION`."""
+"""The highest revision to which a keyspace can be raised."""
 
 UNDECIDED_REVISION: Final = (1 << 62) - 1
 """The revision in replies to an `Execute`, until the ledger has assigned the true one. See `with_revision`."""
+assert UNDECIDED_REVISION - MAX_RAISED_CLOCK > 1 << 60, "a raised clock must never reach it"
 
 CLOSED: Final = 1 << 62
 """The version of users and roles that the ledger requires once its keyspace is being deleted. No member has it."""

@@ -9,9 +9,11 @@ from __future__ import annotations
 from typing import Final
 
 from ostraka.model.ids import MILLISECOND, Duration
+from ostraka.sharding.recovery import RESOLVE_TIMEOUT
 
 MAX_CALLER_WAIT: Final[Duration] = 40 * MILLISECOND
-"""The maximum length of the wait. It is below `RESOLVE_TIMEOUT`."""
+"""The maximum length of the wait."""
+assert MAX_CALLER_WAIT < RESOLVE_TIMEOUT
 MAX_SKIPPED_WAITS: Final = 32
 """If callers don't return in time, the number of skipped waits doubles, up to this limit."""
 

@@ -14,6 +14,7 @@ from typing import Annotated, Final
 
 import msgspec
 
+from ostraka.model.engine import Settings
 from ostraka.model.events import Message
 from ostraka.model.ids import Duration, Epoch, GroupId, Index, NodeId, Token
 from ostraka.model.lineage import Lineage
@@ -23,7 +24,8 @@ OLDEST_VERSION: Final = 1
 VERSION: Final = 2
 KEEPALIVE_VERSION: Final = 2  # From this version on, idle connections carry empty frames.
 MAGIC: Final = "ostraka"
-MAX_FRAME: Final = 256 << 20  # Maximum size of a frame in bytes: more than all uncommitted requests together.
+MAX_FRAME: Final = 256 << 20  # Maximum size of a frame in bytes.
+assert Settings().max_uncommitted < MAX_FRAME, "a frame may have all uncommitted requests"
 NO_DATA: Final = "this member has no data yet"  # The refusal of a request for the `Roster`.
 MAX_NAME_LENGTH: Final = 200  # Maximum number of characters of the name in a `Greeting`.
 LENGTH_BYTES: Final = 4  # The size of the length before each frame.

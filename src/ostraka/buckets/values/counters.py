@@ -18,7 +18,8 @@ from ostraka.buckets.values.write import Write
 from ostraka.errors import Conflict, Refused
 
 MAX_TOTAL: Final = 1 << 53
-"""The largest total of one actor, positive or negative. So the sum of 1,000 actors fits into 64 bits."""
+"""The largest total of one actor, positive or negative."""
+assert 1000 * MAX_TOTAL < 1 << 63, "the sum of 1,000 actors must fit into 64 bits"
 
 
 def add(write: Write, place: Place, operation: Add) -> None:

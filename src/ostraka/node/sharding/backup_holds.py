@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+from ostraka.api.services import HOLD_INTERVAL
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request
@@ -17,6 +18,7 @@ from ostraka.node.host import Host
 from ostraka.sharding.commands import HoldHistory, PauseCommits, RenewLeases, Timestamp, decode_command
 
 HOLD_TIME: Final[Duration] = 20 * SECOND  # A hold ends after this time, unless it is renewed.
+assert 2 * HOLD_INTERVAL * SECOND < HOLD_TIME, "a hold must survive a lost renewal"
 
 
 class BackupHolds:

@@ -22,6 +22,7 @@ from ostraka.server.process import identity
 from ostraka.transport import tls
 from ostraka.transport.tls import TlsConfig
 from ostraka.transport.urls import UNIX, endpoint
+from ostraka.transport.wire import MAX_FRAME
 
 DEFAULT_TOKEN = "etcd-cluster"  # etcd's default, so that the ids are etcd's too.
 WATCH_PROGRESS_INTERVAL: Duration = 600 * SECOND  # As in etcd.
@@ -29,7 +30,8 @@ MAX_ELECTION_TIMEOUT: Duration = 50_000 * MILLISECOND
 MIN_BACKUP_INTERVAL: Duration = SECOND
 MAX_PROCESSES = 64
 MAX_LABEL_LENGTH = 200  # Characters of a zone, and of the name of a data node.
-MAX_REQUEST_BYTES = 64 << 20  # Members send one another a request in one frame: see `wire.MAX_FRAME`.
+MAX_REQUEST_BYTES = 64 << 20  # The upper limit of --max-request-bytes.
+assert 2 * MAX_REQUEST_BYTES < MAX_FRAME, "two requests may be uncommitted, and travel in one frame"
 
 
 class Retention(msgspec.Struct, frozen=True):

@@ -10,6 +10,7 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
+from ostraka.model.engine import Settings
 from ostraka.transport.http2.frames import DEFAULT_FRAME_SIZE
 from ostraka.transport.http2.server import ServerCall
 
@@ -17,8 +18,8 @@ if TYPE_CHECKING:
     from ostraka.server.rpc.member import Member
 
 MAX_LARGE_REQUEST_BYTES = 8 << 20
-"""Total size in bytes of the large requests in progress. When it is reached, further ones wait. This is an eighth of
-`max_uncommitted`, because the leader also gets the requests of the other members."""
+"""Total size in bytes of the large requests in progress. When it is reached, further ones wait."""
+assert Settings().max_uncommitted >= 8 * MAX_LARGE_REQUEST_BYTES, "the leader also gets the other members' requests"
 
 
 class Reader(Protocol):

@@ -49,7 +49,7 @@ from ostraka.sharding.groups.lease_spans import spans_by_lease
 from ostraka.sharding.groups.overlay import DELETED_KEY_BYTES
 from ostraka.sharding.leases import in_session
 from ostraka.sharding.reads import READ_CLOCK
-from ostraka.sharding.recovery import propose, wait_for_holder
+from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose, wait_for_holder
 from ostraka.sharding.returning_callers import MAX_CALLER_WAIT, ReturningCallers
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Ask, Pause, Propose, Signal, Start, Wait, Work
@@ -66,7 +66,8 @@ MAX_BATCH_WAIT: Final[Duration] = 1000 * MILLISECOND
 """The maximum length of this wait. A shorter one would split the batches of an overloaded node, and slow it further."""
 
 GROUP_TIMEOUT: Final[Duration] = 500 * MILLISECOND
-"""The time after which a batch goes on without the groups that have not answered. It is below `HOLDER_TIMEOUT`."""
+"""The time after which a batch goes on without the groups that have not answered."""
+assert GROUP_TIMEOUT < HOLDER_TIMEOUT
 
 NEWCOMER_PAUSE: Final[Duration] = 2 * MILLISECOND
 """The head start, when a busy key is released, of the nodes that have tried in vain to get it."""

@@ -24,6 +24,7 @@ KINDS: Final = {
     "slow_disk": "a disk is slow",
     "overload": "a node is overloaded",
     "lag": "a node lags behind",
+    "backlog": "background work is overdue",
     "version": "an upgrade is not finished",
     "settings": "the nodes have different settings",
     "clock": "the clocks differ",

@@ -829,6 +829,10 @@ class GetIndexes(msgspec.Struct, frozen=True, gc=False):
     revision: int
 
 
+class ReadSweep(msgspec.Struct, frozen=True, gc=False):
+    """Read the state of the removal of compacted rows. Answer: that of `compaction.unswept`."""
+
+
 class ListDeletions(msgspec.Struct, frozen=True, gc=False):
     """Read the deletions that have hidden keys. Answer: a tuple of `Deletion`."""
 

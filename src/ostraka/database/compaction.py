@@ -60,6 +60,11 @@ def sweep_start(compact_revision: int) -> bytes:
     return encode_change_id(max(compact_revision, 0), 0)
 
 
+def unswept(start: bytes | None, revision: int) -> tuple[int, bytes | None]:
+    """The number of revisions that a sweep up to `revision` must still read, and its position `start`."""
+    return 0 if start is None else max(revision - int.from_bytes(start[:8], "big"), 0) + 1, start
+
+
 def sweep(table: TrackedTable, start: bytes, revision: int, max_changes: int) -> bytes | None:
     """Remove obsolete rows, reading changes from `start` up to `revision`: at most `max_changes` and MAX_SWEEP_BYTES.
 

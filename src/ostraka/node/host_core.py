@@ -14,6 +14,7 @@ from ostraka.node.flush_policy import COMMIT_INTERVAL, FlushPolicy
 from ostraka.node.health import NodeHealth
 from ostraka.node.metrics import NodeMetrics
 from ostraka.node.snapshots.state_location import DESCRIPTORS
+from ostraka.node.tasks.backlog import Backlogs
 from ostraka.node.timeline import Timeline
 from ostraka.storage.disk import Disk
 from ostraka.storage.table.table import Store
@@ -59,6 +60,8 @@ class HostCore:
         self.say: Final = say
         self.timeline: Final = Timeline()
         self.health: Final = NodeHealth()
+        self.backlogs: Final = Backlogs()
+        self.resting_tasks = 0  # See `tasks.runner.rest`.
         self.drivers: Final[dict[GroupId, Driver]] = {}  # The drivers of all groups, and that of the buckets.
         self.connected: Final[set[NodeId]] = set()  # The peers to which there is a link.
         self.problems: Final[dict[str, Problem]] = {}  # By the keys of `report`.

@@ -60,14 +60,14 @@ class Cleanup:
         self._idle_rounds = 0
         self._compacted: Final[dict[GroupId, deque[Timestamp]]] = {}  # The limit of each group in the last rounds.
 
-    def run(self, kept: Timestamp = 0) -> Work[None]:
+    def run(self, kept: Timestamp = 0, share: int = 1) -> Work[None]:
         """Run one round. An idle keyspace writes nothing, once all of its transactions are forgotten.
 
-        `kept`: a timestamp whose versions stay for a backup.
+        `kept`: a timestamp whose versions stay for a backup. `share`: a factor for the number of sweeps.
         """
         snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
         yield Together(tuple([self._release_old_locks(group) for group in snapshot.needed]))
-        yield Together(tuple([self._remove_compacted(group, kept) for group in snapshot.needed]))
+        yield Together(tuple([self._remove_compacted(group, kept, share) for group in snapshot.needed]))
         snapshot = yield Ask(self._ledger, READ_CLOCK)
         if snapshot.timestamp != self._swept:
             self._newest, self._idle_rounds = snapshot.timestamp, 0
@@ -104,7 +104,7 @@ class Cleanup:
             return
         yield from propose(self._ledger, Floored(group, floor))
 
-    def _remove_compacted(self, group: GroupId, kept: Timestamp) -> Work[None]:
+    def _remove_compacted(self, group: GroupId, kept: Timestamp, share: int) -> Work[None]:
         """Remove compacted versions, also without writes: on a full disk, this must make room for writes."""
         held: HeldRanges = yield Ask(group, ListHeldRanges())
         recent = self._compacted.setdefault(group, deque([0] * RETAINING_ROUNDS))
@@ -114,13 +114,13 @@ class Cleanup:
             yield from propose(group, CompactHistory(due))
             held = yield Ask(group, ListHeldRanges())
         together = 1
-        for _ in range(SWEEPS_PER_ROUND):
+        for _ in range(SWEEPS_PER_ROUND * share):
             if not held.is_sweeping:
                 break
             sweep, newest = CompactHistory(held.compacted - held.retained), held.newest
             yield from all_of([propose(group, sweep) for _ in range(together)])
             held = yield Ask(group, ListHeldRanges())
-            together = IDLE_SWEEPS if held.newest == newest else 1
+            together = IDLE_SWEEPS if held.newest == newest else min(share, IDLE_SWEEPS)
 
 
 def saved_compaction(compacted: Timestamp, retained: int, timestamp: Timestamp) -> Timestamp:

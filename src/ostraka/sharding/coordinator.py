@@ -83,7 +83,7 @@ class Coordinator:
         self._executor: Final = Executor(ledger, self.attempts, self.leases, self._memory)
         self._committer: Final = Committer(ledger, self.attempts, self.leases, self._memory)
         self._cleanup: Final = Cleanup(ledger, self.attempts.knows)
-        self._moves: Final = Moves(ledger, self.attempts.knows)
+        self.moves: Final = Moves(ledger, self.attempts.knows)
         self._balancer: Final = Balancer(ledger)
 
     def knows(self, feature: Feature) -> bool:
@@ -168,16 +168,20 @@ class Coordinator:
         """
         return compact(self.ledger, revision, self.knows(Feature.DELAYED_COMPACTION))
 
-    def tidy(self, has_room: bool = True, surplus: Sequence[GroupId] = (), kept: Timestamp = 0) -> Work[None]:
+    def tidy(
+        self, has_room: bool = True, surplus: Sequence[GroupId] = (), kept: Timestamp = 0, share: int = 1
+    ) -> Work[None]:
         """Release old locks, forget old transactions, balance the groups, and move ranges between them.
 
         The node that leads the ledger calls this every second. Without `has_room` on all nodes, no move begins.
-        `surplus`: the groups to retire. Balancing waits until they are gone. `kept`: see `Cleanup.run`.
+        `surplus`: the groups to retire. Balancing waits until they are gone. `kept`, `share`: see `Cleanup.run`.
         """
-        yield from self._cleanup.run(kept if has_room else 0)  # On a full disk, writes matter more than a backup.
+        yield from self._cleanup.run(
+            kept if has_room else 0, share
+        )  # On a full disk, writes matter more than a backup.
         if has_room:
             yield from retire(self.ledger, surplus) if surplus else self._balancer.run()
-        yield from self._moves.run()
+        yield from self.moves.run()
 
     def change_ranges(self, command: Split | Merge | BeginMove | EndMove) -> Work[RangeChanged]:
         """Change the range map. `tidy` carries out the moves. Raises Refused if the range does not allow this now."""

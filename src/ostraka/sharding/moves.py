@@ -88,6 +88,18 @@ class Moves:
         self._knows: Final = knows
         self._is_copying = False
         self._settled: tuple[OwnedRange, ...] = ()  # The last range map that all data groups agreed with.
+        self._reached: dict[tuple[bytes, int], tuple[bytes, bool]] = {}  # See `backlog`.
+
+    def backlog(self, snapshot: Snapshot) -> tuple[object, int, bytes] | None:
+        """The name, size and furthest position of the present move, or None.
+
+        The first pass is one job of a fixed size. From then on, the size is the number of revisions that the copy lags.
+        """
+        for owned in [each for each in snapshot.ranges if each.moving_to][:1]:
+            position, has_passed = self._reached.get((owned.start, owned.epoch), (b"", False))
+            lag = snapshot.timestamp - int.from_bytes(position[:8], "big") if has_passed else 1
+            return (owned.start, owned.epoch, has_passed), max(lag, 1), position
+        return None
 
     def run(self) -> Work[None]:
         """Complete the last moves, and begin the next one. This costs nothing while the range map is unchanged."""
@@ -148,6 +160,8 @@ class Moves:
             copy.loaded = _require(Loaded, reply).index
         copy.position, copy.more = page.position, page.more
         copy.pages += 1
+        position, has_passed = self._reached.get((copy.keys.start, copy.epoch), (b"", False))
+        self._reached = {(copy.keys.start, copy.epoch): (max(position, page.position), has_passed or not page.more)}
 
     def _finish(self, copy: _Copy) -> Work[None]:
         """Copy the last changes while no transaction can lock the range, and make the target its owner."""

@@ -136,8 +136,7 @@ async def test_an_idle_member_logs_nothing(tmp_path, caplog):
         caplog.set_level(logging.INFO)
         caplog.clear()
         for _ in range(20):
-            run.server.node.monitor.check()
-            run.server.node.monitor._report()
+            run.server.node.monitor._tick()
         assert not caplog.messages
 
 

@@ -10,6 +10,7 @@ from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from ostraka.server.process.config import Retention
 from ostraka.server.tasks.auto_compaction import REVISION_MODE_INTERVAL, AutoCompaction
+from ostraka.server.tasks.sweeper import Sweeper
 from tests.server.scripted import World
 from tests.server.sharded import ShardedWorld
 
@@ -87,7 +88,9 @@ def test_the_removal_pauses_while_clients_write() -> None:
     scene = Scene(Retention(revisions=1))
     scene.put(5000)
     scene.clock.pass_time(REVISION_MODE_INTERVAL)
-    scene.put()
+    scene.engine.decide()
+    scene.group.propose(Request(c.encode(c.Put(b"k", b"v"))), lambda reply, error: None)
+    Sweeper(scene.host, scene.group).start()
     scene.engine.decide()
     assert scene.status.is_sweeping and not scene.engine.proposed
     scene.wait(SECOND)
@@ -96,8 +99,10 @@ def test_the_removal_pauses_while_clients_write() -> None:
 
 def test_compacted_rows_are_removed_without_further_writes() -> None:
     scene = Scene(Retention(revisions=1))
+    Sweeper(scene.host, scene.group).start()
     scene.put(5000)
     scene.wait(REVISION_MODE_INTERVAL)
+    scene.wait(SECOND)
     assert scene.status.compact_revision == scene.status.revision - 1
     assert not scene.status.is_sweeping
 

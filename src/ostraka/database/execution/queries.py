@@ -50,6 +50,8 @@ def answer(context: Context, query: Any) -> Any:
             return read_page(table, query, context.state, context.deletions.pending)
         case commands.ListDeletions():
             return context.deletions.pending
+        case commands.ReadSweep():
+            return compaction.unswept(context.state.sweep_from, context.state.compact_revision)
         case commands.Deleting():
             return context.deletions.completed(query)
         case KeysDeleted():

@@ -225,7 +225,8 @@ class OpenKeyspace:
         added = yield Together(tuple([self.coordinator.add_group(each) for each in unknown]))
         self.retired = [group for group, result in zip(unknown, added, strict=True) if result is False]
         replica = self.ledger.local()
-        yield from self.coordinator.tidy(has_room, surplus, 0 if replica is None else replica.holds.held())
+        share = max([self.routes.host.backlogs.share(kind, self.keyspace.name) for kind in ("compaction", "removal")])
+        yield from self.coordinator.tidy(has_room, surplus, 0 if replica is None else replica.holds.held(), share)
 
     def _tidied(self, result: None, error: OstrakaError | None) -> None:
         self._is_tidying = False  # After an error, the next round tries again.

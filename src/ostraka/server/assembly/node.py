@@ -53,7 +53,6 @@ from ostraka.server.tasks.agreed_changes import AgreedChanges
 from ostraka.server.tasks.auto_compaction import AutoCompaction
 from ostraka.server.tasks.backup_schedule import BackupSchedule
 from ostraka.server.tasks.corruption_check import CorruptionCheck
-from ostraka.server.tasks.deletion_sweeper import DeletionSweeper
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor
 from ostraka.server.tasks.early_compaction import EarlyCompaction
 from ostraka.server.tasks.faulty_members import FaultyMembers, stored_culprits
@@ -66,6 +65,7 @@ from ostraka.server.tasks.member_lifecycle import (
     was_removed,
 )
 from ostraka.server.tasks.required_users import keep_users_enabled
+from ostraka.server.tasks.sweeper import Sweeper
 from ostraka.server.tasks.time_marks import TimeMarks
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.disk import Disk
@@ -295,7 +295,7 @@ class ServerNode:
         self.monitor.start(config.name)
         TimeMarks(member, platform.wall_clock).start()
         LeaseExpiry(self.host, self.group, config.settings.election_timeout).start()
-        DeletionSweeper(self.host, self.group).start()
+        Sweeper(self.host, self.group).start()
         compaction = AutoCompaction(member, config.retention, config.inherits_retention)
         compaction.start()
         if self.group.byzantine:

@@ -17,6 +17,8 @@ from ostraka.api.monitoring import MAX_TEXT_LENGTH, Event, Finding, Load, Sample
 from ostraka.database.commands import ListNodes, NodeState, ReadStatus
 from ostraka.model.ids import SECOND, NodeId
 from ostraka.node.metrics import Histogram
+from ostraka.node.tasks.runner import Task
+from ostraka.server.monitoring.backlogs import BacklogSampler
 from ostraka.server.monitoring.changes import Changes
 from ostraka.server.monitoring.checks import Checks
 from ostraka.server.monitoring.event_file import EventFile
@@ -64,6 +66,7 @@ class Monitor:
         )
         self._sampler: Final = Sampler(member, lateness, vitals)
         self._checks: Final = Checks(member, config.backups, vitals)
+        self._backlogs: Final = BacklogSampler(member)
         self._settings: Final = shared_settings(config, member.access.tokens.description), config.retention
         self._sampled_at = self._led_at = member.host.clock.now()
         self._ticks = 0
@@ -79,7 +82,7 @@ class Monitor:
         self._host.timeline.record("process", f"{name} has started with Ostraka {__version__}")
         self._member.group.on_role_changed += [self._peers.check_connections, self._changes.check_leader]
         self._member.fence.on_confirmed.append(lambda: self._peers.send(Report(own_health(self._member))))
-        self._tick()
+        Task(self._host, self._tick, every=SECOND).start()
 
     def report_stop(self, reason: str) -> None:
         """Tell the other nodes why this process ends. `reason` is empty for an orderly stop."""
@@ -91,8 +94,6 @@ class Monitor:
 
     def check(self) -> None:
         """Record the changes of the state since the last check."""
-        if self._host.stopped:
-            return
         nodes, status = self._member.query(ListNodes()), self._member.query(ReadStatus())
         if nodes is None or status is None:
             return
@@ -117,12 +118,8 @@ class Monitor:
             self._file.add(event, self._own.events)
 
     def _tick(self) -> None:
-        if not self._host.stopped:
-            self._host.clock.call_at(self._host.clock.now() + SECOND, self._tick)
-            self._host.attempt(self.check)
-            self._host.attempt(self._report)
-
-    def _report(self) -> None:
+        self.check()
+        self._backlogs.sample()
         self._peers.listen(self._started)
         samples, loads = self._sample_if_due()
         if samples and self._member.ready:
@@ -141,7 +138,8 @@ class Monitor:
             has_new_links=now - self._peers.changed_at < SETTLING_TIME * SECOND,
         )
         time = max(self._wall_clock(), 0) / SECOND
-        details = Details(time, own_problems(self._member), *self._settings, self._member.records.backups)
+        backups, pressures = self._member.records.backups, self._host.backlogs.pressures()
+        details = Details(time, own_problems(self._member), *self._settings, backups, pressures)
         self._own.add(Report(health, (), samples, loads, details))
         events, self._unsent = self._unsent, []
         self._peers.send(Report(health, events, samples, loads, details, self._for_data_nodes() if samples else None))

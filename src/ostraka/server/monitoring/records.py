@@ -13,6 +13,7 @@ from msgspec.structs import astuple, replace
 
 from ostraka.api.monitoring import ClusterEvent, Event, Finding, Health, Load, Sample, Time
 from ostraka.model.ids import Duration, Instant, NodeId
+from ostraka.node.tasks.backlog import Pressure
 from ostraka.server.process.config import Retention
 
 SAMPLE_SECONDS: Final = 5
@@ -45,6 +46,7 @@ class Details(msgspec.Struct, frozen=True):
     settings: dict[str, str]  # See `shared_settings`.
     retention: Retention
     backups: BackupState | None = None
+    pressures: tuple[Pressure, ...] = ()
 
 
 class Question(msgspec.Struct, frozen=True):

@@ -9,6 +9,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from math import inf
+from operator import attrgetter
 from typing import Final
 
 from prometheus_client import CollectorRegistry, ProcessCollector
@@ -31,6 +32,7 @@ from ostraka.node.metrics import (
     Histogram,
 )
 from ostraka.node.placement.findings import NODE_STATES, missing_replicas, state_of
+from ostraka.server.monitoring.backlogs import WORK
 from ostraka.server.monitoring.checks import closed_mirrors
 from ostraka.server.monitoring.status import node_statuses
 from ostraka.server.process.counters import Activity, Traffic
@@ -81,6 +83,7 @@ class NodeCollector(Collector):
         yield from self._buckets()
         yield from self._placement()
         yield from self._findings()
+        yield from self._backlogs()
         yield from self._disk()
         yield from self._network()
         yield from self._calls()
@@ -200,6 +203,19 @@ class NodeCollector(Collector):
         if times := [each.complete_at for each in closed_mirrors(member).values() if each.complete_at]:
             lag = max(time.time() - min(times) / 1000, 0)
             yield _gauge("ostraka_mirror_lag_seconds", "The mirror has all changes that are older.", lag)
+
+    def _backlogs(self) -> Iterator[Metric]:
+        backlogs = self.member.host.backlogs
+        of_kind = {kind: [each for job, each in backlogs.of.items() if job.kind == kind] for kind in WORK}
+        for name, text, value in (
+            ("ostraka_backlog", "Background work that waits.", attrgetter("last.size")),
+            ("ostraka_backlog_idle_seconds", "Time since its last progress.", attrgetter("idle")),
+            ("ostraka_backlog_behind_seconds", "Time since it last kept up.", attrgetter("behind")),
+        ):
+            values = [([kind], max(map(value, found), default=0)) for kind, found in of_kind.items()]
+            yield _labelled(GaugeMetricFamily, name, text, ["task"], values)
+        gap = max(backlogs.write_gaps.values(), default=0) / SECOND
+        yield _gauge("ostraka_write_gap_seconds", "Time between two writes to a slowed keyspace.", gap)
 
     def _leases(self) -> Iterator[Metric]:
         counts: LeaseCounts | None = None if self.member.failed else self.member.query(CountLeases())

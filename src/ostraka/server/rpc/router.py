@@ -21,6 +21,7 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError
 
 from ostraka.api.services import KEYSPACE, KEYSPACE_PORT, METHODS
+from ostraka.node.tasks.backlog import Backlogs
 from ostraka.server.auth.guard import Guard
 from ostraka.server.keyspaces.interface import requires_leader
 from ostraka.server.rpc.calls import CANCELLED, Rpc, malformed
@@ -42,7 +43,7 @@ from ostraka.server.rpc.options import (
 )
 from ostraka.server.rpc.runner import answer
 from ostraka.server.rpc.steps import CallRefused, Pause, ReadIndex, Result, Steps
-from ostraka.translation.refusals import Refusal
+from ostraka.translation.refusals import TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import Receiver, Router, ServerCall, StreamHandler, UnaryHandler
@@ -55,6 +56,9 @@ Recall = Callable[[Rpc, bytes], Steps[Result]]
 
 It returns None if there was none, so that strangers don't learn of the keyspace.
 """
+
+SLOWED_METHODS: Final = "KV/Put", "KV/Txn", "KV/DeleteRange", "Transactions/Commit", "Lease/LeaseGrant"
+"""The methods that cause background work."""
 
 MAX_OPENING_CHECKS: Final = 150
 """Maximum number of checks if a keyspace is open, before a call is refused. They take three seconds."""
@@ -112,11 +116,14 @@ class Pipeline:
         is_exempt = any(name in path for name in (".KV/", ".Transactions/", ".Mirror/"))
         self._needs_whole_data: Final = self._is_sharded and not is_exempt
         self._not_sharded: Final = not_sharded(path)
+        self._backlogs: Final = member.host.backlogs if path.endswith(SLOWED_METHODS) else None
 
     def serve(self, call: ServerCall, message: bytes) -> None:
         """Serve a unary call."""
         rpc = Rpc(self._member, self._tally, call, len(message))
-        if self._refusal(rpc, message, False) is None and not (
+        if self._backlogs is not None and self._backlogs.write_gaps:
+            answer(rpc, self._wait_for_turn(rpc, message, self._backlogs))
+        elif self._refusal(rpc, message, False) is None and not (
             rpc.keyspace.is_behind(call.head) or _may_be_closed(rpc)
         ):
             self._handle(rpc, message)
@@ -149,6 +156,17 @@ class Pipeline:
         if isinstance(found, tuple):
             return found
         return found.refusal() or (restore_refusal(rpc) if found.sharded.may_be_restoring else None)
+
+    def _wait_for_turn(self, rpc: Rpc, message: bytes, backlogs: Backlogs) -> Steps[Result]:
+        """Slow a write while the background work of its keyspace falls behind: see `node.tasks.backlog`."""
+        if self._refusal(rpc, message, False) is None:  # Strangers must not take the turns of others.
+            member = self._member
+            wait = backlogs.admit_write(rpc.keyspace.name, member.host.clock.now(), member.request_timeout // 4)
+            if wait is None:
+                raise CallRefused(TOO_MANY_REQUESTS, "background work must catch up with the writes; nothing was done")
+            if wait:
+                yield Pause(wait)
+        return (yield from self._wait(rpc, message, partial(self._handle, rpc, message)))
 
     def _wait(self, rpc: Rpc, message: bytes, handle: Callable[[], None]) -> Steps[Result]:
         """Call `handle` when steps 2 and 3 allow it. Each wait can change their results, so both are repeated."""

@@ -10,6 +10,7 @@ from ostraka.database.commands import Failure, decode_reply, encode
 from ostraka.database.error_messages import FUTURE_REVISION
 from ostraka.errors import Conflict, FutureRevision, OstrakaError, Refused
 from ostraka.model.requests import Request
+from ostraka.node.tasks.runner import Resumable
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.rpc.calls import PendingCall, Rpc
 from ostraka.server.rpc.closed_mirrors import unless_reloaded
@@ -21,7 +22,6 @@ from ostraka.server.rpc.steps import (
     Propose,
     ReadIndex,
     Result,
-    Step,
     Steps,
     StopTimeout,
     Wait,
@@ -43,64 +43,63 @@ def answer(rpc: Rpc, result: Result | Steps[Result]) -> None:
         _RunningHandler(rpc, result).resume(0)
 
 
-class _RunningHandler(PendingCall):
-    """A handler that waits for a step."""
+class _Timeout(PendingCall):
+    """The request timeout of a handler."""
 
-    __slots__ = ("_kind", "_number", "_steps")
+    __slots__ = ("_handler",)
 
-    def __init__(self, rpc: Rpc, steps: Steps[Result]) -> None:
+    def __init__(self, rpc: Rpc, handler: Resumable) -> None:
         super().__init__(rpc)
-        self._steps = steps
-        self._kind: type | None = None  # The class of the present step.
-        self._number = 0  # The number of the present step. Late results of earlier steps are ignored.
-
-    def resume(self, number: int, value: Any = None, error: Exception | None = None) -> None:
-        """Continue the handler with the result or the error of the step with this number."""
-        if number != self._number:
-            return
-        self._number += 1
-        error = value if isinstance(value, OstrakaError) else error
-        try:
-            self._advance(value, error)
-        except Exception as unexpected:  # noqa: BLE001
-            self._abort(unexpected)
-        if error is not None:
-            error.__traceback__ = None  # The traceback refers to the error; this cycle would keep the request.
+        self._handler = handler
+        self.start_timeout(rpc.member.host.clock.now())
 
     def time_out(self) -> None:
-        self.resume(self._number, None, CallTimedOut(self.timeout_refusal()))
+        self._handler.resume(self._handler.number, None, CallTimedOut(self.timeout_refusal()))
 
-    def _advance(self, value: Any, error: Exception | None) -> None:
-        rpc = self.rpc
-        if error is None and self._kind is Propose:
-            value = decode_reply(value)
-        try:
-            step = self._steps.send(value) if error is None else self._steps.throw(error)
-        except StopIteration as end:
-            self.stop_timeout()
-            answer(rpc, end.value)
-        except CallRefused as refused:
-            self.stop_timeout()
-            rpc.refuse(refused.refusal, refused.detail, refused.error)
-        except OstrakaError as raised:
-            if raised is not error:  # An error that is not the step's may be wrong about what was done.
-                raise raised
-            self.stop_timeout()
-            if self._kind is Coordinate:
-                refuse_sharded(rpc, raised)
-            else:
-                rpc.refuse(rpc.member.refusal(raised))
+
+class _RunningHandler(Resumable):
+    """A handler that waits for a step."""
+
+    def __init__(self, rpc: Rpc, steps: Steps[Result]) -> None:
+        super().__init__(steps)
+        self._rpc = rpc
+        self._kind: type | None = None  # The class of the present step.
+        self._timeout: _Timeout | None = None
+
+    def advance(self, value: Any, error: Exception | None) -> None:
+        super().advance(decode_reply(value) if error is None and self._kind is Propose else value, error)
+
+    def returned(self, result: Any) -> None:
+        self._stop_timeout()
+        answer(self._rpc, result)
+
+    def failed(self, error: Exception, is_of_step: bool) -> None:
+        self._stop_timeout()
+        self._rpc.call.attempt(partial(self._refuse, is_of_step), error)
+
+    def _refuse(self, is_of_step: bool, error: Exception) -> None:
+        rpc = self._rpc
+        if isinstance(error, CallRefused):
+            rpc.refuse(error.refusal, error.detail, error.error)
+        elif not (is_of_step and isinstance(error, OstrakaError)):  # Any other may be wrong about what was done.
+            rpc.call.abort(error)
+        elif self._kind is Coordinate:
+            refuse_sharded(rpc, error)
         else:
-            self._kind = type(step)
-            self._begin(step, partial(self.resume, self._number))
+            rpc.refuse(rpc.member.refusal(error))
 
-    def _begin(self, step: Step, done: Callable[..., None]) -> None:
-        rpc, member = self.rpc, self.rpc.member
+    def _stop_timeout(self) -> None:
+        if self._timeout is not None:
+            self._timeout.stop_timeout()
+            self._timeout = None
+
+    def begin(self, step: Any, done: Callable[..., None]) -> None:
+        rpc, member, self._kind = self._rpc, self._rpc.member, type(step)
         clock = member.host.clock
         if type(step) is StopTimeout or (type(step) is Wait and not step.has_timeout):
-            self.stop_timeout()
-        elif type(step) is not Pause and self not in member.pending_calls:
-            self.start_timeout(clock.now())
+            self._stop_timeout()
+        elif type(step) is not Pause and self._timeout not in member.pending_calls:
+            self._timeout = _Timeout(rpc, self)
 
         if type(step) is Coordinate:  # Faster than `match`.
             rpc.sharded.run(unless_reloaded(rpc, step.work) if rpc.mirror_loaded else step.work, done, self._abort)
@@ -122,9 +121,9 @@ class _RunningHandler(PendingCall):
             clock.call_soon(done)
 
     def _abort(self, error: Exception) -> None:
-        self._number += 1
-        self.stop_timeout()
-        self.rpc.call.abort(error)
+        self.number += 1
+        self._stop_timeout()
+        self._rpc.call.abort(error)
 
 
 def refuse_sharded(rpc: Rpc, error: OstrakaError) -> None:

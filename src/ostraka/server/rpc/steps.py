@@ -13,13 +13,14 @@ text for this error. All steps of a call share the request timeout, which begins
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 from typing import Any, TypeVar
 
 import msgspec
 
 from ostraka.database.commands import Command, Failure
-from ostraka.model.ids import Duration
+from ostraka.node.tasks.steps import Pause as Pause
+from ostraka.node.tasks.steps import Wait as Wait
 from ostraka.sharding.steps import Work
 from ostraka.translation.refusals import Refusal
 
@@ -57,22 +58,6 @@ class Coordinate(msgspec.Struct, frozen=True):
     """Run a work of the coordinator of the call's sharded keyspace. Result: that of the work."""
 
     work: Work[Any]
-
-
-class Pause(msgspec.Struct, frozen=True, gc=False):
-    """Wait for this time; 0: for the next turn of the event loop. Result: None."""
-
-    duration: Duration
-
-
-class Wait(msgspec.Struct, frozen=True):
-    """Call `begin` with a callback, and wait for the first call of this callback. Result: its first argument, if any.
-
-    An `OstrakaError` in the first or second argument is raised. `has_timeout`: false acts like `StopTimeout`.
-    """
-
-    begin: Callable[[Callable[..., Any]], object]
-    has_timeout: bool = True
 
 
 class StopTimeout(msgspec.Struct, frozen=True, gc=False):

@@ -10,21 +10,16 @@ new leader adds what the keyspace's `time_map` has from before its start.
 from __future__ import annotations
 
 from collections import deque
-from functools import partial
 from typing import Final
 
-from ostraka.database.commands import DatabaseStatus, ReadStatus, Sweep, encode
-from ostraka.database.compaction import BUSY_SWEEP_INTERVAL
+from ostraka.database.commands import ReadStatus
 from ostraka.database.time_map import ReadTimeMarks
-from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Duration, Instant
-from ostraka.model.requests import Request
-from ostraka.node.clock import Timer
 from ostraka.node.group import Group
+from ostraka.node.tasks.runner import Task
 from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.process.config import Retention
 from ostraka.server.rpc.member import Member
-from ostraka.server.tasks.sweeps import add_sweeps
 
 REVISION_MODE_INTERVAL: Final[Duration] = 300 * SECOND
 """The time between compactions by number of revisions, as in etcd."""
@@ -72,15 +67,14 @@ class AutoCompaction:
         self._member: Final = member
         self._inherits: Final = inherits
         self._retention = retention
-        self._timer: Timer | None = None
+        self._task: Final = Task(member.host, self._check)
         self._revisions: dict[ServedKeyspace, Revisions] = {}
-        self._proposal_pending = False
 
     def start(self) -> None:
         """Start the regular checks. They end with the host."""
-        self._check()
+        self._task.start()
         if self._inherits:
-            self._follow_members()
+            Task(self._member.host, self._follow_members, every=MIN_AGE_INTERVAL).start()
 
     def is_default(self) -> bool:
         """True unless this node or a member has an explicit retention."""
@@ -92,27 +86,17 @@ class AutoCompaction:
         return {each.retention for each in reports if each is not None}
 
     def _follow_members(self) -> None:
-        member = self._member
-        if member.host.stopped:
-            return
-        member.host.clock.call_at(member.host.clock.now() + MIN_AGE_INTERVAL, self._follow_members)
         retentions = self._retentions_of_members()
         if len(retentions) == 1 and self._retention not in retentions:
             [self._retention] = retentions
             self._revisions.clear()
-            if self._timer is not None:
-                self._timer.cancel()
-            self._check()
+            self._task.start()
 
     def _check(self) -> None:
-        member = self._member
-        status: DatabaseStatus | None = None if member.host.stopped else member.query(ReadStatus())
-        age = self._retention.age
-        if status is None or not (age or self._retention.revisions):
+        member, age, now = self._member, self._retention.age, self._member.host.clock.now()
+        if not (age or self._retention.revisions):
             return
-        now = member.host.clock.now()
-        interval = max(MIN_AGE_INTERVAL, min(age // 10, MAX_AGE_INTERVAL)) if age else REVISION_MODE_INTERVAL
-        self._timer = member.host.clock.call_at(now + interval, self._check)
+        self._task.every = max(MIN_AGE_INTERVAL, min(age // 10, MAX_AGE_INTERVAL)) if age else REVISION_MODE_INTERVAL
         known, self._revisions = self._revisions, {}
         for keyspace in member.served.all():
             if (history := keyspace.history()) is None:
@@ -121,35 +105,11 @@ class AutoCompaction:
             if history.led is not None:
                 revisions.recall(member, history.led, now)
             revision = revisions.compactable(history.revision, now)
-            if history.led is not None and revision > history.compacted and self._needed(status):
-                keyspace.auto_compact(revision, partial(self._sweep, status.revision, now + BUSY_SWEEP_INTERVAL))
-        if member.group.role == "leader":
-            self._sweep(status.revision, now, None, None)
+            if history.led is not None and revision > history.compacted and self._needed():
+                keyspace.auto_compact(revision, lambda reply, error: None)  # After an error, the next check repeats it.
 
-    def _needed(self, status: DatabaseStatus) -> bool:
+    def _needed(self) -> bool:
         """False if there is enough space that history need not be compacted yet."""
-        if not self._retention.only_when_full or status.full_members:
+        if not self._retention.only_when_full or self._member.group.query(ReadStatus()).full_members:
             return True
         return self._member.capacity_in_use() > FULL_RATIO * self._member.capacity()
-
-    def _sweep(self, revision: int, next_due: Instant, reply: object, error: OstrakaError | None) -> None:
-        """Begin to remove the default keyspace's compacted rows. The others remove theirs by themselves."""
-        if not self._proposal_pending:
-            self._answered(revision, next_due, None, error)
-
-    def _answered(self, revision: int, next_due: Instant, reply: bytes | None, error: OstrakaError | None) -> None:
-        """Remove the compacted rows step by step. If a proposal failed, the next check continues."""
-        self._proposal_pending = False
-        status = None if error or self._member.host.stopped else self._member.query(ReadStatus())
-        if status is None or not status.is_sweeping:
-            return
-        clock = self._member.host.clock
-        if status.revision != revision and clock.now() < next_due:
-            self._proposal_pending = True
-            clock.call_at(next_due, partial(self._answered, revision, next_due, reply, None))
-        else:
-            self._proposal_pending = True
-            if status.revision == revision:
-                add_sweeps(self._member.group)
-            answered = partial(self._answered, status.revision, clock.now() + BUSY_SWEEP_INTERVAL)
-            self._member.group.propose(Request(encode(Sweep())), answered)

@@ -29,6 +29,7 @@ from ostraka.database.commands import (
     KeyValue,
     Put,
     Range,
+    ReadSweep,
     Reply,
 )
 from ostraka.database.commits import SHORT_RANGE_ROWS
@@ -228,6 +229,8 @@ class Shard(GroupMachine):
                 return HeldRanges(
                     self._holdings.all(), state.floor, state.compacted, is_sweeping, newest, state.retained
                 )
+            case ReadSweep():
+                return compaction.unswept(None if self._holdings.are_copied else state.sweep_from, state.removable)
             case ReadProgress():
                 lacks_commit = query.committed is not None and not self._may_have_committed(query.committed)
                 return Progress(self.answer(ListHeldRanges()), state.prepared, state.last_commit, lacks_commit)

@@ -1,0 +1,127 @@
+"""Backlogs: one rule that lets all background work catch up, and tells when it does not.
+
+A backlog *keeps up* while its work makes progress, and it is no larger than at any time since its first seconds. So one
+large job keeps up, however long it takes. A backlog that is behind gets three answers, one after the other:
+
+1. Its task gets a larger share of the event loop.
+2. If it still grows, the writers of its keyspace are slowed.
+3. It is reported as overdue.
+
+Time is counted in samples, one each second. So a pause of the process makes no work overdue.
+
+Follows:  RocksDB's write stalls, whose rate of writes falls as long as the compactions' debt grows.
+Evidence: tests/node/test_tasks.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+import msgspec
+
+from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
+
+GATHERING_SAMPLES: Final = 3  # In its first samples, a backlog may grow: a job can arrive in parts.
+MAX_SHARE: Final = 16  # The share doubles with each sample in which the backlog is behind.
+SLOWING_SAMPLES: Final = 10  # Samples behind, after which writers are slowed.
+OVERDUE_SAMPLES = 60  # Samples behind, after which the work is overdue.
+MIN_WRITE_GAP: Final[Duration] = MILLISECOND // 10
+MAX_WRITE_GAP: Final[Duration] = 25 * MILLISECOND
+"""The limits for the time between two writes that one node admits to a slowed keyspace."""
+
+
+class Job(NamedTuple):
+    """Names a backlog."""
+
+    kind: str
+    keyspace: str
+    group: GroupId
+    part: object = None  # Tells jobs apart whose sizes can't be compared.
+
+
+class Pending(NamedTuple):
+    """A sample of a backlog. It is read from the state, so it also shows a task that has stopped."""
+
+    job: Job
+    size: int  # In any unit. 0: there is nothing to do.
+    position: object  # It changes whenever the work makes progress.
+
+
+class Pressure(msgspec.Struct, frozen=True):
+    """The needs of a backlog. Nodes tell them to each other, since its task and its writers may run anywhere."""
+
+    kind: str
+    keyspace: str
+    share: int
+    write_gap: Duration
+
+
+class Backlog:
+    """A backlog, since it was last empty."""
+
+    def __init__(self, first: Pending) -> None:
+        self.last = first
+        self.behind = 0  # Samples since it last kept up.
+        self.idle = 0  # Samples since its last progress.
+        self.share = 1
+        self.write_gap: Duration = 0
+        self._samples = 0
+        self._lowest = first.size
+
+    @property
+    def is_overdue(self) -> bool:
+        return self.behind >= OVERDUE_SAMPLES
+
+    def add(self, sample: Pending) -> None:
+        before, self.last = self.last, sample
+        self._samples += 1
+        self.idle = 0 if sample.position != before.position else self.idle + 1
+        self._lowest = sample.size if self._samples <= GATHERING_SAMPLES else min(self._lowest, sample.size)
+        self.behind = 0 if sample.size == self._lowest and not self.idle else self.behind + 1
+        if self.behind:
+            self.share = min(2 * self.share, MAX_SHARE)
+        if not self.behind or self.idle >= GATHERING_SAMPLES:  # Slower writers would not help work that is stuck.
+            self.write_gap = self.write_gap // 2 if self.write_gap > MIN_WRITE_GAP else 0
+        elif self.behind >= SLOWING_SAMPLES and sample.size > before.size:
+            self.write_gap = min(max(2 * self.write_gap, MIN_WRITE_GAP), MAX_WRITE_GAP)
+
+
+class Backlogs:
+    """The backlogs of the groups that one node leads, and the pressure of all that it knows of."""
+
+    def __init__(self) -> None:
+        self.of: dict[Job, Backlog] = {}
+        self.write_gaps: dict[str, Duration] = {}  # For each slowed keyspace.
+        self._shares: dict[tuple[str, str], int] = {}
+        self._next_write: dict[str, Instant] = {}
+
+    def update(self, samples: Iterable[Pending], of_others: Iterable[Pressure]) -> None:
+        """Take one sample of each backlog. Those without a sample are forgotten."""
+        before, self.of = self.of, {}
+        for sample in [each for each in samples if each.size > 0]:
+            self.of[sample.job] = before.get(sample.job) or Backlog(sample)
+            if sample.job in before:
+                before[sample.job].add(sample)
+        known = [*self.pressures(), *of_others]
+        self._shares = {(each.kind, each.keyspace): each.share for each in sorted(known, key=lambda it: it.share)}
+        slowing = sorted([each for each in known if each.write_gap], key=lambda it: it.write_gap)
+        self.write_gaps = {each.keyspace: each.write_gap for each in slowing}
+        self._next_write = {name: when for name, when in self._next_write.items() if name in self.write_gaps}
+
+    def pressures(self) -> tuple[Pressure, ...]:
+        """The needs of this node's backlogs."""
+        pressing = [(job, each) for job, each in self.of.items() if each.share > 1]
+        return tuple([Pressure(job.kind, job.keyspace, each.share, each.write_gap) for job, each in pressing])
+
+    def share(self, kind: str, keyspace: str = "") -> int:
+        """The factor by which this kind of work should run faster than usual."""
+        return self._shares.get((kind, keyspace), 1)
+
+    def admit_write(self, keyspace: str, now: Instant, limit: Duration) -> Duration | None:
+        """The time for which a write must wait for its turn. None: longer than `limit`, so it gets none."""
+        turn = max(self._next_write.get(keyspace, now), now)
+        if turn - now > limit:
+            return None
+        self._next_write[keyspace] = turn + self.write_gaps.get(keyspace, 0)
+        return turn - now

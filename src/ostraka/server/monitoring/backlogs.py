@@ -1,0 +1,116 @@
+"""Samples of the backlogs of all background work, and their findings. `node.tasks.backlog` has the rule.
+
+The leader of each group reads them from its state. A follower's state may be old, and would show work that is done.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Final, TypeVar
+
+from ostraka.database.commands import DueLeaseList, ListDeletions, ListDueLeases, ReadSweep
+from ostraka.database.lease import MAX_HEAP_CHECKS
+from ostraka.model.ids import SECOND, ClusterTime, Duration, GroupId, Index, Instant
+from ostraka.node.group import Group
+from ostraka.node.host_core import Problem
+from ostraka.node.sharding.open_keyspace import OpenKeyspace
+from ostraka.node.tasks.backlog import Job, Pending
+from ostraka.server.rpc.member import Member
+from ostraka.sharding.commands import DueLeases, Holding, ListHeldRanges, ListPrepared, ReadDueLeases, ReadRemoval
+from ostraka.sharding.reads import READ_CLOCK
+
+Item = TypeVar("Item")
+
+WORK: Final = {
+    "compaction": "the removal of compacted history",
+    "deletion": "the removal of deleted keys",
+    "move": "the move of a range",
+    "removal": "the removal of a moved range",
+    "expiry": "the expiry of leases",
+    "resolution": "the resolution of transactions",
+}
+"""The kinds of backlogs."""
+
+EXPIRY_GRACE: Final[Duration] = 2 * SECOND  # A lease counts if it has been due for this time.
+_ADVICE: Final = (
+    "first solve the other findings; if there are none, write less to this keyspace, or give its nodes faster disks "
+    "and more CPU time (docs/operate/background-work.md)"
+)
+
+
+class BacklogSampler:
+    """Samples the backlogs of one node."""
+
+    def __init__(self, member: Member) -> None:
+        self._member: Final = member
+        self._entries: dict[GroupId, tuple[Index, Instant]] = {}  # Each group's last entry, and when it was first seen.
+        self._items: dict[Job, Collection[object]] = {}  # See `_lasting`.
+        self._earlier_items: dict[Job, Collection[object]] = {}
+        self._problems: dict[str, Problem] = {}
+
+    def sample(self) -> None:
+        """Call this once a second."""
+        member, host = self._member, self._member.host
+        records = {} if member.group.byzantine else member.records.of  # A faulty member could slow all writes.
+        others = [each.details for node, each in records.items() if node != member.id and each.details]
+        host.backlogs.update(self.read(), [each for details in others for each in details.pressures])
+        before, self._problems = self._problems, {}
+        for job in [job for job, each in host.backlogs.of.items() if each.is_overdue]:
+            where = f" in group {job.group} of the keyspace {job.keyspace}" if job.keyspace else ""
+            what = f"{WORK[job.kind]}{where} is overdue: it has stopped, or does not keep up with the writes"
+            self._problems[f"backlog {job.kind} {job.group}"] = Problem(what, _ADVICE)
+        for key in before | self._problems:
+            host.report(key, self._problems.get(key))
+
+    def read(self) -> list[Pending]:
+        """One sample of each backlog. There are none while an alarm or a suspension stops the work on purpose."""
+        member, found = self._member, list[Pending]()
+        self._earlier_items, self._items = self._items, {}
+        self._entries = {group: each for group, each in self._entries.items() if group in member.host.groups}
+        if member.fence.alarms or member.host.suspension or member.group.has_partial_entry:
+            return []
+        if member.group.role == "leader" or member.group.byzantine:
+            found += self._of_default_keyspace(member.group)
+        for keyspace in [each for each in member.keyspaces.open() if not each.checks.tears]:
+            for group in [each for each in keyspace.groups.values() if each.role == "leader"]:
+                found += self._of_data_group(keyspace.keyspace.name, group)
+                if group.id == keyspace.keyspace.ledger and not keyspace.is_closed:
+                    found += self._of_ledger(keyspace, group)
+        return found
+
+    def _of_default_keyspace(self, group: Group) -> Iterator[Pending]:
+        deletions, (revisions, position) = group.query(ListDeletions()), group.query(ReadSweep())
+        yield Pending(Job("deletion", "", group.id), len(deletions), deletions[:1])
+        yield Pending(Job("compaction", "", group.id), revisions, (position, deletions[:1]))  # It waits for them.
+        due: DueLeaseList = group.query(ListDueLeases(self._cluster_time(group) - EXPIRY_GRACE, MAX_HEAP_CHECKS))
+        yield Pending(Job("expiry", "", group.id), due.total if due.more else len(due.ids), due.ids[:1])
+
+    def _of_data_group(self, name: str, group: Group) -> Iterator[Pending]:
+        yield Pending(Job("compaction", name, group.id), *group.query(ReadSweep()))
+        dropped = sum(each.holding == Holding.DROPPED for each in group.query(ListHeldRanges()).ranges)
+        yield Pending(Job("removal", name, group.id), dropped, group.applied)  # Each entry removes some versions.
+        job = Job("resolution", name, group.id)
+        holders = self._lasting(job, group.query(ListPrepared()))
+        yield Pending(job, len(holders), (holders[:1], [group.query(ReadRemoval(each)) for each in holders]))
+
+    def _of_ledger(self, keyspace: OpenKeyspace, group: Group) -> Iterator[Pending]:
+        name = keyspace.keyspace.name
+        if (move := keyspace.coordinator.moves.backlog(group.query(READ_CLOCK))) is not None:
+            yield Pending(Job("move", name, group.id, move[0]), move[1], move[2])
+        job = Job("expiry", name, group.id)
+        due: DueLeases = group.query(ReadDueLeases(self._cluster_time(group) - EXPIRY_GRACE, MAX_HEAP_CHECKS))
+        waiting = [*self._lasting(job, due.ending), *due.due]
+        is_many = due.more or len(due.ending) == MAX_HEAP_CHECKS
+        yield Pending(job, due.total if is_many else len(waiting), (due.ending[:1], due.due[:1]))
+
+    def _lasting(self, job: Job, items: Collection[Item]) -> list[Item]:
+        """The items that the last sample had, too. Under load, there are always some new ones."""
+        self._items[job] = set(items)
+        return [each for each in items if each in self._earlier_items.get(job, ())]
+
+    def _cluster_time(self, group: Group) -> ClusterTime:
+        """It also passes without entries, although the state does not know that."""
+        now = self._member.host.clock.now()
+        if self._entries.get(group.id, (None, 0))[0] != group.applied:
+            self._entries[group.id] = group.applied, now
+        return group.applied_stamp + now - self._entries[group.id][1]

@@ -73,6 +73,10 @@ class Site(AsyncExitStack):
         assert theirs.kvs == ours.kvs
 
 
+def client(site, endpoints, keyspace, user="root"):
+    return site.push_async_exit(AsyncClient(endpoints, keyspace=keyspace, user=user, password="secret"))
+
+
 async def stop(task):
     task.cancel()
     await asyncio.gather(task, return_exceptions=True)

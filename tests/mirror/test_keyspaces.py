@@ -10,7 +10,6 @@ from random import Random
 import pytest
 
 from ostraka.api import etcd
-from ostraka.client import AsyncClient
 from ostraka.database.mirror.actions import Phase, Switch
 from ostraka.errors import Compacted, NotExecuted, OutcomeUnknown, Refused
 from ostraka.harness.cluster import SERVE, environment
@@ -19,13 +18,9 @@ from ostraka.mirror.copier import Copier
 from ostraka.mirror.switch import Switchover
 from tests.backup.etcd_tools import TTL
 from tests.client.proxy import Proxy
-from tests.mirror.sites import PAUSE, WAIT, Site, lose_reply, pytestmark, quick_polls, run, stop, switch_with
+from tests.mirror.sites import PAUSE, WAIT, Site, client, lose_reply, pytestmark, quick_polls, run, stop, switch_with
 
 __all__ = ["pytestmark", "quick_polls"]
-
-
-def client(site, endpoints, keyspace, user="root"):
-    return site.push_async_exit(AsyncClient(endpoints, keyspace=keyspace, user=user, password="secret"))
 
 
 def copier_into(site, name, source=None):
@@ -151,20 +146,3 @@ async def test_a_standby_is_switched_after_a_keyspace_has_moved_within_its_sourc
             assert await run(cluster, "keyspace delete old --yes") == 0
         await Switchover(site.copier(), PAUSE).run()
         assert (await client(site, site.mirror.endpoints, "new").get("k")).value == b"v"
-
-
-@pytest.mark.parametrize("name", ["", "old"], ids=["default", "sharded"])
-async def test_a_finished_source_in_the_same_cluster_renews_no_lease(tmp_path, name):
-    async with Site(tmp_path, SERVE) as site:
-        assert await run(site.source, "keyspace create old --sharded --groups 1") == 0
-        source = site.copier().source.in_keyspace(name)
-        await source.calls.unary("/etcdserverpb.Lease/LeaseGrant", etcd.LeaseGrantRequest(ID=7, TTL=600))
-        await Switchover(Copier(source, Target(source.calls).in_keyspace("new"), site.lines.append), PAUSE).run()
-
-        async def renewed_ttl(keyspace):
-            calls = source.in_keyspace(keyspace).calls
-            return (await calls.unary("/etcdserverpb.Lease/LeaseKeepAlive", etcd.LeaseKeepAliveRequest(ID=7))).TTL
-
-        assert await renewed_ttl(name) == 600
-        assert await run(site.source, "mirror finish --keyspace new") == 0
-        assert (await renewed_ttl(name), await renewed_ttl("new")) == (0, 600)

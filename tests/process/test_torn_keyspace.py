@@ -58,6 +58,8 @@ def test_a_torn_keyspace_is_refused_and_recovered_with_whole_transactions(tmp_pa
                 for key in (b"a", b"x"):
                     with pytest.raises(Refused, match=r"is torn.*recover --save-keyspaces"):
                         client.get(key)
+                    with pytest.raises(Refused, match="is torn"), client.watch(key) as watch:
+                        next(watch)
         assert member.healthy() and not node.healthy()
         until(lambda: run(member, "doctor") and "is torn" in capsys.readouterr().out, "the doctor names it", cluster)
         assert run(member, "keyspace", "delete", "orders", "--yes") != 0 and "is torn" in capsys.readouterr().err

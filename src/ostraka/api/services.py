@@ -98,7 +98,7 @@ VERSION: Final = "ostraka-version"
 MIRROR_STATUS: Final = "/ostraka.v1.Mirror/Status"
 MIRROR_STEP: Final = "/ostraka.v1.Mirror/Step"
 COPIER: Final = "ostraka-copier"
-"""The metadata with which a copier reads a mirror that still loads."""
+"""The metadata with which a copier reads a mirror that still loads, or a finished source."""
 
 SIGNED_CHECKPOINT: Final = "/ostraka.v1.Signed/Checkpoint"
 SIGNED_EXECUTE: Final = "/ostraka.v1.Signed/Execute"

@@ -80,7 +80,7 @@ class Feature(Enum):
     CONSENT = VERSION_13, "PBFT's consents, users and signed handshakes", Pbft.ONLY
 
     REPAIR_PERMITS = VERSION_14, "permits for one repair at a time"
-    FINISHED_SOURCES = VERSION_14, "finished sources that renew no lease"
+    FINISHED_SOURCES = VERSION_14, "finished sources that end renewals, reads and watches"
     LEADER_ZONES = VERSION_14, "preferred zones for leaders", "they have no sharded keyspaces"
     SHARDED_COMMITS = VERSION_14, "sharded revisions without gaps, and batches of all small writes"
 

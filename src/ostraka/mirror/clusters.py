@@ -13,13 +13,14 @@ from ostraka.api.monitoring import NODES, NodeStatus
 from ostraka.api.services import COPIER, KEYSPACE, MIRROR_STATUS, MIRROR_STEP
 from ostraka.backup.restore import stored_pair
 from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
+from ostraka.client.connections.channel import Metadata
 from ostraka.client.connections.login import Tokens
 from ostraka.client.connections.outcomes import error_of
 from ostraka.client.kv import RANGE
 from ostraka.client.watch import WATCH, EventKind, ResponseStream
 from ostraka.database.commands import KeyValue, encode
 from ostraka.database.features import Feature
-from ostraka.database.mirror.actions import FINISHED_FENCE, OPEN, Action, Fence, Finish, Phase
+from ostraka.database.mirror.actions import OPEN, Action, Fence, Phase
 from ostraka.database.mvcc import OPEN_END
 from ostraka.errors import Compacted, NotExecuted, NotSupported, OstrakaError, OutcomeUnknown, Refused, TooLarge
 
@@ -35,6 +36,7 @@ OBJECTS: Final = "the replicated objects"
 TXN: Final = "/etcdserverpb.KV/Txn"
 
 _GRPC_OVERHEAD_BYTES: Final = 512 << 10  # A server receives messages that exceed its --max-request-bytes by this much.
+_AS_COPIER: Final = ((COPIER, "1"),)
 _KEYSPACES: Final = "/ostraka.v1.Keyspaces"
 _ALARM: Final = "/etcdserverpb.Maintenance/Alarm"
 
@@ -84,11 +86,11 @@ class Side:
             raise Refused(f"{names} leads to the cluster {found:x}, not to {self.cluster:x}: check the endpoints")
         return reply
 
-    async def read(self, path: str, request: Any) -> Any:
-        return self._checked(await self.calls.unary(path, request, writes=False))
+    async def read(self, path: str, request: Any, metadata: Metadata = ()) -> Any:
+        return self._checked(await self.calls.unary(path, request, writes=False, metadata=metadata))
 
     async def range(self, key: bytes = FIRST_KEY, timeout: float | None = None, **fields: Any) -> Any:
-        metadata = [(COPIER, "1"), *(UNCOUNTED if "limit" in fields else ())]
+        metadata = [*_AS_COPIER, *(UNCOUNTED if "limit" in fields else ())]
         request = etcd.RangeRequest(key=key, **fields)
         return self._checked(await self.calls.unary(RANGE, request, timeout, writes=False, metadata=metadata))
 
@@ -164,7 +166,7 @@ class Source(Side):
 
     async def _accepts(self, path: str, request: Any) -> bool:
         try:
-            await self.read(path, request)
+            await self.read(path, request, _AS_COPIER)
         except Refused:
             return False
         return True
@@ -229,7 +231,7 @@ class Source(Side):
         token = await Tokens(calls, WATCH).next(deadline)
         endpoint = await calls.for_stream(deadline)
         stream = ResponseStream(endpoint.name, calls.loop, MAX_UNCOPIED_BYTES)
-        stream.call = endpoint.stream(WATCH, stream, token)
+        stream.call = endpoint.stream(WATCH, stream, (*token, *_AS_COPIER))
         # It begins one revision early: etcd before 3.5.16 omits the deletions of a compacted first revision.
         # It has no fragments: etcd's work for each one is quadratic in its events, and takes minutes for small ones.
         create = etcd.WatchCreateRequest(key=FIRST_KEY, range_end=OPEN_END, start_revision=after)
@@ -321,17 +323,6 @@ class Target(Side):
                 errors[side.keyspace] = error
         sources = (status.source,) if status.phase in OPEN else (status.source, 0)  # 0: it has had no copier yet.
         return [each for each in sides if each.status.phase and each.status.source in sources], errors
-
-    async def finish(self) -> None:
-        """Let the copied leases expire. A source in the same cluster can't be shut down, so it stops renewing first."""
-        status = await self.read_status()
-        if status.source == self.cluster and status.phase in (Phase.SWITCHED, Phase.FINISHED):
-            names = {0: ""} | {number: name for name, number in (await self.keyspaces()).items()}
-            source = self.in_keyspace(names[status.source_keyspace]) if status.source_keyspace in names else None
-            can_finish = Feature.FINISHED_SOURCES.is_in(status.command_version)
-            if can_finish and source is not None and (await source.read_status()).fences:
-                await source.set_fence(FINISHED_FENCE, True)
-        await self.begin(Finish())
 
     async def begin(self, action: Action) -> None:
         """Send an action as the first step of a new copier."""

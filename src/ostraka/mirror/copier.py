@@ -49,8 +49,8 @@ STALL_TIMEOUT: Final = 60.0  # Seconds without a missing change, after which the
 COUNT_TIMEOUT: Final = 60.0  # Seconds in which a cluster must count all its keys.
 MAX_LAG_SAMPLES: Final = 3600
 RESTORE_GAP: Final = DEFAULT_BUMP // 2  # A source that is this many revisions ahead was raised by a restore.
+EPOCH_BITS: Final = 32  # The low bits of the id of a fence or an alarm. The others name its mirror.
 _ONLY_ROOT: Final = (3, True)  # The one auth version with a login below that of `--require-users`.
-_EPOCH_BITS: Final = 32
 _PROGRESS: Final = etcd.WatchRequest(progress_request=etcd.WatchProgressRequest()).SerializeToString()
 
 Work = Coroutine[Any, Any, None]
@@ -242,7 +242,7 @@ class Copier:
     @property
     def alarm(self) -> int:
         """The id of the fence, or the member id of the alarm, with which this epoch may stop the source."""
-        return int(self.target.status.first_copier >> _EPOCH_BITS << _EPOCH_BITS) + self.epoch
+        return int(self.target.status.first_copier >> EPOCH_BITS << EPOCH_BITS) + self.epoch
 
     async def stop_source(self) -> None:
         """Raise the fence or the alarms of this epoch."""

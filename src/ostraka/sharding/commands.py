@@ -829,6 +829,7 @@ class Snapshot(msgspec.Struct, frozen=True, gc=False):
     ranges: tuple[OwnedRange, ...]  # All ranges in their order. They cover all keys.
     forgotten: Timestamp = 0  # Outcomes of transactions that began earlier are forgotten.
     permissions: int = 0  # The oldest version of users and roles at which permissions may be checked.
+    is_finished: bool = False  # True if a mirror has replaced the keyspace: see `FINISHED_FENCE`.
 
 
 class KnownSnapshot(Snapshot, frozen=True):

@@ -15,7 +15,7 @@ from ostraka.database.deletions.events import KeysDeleted
 from ostraka.database.execution import keys, revisions
 from ostraka.database.execution.context import Context
 from ostraka.database.features import Feature
-from ostraka.database.mirror.actions import ReadCoverage, ReadMirror
+from ostraka.database.mirror.actions import ReadCoverage, ReadFences, ReadMirror
 from ostraka.database.ranges.indexes import RangeIndexes
 from ostraka.database.ranges.listing import read_range
 from ostraka.database.ranges.pages import needs_indexes
@@ -63,6 +63,8 @@ def answer(context: Context, query: Any) -> Any:
             return _status(context)
         case time_map.ReadTimeMarks():
             return time_map.marks(table, revisions.time_prefix(context, query.reader))
+        case ReadFences():
+            return context.mirror.fences
         case ReadCoverage():
             return context.mirror.coverage()
         case ReadAuth():

@@ -17,7 +17,7 @@ MAX_ACTION_BYTES: Final = 256 << 20
 MAX_DELETED_RANGES: Final = 128
 
 FINISHED_FENCE: Final = (1 << 63) - 1
-"""The id of a fence that also ends a source's lease renewals, since its mirror lets the copied leases expire."""
+"""The id of the fence that `ostraka mirror finish` adds. It also ends a source's renewals, reads and watches."""
 
 MIRROR_KEY: Final = b"ps"
 """The row with the `MirrorState`."""
@@ -67,6 +67,10 @@ class MirrorState(msgspec.Struct, array_like=True):
 
 class ReadMirror(msgspec.Struct, frozen=True, gc=False):
     """Read the mirror's progress. Answer: the live `MirrorState`, which must not be changed."""
+
+
+class ReadFences(msgspec.Struct, frozen=True, gc=False):
+    """Read the ids of the fences. Answer: the live list, which must not be changed."""
 
 
 class ReadCoverage(msgspec.Struct, frozen=True, gc=False):

@@ -74,7 +74,7 @@ class DefaultMirror(MirrorSteps):
     def coverage(self) -> actions.Coverage:
         row = self._table.get(_NOT_COPIED)
         not_copied = [] if row is None else msgspec.msgpack.decode(row)
-        return actions.Coverage(not_copied, self._has_objects(), self.fences, self.has_own_users)
+        return actions.Coverage(not_copied, self._has_objects(), [*self.fences], self.has_own_users)
 
     @property
     def has_own_users(self) -> bool:

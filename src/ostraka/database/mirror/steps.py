@@ -47,6 +47,9 @@ def _refusal(reason: str, code: Code = Code.FAILED_PRECONDITION) -> Failure:
 READ_ONLY: Final = _refusal("this cluster is a mirror: write to its source, or run `ostraka mirror switch`")
 KEYSPACE_READ_ONLY: Final = _refusal("this keyspace is a mirror: use its source, or run `ostraka mirror switch`")
 FENCED: Final = _refusal("`ostraka mirror switch` has stopped this keyspace's writes: use the mirror that replaces it")
+FINISHED: Final = _refusal(
+    "`ostraka mirror finish` has ended this keyspace's reads and watches: use the mirror that replaces it"
+)
 NO_MIRROR_KEYSPACE: Final = _refusal(
     "this keyspace was not created as a mirror: give --keyspace a name that is not in use"
 )
@@ -102,7 +105,7 @@ class MirrorSteps(ABC):
         self._leases: Final = leases
         self.state: Final = stored_state(table.table)
         row = table.get(_FENCES)
-        self.fences: list[int] = [] if row is None else msgspec.msgpack.decode(row)
+        self.fences: Final[list[int]] = [] if row is None else msgspec.msgpack.decode(row)
 
     @property
     @abstractmethod
@@ -137,7 +140,7 @@ class MirrorSteps(ABC):
             return Executed()
         first = None if step.number else decoded(step.action)
         if isinstance(first, actions.Fence) and self._has_fences():
-            self.fences = sorted({*self.fences, first.id} if first.raised else {*self.fences} - {first.id})
+            self.fences[:] = sorted({*self.fences, first.id} if first.raised else {*self.fences} - {first.id})
             self._table.put(_FENCES, encode(self.fences))
             return Executed()
         done = self._next_step(step, now, alarm) if step.number else self._first_step(first, step.copier, now)

@@ -95,7 +95,10 @@ class DefaultKeyspace(ServedKeyspace):
     def read(self, rpc: Rpc, query: Range) -> Steps[RangeDone | Failure]:
         yield ReadIndex()
         refusal = self.member.access.read_refusal(rpc.call, query.key, query.range_end)
-        return self.member.read(query) if refusal is None else Failure(*refusal)
+        if refusal is not None:
+            return Failure(*refusal)
+        found: RangeDone | Failure = self._levels.refusal(rpc.call.head, query) or self.member.read(query)
+        return found
 
     def execute(self, rpc: Rpc, command: Command) -> Steps[Any]:
         if isinstance(command, RegisterSession):
@@ -125,7 +128,7 @@ class DefaultKeyspace(ServedKeyspace):
         yield Wait(partial(self._reservations.when_granted, command.id), has_timeout=False)
         member = self.member  # During the wait, the user may have lost permissions, or a mirror may have begun.
         keys = [key for key in granted_keys(command) if member.access.read_refusal(rpc.call, key) is None]
-        revision, rows = member.read(ReadCurrent([] if self._levels.is_incomplete(rpc.call.head) else keys))
+        revision, rows = member.read(ReadCurrent([] if self._levels.may_refuse else keys))
         return reserve_response(member.packer, revision, pairs=[decode_pair(row) for row in rows if row is not None])
 
     def _require_version(self) -> None:
@@ -205,6 +208,9 @@ class DefaultKeyspace(ServedKeyspace):
     def refusal(self) -> Refusal | None:
         mirror = self.member.query(ReadMirror())
         return (RESTORING.code, RESTORING.message) if mirror is not None and mirror.restores else None
+
+    def is_finished(self) -> bool:
+        return self._levels.is_finished
 
     def is_behind(self, head: RequestHead) -> bool:
         return self.member.group.read_waiters.is_behind and (head.path == RUN or reads_local_state(head))

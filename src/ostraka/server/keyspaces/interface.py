@@ -23,11 +23,13 @@ from ostraka.database.commands import (
     ReserveKeys,
     TimeFound,
 )
+from ostraka.database.mirror.steps import FINISHED
 from ostraka.model.ids import Index, NodeId
 from ostraka.model.machine import TableView
 from ostraka.node.group import Group
 from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.node.sharding.routes import Done
+from ostraka.server.rpc.finished_sources import awaits_changes
 from ostraka.server.rpc.steps import Result, Steps
 from ostraka.translation.refusals import ENDED_BY_STALL, NO_LEADER, Refusal, suspended
 from ostraka.transport.http2.headers import RequestHead
@@ -191,6 +193,10 @@ class ServedKeyspace(ABC):
         return None
 
     @abstractmethod
+    def is_finished(self) -> bool:
+        """True if this node knows that a mirror has replaced the keyspace: see `finished_sources`."""
+
+    @abstractmethod
     def is_behind(self, head: RequestHead) -> bool:
         """True if a call could show an older state than this node has shown before its start."""
 
@@ -234,6 +240,9 @@ class ServedKeyspace(ABC):
         if refusal is not None:
             self.end_streams(refusal)
         elif self.streams:
+            for call in list(self.streams) if self.is_finished() else []:
+                if call in self.streams and awaits_changes(call.head):
+                    call.attempt(self.streams[call], (FINISHED.code, FINISHED.message))
             for call in self.stalled_streams():
                 if call in self.streams and call.head.path in _STREAMS and requires_leader(call.head):
                     call.attempt(self.streams[call], NO_LEADER)

@@ -36,7 +36,6 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.database.compaction import BUSY_SWEEP_INTERVAL
-from ostraka.database.mirror.steps import STILL_LOADING
 from ostraka.database.mvcc import decode_pair
 from ostraka.database.ranges.creation_order import asks_for_waiters
 from ostraka.errors import NotExecuted, OstrakaError
@@ -217,14 +216,15 @@ class DefaultKV(KeyspaceKV):
         rows: list[bytes | None] = [] if found is None else found[1]
         member.count_ranges(now - began, True, len(rows))
         header = b"" if found is None else member.packer.header(found[0])
+        may_refuse = self._levels.may_refuse
         for place, rpc in enumerate(rpcs):
             call, key = rpc.call, reads[place].key
             if rpc.level is not None:
                 call.reply_trailers = self._levels.present_trailers
             if member.access.enabled and (refusal := member.access.read_refusal(call, key)) is not None:
                 rpc.refuse(refusal)
-            elif self._levels.is_incomplete(call.head):
-                answer(rpc, STILL_LOADING)
+            elif may_refuse and (refused := self._levels.refusal(call.head, Range(key))) is not None:
+                answer(rpc, refused)
             elif place >= len(rows):
                 self._ranges.answer(rpc, Range(key))
             elif (row := rows[place]) is None:
@@ -246,7 +246,7 @@ class DefaultKV(KeyspaceKV):
         if (
             member.access.enabled
             or member.unread.total
-            or self._levels.is_incomplete(head)
+            or self._levels.may_refuse
             or member.admission_refusal(head, ServedBy.LEARNERS) is not None
             or not self._levels.is_recent(level, True)
         ):

@@ -13,9 +13,9 @@ from functools import lru_cache, partial
 from typing import Any, Final
 
 from ostraka.api.services import COPIER
-from ostraka.database.commands import Range, ReadCurrent, Txn
-from ostraka.database.mirror.actions import MirrorState, Phase, ReadMirror
-from ostraka.database.mirror.steps import STILL_LOADING
+from ostraka.database.commands import Failure, Range, ReadCurrent, Txn
+from ostraka.database.mirror.actions import FINISHED_FENCE, MirrorState, Phase, ReadFences, ReadMirror
+from ostraka.database.mirror.steps import FINISHED, STILL_LOADING
 from ostraka.model.consistency import (
     SESSION,
     STALENESS,
@@ -29,6 +29,7 @@ from ostraka.node.reads.levels import DEFAULT_MAX_WAIT, LeveledReads
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.kv.keyspace import ReadBatches
 from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.finished_sources import reads_present
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.steps import Result, Steps, Wait
 from ostraka.server.tasks.member_lifecycle import membership_view
@@ -69,14 +70,29 @@ class Levels:
         self._encoded_for: object = None
         self._encoded_until: Instant = 0
         self._mirror: MirrorState = member.group.query(ReadMirror())
+        self._fences: list[int] = member.group.query(ReadFences())
         member.group.on_installed.append(self._installed)
 
     def _installed(self) -> None:
         self._mirror = self.member.query(ReadMirror()) or self._mirror
+        fences = self.member.query(ReadFences())
+        self._fences = self._fences if fences is None else fences
 
-    def is_incomplete(self, head: RequestHead) -> bool:
-        """True if a read must be refused at any level: during a load, keys would seem deleted, or have old values."""
-        return self._mirror.phase is _LOADING and COPIER not in head.metadata
+    @property
+    def is_finished(self) -> bool:
+        """True if a mirror has replaced the default keyspace."""
+        return FINISHED_FENCE in self._fences
+
+    @property
+    def may_refuse(self) -> bool:
+        """False if `refusal` refuses no read now, as usual."""
+        return self._mirror.phase is _LOADING or self.is_finished
+
+    def refusal(self, head: RequestHead, query: Range | Txn) -> Failure | None:
+        """The refusal of a read at any level, or None. During a load, keys would seem deleted, or have old values."""
+        if self._mirror.phase is _LOADING and COPIER not in head.metadata:
+            return STILL_LOADING
+        return FINISHED if self.is_finished and reads_present(head, query) else None
 
     def is_recent(self, level: ReadLevel | None, serializable: bool) -> bool:
         """True if a read need not wait."""
@@ -102,8 +118,8 @@ class Levels:
         return None
 
     def _read(self, rpc: Rpc, read: Callable[[Rpc, Any], None], query: Range | Txn) -> None:
-        if self.is_incomplete(rpc.call.head):
-            rpc.refuse(refusal_of(STILL_LOADING))
+        if (refused := self.refusal(rpc.call.head, query)) is not None:
+            rpc.refuse(refusal_of(refused))
             return
         if rpc.level is not None:
             # A long read may show the state of this moment, so the age in its reply is counted from here.

@@ -21,12 +21,14 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError
 
 from ostraka.api.services import KEYSPACE, KEYSPACE_PORT, METHODS
+from ostraka.database.mirror.steps import FINISHED
 from ostraka.node.tasks.backlog import Backlogs
 from ostraka.server.auth.guard import Guard
 from ostraka.server.keyspaces.interface import requires_leader
 from ostraka.server.rpc.calls import CANCELLED, Rpc, malformed
 from ostraka.server.rpc.catching_up import catch_up
 from ostraka.server.rpc.closed_mirrors import require_served
+from ostraka.server.rpc.finished_sources import awaits_changes
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.options import (
     OPENING,
@@ -214,6 +216,8 @@ class Pipeline:
 
     def _handle_stream(self, rpc: Rpc, stream: _WaitingStream) -> None:
         self._admit(rpc, None)
+        if awaits_changes(rpc.call.head) and rpc.keyspace.is_finished():
+            raise CallRefused(FINISHED)
         stream.receiver = self._handler(rpc)
         rpc.call.resume()
 

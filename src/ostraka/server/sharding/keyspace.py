@@ -53,7 +53,7 @@ from ostraka.server.services.leases.renewals import LeaseRenewals
 from ostraka.server.services.locks.election import Election, Observer, ShardedObserver
 from ostraka.server.services.locks.lock_queue import LockWaiter
 from ostraka.server.sharding.commands import caller_of, using_leases, work_of
-from ostraka.server.sharding.kv import ShardedKV, reply_of
+from ostraka.server.sharding.kv import ShardedKV, reply_of, unless_finished
 from ostraka.server.sharding.lock_waiter import ShardedWaiter
 from ostraka.server.sharding.pages import hash_keys
 from ostraka.server.sharding.watch import ShardedWatch
@@ -109,7 +109,7 @@ class ShardedKeyspace(ServedKeyspace):
         return _packer(self.member.cluster_id, self.member.id, self._opened.ledger.epoch)
 
     def read(self, rpc: Rpc, query: Range) -> Steps[RangeDone | Failure]:
-        return self.execute(rpc, query)
+        return unless_finished(rpc, query, self.execute(rpc, query))
 
     def execute(self, rpc: Rpc, command: Command) -> Steps[Any]:
         if isinstance(command, RegisterSession):
@@ -225,6 +225,9 @@ class ShardedKeyspace(ServedKeyspace):
             return Status.NOT_FOUND, f"ostraka: the keyspace {self.name} was deleted; nothing was done"
         checks = self._opened.checks
         return (Status.FAILED_PRECONDITION, f"ostraka: {checks.refusal()}") if checks.tears else None
+
+    def is_finished(self) -> bool:
+        return self._opened.ledger.last_snapshot().is_finished
 
     def is_behind(self, head: RequestHead) -> bool:
         opened = self._opened

@@ -22,6 +22,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.error_messages import PERMISSION_DENIED, SESSION_UNKNOWN
 from ostraka.database.features import Feature
+from ostraka.database.mirror.steps import FINISHED
 from ostraka.database.ranges.listing import Counting
 from ostraka.errors import OstrakaError
 from ostraka.model.consistency import Consistency
@@ -33,6 +34,7 @@ from ostraka.server.kv.default import NUMBER_USED, session_named_by
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, response_of
 from ostraka.server.kv.ranges import counting_of
 from ostraka.server.rpc.calls import Rpc, abort_all
+from ostraka.server.rpc.finished_sources import reads_present
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.runner import answer, refuse_sharded
 from ostraka.server.rpc.steps import CallRefused, Coordinate, ReadIndex, Result, Steps
@@ -74,13 +76,13 @@ class ShardedKV(KeyspaceKV):
     def query(self, rpc: Rpc, txn: Txn, serializable: bool) -> Steps[Result]:
         rpc.check_size()
         if not _may_be_old(rpc, serializable):
-            return coordinate(rpc, lambda: txn, partial(_execute, rpc, txn), response_of)
+            return unless_finished(rpc, txn, coordinate(rpc, lambda: txn, partial(_execute, rpc, txn), response_of))
         coordinator = rpc.sharded.coordinator
 
         def begin(version: int) -> Work[Any]:
             return permitted(coordinator.ledger, version, coordinator.query(txn), is_local=True)
 
-        return coordinate(rpc, lambda: txn, begin, response_of)
+        return unless_finished(rpc, txn, coordinate(rpc, lambda: txn, begin, response_of))
 
     def stream(self, rpc: Rpc, read: Read) -> Steps[Result]:
         query = read.as_range()
@@ -90,7 +92,7 @@ class ShardedKV(KeyspaceKV):
             return pack_stream_part(whole) if isinstance(whole, bytes) else whole
         # A read of the first key checks the permissions and the revision, and chooses the snapshot.
         first = partial(rpc.sharded.coordinator.read, Range(read.key, revision=read.revision))
-        found = yield from reply_of(rpc, query, self._reading(rpc, read, first))
+        found = yield from unless_finished(rpc, query, reply_of(rpc, query, self._reading(rpc, read, first)))
         if isinstance(found, Failure):
             return found
         return (yield from stream_pages(rpc, rpc.keyspace.packer, query, found.revision))
@@ -155,7 +157,7 @@ class ShardedKV(KeyspaceKV):
 
         Permissions are checked only now, since the snapshot tells if this node's users and roles are new enough.
         """
-        if snapshot is None or snapshot.permissions > self._access.state.version:
+        if snapshot is None or snapshot.is_finished or snapshot.permissions > self._access.state.version:
             return {_NO_GROUP: points}
         ranges, newest, access = snapshot.ranges, snapshot.timestamp, self._access
         by_owner: dict[GroupId, _Points] = {}
@@ -191,7 +193,8 @@ class ShardedKV(KeyspaceKV):
         def header(revision: int) -> bytes:
             return rpc.keyspace.packer.header(revision)
 
-        return coordinate(rpc, read.as_range, self._reading(rpc, read, packed), lambda _, response: response)
+        reading = coordinate(rpc, read.as_range, self._reading(rpc, read, packed), lambda _, response: response)
+        return unless_finished(rpc, read.as_range(), reading)
 
     def _reading(self, rpc: Rpc, read: Read, read_at: Callable[[Timestamp], Work[Any]]) -> Callable[[int], Work[Any]]:
         """At the level eventual, read the newest snapshot that this member knows. Other levels are linearizable.
@@ -201,6 +204,12 @@ class ShardedKV(KeyspaceKV):
         may_be_old = _may_be_old(rpc, read.serializable)
         at = KNOWN if may_be_old else 0
         return lambda version: permitted(rpc.sharded.coordinator.ledger, version, read_at(at), may_be_old)
+
+
+def unless_finished(rpc: Rpc, query: Range | Txn, reading: Steps[Any]) -> Steps[Any]:
+    """Refuse a read of a finished source. Only the read's snapshot tells a node without the ledger about that."""
+    result = yield from reading
+    return FINISHED if rpc.keyspace.is_finished() and reads_present(rpc.call.head, query) else result
 
 
 def _may_be_old(rpc: Rpc, serializable: bool) -> bool:

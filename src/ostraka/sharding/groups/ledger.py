@@ -238,9 +238,9 @@ class Ledger(GroupMachine):
             case ReadClock():
                 if self._snapshot is None:
                     needed = {group: each.needed for group, each in self._groups.items()}
-                    state = self._state
+                    state, is_finished = self._state, FINISHED_FENCE in self._mirror.fences
                     self._snapshot = Snapshot(
-                        state.clock, needed, self._ranges.all(), state.forgotten, self._permissions
+                        state.clock, needed, self._ranges.all(), state.forgotten, self._permissions, is_finished
                     )
                 return self._snapshot
             case IsNewest():

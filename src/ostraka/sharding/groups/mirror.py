@@ -59,10 +59,10 @@ class LedgerMirror(steps.MirrorSteps):
         return steps.KEYSPACE_READ_ONLY if self.is_closed else steps.FENCED if self.fences else None
 
     def progress(self) -> MirrorProgress:
-        source = self._source
+        state, fences, source = copy(self.state), [*self.fences], self._source
         must_compact = source.copied_compaction < source.compacted and self.state.phase is not Phase.LOADING
         return MirrorProgress(
-            copy(self.state), self.revision, self.fences, source.keyspace, source.compacted, must_compact, source.loaded
+            state, self.revision, fences, source.keyspace, source.compacted, must_compact, source.loaded
         )
 
     def step(self, step: MirrorStep, now: ClusterTime) -> Reply:

@@ -10,7 +10,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final
 
 from ostraka.backup.revisions import next_revision
@@ -30,10 +30,11 @@ from ostraka.cli.request import (
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.endpoints import Endpoints
 from ostraka.client.connections.login import Login
-from ostraka.database.mirror.actions import CLOSED, FailOver, Phase
+from ostraka.database.mirror.actions import CLOSED, FINISHED_FENCE, FailOver, Phase
 from ostraka.errors import OstrakaError, OutcomeUnknown
 from ostraka.mirror.clusters import Source, Target
 from ostraka.mirror.copier import Copier
+from ostraka.mirror.finish import finish_mirror
 from ostraka.mirror.switch import Switchover
 from ostraka.text import printable
 
@@ -88,8 +89,21 @@ def status(arguments: Sequence[str]) -> int:
 
 def finish(arguments: Sequence[str]) -> int:
     """Run `ostraka mirror finish`. Returns the exit code."""
-    parser = _parser("finish", "Let all copied leases expire again. First shut the source down.")
-    return _run(parser.parse_args(arguments), partial(_in_all_keyspaces, Target.finish))
+    parser = _copier_parser(
+        "finish",
+        "End the source's lease renewals, reads and watches, and let all copied leases expire again. Give --from for "
+        "another Ostraka cluster that still runs. If the source is etcd, first shut it down.",
+        needs_source=False,
+    )
+    options = parser.parse_args(arguments)
+    source_options = _source_options(parser, options) if options.source else None
+
+    async def finish_all(target: Target) -> None:
+        async with AsyncExitStack() as opened:
+            source = None if source_options is None else Source(_connect(source_options, opened))
+            await _in_all_keyspaces(partial(finish_mirror, source=source, report=cache(_report)), target)
+
+    return _run(options, finish_all)
 
 
 def failover(arguments: Sequence[str]) -> int:
@@ -151,11 +165,11 @@ def _parser(name: str, description: str) -> argparse.ArgumentParser:
     return parser
 
 
-def _copier_parser(name: str, description: str) -> argparse.ArgumentParser:
+def _copier_parser(name: str, description: str, needs_source: bool = True) -> argparse.ArgumentParser:
     parser = _parser(name, description)
     group = parser.add_argument_group("the source")
     group.add_argument(
-        "--from", dest="source", type=endpoint_list, required=True, metavar="ENDPOINTS", help="as --endpoints"
+        "--from", dest="source", type=endpoint_list, required=needs_source, metavar="ENDPOINTS", help="as --endpoints"
     )
     group.add_argument(
         "--from-keyspace", type=keyspace_name, default="", metavar="NAME", help="copy this sharded keyspace"
@@ -274,8 +288,9 @@ def _line(reply: Any) -> str:
     facts = _facts(reply)
     kind, lag = "keyspace" if reply.keyspace else "cluster", facts["lag_seconds"]
     option = f" --keyspace {reply.keyspace}" if reply.keyspace else ""
-    condition = " if it is etcd" if reply.keyspace else ""
-    last_step = f"shut the source down{condition}, and run `ostraka mirror finish{option}`"
+    last_step = f"and run `ostraka mirror finish{option}`"
+    if reply.source != reply.header.cluster_id:
+        last_step += ": with --from if the source is Ostraka, or after it is shut down"
     line = _PHASES[reply.phase].format(kind=kind, last_step=last_step, **facts)
     if reply.keyspace:
         line = f"keyspace {reply.keyspace}: {line}"
@@ -283,7 +298,8 @@ def _line(reply: Any) -> str:
         line += " when last compared" if lag > PROGRESS_INTERVAL else ""
         line += f"; it has the {'' if reply.keyspace else 'default '}keyspace's changes that are older than {lag} s"
     if reply.fences:
-        line += f". A switch to another keyspace has stopped the writes of the keyspace {facts['keyspace']}"
+        stopped = "writes and reads" if FINISHED_FENCE in reply.fences else "writes"
+        line += f". A switch to another keyspace has stopped the {stopped} of the keyspace {facts['keyspace']}"
     return f"{line}. Not copied: {', '.join(reply.not_copied)}" if reply.not_copied else line
 
 

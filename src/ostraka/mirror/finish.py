@@ -1,0 +1,57 @@
+"""The last step of a switch: the source stops serving, and then the mirror lets the copied leases expire.
+
+In this order, each renewal at the source is older than the lease's new deadline. So a lock never has two owners.
+
+Evidence: tests/mirror/test_finish.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ostraka.database.features import Feature
+from ostraka.database.mirror.actions import FINISHED_FENCE, Finish, Phase
+from ostraka.errors import Refused
+from ostraka.mirror.clusters import Source, Target
+from ostraka.mirror.copier import EPOCH_BITS
+
+
+async def finish_mirror(target: Target, source: Source | None, report: Callable[[str], None]) -> None:
+    """Finish one keyspace. `source`: its source's cluster; None: that is the mirror's own, or it is shut down."""
+    status = await target.read_status()
+    if status.phase in (Phase.SWITCHED, Phase.FINISHED):
+        if (
+            source is None
+            and status.source == target.cluster
+            and Feature.FINISHED_SOURCES.is_in(status.command_version)
+        ):
+            source = Source(target.calls)
+        if source is not None:
+            await _end_source(target, source.in_keyspace(""))
+        elif status.phase == Phase.SWITCHED:
+            report(
+                "warning: if the source still runs, it renews leases and serves stale reads: shut it down, or repeat "
+                "this command with --from if it is an upgraded Ostraka cluster"
+            )
+    await target.begin(Finish())
+
+
+async def _end_source(target: Target, cluster: Source) -> None:
+    """Raise `FINISHED_FENCE`, unless the source was deleted, or is in use again after `ostraka mirror unfence`."""
+    mirror = target.status
+    cluster.cluster = mirror.source
+    await cluster.read_revision()  # This checks the cluster's id.
+    names = {0: ""} | {number: name for name, number in (await cluster.keyspaces()).items()}
+    if not Feature.FINISHED_SOURCES.is_in((await cluster.read_status()).command_version):
+        raise Refused(
+            "the source is etcd, or not upgraded, so it can't end its renewals, reads and watches: shut it down, and "
+            "repeat the command without --from; nothing was done"
+        )
+    if mirror.source_keyspace not in names:
+        return
+    source = cluster.in_keyspace(names[mirror.source_keyspace])
+    if (await source.read_status()).keyspace_id != mirror.source_keyspace:
+        raise Refused("--from leads to the port of another keyspace: give the cluster's usual port; nothing was done")
+    stops = {*source.status.fences, *await source.alarms()}
+    if any(stop >> EPOCH_BITS == mirror.first_copier >> EPOCH_BITS for stop in stops):
+        await source.set_fence(FINISHED_FENCE, True)

@@ -1,0 +1,28 @@
+"""The calls that a source refuses after `ostraka mirror finish`, since only its mirror has the present keys.
+
+Reads at a named revision are still right. Backups and standbys still need the keys, and their cluster stays healthy.
+
+Evidence: tests/server/rpc/test_finished_sources.py.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ostraka.api.services import COPIER
+from ostraka.database.commands import Range, Txn
+from ostraka.transport.http2.headers import RequestHead
+
+_PROBES: Final = (b"health", b"\0")  # `etcdctl endpoint health` and `ostraka backup save` ignore what they read there.
+_WATCHES: Final = ("/etcdserverpb.Watch/Watch", "/v3electionpb.Election/Observe")
+
+
+def reads_present(head: RequestHead, query: Range | Txn) -> bool:
+    """True if the caller would take the result for the present state of its keys."""
+    is_exempt = isinstance(query, Range) and (query.revision > 0 or (query.key in _PROBES and not query.range_end))
+    return not is_exempt and COPIER not in head.metadata
+
+
+def awaits_changes(head: RequestHead) -> bool:
+    """True for a stream whose caller would take its silence for the absence of changes."""
+    return head.path in _WATCHES and COPIER not in head.metadata

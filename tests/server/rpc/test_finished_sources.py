@@ -1,0 +1,48 @@
+"""A source after `ostraka mirror finish`, at each kind of node."""
+
+import pytest
+
+from ostraka.api import etcd
+from ostraka.api.services import COPIER, MIRROR_STEP
+from ostraka.database.commands import encode
+from ostraka.database.mirror.actions import FINISHED_FENCE, Fence
+from ostraka.database.mirror.steps import FINISHED
+from tests.server.placed import PUT, RANGE, SPARE, Placed, Port
+
+PRESENT = [
+    (RANGE, {"key": b"a"}),
+    (RANGE, {"key": b"a", "serializable": True}),
+    (RANGE, {"key": b"\0", "range_end": b"\0", "count_only": True}),
+    ("/etcdserverpb.KV/RangeStream", {"key": b"a", "range_end": b"z"}),
+    ("/etcdserverpb.KV/Txn", {"compare": [{"key": b"a"}]}),
+    ("/v3electionpb.Election/Leader", {"name": b"e"}),
+]
+
+
+@pytest.mark.parametrize(("keyspace", "numbers"), [("", (1, 2, 3)), ("orders", (4, 1, SPARE))])
+def test_reads_of_the_present_and_watches_end_until_the_fence_is_lifted(keyspace, numbers):
+    cluster = Placed()
+    first, watching, idle = ports = [Port(cluster, number, keyspace) for number in numbers]
+
+    def fence(raised):
+        status = first.ask(MIRROR_STEP, copier=1 + raised, action=encode(Fence(FINISHED_FENCE, raised)))
+        assert bool(status.fences) == raised
+
+    revision = first.ask(PUT, key=b"a", value=b"old").header.revision
+    observer = watching.stream("/v3electionpb.Election/Observe", etcd.LeaderRequest(name=b"e"))
+    streams = [watching.watch_keys(hasleader="false"), observer]
+    fence(True)
+    assert idle.ask(RANGE, key=b"a") == FINISHED.message, "even the first read of a node"
+    watching.until(lambda: all(each.outcome for each in streams))
+    for port in ports:
+        streams.append(port.watch_keys())
+        for path, fields in PRESENT:
+            assert port.ask(path, **fields) == FINISHED.message, path
+        assert port.ask(RANGE, key=b"a", revision=revision).kvs[0].value == b"old"
+        assert port.ask(RANGE, [(COPIER, "1")], key=b"a").count == 1
+        assert port.ask(RANGE, key=b"health").count == 0
+    assert {each.outcome.message for each in streams} == {FINISHED.message}
+    fence(False)
+    cluster.wait(1)
+    for port in reversed(ports):
+        assert port.watch_keys().heard[0].created and port.ask(RANGE, key=b"a").count == 1

@@ -24,7 +24,7 @@ class WholeFile:
     """
 
     def __init__(self, path: Path) -> None:
-        """Raises OSError."""
+        """Begin to write the file. Raises OSError."""
         if path.exists() and not path.is_file():
             raise OSError(errno.EINVAL, "This is not a regular file", str(path))
         self._path: Final = path
@@ -53,7 +53,10 @@ class WholeFile:
         self.temporary.unlink(missing_ok=True)
 
     def sync_evenly(self) -> None:
-        """Call this after each write. One large sync would delay the log of a member on this disk. Raises OSError."""
+        """Sync from time to time; call it after each write.
+
+        One large sync would delay the log of a member on this disk. Raises OSError.
+        """
         if self.file.tell() >= self._synced + MAX_UNSYNCED_BYTES:
             os.fsync(self.file.fileno())
             self._synced = self.file.tell()

@@ -10,7 +10,7 @@ log = logging.getLogger("ostraka.admin")
 
 
 class Reporter:
-    """Gets the messages and the progress of an operation. This one logs the messages to `ostraka.admin`."""
+    """A receiver of an operation's messages and progress. This base class logs the messages to `ostraka.admin`."""
 
     def say(self, text: str) -> None:
         """Report a step, or a choice."""

@@ -50,7 +50,7 @@ KINDS: Final = {
 
 MAX_LAG: Final = 5000  # Unapplied log entries. A replica that lags further behind may need a snapshot.
 MAX_NAMED_LINKS: Final = 8
-SETTLING_TIME: Final = 3  # Seconds for an election, or for which the reports of two nodes may disagree.
+SETTLING_TIME: Final = 3  # Seconds that an election may take, or for which two nodes' reports may disagree.
 
 _FOR_NO_LEADER: Final = "start the missing members, and check that the members reach one another at their peer URLs"
 _FOR_PARTITION: Final = "check the firewalls, routes and certificates between their peer URLs"
@@ -152,7 +152,7 @@ def _why_writes_wait(voters: int, left: Sequence[NodeStatus]) -> str:
 
 
 def _network(running: Sequence[NodeStatus]) -> Iterator[Finding]:
-    """A partition, or broken links between running nodes."""
+    """The findings about a partition, or about broken links between running nodes."""
     steady = {each.id: each.name for each in running if not (each.health and each.health.has_new_links)}
     links = [(each.id, *link) for each in running if each.health for link in each.health.links.items()]
     broken = [(one, other) for one, other, works in links if not works and one in steady and other in steady]

@@ -51,7 +51,7 @@ class Sample(msgspec.Struct, frozen=True, gc=False):
     size: int  # Bytes of the data.
     applied: int  # The last applied entry of the default group; 0 on data nodes.
     lag: int  # Entries of all groups that the node knows as committed, and has not applied yet.
-    p99: float | None = None  # Of the latency: the upper bound of its bucket.
+    p99: float | None = None  # The 99th percentile of the latency: the upper bound of its bucket.
     cpu: float | None = None  # Cores in use.
     memory: int | None = None  # Resident bytes.
     free: int | None = None  # Bytes by which the data can grow.
@@ -65,7 +65,7 @@ class Load(msgspec.Struct, frozen=True, gc=False):
     reads: Rate
     writes: Rate
     ranges: int  # The number of ranges in the keyspace.
-    is_hot: bool = False  # Only in the sums of all nodes.
+    is_hot: bool = False  # Set only in the sums of all nodes.
 
 
 class Finding(msgspec.Struct, frozen=True):
@@ -103,7 +103,7 @@ class Health(msgspec.Struct, frozen=True):
     had_leader: bool = False  # True if it knew a leader, or has started, within `findings.SETTLING_TIME`.
     has_new_links: bool = False  # True if `links` has changed within that time.
     last_backup: Time = 0  # 0: it knows no regular backup.
-    condition: Text = "healthy"  # Beside the other nodes. Otherwise "slow disk", "slow process" or "stalled".
+    condition: Text = "healthy"  # Relative to the others. Or "slow disk", "slow process", "stalled".
 
 
 class NodeStatus(msgspec.Struct):
@@ -117,4 +117,4 @@ class NodeStatus(msgspec.Struct):
     votes: bool = True
     health: Health | None = None  # None: unknown.
     process: int = 1  # Its number among the processes behind `url`.
-    findings: tuple[Finding, ...] = ()  # Of the answering node: the problems that the nodes' health does not show.
+    findings: tuple[Finding, ...] = ()  # The answering node's findings that the nodes' health does not show.

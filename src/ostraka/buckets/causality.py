@@ -31,7 +31,7 @@ MAX_EARLIER_WRITES: Final = 100
 
 
 class Seen(msgspec.Struct, frozen=True, array_like=True):
-    """What a client has seen of one key: a dotted version vector.
+    """The versions of one key that a client has seen: a dotted version vector.
 
     The client's own write is not part of the context, because the client may not have seen the coordinator's writes
     just before it.

@@ -72,7 +72,7 @@ class BucketReplica:
         self.last_tombstones: Final[dict[Count, bytes]] = {}  # For each bucket, where the last collection has ended.
         self.droppings = 0  # The number of tasks that remove the rows of partitions.
         self.needs_compaction = False  # True if such a task has found rows since the last compaction.
-        self.siblings = 0  # The largest number that a recent read has found.
+        self.siblings = 0  # The most siblings that a recent read has found.
         self.siblings_until: Instant = 0
         self.configured_at: Instant = now  # New buckets and members have not been compared before.
         self._last_time = 0

@@ -77,7 +77,7 @@ def public_key(text: str) -> str:
         raise argparse.ArgumentTypeError(
             f"{text!r} is not 64 hexadecimal digits: give the key after the name in cluster.pub, or from `ostraka keys`"
         )
-    if not crypto_core_ed25519_is_valid_point(bytes.fromhex(text)):  # Nobody could sign for it, or everybody.
+    if not crypto_core_ed25519_is_valid_point(bytes.fromhex(text)):  # Such a key accepts no signature, or forged ones.
         raise argparse.ArgumentTypeError(f"{text} is no Ed25519 key: compare it with the output of `ostraka keys`")
     return text
 

@@ -18,6 +18,6 @@ def path_argument(text: str) -> Path:
 
 
 def path_text(text: str) -> str:
-    """The same as it was typed, for arguments in which "" or "-" has a meaning."""
+    """A path as it was typed, for arguments in which "" or "-" has a meaning."""
     path_argument(text)
     return text

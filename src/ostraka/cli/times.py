@@ -26,7 +26,7 @@ _DATE_AND_TIME: Final = re.compile(
     re.ASCII,
 )
 _AMOUNT: Final = r"(\d+(?:\.\d*)?) ?([a-z]+) ?"
-_UNITS: Final = {  # In seconds.
+_UNITS: Final = {  # The seconds of each unit.
     "s sec secs second seconds": 1,
     "m min mins minute minutes": 60,
     "h hour hours": 3600,
@@ -66,7 +66,7 @@ def past_time(text: str) -> datetime:
 
 
 def _date_and_time(written: re.Match[str], now: datetime) -> datetime:
-    """Raises ValueError."""
+    """Parse a time of today, or a date with a time. Raises ValueError."""
     text, zone = written["time"] or "00", (written["zone"] or "").replace("UTC", "Z")
     if not written["date"] and ":" not in text:
         raise ValueError("a number alone may be an age")
@@ -78,7 +78,7 @@ def _date_and_time(written: re.Match[str], now: datetime) -> datetime:
 
 
 def _age(text: str) -> timedelta:
-    """Raises ValueError."""
+    """Parse an age, such as `10m`. Raises ValueError."""
     words = text.strip().removesuffix(" ago")
     if words != "0" and not re.fullmatch(f"({_AMOUNT})+", words, re.ASCII):
         raise ValueError("each number needs a unit")
@@ -86,7 +86,7 @@ def _age(text: str) -> timedelta:
 
 
 def _seconds_of(unit: str) -> float:
-    """Raises ValueError."""
+    """The seconds of one unit of an age. Raises ValueError."""
     for names, seconds in _UNITS.items():
         if unit in names.split():
             return seconds

@@ -163,7 +163,10 @@ def _ask_nodes(client: Client, members: Sequence[Any], access: Access) -> list[N
 
 
 def _without_reports(member: Any, status: Any, access: Access) -> NodeStatus:
-    """A member by its metrics. Those may be at another port, and lack the alarms, so any member's status helps out."""
+    """A member's health by its metrics.
+
+    They may be at another port, and lack the alarms, so any member's status is used, too.
+    """
     node = NodeStatus(f"{member.ID:x}", member.name, "".join(member.clientURLs[:1]), votes=not member.isLearner)
     if status.header.member_id == member.ID or (node.url and answers(node.url, access.timeout)):
         health = access.health(node) or Health(has_leader=status.leader != 0, version=f"etcd {status.version}")
@@ -180,7 +183,7 @@ def _closed_ports(members: Sequence[Any], timeout: float) -> Iterator[Finding]:
 
 
 def _clones(endpoints: Sequence[str], access: Access) -> Iterator[Finding]:
-    """Two processes with the id of a cluster's only member. In a larger cluster, the other nodes notice that."""
+    """Find two processes with the id of a cluster's only member. In a larger cluster, the other nodes notice that."""
     first: dict[str, tuple[str, str]] = {}  # For each id, an endpoint and the start of its process.
     for each in endpoints if endpoints[1:] else ():
         page = access.metrics(each)

@@ -32,7 +32,7 @@ def shown(time: datetime) -> str:
 
 
 def revision_at(client: Client, time: datetime) -> PastRevision:
-    """Raises Compacted if the keyspace has no record that is old enough; OstrakaError."""
+    """The keyspace's revision at a time. Raises Compacted if no record is old enough; OstrakaError."""
     found = _median_record(client, time) if arguments_of(client)["cluster_keys"] else _record(client, time)
     recorded = datetime.fromtimestamp(found.time / SECOND, time.tzinfo)
     if not found.revision:
@@ -46,7 +46,7 @@ def _record(client: Client, time: datetime) -> Any:
 
 
 def _median_record(client: Client, time: datetime) -> Any:
-    """With PBFT, each member has its own records. The median of 2f + 1 lies between those of correct members."""
+    """The median of 2f + 1 PBFT members' own records. It lies between those of correct members."""
     arguments, records, failures = arguments_of(client), [], []
     tolerated = faulty(len(read_cluster_keys(Path(arguments["cluster_keys"]))))
     keys = arguments["cluster_keys"] if arguments["user_key"] else None  # Only a user's signature needs them.

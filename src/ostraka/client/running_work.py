@@ -67,7 +67,10 @@ class RunningWork:
             task.exception()  # Its caller may be gone.
 
     async def stop_from_inside(self) -> bool:
-        """True if the work itself calls this. Then all work is cancelled, and another caller must wait for its end."""
+        """True if the work itself calls this.
+
+        In that case all work is cancelled, and another caller must wait for its end.
+        """
         forks.reset_if_forked()
         if is_inside := any(mark in _callers.get() for mark in self._tasks.values()):
             self.is_stopped = True
@@ -96,6 +99,9 @@ class RunningWork:
 
 
 def _cancel_once(task: asyncio.Task[Any]) -> None:
-    """A second cancellation would interrupt the work while it saves its result and releases its lock."""
+    """Cancel a task at most once.
+
+    A second cancellation would interrupt it while it saves its result and releases its lock.
+    """
     if not task.cancelling():
         task.cancel()

@@ -54,7 +54,7 @@ UNCOMMITTED: Final = (1 << 62) - 1
 """The revision of a transaction's own writes in its reads, until it commits. It is greater than all others."""
 
 MAX_ATTEMPTS: Final = 50  # Maximum number of executions of a function with `transactional`.
-MAX_OWN_CONFLICTS: Final = 4  # Executions that may change what they have read, if each time it is something else.
+MAX_OWN_CONFLICTS: Final = 4  # Maximum executions that each conflict with another write of their own.
 RESERVE_AFTER: Final = 4  # Conflicts after which a reservation in a sharded keyspace also locks its keys.
 FIRST_RETRY_PAUSE: Final = 0.005  # Maximum seconds of a pause, if reservations fail. It doubles with each conflict.
 MAX_RETRY_PAUSE: Final = 0.25  # Maximum seconds before any execution.
@@ -432,7 +432,7 @@ class AsyncTransaction(AsyncBasicKV):
                 raise Conflict(f"the key {key[:64]!r} has expired after this transaction had read it") from None
 
     async def _send_commit(self, reads: list[Any], leases: Mapping[int, int]) -> int:
-        """Returns the revision. `leases`: one for each TTL."""
+        """Commit, and return the revision. `leases`: one for each TTL."""
         self._attempts.last_commit = request = etcd.CommitRequest(
             revision=self._snapshot,
             first_revision=self._attempts.first_revision,

@@ -18,8 +18,8 @@ from ostraka.client.connections.calls import Calls
 from ostraka.errors import LeaseNotFound
 
 MAX_EXTRA_PERCENT: Final = 2  # The part of its TTL for which a key may live longer.
-MAX_REMEMBERED_KEYS = 10_000  # For each client. It forgets the keys that it has not put for the longest time.
-MAX_REMEMBERED_LEASES: Final = 32  # For each key. TTLs with a random part need several.
+MAX_REMEMBERED_KEYS = 10_000  # Keys that one client remembers. It forgets the least recently put ones.
+MAX_REMEMBERED_LEASES: Final = 32  # Leases that are remembered for one key. TTLs with a random part need several.
 
 Answer = TypeVar("Answer")
 

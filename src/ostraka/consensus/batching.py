@@ -29,7 +29,10 @@ LARGE_ENTRY_REQUESTS: Final = 32
 
 
 RESEND_BYTES: Final = 1 << 20
-"""A sender waits one more interval per this many bytes before it repeats a batch: large ones take longer to save."""
+"""Bytes of a batch for which its sender waits one more interval before it repeats it.
+
+Large ones take longer to save.
+"""
 
 
 @dataclass(slots=True)

@@ -17,10 +17,13 @@ OBJECT_ROWS: Final = b"\0w", b"\0x"
 JOURNAL: Final = b"\0wj"
 """This and the index of a log entry are the key of a row with the entry's calls."""
 PLAIN_CALLS: Final = b"\0wu"
-"""This row exists if the objects are older than `Feature.TYPED_CALLS`. Their state has the plain forms of arguments
-without annotation, such as the text of a UUID, so later calls must bring the same forms."""
+"""Key of a row that exists if the objects are older than `Feature.TYPED_CALLS`.
+
+Their state has the plain forms of arguments without annotation, such as the text of a UUID, so later calls must bring
+the same forms.
+"""
 EXACT: Final = b"\xc1"
-"""Begins the lists of calls with `Feature.EXACT_OBJECTS`, so that each call is repeated by its own rules."""
+"""The prefix of lists of calls with `Feature.EXACT_OBJECTS`, so that each call is repeated by its own rules."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 

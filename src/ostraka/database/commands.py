@@ -324,7 +324,7 @@ class ChangeMembership(Command, frozen=True, tag=200):
 
     member: Unsigned = 0  # The member that is removed, replaced or promoted; 0: none.
     key: bytes = b""  # The public key of a new member, which replaces `member`, or else is a learner.
-    peer_urls: tuple[str, ...] = ()  # Those of the new member.
+    peer_urls: tuple[str, ...] = ()  # The new member's peer URLs.
     promotes: bool = False
     is_anonymous: bool = False  # True if the submitter was asked while users were disabled.
 
@@ -577,7 +577,7 @@ class ReportHash(Command, frozen=True, tag=42):
 
 
 class ReportHashOfCopy(ReportHash, frozen=True, tag=163):
-    """The same for a state from a snapshot, which may repeat the damage of its source. Since version 13."""
+    """A `ReportHash` for a state from a snapshot, which may repeat the damage of its source. Since version 13."""
 
 
 class CreateKeyspace(Command, frozen=True, tag=50):
@@ -682,7 +682,7 @@ class MarkTime(Command, frozen=True, tag=160):
 
 
 class SetForked(Command, frozen=True, tag=93):
-    """Record that a node has changes of the catalog that the members lack, or no longer. Since version 13."""
+    """Record whether a node has changes of the catalog that the members lack. Since version 13."""
 
     id: Unsigned
     name: str

@@ -32,7 +32,7 @@ MAX_REPLIES: Final = 256  # Maximum number of stored replies of one session.
 MAX_REPLY_BYTES: Final = 1 << 20  # Maximum size of one session's stored replies. A single reply may be larger.
 SMALL_REPLY_BYTES: Final = MAX_REPLY_BYTES // MAX_REPLIES
 SWEEP_INTERVAL: Final = 1024  # Log entries between two searches for closed and idle sessions, with PBFT.
-IDLE_ENTRIES: Final = 64 * SWEEP_INTERVAL  # A signed session loses its replies if it is unused for so many entries.
+IDLE_ENTRIES: Final = 64 * SWEEP_INTERVAL  # Entries after which an unused signed session loses its replies.
 
 _CLOSED: Final = (1 << 64) - 1  # The floor of a closed session.
 _encode: Final = msgspec.msgpack.Encoder().encode

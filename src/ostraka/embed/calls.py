@@ -189,7 +189,7 @@ class CallQueue:
         return copy_of(method, result, encode(result), self._is_plain)
 
     def _read_version(self) -> None:
-        """Find out which forms of values this cluster has. Once it knows typed calls, they stay the same."""
+        """Read which forms of values this cluster has. Once it knows typed calls, they stay the same."""
         if not Feature.TYPED_CALLS.is_in(self._version) and self._may_have_types:
             self._version = self._group.query(ReadStatus()).cluster_version
             is_old = Feature.REPLICATED_OBJECTS.is_in(self._version) and not Feature.TYPED_CALLS.is_in(self._version)

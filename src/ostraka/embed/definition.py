@@ -160,7 +160,10 @@ class Method:
         return encoded
 
     def _with_corrections(self, arguments: tuple[Any, ...], decoded: tuple[Any, ...], encoded: bytes) -> bytes:
-        """Parts that other members can't build, such as an enum without annotation, arrive as msgpack decodes them."""
+        """Add corrections to a call.
+
+        Parts that other members can't build, such as an enum without annotation, arrive as msgpack decodes them.
+        """
         found: list[Difference] = []
         for position, types in enumerate(self._argument_types):
             found += differences(arguments[position], decoded[position], types, (position,))

@@ -159,7 +159,7 @@ class ReplicatedObjects:
 
     @property
     def has_plain_calls(self) -> bool:
-        """See `PLAIN_CALLS`."""
+        """True if the objects are older than typed calls: see `PLAIN_CALLS`."""
         return self._table.get(PLAIN_CALLS) is not None
 
     def execute(self, calls: bytes) -> bytes:

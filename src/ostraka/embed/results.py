@@ -1,4 +1,4 @@
-"""Results of calls return as they were, although msgpack loses tuples, time zones and subclasses.
+"""Local copies of the results of calls, since msgpack loses tuples, time zones and subclasses.
 
 A reply can't say what was lost: it must be the same on all members, whose annotations and classes differ during an
 upgrade. But the caller's member executes the call, too. So it compares the result with its decoded copy.

@@ -6,7 +6,7 @@ import msgspec
 
 
 class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Identifies the history of a catalog up to one change. Before command version 13, all fields are 0."""
+    """A catalog's lineage up to one change. Before command version 13, all fields are 0."""
 
     identity: int = 0  # Random for each founding, restore and recovery.
     changes: int = 0  # The number of changes so far.

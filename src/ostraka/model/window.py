@@ -11,7 +11,8 @@ from typing import Final
 
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
 
-SMALL_MESSAGE_BYTES: Final = 4 << 10  # Such a message can be repeated at each heartbeat, and says nothing about a link.
+SMALL_MESSAGE_BYTES: Final = 4 << 10
+"""A message up to this size can be repeated at each heartbeat, and is not measured."""
 MIN_WINDOW_BYTES: Final = 256 << 10
 MAX_WINDOW_BYTES: Final = 16 << 20
 QUEUE_DELAY: Final[Duration] = 250 * MILLISECOND  # The time that a larger window may add to each answer.

@@ -51,7 +51,7 @@ class DurableLog:
         self._durable_mark_due = False  # True if the log does not mark all durable records as durable yet.
         self._reported = 0  # Sequence number up to which the replicas know that the log is durable.
         self._waiting_since: Instant | None = None  # The last progress of the saves under way. None: there are none.
-        self._last_wait: Duration = 0  # The time that the last progress took, and its end.
+        self._last_wait: Duration = 0  # The duration and the end of the last wait.
         self._last_wait_at: Instant = 0
 
     # The beginning and the end of a replica.

@@ -469,7 +469,7 @@ class Group(Driver):
             given = msgspec.structs.replace(entry, members=members) if self.byzantine else entry
             outcome = self.machine.apply(given, self.table, callers)
             self.has_partial_entry = False
-            if not self.byzantine:  # Its checkpoints have digests.
+            if not self.byzantine:  # PBFT needs no eras: its checkpoints have digests.
                 self.eras.note(entry, self.meta.epoch)
             self.meta = SnapshotMeta(entry.epoch, entry.index, entry.stamp, members, ledger=effect.ledger)
             size = entry.size()

@@ -17,7 +17,7 @@ from ostraka.model.ids import SECOND, Duration, Instant, NodeId
 MIN_QUARANTINE: Final[Duration] = 5 * SECOND
 """The time for which a node is avoided after it was last sick. Each relapse doubles it."""
 MAX_QUARANTINE: Final[Duration] = 64 * MIN_QUARANTINE
-"""The longest such time. A node that stays healthy for this long begins again with the shortest."""
+"""The longest quarantine. A node that stays healthy for this long begins again with the shortest."""
 
 
 class Condition(StrEnum):
@@ -36,7 +36,7 @@ class _Quarantine:
 
 
 class NodeHealth:
-    """One node's view."""
+    """One node's view of its own health, and of the nodes to avoid."""
 
     def __init__(self) -> None:
         self.condition = Condition.HEALTHY

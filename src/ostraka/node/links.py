@@ -166,7 +166,10 @@ class Links:
             self._host.fail(failure)
 
     def _may_use(self, sender: NodeId, said: wire.AnyFrame) -> bool:
-        """The rule for senders that may lie. Frames of keyspaces would let them act under the id of another member."""
+        """True if a sender that may lie may use this frame.
+
+        Frames of keyspaces would let it act under another member's id.
+        """
         if type(said) is wire.ConsensusMessage or isinstance(said, (wire.Chunk, wire.NoChunk)):
             return True  # Their receivers check certificates.
         if sender in dict(self._groups[DEFAULT_GROUP].status().members.keys):

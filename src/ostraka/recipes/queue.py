@@ -253,7 +253,10 @@ class AsyncQueue:
     async def _work_on(
         self, function: Callable[[Any], object], concurrency: int, thread: ThreadShare | None, wrap: Callable[..., Any]
     ) -> None:
-        """`thread`: that of a `Client`. `wrap`: converts an item to the function's argument."""
+        """Run a worker.
+
+        `thread`: the loop thread of a `Client`. `wrap`: converts an item to the function's argument.
+        """
         if not isinstance(concurrency, int) or not 1 <= concurrency <= MAX_CONCURRENCY:
             raise ValueError(f"concurrency is a whole number from 1 to {MAX_CONCURRENCY:,}, not {concurrency!r}")
         require_ordinary(function)
@@ -266,7 +269,7 @@ class AsyncQueue:
                 await item._process(partial(call.result, function, (wrap(item),)))
 
         async def serve_until_closed() -> None:
-            """Both the queue and its client must wait for the function before they close."""
+            """Run a worker until its queue or client closes. Both must wait for the function before they close."""
             loops = None if thread is None else thread.thread
             call = UserCall(client._calls, loops, f"an item of {self.name!r}", Cancellation())
 
@@ -425,7 +428,7 @@ class AsyncItem:
             self._span.__exit__(None if error is None else type(error))
 
     async def _process(self, call: Callable[[AsyncLease | None], Awaitable[object]]) -> None:
-        """Be the block of this item. `call`: runs the user's function, which needs this lease."""
+        """Process this item as its `with` block would. `call`: runs the user's function, which needs this lease."""
         worker = self._held().worker
         await self._begin_span()
         try:

@@ -47,8 +47,8 @@ class Progress(msgspec.Struct):
     began_at: int = 0  # The time of the first of these attempts. 0: the step has had no effect.
     is_waiting: bool = False  # The last program that has tried could not continue the run.
     needs_retry: bool = False  # The present step has succeeded, but could not be encoded.
-    error_traceback: str = ""  # That of `error`.
-    failure_traceback: str = ""  # That of `failure`.
+    error_traceback: str = ""  # The traceback of `error`.
+    failure_traceback: str = ""  # The traceback of `failure`.
     started_at: int = 0  # The time of the first record. 0: an older release has written this one.
     ended_at: int = 0
     trace: str = ""  # The span that has started the run: see `tracing.traceparent`.
@@ -114,7 +114,7 @@ class RunStatus(msgspec.Struct, frozen=True):
     id: str
     """The id of the run."""
     state: str
-    """running, sleeping, waiting, undoing, done or undone. unreadable: another program has written its key."""
+    """One of running, sleeping, waiting, undoing, done, undone. unreadable: another program has written its key."""
     step: str = ""
     """The step that is executed or undone next."""
     error: str = ""

@@ -21,7 +21,7 @@ from ostraka.recipes.mirror import AsyncMirror, Change
 from ostraka.recipes.saga_records import DONE, UNDONE, decode
 
 MAX_PAUSE: Final = 60.0  # Maximum seconds between two looks at a run that sleeps or fails.
-HORIZON: Final = 1200.0  # Seconds. A run that sleeps for longer is not kept in memory.
+HORIZON: Final = 1200.0  # Seconds of sleep above which a run is not kept in memory.
 FIRST_JITTER: Final = 0.01  # Maximum seconds of the random delay after a worker has lost its first race for a run.
 
 

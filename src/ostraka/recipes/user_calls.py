@@ -93,7 +93,10 @@ class UserCall:
                 self._awaiting.get_loop().call_soon_threadsafe(self._awaiting.cancel)
 
     async def _await_end(self, task: asyncio.Task[Any], lease: AsyncLease | None) -> None:
-        """The end of `asyncio.run` cancels all tasks, also the one that renews the lease. Then this one does so."""
+        """Wait for the function's end.
+
+        If the end of `asyncio.run` has cancelled the lease's task, renew the lease meanwhile.
+        """
         pending: list[asyncio.Future[Any]] = [task]
         if self._in_thread is not None:
             log.info("%s is stopped when its function has ended", self._name)

@@ -27,7 +27,7 @@ SAMPLE_INTERVAL: Final = 16
 """Number of changes from one sample to the next."""
 READ_WEIGHT: Final = 32
 SCAN_WEIGHT: Final = 512
-"""The written bytes for which the read of a key counts, and that of a range."""
+"""The weights of reads in written bytes: for a key, and for a range."""
 MAX_SAMPLES: Final = 1024
 """Maximum number of samples of one group. The oldest ones are dropped."""
 MAX_SAMPLE_BYTES: Final = 1 << 10

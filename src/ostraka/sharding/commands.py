@@ -147,7 +147,7 @@ class BatchPart(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The share of one group in one transaction of a batch: see `batches`."""
 
     place: Sub  # The number of the transaction in its batch, from 0.
-    writes: list[Write]  # Those of both branches. Each `sub` is increased by `place` * MAX_PART_KEYS.
+    writes: list[Write]  # The writes of both branches. Each `sub` is increased by `place` * MAX_PART_KEYS.
     wanted: list[bytes]  # The coordinator needs the pairs of these keys.
     needs_values: bool
     reads: list[bytes]  # These keys must be unchanged since `start`.
@@ -496,7 +496,10 @@ class ExecuteWithinLimits(Execute, frozen=True, tag=31):
 
 
 class ExecuteIfSmall(ExecuteWithinLimits, frozen=True, tag=34):
-    """The same, but the reply is `TooManyKeys` if its deletions would take long. Since command version 13."""
+    """An `ExecuteWithinLimits` whose reply is `TooManyKeys` if its deletions would take long.
+
+    Since command version 13.
+    """
 
 
 class Reserve(Command, frozen=True, tag=30):
@@ -1066,7 +1069,10 @@ class PauseCommits(Command, frozen=True, tag=170):
 
 
 class HoldHistory(Command, frozen=True, tag=171):
-    """Ask them to keep the versions of a timestamp for a while, even if it is compacted. Since command version 13."""
+    """Ask the ledger's replicas to keep the versions of a timestamp for a while, even if it is compacted.
+
+    Since version 13.
+    """
 
     id: int
     timestamp: Timestamp  # 0: the hold ends.

@@ -12,9 +12,12 @@ from ostraka.sharding.commands import DeletedRange, KeyRange, LockFirst, Prepare
 from ostraka.sharding.routing import parts_by_owner, pieces_of
 
 MAX_LISTED_KEYS = 200
-"""A transaction that deletes more keys names their ranges instead, and the groups remove them in steps."""
+"""Maximum number of deleted keys that a transaction lists.
+
+Above it, it names their ranges, and the groups remove them in steps.
+"""
 DELETION_SUBS: Final = 4_000_000_000
-"""The numbers of changes that the pieces of deleted ranges share equally. No request deletes more than a share."""
+"""The count of change numbers that the pieces of deleted ranges share equally. No request deletes more than a share."""
 MAX_PIECES: Final = 10_000
 
 
@@ -47,7 +50,7 @@ def lock_commands(
 
 
 def _deletions_by_owner(footprint: Footprint, snapshot: Snapshot) -> dict[GroupId, list[DeletedRange]]:
-    """Their changes follow those of the writes, in the order of keys."""
+    """The deleted ranges of each group. Their changes follow those of the writes, in the order of keys."""
     pieces = [
         (group, keys, each.lease)
         for each in sorted(footprint.deletions)

@@ -93,7 +93,10 @@ def _propose(ledger: GroupId, step: MirrorStep) -> Work[Failure | None]:
 
 
 def _next_step(coordinator: Coordinator, step: MirrorStep, alarm: Failure | None, version: int) -> Work[Failure | None]:
-    """Only steps change a closed mirror. So if the ledger accepts this one, all that was read for it is still true."""
+    """Execute the next step.
+
+    Only steps change a closed mirror, so if the ledger accepts this one, all that was read for it is still true.
+    """
     ledger = coordinator.ledger
     progress: MirrorProgress = yield from ask(ledger, _READ, is_current=True)
     if not progress.state.is_next(step.copier, step.number):

@@ -135,7 +135,7 @@ def read(ledger: GroupId, query: Range, at: Timestamp, share: Share) -> Work[Ran
 def read_packed(
     ledger: GroupId, query: Range, at: Timestamp, counting: Counting, header: Callable[[int], bytes], share: Share
 ) -> Work[bytes | Failure]:
-    """See `Coordinator.read_packed`."""
+    """Read a range as packed keys: see `Coordinator.read_packed`."""
     listing = yield from _list(ledger, query, at, share, counting, True)
     if isinstance(listing, Failure):
         return listing
@@ -190,7 +190,10 @@ class PageFetcher:
         self._was_full = False  # True if the last page has ended at a limit.
 
     def complete(self, listing: Listing, share: Share, max_bytes: int = 1 << 60) -> Work[Failure | None]:
-        """Fails with `RANGE_TOO_LARGE` as soon as the request's `share` exceeds `max_bytes`, or its own limit."""
+        """Fetch all pages.
+
+        Fails with `RANGE_TOO_LARGE` as soon as the request's `share` exceeds `max_bytes`, or its own limit.
+        """
         while not listing.is_complete:
             size = listing.size
             page = yield from self.add_page(listing)

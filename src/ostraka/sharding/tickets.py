@@ -59,7 +59,7 @@ class Ticket:
     def __init__(self, command: Put | DeleteRange | Txn, session: SessionRequest | None = None) -> None:
         self.command = command
         self.session = session
-        self.writes: list[tuple[bytes, Value]] = []  # Those of the first branch, then those of the second.
+        self.writes: list[tuple[bytes, Value]] = []  # The first branch's writes, then the second's.
         self.first_branch = 0  # The number of writes of the first branch.
         self.has_second_branch = True  # False: only the general way can execute it.
         self.wanted: list[bytes] = []  # The keys whose pairs it depends on.

@@ -18,7 +18,10 @@ from ostraka.storage.identity import RESTORE_ADVICE, version_in
 
 FILE: Final = "birth"
 FORMAT: Final = 4
-"""Format 4 has a founding file's users. Data nodes write format 3. Format 2 names the engine. Raft writes format 1."""
+"""The newest format, with a founding file's users.
+
+Data nodes write format 3. Format 2 names the engine. Raft writes format 1.
+"""
 _NEW: Final = "birth.new"
 
 

@@ -154,7 +154,7 @@ STALLED: Final = 4 * QUICK
 DECAY: Final = 0.99
 """The factor by which each sync in the thread lowers that average, so that the event loop tries again."""
 SICK: Final = 0.05
-"""While the thread's syncs take this many seconds, it keeps them. The event loop must not try such a disk again."""
+"""Seconds of a sync from which the thread keeps all syncs. The event loop must not try such a disk again."""
 MAX_QUICK_BYTES: Final = 1 << 20
 """Maximum size of a write that the event loop syncs itself. On a busy disk, a larger one could delay heartbeats."""
 _AHEAD: Final = 256 << 10  # Bytes of zeros that are written in advance at a time. A sync waits for them.

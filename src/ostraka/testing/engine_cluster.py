@@ -140,7 +140,7 @@ class EngineCluster:
         self.turn(member)
 
     def crash(self, n: NodeId) -> None:
-        """Of the records being saved, only a first part may become durable."""
+        """Crash a member. Of the records being saved, only a first part may become durable."""
         member = self.members[n]
         if member.engine is None:
             return
@@ -304,7 +304,10 @@ class EngineCluster:
         self.answer_reads(member)
 
     def answer_reads(self, member: EngineMember) -> None:
-        """A read must see all requests that were acknowledged to any client before the read began."""
+        """Answer the reads that are ready.
+
+        Each must see all requests that were acknowledged to any client before it began.
+        """
         waiting, member.reads = member.reads, []
         for index, token, life in waiting:
             if member.state[0].index >= index:
@@ -444,7 +447,10 @@ class EngineCluster:
                 self.start(n)
 
     def check_end(self) -> None:
-        """All members agree, no acknowledged request is lost, none was executed twice, and every token has ended."""
+        """Check the end of a run.
+
+        All members agree, no acknowledged request is lost, none was executed twice, and every token has ended.
+        """
         gone = [member for member in self.members.values() if member.id not in self.were[-1].everyone()]
         for token in [token for member in gone for _, token, _ in member.reads]:
             self.end(token, "waits for entries that a removed member never gets")

@@ -115,7 +115,7 @@ class Era(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     first: Index
     epoch: Epoch
-    life: int  # That of the first batch. 0: the era has no requests.
+    life: int  # The life of the first batch. 0: the era has no requests.
 
 
 class ConsensusMessage(Frame, frozen=True, gc=False, tag=1):
@@ -129,7 +129,7 @@ class ConsensusMessage(Frame, frozen=True, gc=False, tag=1):
     durable: int = 0  # Sequence number up to which the log is durable.
     since: int = 0  # In a `ReplicaMessage`: with the sending node, this identifies the sending replica.
     to: tuple[NodeId, ...] = ()  # In a `ReplicaMessage`: the ids of the receiving replicas.
-    era: Era | None = None  # That of the entry `applied`. None: unknown.
+    era: Era | None = None  # The era of the entry `applied`. None: unknown.
     applied: Index = 0
 
 

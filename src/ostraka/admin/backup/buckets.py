@@ -58,7 +58,8 @@ def find_bucket(client: Client, name: str) -> Any:
         for bucket in client.call(LIST, etcd.BucketListRequest()).buckets:
             if bucket.name == name:
                 return bucket
-        client.call(SCAN, etcd.BucketScanRequest(bucket=name, limit=1, read=1))  # Its refusal has the reason.
+        # If it is refused, the error has the reason.
+        client.call(SCAN, etcd.BucketScanRequest(bucket=name, limit=1, read=1))
         time.sleep(SEARCH_PAUSE)  # The member that has answered may not know a new bucket yet.
     raise Refused(
         f"there is no bucket {name!r}: create it with `ostraka bucket create`, or see `ostraka bucket list`; nothing "

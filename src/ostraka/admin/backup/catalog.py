@@ -30,9 +30,9 @@ class Backup:
         self.cluster: Final[str] = manifest.origin.cluster if manifest.origin else ""
         """The hexadecimal id of the saved cluster; "" if a release before 0.5.0 has saved it."""
         self.began: Final[datetime] = manifest.began
-        """It has all writes that were acknowledged before this time."""
+        """The backup has all writes that were acknowledged before this time."""
         self.ended: Final[datetime] = manifest.ended
-        """It has no write from after this time."""
+        """The backup has no write from after this time."""
         self.size: Final[int] = sum(part.size for part in manifest.parts)
         """The size of its files, in bytes."""
         self.missing: Final[dict[str, str]] = manifest.missing or {}
@@ -54,7 +54,7 @@ class Backup:
             raise Refused(self._incompleteness())
 
     def _shown_end(self) -> str:
-        """It is rounded up, so that this text chooses this backup."""
+        """The backup's end for users. It is rounded up, so that this text chooses this backup."""
         return f"{self.ended + timedelta(microseconds=999_999):%Y-%m-%d %H:%M:%S} UTC"
 
     def _incompleteness(self) -> str:
@@ -102,7 +102,7 @@ class Catalog:
         place = location_of(self._text)
         names = sorted([name for name in place.names() if names_manifest(name) and named in ("", name)])
         self.backups: Final[list[Backup]] = []
-        """The oldest first."""
+        """The readable backups, the oldest first."""
         self.unreadable: Final[dict[str, StorageError]] = {}
         """The manifests that are damaged or of a newer release, by their names."""
         for name in names:
@@ -127,7 +127,7 @@ class Catalog:
     def _choose(
         self, cluster: str, before: datetime | None, is_early: Callable[[Backup], bool] | None, reporter: Reporter
     ) -> Backup:
-        """`is_early`: a further condition, which may be expensive."""
+        """Choose among the backups that are early enough. `is_early`: a further condition, which may be expensive."""
         if not self.backups:
             for error in self.unreadable.values():
                 raise error
@@ -176,7 +176,7 @@ class Catalog:
         )
 
     def _require_readable(self, start: datetime, end: datetime) -> None:
-        """An unreadable manifest from this period might be the right one, so nothing older is taken in silence."""
+        """Refuse if a manifest from this period is unreadable: it might be the right one."""
         for name, error in self.unreadable.items():
             if name == MANIFEST or _stamp(start) < time_of(name.removesuffix(WHOLE)) <= _stamp(end):
                 raise error

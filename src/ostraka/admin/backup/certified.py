@@ -38,7 +38,7 @@ from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import Table
 
 TIMEOUTS_PER_STEP: Final = 10
-"""A member has this many request timeouts to reach a checkpoint, and then for each piece."""
+"""The number of request timeouts in which a member must reach a checkpoint, and then send each piece."""
 
 _decode_rows: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]]).decode
 _UNREADABLE: Final = (DecodeError, msgspec.DecodeError, UnicodeDecodeError, RecursionError)

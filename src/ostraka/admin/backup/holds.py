@@ -1,4 +1,4 @@
-"""Keeps compactions from removing the history of the sharded keyspaces that a backup has not saved yet."""
+"""Holds on history: they keep compactions from removing what a backup has not saved yet."""
 
 from __future__ import annotations
 

@@ -46,7 +46,7 @@ class ClosedKeyspace:
         self.target.calls.metadata = (*self.target.calls.metadata, (COPIER, "1"))
 
     def load(self, source: int, file: BboltFile, ttls: Iterable[tuple[int, int]], revision: int) -> Iterator[int]:
-        """See `load_keys`. It continues an earlier load with the same `source`."""
+        """Load a snapshot's keys. See `load_keys`. It continues an earlier load with the same `source`."""
         client, target = self._client, self.target
         status = wait_for(client, target.read_status())
         wait_for(client, target.begin(ClaimSharded(source, status.epoch + 1)))
@@ -81,7 +81,7 @@ def restore_keyspace(client: Client, name: str, file: str | os.PathLike[str], *,
 
 
 def _is_closed_for(client: Client, target: Target, source: int) -> bool:
-    """True if the keyspace waits for this snapshot, or for any. One that does not exist is created like that."""
+    """True if the keyspace waits for this snapshot, or for any. A missing keyspace is created closed."""
     try:
         exists = not target.keyspace or wait_for(client, target.exists())
     except Refused:  # The cluster has no such mirrors yet, or the user may only write some keys.

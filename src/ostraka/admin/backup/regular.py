@@ -31,7 +31,7 @@ from ostraka.errors import NotExecuted, OstrakaError, Refused
 from ostraka.model.paths import is_url
 
 MIN_FREE_RATIO: Final = 0.1  # A backup leaves this part of the disk free, since the member's data may be there, too.
-CALL_TIMEOUT: Final = 15.0  # Seconds. An election must not end a backup.
+CALL_TIMEOUT: Final = 15.0  # Seconds for a call. It must outlast an election.
 
 
 class RegularSave(ClusterSave):
@@ -80,7 +80,7 @@ class _Warnings(Reporter):
 
 
 def save_regular(job: BackupJob) -> str:
-    """Returns a description of the backup. Raises OstrakaError or OSError, also if it is incomplete."""
+    """Save a regular backup, and return its description. Raises OstrakaError or OSError, also if it is incomplete."""
     location, path = location_of(job.location), Path(job.record)
     name, owner = backup_name(job.member, datetime.fromtimestamp(job.time, UTC)), path.name.encode()
     record, series, warnings = read_record(path, job.location), Series(location), _Warnings()

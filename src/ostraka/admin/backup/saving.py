@@ -126,7 +126,7 @@ def _usable_endpoint(cluster: Client) -> str:
 class ClusterSave:
     """The save of all parts, for `save_backup` and for regular backups. The caller stores the manifest."""
 
-    _metadata: tuple[tuple[str, str], ...] = _LINEARIZABLE  # For each snapshot.
+    _metadata: tuple[tuple[str, str], ...] = _LINEARIZABLE  # The metadata of each snapshot request.
 
     def __init__(
         self, client: Client, location: Location, name: Callable[[Part, int], str], reporter: Reporter
@@ -143,7 +143,10 @@ class ClusterSave:
         self._missing: Final[dict[str, str]] = {}
 
     def run(self) -> Manifest:
-        """Raises OstrakaError or OSError if the default keyspace can't be saved: it has the users of all parts."""
+        """Save all parts.
+
+        Raises OstrakaError or OSError if the default keyspace fails, since it has the users of all parts.
+        """
         client, began = self._client, datetime.now(UTC)
         origin = Origin(cluster_of(client))
         if isinstance(calls := calls_of(client), QuorumCalls):  # PBFT has no other parts.
@@ -175,7 +178,7 @@ class ClusterSave:
             self._missing[part.title] = str(error)
 
     def _save(self, part: Part, write: Callable[[Part, Path], int]) -> None:
-        """`write` writes the file, completes the part's settings, and returns its revision."""
+        """Save one part. `write` writes the file, completes the part's settings, and returns its revision."""
         self._reporter.say(f"saving the {part.title}")
         with self._location.staging() as directory:
             path = directory / f"{self._name(part, 0)}.new"
@@ -242,7 +245,7 @@ class ClusterSave:
         return BboltFile(path)
 
     def _require_space(self, directory: Path, size: int) -> None:
-        """Called while a file grows, with its remaining bytes as far as they are known. Raises OSError."""
+        """Check the free space while a file grows, for its remaining bytes as far as they are known. Raises OSError."""
 
 
 def _is_loading(client: Client, keyspace: str) -> bool:

@@ -31,7 +31,7 @@ class Contents(NamedTuple):
 def read_contents(
     manifest: Manifest, reading: Callable[[Part], AbstractContextManager[Path]], reporter: Reporter
 ) -> Contents:
-    """Raises OstrakaError, OSError."""
+    """Read all files of a backup. Raises OstrakaError, OSError."""
     counts, revisions = {}, {}
     for part in manifest.parts:
         reporter.say(f"verifying the {part.title}")

@@ -1,1 +1,1 @@
-"""Returns keys to an earlier state, in the running cluster. (docs/decisions/0055)"""
+"""Undo: returning keys to an earlier state, in the running cluster. (docs/decisions/0055)"""

@@ -22,7 +22,7 @@ class SavedKeys:
         self._location: Final = location
         self._keyspace: Final = "" if keyspace == "default" else keyspace
         self._reporter: Final = reporter
-        self._is_unchosen = False  # True if the newest of several backups was taken, for want of a time.
+        self._is_unchosen = False  # True if no time was given, so the newest of several backups was taken.
 
     def pairs(self, own_cluster: str, from_cluster: str, to: datetime | int | None) -> Iterator[Any]:
         """The keys of the last backup that is not after `to`."""
@@ -39,7 +39,7 @@ class SavedKeys:
             yield from newest_pairs(open_backup(path))
 
     def refuse_if_unchosen(self) -> None:
-        """For an undo that has found no change."""
+        """Refuse an undo that has found no change, if its backup was only taken for being the newest."""
         if self._is_unchosen:
             raise Refused("the newest backup has the present keys, so it may be from after the mistake: add --to TIME")
 

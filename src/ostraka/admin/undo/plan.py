@@ -57,8 +57,8 @@ class Plan:
     """The changes by their keys. All methods raise sqlite3.Error."""
 
     def __init__(self, path: str = "") -> None:
-        """`path`: "" for a file that ends with the process."""
-        self._file: Final = sqlite3.connect(path, check_same_thread=False)  # The client's thread takes turns.
+        """Open a plan. `path`: "" for a file that ends with the process."""
+        self._file: Final = sqlite3.connect(path, check_same_thread=False)  # Two threads use it, never at once.
 
     def close(self) -> None:
         self._file.close()

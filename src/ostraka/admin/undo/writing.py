@@ -22,7 +22,7 @@ from ostraka.client.collections.indexes import IndexEntries, Schema
 from ostraka.client.collections.keys import lacks_field
 from ostraka.errors import AlreadyExists, Refused, TooLarge
 
-MAX_EXCHANGING_ROWS: Final = 1000  # Rows that take each other's unique values. They need one transaction.
+MAX_EXCHANGING_ROWS: Final = 1000  # Maximum number of rows that swap unique values in one transaction.
 
 _CHANGED: Final = "a client has changed it since the undo began"
 
@@ -91,7 +91,7 @@ def _has_new_lease(write: PlannedWrite, pair: KeyValue | None) -> bool:
 
 
 async def _write(t: AsyncTransaction, plan: Plan, write: PlannedWrite) -> None:
-    """Raises AlreadyExists or ValueError if the key must stay as it is."""
+    """Write one key. Raises AlreadyExists or ValueError if it must stay as it is."""
     kind, name, present = kind_of(write.key), write.key.partition(b"/@")[0], await t._value(write.key)
     schema = None if kind is Kind.PLAIN else _schema_in(name, await t._value(name + b"/@schema"))
     if (schema is None or kind is Kind.ROW) and not write.may_replace(present):
@@ -107,7 +107,7 @@ async def _write(t: AsyncTransaction, plan: Plan, write: PlannedWrite) -> None:
 
 
 def _schema_in(name: bytes, value: bytes | None) -> Schema | None:
-    """None: these keys only look like those of a collection."""
+    """The schema of a collection; None if these keys only look like those of one."""
     try:
         return msgspec.json.decode(value or b"", type=Schema)
     except ValueError as error:

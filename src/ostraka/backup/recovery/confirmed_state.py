@@ -40,8 +40,8 @@ class Continued(NamedTuple):
 
     survivor: Survivor
     state: MemberState
-    digest: bytes  # Of all that a backup has, except replicated objects.
-    objects: bytes  # Their rows depend on the time of the flush, since only their program can execute their calls.
+    digest: bytes  # The digest of all that a backup has, except replicated objects.
+    objects: bytes  # The objects' rows. Only their program executes their calls, so they depend on the flush.
 
 
 class CertifiedLog:
@@ -91,7 +91,10 @@ def continue_all(survivors: Sequence[Survivor]) -> list[Continued]:
 
 
 def needed_confirmations(states: Sequence[Continued]) -> int:
-    """f + 1, by the largest configuration: a forged directory could claim to be a whole cluster."""
+    """The number of directories that must agree.
+
+    It is f + 1 of the largest configuration: a forged directory could claim to be a whole cluster.
+    """
     return 1 + max([faulty(len(each.state.applied.members.voters)) for each in states], default=0)
 
 

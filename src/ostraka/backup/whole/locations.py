@@ -16,7 +16,7 @@ from ostraka.model.paths import NEEDS_BOTO3, s3_place
 OnBytes = Callable[[int], None]
 """Gets the size of each piece of a transfer. It is called in several threads."""
 
-_ADVICE: Final = {  # By the class or the store's code of an error. For an upload, boto3 has the code only in its text.
+_ADVICE: Final = {  # Advice by an error's class or code. For uploads, boto3 has the code only in its text.
     r"\(NoSuchBucket\)": "create the bucket, or correct its name",
     r"^(No|Partial)Credentials": "set $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY, or give this machine a role",
     r"\(InvalidAccessKeyId\)": "correct $AWS_ACCESS_KEY_ID, or set $AWS_ENDPOINT_URL to the store that knows it",

@@ -12,9 +12,9 @@ MOMENT_BUCKET: Final = b"ostrakaTime"  # A bucket in that snapshot, whose only r
 class KeyspaceMoment(msgspec.Struct, frozen=True):
     id: int
     revision: int
-    leases: dict[int, int]  # The TTL of each. Leases have no history, and may end before the keyspace is saved.
+    leases: dict[int, int]  # The TTL of each lease. Leases have no history, and may end before the keyspace is saved.
 
 
 class Moment(msgspec.Struct, frozen=True):
     keyspaces: dict[str, KeyspaceMoment | str]  # By name. A text is the reason why the state is not known.
-    applied: int | None  # The snapshot must have no later entry of the default group. None: it may.
+    applied: int | None  # The default group's last entry that the snapshot may have; None: any.

@@ -17,7 +17,7 @@ class BackupJob(msgspec.Struct, frozen=True):
 
     location: str
     keep: int
-    member: str  # Its name.
+    member: str  # The member's name.
     record: str  # The path of its `BackupRecord`. The file's name is the id of its data directory.
     time: float  # Seconds since 1970.
     heard: list[str]  # The newest backup of each other member.
@@ -41,7 +41,7 @@ class BackupRecord(msgspec.Struct):
 
 
 def read_record(path: Path, location: str) -> BackupRecord:
-    """Damage only makes a member forget backups, which then stay."""
+    """Read a member's record. If it is damaged, the member forgets its backups, which then stay."""
     try:
         record = msgspec.json.decode(path.read_bytes(), type=BackupRecord)
     except (OSError, ValueError):

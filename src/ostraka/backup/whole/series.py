@@ -1,4 +1,4 @@
-"""The regular backups in a location. One with the name `MEMBER-20270131T235900Z` has these files:
+"""The regular backups in a location. A backup with the name `MEMBER-20270131T235900Z` has these files:
 
     MEMBER-TIME.manifest.json          or MEMBER-TIME.incomplete.json, if it lacks a part
     MEMBER-TIME-REVISION.db            the default keyspace
@@ -48,7 +48,7 @@ def time_of(backup: str) -> str:
 
 
 class Series:
-    """The backups that a location had at the construction. All methods raise OSError."""
+    """The backups that a location had when this object was created. All methods raise OSError."""
 
     def __init__(self, location: Location) -> None:
         self._location: Final = location
@@ -127,6 +127,6 @@ class Series:
 
 
 def _replaced_parts(old: Manifest, new: Manifest) -> list[Part]:
-    """The parts that a newer backup has, too. Each other file may be all that is left of a keyspace."""
+    """The parts that a newer backup has, too. Any other file may be the last copy of a keyspace."""
     replaced = {(part.kind, part.id) for part in new.parts}
     return [part for part in old.parts if (part.kind, part.id) in replaced]

@@ -37,7 +37,7 @@ MIN_ROW_BYTES: Final = 1 << 10
 MAX_ATTEMPTS: Final = 5
 """The maximum number of times that a request is sent. After that, the comparison ends without a result."""
 RESEND_INTERVAL: Final = 2 * SECOND
-"""The time until a request is sent again, plus that for its rows. A slow peer would answer each copy with the rows."""
+"""The time until a request is sent again, plus the time for its rows. A slow peer would answer each copy."""
 MAX_DELIVERY_WAIT: Final = 30 * SECOND
 """The maximum time for which missed writes delay the comparison with a peer. Hints may arrive without a pause."""
 _DIGEST_BYTES: Final = 8

@@ -138,7 +138,7 @@ def _execute(
 
 
 def _seen_after(request: Change, origin: Origin, delta: Delta | None, row: Row) -> Seen:
-    """What the client has seen after its write. If it has sent `seen`, that contains no concurrent writes."""
+    """The versions that the client has seen after its write. If it has sent `seen`, that contains no concurrent writes."""
     seen, own = request.seen, (origin.actor, origin.count)
     if seen is None:
         observed = request.observed or Seen({})

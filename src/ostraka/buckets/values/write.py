@@ -18,7 +18,7 @@ class Write:
 
     cell: Cell  # The coordinator's state before the write.
     dot: Dot
-    seen: Seen | None  # What the client has seen; None: it has not read the key.
+    seen: Seen | None  # The versions that the client has seen; None: it has not read the key.
     time: int  # The coordinator's hybrid clock.
     factor: int = 1  # It multiplies the limits of the value.
     added: dict[Place, Content] = field(default_factory=dict)

@@ -102,7 +102,7 @@ class Authority(NamedTuple):
 
 
 def read_certificate(path: Path) -> x509.Certificate:
-    """Raises ConfigurationError unless the file has exactly one."""
+    """Read the certificate in a file. Raises ConfigurationError unless it has exactly one."""
     first, *others = pem.read_certificates("the certificate", path)
     if others:
         raise ConfigurationError(f"{path} has several certificates: keep your own additions in another file")

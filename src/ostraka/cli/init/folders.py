@@ -27,7 +27,7 @@ CLIENT_FILE: Final = "client.yaml"
 MEMBERS_FILE: Final = "members.yaml"  # The settings that each new member gets.
 REVOKED_FILE: Final = "revoked-keys"  # A line USER=GENERATION for each user.
 SERVICE_FILE: Final = "service"  # The URL for applications.
-JOIN_DAYS: Final = 7  # A data node needs the rights of root only at its first start.
+JOIN_DAYS: Final = 7  # Validity of a data node's certificate as root, which only its first start needs.
 
 
 class Address(NamedTuple):
@@ -110,7 +110,7 @@ class Issuer(NamedTuple):
         return self.clients.issue(stem, name, days, CLIENT, generation=self.revoked.get(name, 0))
 
     def member(self, name: str, address: Address, peers: Iterable[tuple[str, str]], state: str) -> Files:
-        """`peers`: name and peer URL of all members."""
+        """The files of a member. `peers`: name and peer URL of all members."""
         cluster = [f"{each}={url}" for each, url in peers]
         files = self._node(name, address, {"initial-cluster": cluster, "initial-cluster-state": state})
         files[NODE_FILE] += self.member_settings

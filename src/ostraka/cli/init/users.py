@@ -141,7 +141,7 @@ def _ask_if_running(issuer: Issuer, directory: Path, client: Client) -> tuple[Is
 
 
 def _next_generation(issuer: Issuer, directory: Path, name: str) -> Issuer:
-    # It is the time, so it also exceeds the generations that an old copy of the administrator's folder lacks.
+    # The generation is the time, so it also exceeds those that an old copy of the administrator's folder lacks.
     return issuer.revoking(directory / ADMIN, {name: max(int(time.time()), issuer.revoked.get(name, 0) + 1)})
 
 

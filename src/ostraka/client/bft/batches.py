@@ -27,7 +27,7 @@ MAX_BATCH_BYTES: Final = 256 << 10
 LINGER: Final = 0.02  # Maximum seconds for which commands wait for the previous batch.
 
 Execute = Callable[[bytes, float], Awaitable[Reply | Outcome]]
-"""Executes an encoded command until a deadline."""
+"""A function that executes an encoded command until a deadline."""
 
 
 class _Waiting(NamedTuple):

@@ -32,7 +32,7 @@ DEFRAGMENT: Final = "/etcdserverpb.Maintenance/Defragment"
 DEFRAGMENT_TIMEOUT: Final = 3600.0  # Seconds, for a call without a deadline.
 
 Handler = Callable[[Any, float], Awaitable[bytes]]
-"""Makes the response from a request and a timeout in seconds. Raises OstrakaError."""
+"""A function from a request and a timeout in seconds to the response. Raises OstrakaError."""
 
 
 class Maintenance:
@@ -96,7 +96,7 @@ class Maintenance:
         return self._packed(found.revision, response)
 
     async def _members(self, ask: Any, timeout: float) -> bytes:
-        """Each member has the gateway's URL. A client that followed the members' own would believe a single one."""
+        """List the members, each with the gateway's URL. With their own URLs, a client would believe a single one."""
         members = [
             etcd.Member(
                 ID=each.id, name=each.name, peerURLs=each.peer_urls, clientURLs=[self.url], isLearner=each.learner

@@ -137,7 +137,7 @@ class QuorumCalls(Calls):
     async def _successful_outcome(
         self, path: str, request: Any, timeout: float | None, writes: bool, repeatable: bool, metadata: Metadata
     ) -> Outcome:
-        """Each request is executed once, with or without `repeatable`. Members sign no trailers, so there are none."""
+        """Execute a call once, with or without `repeatable`. It has no trailers, since members sign none."""
         if self._user_key is not None and path not in TRANSLATIONS and path != REGISTER:
             signed = self.sign_call(path, request.SerializeToString(), metadata)
             return await super()._successful_outcome(path, request, timeout, writes, repeatable, signed)

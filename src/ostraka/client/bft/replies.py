@@ -34,7 +34,8 @@ from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.errors import Status
 
 FIRST_MEMBERS_TIMEOUT: Final = 0.25  # Seconds after which a request is sent to all members, not only to f + 1.
-MAX_FIRST_MEMBERS_TIMEOUT: Final = 2.0  # The same if the whole cluster is slow: asking all would add to its load.
+MAX_FIRST_MEMBERS_TIMEOUT: Final = 2.0
+"""Its upper limit if the whole cluster is slow: asking all would add to the load."""
 RETRY_PAUSE: Final = 0.05  # Seconds before a request to a member is repeated.
 
 

@@ -63,8 +63,8 @@ class _Session(ClusterSession):
     def __init__(self, client: int, key: NodeKey, is_current: bool) -> None:
         super().__init__(client)
         self.key: Final = key
-        self.is_current: Final = is_current  # False: it is from before command version 13.
-        self.is_confirmed = is_current  # False: only one member has named its id.
+        self.is_current: Final = is_current  # False for a session from before command version 13.
+        self.is_confirmed = is_current  # False while only one member has named its id.
 
 
 class SignedSession:

@@ -128,7 +128,8 @@ class AsyncCollection(Generic[Row]):
             if (pair := await (self._transaction or self._client).get(self._indexes.row_prefix + encoded)) is not None:
                 return (await self._reader.row(pair.key, pair.value, pair.mod_revision))[0]
         if not self._indexes.is_key_checked:
-            async with self._client.transaction() as t:  # In the program's one, these reads would cause conflicts.
+            # In the program's transaction, these reads would cause conflicts.
+            async with self._client.transaction() as t:
                 await self._indexes.check_forms(t)
         return None
 

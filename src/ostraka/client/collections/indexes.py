@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 STEP_ROWS = 100  # Rows whose entries one transaction adds to a new index, or removes.
 SAMPLE_ROWS: Final = 10  # Rows with which a program compares the serializers of its class.
-STEP_BYTES: Final = 256 << 10  # Such a transaction takes no further rows after this size.
+STEP_BYTES: Final = 256 << 10  # Bytes after which such a transaction takes no further rows.
 
 
 class IndexSchema(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -151,7 +151,8 @@ class Indexes(IndexEntries):
         revision = t._revision_of(self._schema_key)  # A new serializer needs a new index, and so a new schema.
         names = [field.name for field in (*self._key, *fields) if self._checked.get(field.name) != revision]
         if names and revision:
-            async with self._client.transaction() as own:  # In the program's one, this read would cause conflicts.
+            # In the program's transaction, this read would cause conflicts.
+            async with self._client.transaction() as own:
                 pairs, is_last = await next_step(own, self.row_prefix, None, SAMPLE_ROWS)
             rows = [(pair.value, await self.is_validated(pair.mod_revision)) for pair in pairs]
             for name in names:

@@ -22,10 +22,10 @@ SORTED_PAGE_KEYS: Final = 500  # Keys that are read at a time, if the client sor
 
 
 class Ranges:
-    """The selected keys among the rows, or among the entries of an index. All of those begin with `base`."""
+    """The selected keys among the rows, or among the entries of an index. All of them begin with `base`."""
 
     def __init__(self, base: bytes, fields: Sequence[SearchField], prefix: Any, start: Any, end: Any) -> None:
-        """Raises ValueError. `start` and `end` may be None."""
+        """`start` and `end` may be None. Raises ValueError."""
         fixed = encode_values(fields, prefix)
         starts, ends = (
             encode_values(fields, () if each is None else each, bounds_from=len(fixed)) for each in (start, end)
@@ -107,7 +107,7 @@ class Ranges:
 
 
 def spellings(fields: Sequence[SearchField], key: Any, fewest: int = 0) -> list[bytes]:
-    """The encodings of search values: converted and serialized, and then as they are given, if that is another one.
+    """The encodings of search values: first converted and serialized, then as given if that differs.
 
     Releases before 0.4.0 neither converted the values of rows nor serialized search values.
     """

@@ -85,7 +85,7 @@ class RowType(Generic[Row]):
         try:
             row, may_vary, needs_validation = self._codec.read(data)
         except (ValueError, RecursionError):
-            with self._naming(key):  # Around each read, it would cost as much as the read.
+            with self._naming(key):  # Only here: around each read, it would double the cost.
                 raise
         return row, not (may_vary or needs_validation or (self._defaulted and lacks_field(data, self._defaulted)))
 

@@ -173,7 +173,7 @@ class Endpoint:
         self._delay_connection(now)
 
     def avoid(self, until: float) -> None:
-        """Prefer other endpoints until this one has kept up in a race, which is not before this time."""
+        """Prefer other endpoints until this one has kept up in a race. That race is not before this time."""
         self.is_avoided, self.probe_at = True, max(self.probe_at, until)
 
     def lose(self, now: float, first_pause: float, max_pause: float) -> None:
@@ -186,7 +186,7 @@ class Endpoint:
         self.is_avoided, self.probe_at, self.kept_up_at, self._pause = False, 0.0, now, 0.0
 
     def rank(self, failed: Endpoint | None) -> tuple[bool, ...]:
-        """The order if no endpoint is good: silent ones last, then `failed`, failing ones, and losers of a race."""
+        """The sort key if no endpoint is good: silent ones last, then `failed`, failing ones, and losers of a race."""
         return self.channel is None or self.channel.is_probed, self is failed, self._failures > 0, self._pause > 0
 
     def _delay_connection(self, now: float) -> None:

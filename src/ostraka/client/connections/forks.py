@@ -62,7 +62,7 @@ def reset_if_forked() -> None:
 
 
 def _finish_imports() -> None:
-    """If another thread were importing a module at the fork, the child would wait for that import forever."""
+    """Wait for imports in other threads before a fork. The child would wait for them forever."""
     for name in LOADED_LATER if _registered else ():
         import_module(name)
 

@@ -33,7 +33,7 @@ STALL: Final = 0.25  # Further seconds after which it is stalled: its endpoint i
 STALL_PENALTY: Final = 10  # An endpoint is avoided for this multiple of a stall, so stalls cost a tenth of the time.
 CHECK_INTERVAL: Final = 0.05  # Seconds between two searches for stalled calls.
 MIN_RACE_INTERVAL: Final = 1.0  # Seconds between the starts of two races.
-SLOW_RACE_INTERVAL: Final = 4.0  # The same if calls were only slow, which is common under load.
+SLOW_RACE_INTERVAL: Final = 4.0  # Seconds between two races if calls were only slow, as is common under load.
 MAX_PAUSE: Final = 30.0  # Maximum seconds until an avoided endpoint is probed again.
 RACE_TIMEOUT: Final = 5.0  # Seconds for a race without a winner.
 MAX_STREAM_SILENCE: Final = 1.5  # Seconds without data after which a connection with watches is probed.
@@ -99,7 +99,7 @@ class Races:
         self._pending.pop(attempt, None)
         endpoint, took = attempt.endpoint, now - attempt.began
         usual = self._usual.get(attempt.path, took if succeeded else 0.0)
-        if succeeded:  # It rises only slowly, so that it is that of the fast endpoints even if most are slow.
+        if succeeded:  # The usual time rises slowly, so it stays that of the fast endpoints even if most are slow.
             self._usual[attempt.path] = min(took, usual + (took - usual) / 8)
         excess = took - slow_after(usual)
         if excess > 0 and endpoint.kept_up_at < attempt.began:  # Otherwise the call was slow, and not its endpoint.
@@ -113,7 +113,10 @@ class Races:
             self._guards[endpoint] = self._start(self._guard(endpoint))
 
     async def _guard(self, endpoint: Endpoint) -> None:
-        """A watch without changes is as silent as a dead server. So make a call, which starts a race if it stalls."""
+        """Probe a connection with silent watches, since a dead server is just as silent.
+
+        A stalled probe starts a race.
+        """
         loop = asyncio.get_running_loop()
         await asyncio.sleep(MAX_STREAM_SILENCE)
         while endpoint.open_streams() and (channel := endpoint.channel) is not None:

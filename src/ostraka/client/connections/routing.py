@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 REFRESH_INTERVAL: Final[Duration] = 2 * SECOND  # Minimum time between two questions to an endpoint.
 CALLS_PER_QUESTION = 16  # Minimum number of calls between any two questions, so that a quiet client asks little.
-FAIR_SHARE: Final = 32  # Calls are counted in windows that have this many for each endpoint.
+FAIR_SHARE: Final = 32  # Calls for each endpoint in one window of counting.
 MAX_SHARE: Final = 3 * FAIR_SHARE // 2  # Routed calls for one endpoint in a window. Others help with a hot range.
 
 _WITH_KEY: Final = frozenset(f"/etcdserverpb.KV/{name}" for name in ("Range", "Put", "DeleteRange"))

@@ -79,7 +79,10 @@ class Codec:
         return data
 
     def _encode_changed(self, value: Any, stored: bytes | None) -> bytes:
-        """Start with the class's result, so that indexes see what readers see, and put back the parts that stay."""
+        """Encode a value that its class changes.
+
+        Start with the class's result, so that indexes see what readers see, and put back the parts that stay.
+        """
         given = node_of(value)
         result = self._validated(data := msgspec.json.encode(given.json))
         found = list(changes(value, result, self._types))

@@ -1,4 +1,6 @@
-"""Corrections: what a class would not return from the JSON of a field. Those of `due` are in the key `due@python`.
+"""Corrections: the parts of a value that its class would not restore from its stored form.
+
+The field `due` has them in the key `due@python`.
 
 They have types, time zones, and values that a program has assigned to a derived field. A program that lacks the field
 keeps both keys as unknown fields. A correction has a checksum of its field, and is ignored after a program that knows
@@ -84,5 +86,8 @@ def is_correction(key: str, json: dict[str, Any]) -> bool:
 
 
 def _checksum(field: Node) -> int:
-    """It includes the decoded class, so a field that was retyped gets no value of its former type."""
+    """The checksum for a correction.
+
+    It includes the decoded class, so a retyped field gets no value of its former type.
+    """
     return crc32(msgspec.json.encode([type(field.value).__name__, without_corrections(field.json)]))

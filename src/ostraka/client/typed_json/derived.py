@@ -24,10 +24,13 @@ _TODAY: Final = frozenset({"today", "now", "utcnow"})
 _CLOCKS: Final = _TODAY | {"time", "time_ns", "localtime", "gmtime"}
 
 Use = Literal["read", "set", "named", "none"]
-"""`named`: the code has the field's name as a text, so it may read or set it."""
+"""A method's use of a field. `named`: the code has the field's name as a text, so it may read or set it."""
 
 Source = Literal["fields", "clock", "unknown"]
-"""`fields`: a value follows from other fields, without a clock. `unknown`: it may depend on the clock."""
+"""The source of a value.
+
+`fields`: it follows from other fields, without a clock. `unknown`: it may depend on the clock.
+"""
 
 
 def _derived_fields(kind: Any) -> dict[str, bool]:

@@ -81,7 +81,7 @@ class Node:
 
 
 def node_of(value: Any) -> Node:
-    """A value with its own JSON. That has all fields, because a default may change."""
+    """A value with its own JSON. The JSON has all fields, because a default may change."""
     root = Node(value, msgspec.json.decode(plain.encode(value)))
     # Besides `omit_defaults`, msgspec omits the defaults of a dataclass that it has decoded without them.
     for _, record in root.records() if may_omit_defaults(value) else [((), root)]:

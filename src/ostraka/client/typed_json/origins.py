@@ -33,7 +33,7 @@ _origins: Final[OrderedDict[int, Origin]] = OrderedDict()
 
 
 def origin_of(record: Any) -> Origin | None:
-    """None: the program has created or copied this record, and has not written it yet."""
+    """A record's origin. None: the program has created or copied this record, and has not written it yet."""
     return _origins.get(id(record))
 
 

@@ -34,7 +34,7 @@ from ostraka.model.requests import Entry, Members
 from ostraka.model.requests import Kind as EntryKind
 
 MAX_TIME_STEP: Final = 10 * 365 * 86_400 * SECOND
-"""A limit for backups that have no estimate of the time yet. Near 2^64, deadlines could not be stored."""
+"""The largest step of time that a backup accepts without an estimate. Near 2^64, deadlines could not be stored."""
 
 
 # The primary.

@@ -75,7 +75,8 @@ class Replica:
         self.clock = Clock(2 * settings.election_timeout, settings.clock_drift)
         self.own_commits: deque[tuple[SaveToken, Commit]] = deque()  # This replica's commits that are not durable yet.
         self.delays = Delays()
-        self.lost_votes: tuple[int, Index] | None = None  # In log recovery: their configuration and last index.
+        # In log recovery: the configuration and last index of the lost votes.
+        self.lost_votes: tuple[int, Index] | None = None
         self.unverified = Unverified()
 
         # Execution.

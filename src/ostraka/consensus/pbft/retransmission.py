@@ -177,7 +177,7 @@ def send_view(replica: Replica, peer: NodeId) -> None:
 
 
 def to_repeat(replica: Replica, transfer: Transfer, lacking: list[Entry]) -> list[Entry]:
-    """Those of the entries that a peer lacks which are sent to it now. The primary's copies may still be under way."""
+    """Choose the entries that are sent again to a peer that lacks them. The primary's copies may still be under way."""
     if sum([entry.size() for entry in lacking if entry.index <= replica.executed]) > MAX_DOUBLED_BYTES:
         lacking = [entry for entry in lacking if entry.index > replica.executed]  # `catch_up` sends the others.
     if not lacking or not transfer.may_send(lacking[0].index - 1, replica.now):

@@ -18,7 +18,10 @@ from typing import Final
 from ostraka.consensus.pbft.roles import BatchId
 
 PERIOD: Final = 50
-"""Number of heartbeats with waiting batches whose median delay is judged. So one pause deposes no primary."""
+"""Number of heartbeats with waiting batches in one period.
+
+Their median delay is judged, so one pause deposes no primary.
+"""
 TOLERATED_DELAY: Final = 0.5
 """A delay that is always good enough."""
 TIGHTENING: Final = 0.98
@@ -36,7 +39,7 @@ class Delays:
         self._ages: dict[BatchId, int] = {}
         self._samples: list[float] = []
         self._last = 0.0  # The median delay of the last period.
-        self._earlier: list[float] = []  # The same at the end of each of the last views.
+        self._earlier: list[float] = []  # The median delays at the ends of the last views.
 
     def begin_view(self, faulty: int) -> None:
         """Allow twice the delay of the best of the last f + 1 primaries. One of them was correct."""

@@ -121,7 +121,7 @@ class OwnChange:
     token: Token
     members: Members
     expires: Instant
-    agreed: tuple[View, Instant] | None = None  # Since then, the primary of this view could have proposed it.
+    agreed: tuple[View, Instant] | None = None  # The view and the time from which its primary could propose it.
 
 
 @dataclass(slots=True)

@@ -19,7 +19,10 @@ DISK_STALL_TIMEOUTS = 2
 """Minimum time that a leader waits for its disk's next sync, in election timeouts."""
 
 SLOW_SAVES_PER_TIMEOUT: Final = 8
-"""A follower whose save takes longer than this part of an election timeout also answers before its saves end."""
+"""Divisor of the election timeout.
+
+A follower whose save takes longer than the result also answers before its saves end.
+"""
 
 UNDECIDED_BYTES_PER_TIMEOUT: Final = 8 << 20
 """Bytes of undecided requests that add one election timeout to a leader's wait for its disk.

@@ -16,7 +16,7 @@ class Transfer:
 
     def __init__(self, lost_upto: Index = 0) -> None:
         self.window: Final = Window()
-        self.lost_upto = lost_upto  # See `is_lost`, also for the next two.
+        self.lost_upto = lost_upto  # This and the next two are for `is_lost`.
         self._awaited: Index = 0
         self._awaited_since: Instant = 0
         self._has: Index = 0
@@ -30,9 +30,9 @@ class Transfer:
         self._has, self._upto, self._size, self._sent_at, self._progress_at = has, upto, size, now, now
 
     def may_send(self, has: Index, now: Instant, timeout: Duration = 0) -> bool:
-        """True if the last part has arrived, or may be lost. `timeout`: that of a small part."""
+        """True if the last part has arrived, or may be lost. `timeout`: the timeout for a small part."""
         if has >= self._upto:
-            if now < self._sent_at + MAX_TIMEOUT:  # Otherwise the peer lacks entries again, and not still.
+            if now < self._sent_at + MAX_TIMEOUT:  # After that time, the peer has lost entries anew.
                 self.window.answered(self._size, now - self._sent_at)
         elif has >= self._has:  # Otherwise the peer lacks what comes before the part, so that is of no use.
             if has > self._has:

@@ -122,7 +122,10 @@ def change_ring(table: TrackedTable, command: ChangeRing, checks_size: bool = Tr
 
 
 def change_ring_of_active_nodes(table: TrackedTable, command: ChangeRing) -> Done | Failure:
-    """`change_ring` since version 13. A draining node can't join, since its removal may have been checked already."""
+    """Change the ring, since version 13.
+
+    A draining node can't join, since its removal may have been checked already.
+    """
     stored = _ring_row(table.table)
     for member in sorted(command.ring.holders - stored.ring.holders) if stored is not None else ():
         node = nodes.find(table.table, member)

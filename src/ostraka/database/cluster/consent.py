@@ -23,7 +23,10 @@ from ostraka.model.requests import Members
 CONSENT_LIFETIME: Final[Duration] = 300 * SECOND
 """The time in which the other voters must agree. Without a limit, a faulty one could choose any later moment."""
 MAX_STATEMENTS: Final = 64
-"""Listed consents of each voter, and as many other statements. A further one replaces the oldest of its kind."""
+"""Maximum number of a voter's listed consents, and of its other statements.
+
+A new one replaces the oldest of its kind.
+"""
 
 _MEMBERS_KEY: Final = b"zc"
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -107,7 +110,10 @@ class Consent:
             self._take(voter, subject)
 
     def _store(self, voter: NodeId, statements: dict[bytes, int]) -> None:
-        """Listed consents have their own limit, since the changes of others add statements: see `expect_late`."""
+        """Store a voter's statements.
+
+        Listed consents have their own limit, since the changes of others add statements: see `expect_late`.
+        """
         if len(statements) > MAX_STATEMENTS:
             listed = [each for each in statements if self._table.get(_row_key(voter) + each) is not None]
             others = [each for each in statements if each not in listed]

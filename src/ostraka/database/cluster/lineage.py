@@ -94,7 +94,7 @@ def begin(table: TrackedTable) -> bool:
 
 
 def extend(table: TrackedTable, entry: Entry, executed: Sequence[Command]) -> None:
-    """Add an entry to the history if it has changed the catalog. `executed`: its notices."""
+    """Add an entry to the lineage if it has changed the catalog. `executed`: its notices."""
     changes = [each for each in executed if type(each) in _CHANGES]
     if (changes or entry.kind is Kind.MEMBERS) and (last := present(table.table)).identity:
         # A keyspace that is created again after a restore is another one. The lives of processes tell them apart.

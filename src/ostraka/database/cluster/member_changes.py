@@ -24,7 +24,10 @@ from ostraka.model.requests import KEY_BYTES, Members
 CHANGE_CONSENT_LIFETIME: Final[Duration] = 24 * 3600 * SECOND
 MIN_BYZANTINE_VOTERS: Final = 4
 MAX_UNUSED_ADDRESSES: Final = 64
-"""Pending addresses that outlast the rise to version 14, since a change may be under way. If there are more, all go."""
+"""Maximum number of pending addresses that outlast the rise to version 14, since a change may be under way.
+
+If there are more, all go.
+"""
 
 _AGREED_KEY: Final = b"zca"
 _decode_agreed: Final = msgspec.msgpack.Decoder(list[ChangeMembership]).decode

@@ -74,7 +74,10 @@ def place(table: TrackedTable, group: GroupId, founders: Sequence[NodeId], repli
 
 
 def set_replication(table: TrackedTable, keyspace: Keyspace, replication: Replication) -> None:
-    """Without zones, the row has only the fields that nodes before command version 14 can read."""
+    """Store a keyspace's replication.
+
+    Without zones, the row has only the fields that nodes before version 14 can read.
+    """
     fields = replication if replication.leader_zones else (replication.replicas, replication.first_groups)
     table.put(_key(_KEYSPACES, keyspace.number), _encode(fields))
 

@@ -64,7 +64,7 @@ class Context:
 
         self.origin = self.submitter = 0  # The members that sent the present batch and command; 0: a client.
         self.index = self.position = 0  # The present entry, and the position of the present request in it, from 1.
-        self.epoch = 0  # That of the present entry.
+        self.epoch = 0  # The epoch of the present entry.
         self.now: ClusterTime = 0  # The cluster time of the present entry.
         self.changes: list[Change] = []
         self.budget = ResultBudget()  # The budget of the present entry.

@@ -34,11 +34,11 @@ from ostraka.model.ids import SECOND, Duration, NodeId
 from ostraka.model.requests import KEY_BYTES, Request
 
 MAX_BATCH_REPLY_BYTES: Final = 1 << 20
-"""The rest of a batch is refused once its replies have this size. Clients then send these commands one by one."""
+"""Size of a batch's replies after which its other commands are refused. Clients then send these one by one."""
 USER_CONSENT_LIFETIME: Final[Duration] = 3600 * SECOND
 MAX_MEMBER_SESSIONS = SWEEP_INTERVAL
-"""Sessions of one member's key. Without a limit, it could evict those of all users."""
-MAX_MEMBER_REPLY_BYTES: Final = 256  # A member's key gets larger replies, but its sessions don't store them.
+"""Maximum number of sessions of one member's key. Without a limit, it could evict those of all users."""
+MAX_MEMBER_REPLY_BYTES: Final = 256  # Larger replies to a member's key are sent, but not stored.
 
 _SINCE_VERSION_14: Final = (DescribeCluster, ListConsents, WithdrawConsent)
 _AUTH_COMMANDS: Final = frozenset(get_args(commands.AuthCommand))
@@ -165,7 +165,7 @@ def _set_alarm(context: Context, command: commands.SetAlarm) -> Reply:
 
 
 def _renew(context: Context, caller: Caller, command: commands.LeaseRenew) -> Reply:
-    """As in etcd, renewing a lease needs the same permission as revoking it."""
+    """Renew leases. As in etcd, that needs the same permission as revoking them."""
     for lease in dict.fromkeys(command.ids):
         if (refusal := context.auth.command_error(caller, commands.LeaseRevoke(lease))) is not None:
             return refusal

@@ -28,7 +28,7 @@ MAX_ORDERED_BYTES: Final = 1 << 20
 
 
 class RangeIndexes:
-    """The owner reports each change of the table, or replaces this object."""
+    """The indexes of one table. Their owner reports each change of the table, or replaces this object."""
 
     def __init__(self, newest: int) -> None:
         """`newest`: the table has no later change."""

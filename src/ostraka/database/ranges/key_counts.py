@@ -49,7 +49,7 @@ class _Scan(NamedTuple):
     """The result of reading a part of one block."""
 
     end: bytes
-    rows: int  # The cost.
+    rows: int  # The number of rows that were read.
     size: int  # The present number of keys.
     since: int  # The revision from which `size` holds.
     found: int  # The number of keys at the requested revision.

@@ -36,7 +36,7 @@ class Counting(Enum):
     NEVER = 0  # The count is 0 if more keys exist.
     FIRST = 1  # Counting is cheapest while the revision is still the newest.
     LAST = 2  # Only if keys are left unread. This saves a round trip if pages come from other nodes.
-    ITEMS = 3  # The same, but a query for only the count follows `model.queue_items.COUNT_ITEMS`.
+    ITEMS = 3  # As `LAST`, but a query for only the count follows `model.queue_items.COUNT_ITEMS`.
 
 
 class Listing:

@@ -17,7 +17,10 @@ if TYPE_CHECKING:
     from ostraka.database.watches.watch import Watcher
 
 PAGES_PER_CYCLE: Final = 6
-"""Of this many pages, the newest cohort reads one, and the one that has waited longest another. So none starves."""
+"""Number of pages in a cycle.
+
+The newest cohort reads one, and the one that has waited longest another, so none starves.
+"""
 
 
 class Cohort:

@@ -39,7 +39,7 @@ class _Recovered(Record, frozen=True, tag=1):
 class _Pending(msgspec.Struct):
     request: Request | None  # None: a read index.
     deadline: Instant
-    version: Index  # That of the copy when the request began.
+    version: Index  # The copy's version when the request began.
     is_sent: bool = False
 
 

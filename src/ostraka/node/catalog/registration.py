@@ -39,7 +39,7 @@ class NodeRegistration:
     """Proposes `UpdateNode` until the catalog describes this node as it was started."""
 
     def __init__(self, host: Host, group: Group, node: Node) -> None:
-        """Make this before `host.start`."""
+        """Prepare the registration. Call this before `host.start`."""
         self._host: Final = host
         self._group: Final = group
         self._node: Final = node
@@ -59,7 +59,7 @@ class NodeRegistration:
         self._host.attempt(self._check)
 
     def _check(self, is_current: bool = False) -> None:
-        """`is_current`: a read index has just confirmed the local catalog."""
+        """Compare this node with its record. `is_current`: a read index has just confirmed the local catalog."""
         node, group = self._node, self._group
         recorded: Node | None = group.query(FindNode(node.id))
         if recorded is None or self._is_busy:

@@ -102,7 +102,10 @@ class PeerGate:
             self._catalog.read_index(partial(self._on_read_index, dict(self._ahead)))
 
     def _on_read_index(self, asked: dict[NodeId, Greeting], error: OstrakaError | None) -> None:
-        """`asked`: the greetings from before the request. A later one may rightly be newer than the answer."""
+        """Judge the peers that were ahead.
+
+        `asked`: their greetings from before the request. A later one may rightly be newer than the answer.
+        """
         host, self._is_reading = self._host, False
         if host.stopped:
             return

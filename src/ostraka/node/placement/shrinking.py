@@ -11,7 +11,7 @@ from ostraka.node.placement.planner import GROWTH_GROUPS
 
 
 def surplus_groups(keyspace: Keyspace, placements: Placements, nodes: Sequence[Node]) -> tuple[GroupId, ...]:
-    """A keyspace keeps one group for each node, or as many for each node as it was created with.
+    """The groups to give up. A keyspace keeps one for each node, or as many for each node as it was created with.
 
     The planner never adds more than that, so the two don't undo each other's work. `nodes` has the removed ones, too.
     """

@@ -408,7 +408,8 @@ def machines(
     keyspace: Keyspace, first_revision: Timestamp = 0, first_groups: int = 0
 ) -> dict[GroupId, Callable[[Table], Machine]]:
     """The state machines of the keyspace's groups, with its first ranges. `first_groups`: see `Replication`."""
-    data = range(keyspace.ledger, keyspace.ledger + (first_groups or len(keyspace.data)))  # Also retired ones.
+    # This includes retired groups.
+    data = range(keyspace.ledger, keyspace.ledger + (first_groups or len(keyspace.data)))
     starts = (b"", *keyspace.splits)
     ranges = [KeyRange(start, end) for start, end in zip(starts, (*keyspace.splits, b""), strict=True)]
     owners = [data[place % len(data)] for place in range(len(ranges))]

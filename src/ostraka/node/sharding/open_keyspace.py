@@ -109,7 +109,7 @@ class OpenKeyspace:
         self._changed()
 
     def check_detours(self) -> None:
-        """See `GroupRoute.check_detour`."""
+        """Check the route to each group: see `GroupRoute.check_detour`."""
         for group in list(self.groups):
             self.routes.to(group).check_detour(self._changed)
 

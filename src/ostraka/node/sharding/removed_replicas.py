@@ -1,4 +1,4 @@
-"""Removed replicas: a node keeps each until its group proves that it has all its entries.
+"""Removed replicas: a node keeps each until its group proves that it has all entries of that replica.
 
 The catalog only says that the group had them at the end of the move. The node may learn that much later, when its copy
 is the last one. The proof is a read index, which needs a quorum of the present replicas, and the era of the

@@ -37,13 +37,14 @@ if TYPE_CHECKING:
     from ostraka.storage.table.table import Table
 
 MAX_CHUNK_ROWS: Final = 2000  # Rows in one piece at most; reading a row takes about a microsecond.
-MAX_CHUNKS_PER_REQUEST: Final = 16  # This bounds the memory of both sides.
-REQUEST_TIME: Final[Duration] = SECOND  # The pieces of a request may take so much longer than a single one.
+MAX_CHUNKS_PER_REQUEST: Final = 16  # Maximum pieces in one answer. It bounds the memory of both sides.
+REQUEST_TIME: Final[Duration] = SECOND  # The time that a request's further pieces may add.
 CHUNK_TIMEOUT: Final[Duration] = SECOND  # Time without progress after which a piece is requested again.
 CHUNK_TIMEOUT_BYTES: Final = 4 << 20  # Above this size of the largest row, the timeout grows in proportion to the row.
 UNUSED_TIMEOUT: Final[Duration] = 60 * SECOND  # A snapshot without requests for this time is released.
 PULL_TIMEOUT: Final[Duration] = 15 * SECOND  # A snapshot counts as being pulled for this time after each request.
-MAX_CHUNK_TIME: Final[Duration] = PULL_TIMEOUT  # Progress counts only so long: a faulty source may send useless bytes.
+MAX_CHUNK_TIME: Final[Duration] = PULL_TIMEOUT
+"""The longest wait despite progress: a faulty source may send useless bytes."""
 MAX_ATTEMPTS: Final = 5  # Requests for one piece before the next source is tried.
 MAX_HOPELESS_ATTEMPTS: Final = 2  # The same for a source that is not connected, or if others released the snapshot.
 
@@ -265,7 +266,10 @@ class SnapshotPull:
         return sum([self._network.bulk_bytes_from(source) for source in self._sources])
 
     def _no_answer(self, since: Instant, received_before: int) -> None:
-        """Wait longer if bytes arrive: they belong to the piece, or to those of other groups before it."""
+        """Handle a timeout.
+
+        Wait longer if bytes arrive: they belong to the piece, or to those of other groups before it.
+        """
         if not self._sources or self.complete:
             return
         has_progress = self._received_bytes() > received_before + SMALL_MESSAGE_BYTES

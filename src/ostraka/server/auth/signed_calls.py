@@ -43,7 +43,7 @@ _INSPECTIONS: Final = (
     *("/ostraka.v1.Monitoring/", "/ostraka.v1.Nodes/List", "/ostraka.v1.Keyspaces/List", "/ostraka.v1.Buckets/List"),
     *("/ostraka.v1.Mirror/Status", "/ostraka.v1.Signed/Checkpoint"),
 )
-"""The calls that the other organisations may make. Their own members have the same data."""
+"""The calls that the other organisations may make, since their own members have the same data."""
 _ADMINISTRATION: Final = (*_CONSENTS, *_INSPECTIONS, "/etcdserverpb.Maintenance/")
 
 

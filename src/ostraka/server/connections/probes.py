@@ -25,7 +25,7 @@ from ostraka.server.rpc.options import DEFAULT
 from ostraka.translation.refusals import NO_LEADER, STALL_REASON, TIMED_OUT
 
 Check = Callable[[str], Awaitable[str]]
-"""A check gets the name of the keyspace, if the probe has one. It returns the reason of its failure, or ""."""
+"""A function from the probe's keyspace, if it has one, to the reason of a failure, or ""."""
 
 
 class Probes:

@@ -199,7 +199,7 @@ class Processes:
             await asyncio.sleep(MIN_RESTART_DELAY)
 
     async def _execute(self, command: Command) -> None:
-        """Raises Refused, and other OstrakaErrors."""
+        """Execute a command in the cluster. Raises Refused, and other OstrakaErrors."""
         group = self._member.group
         answers: asyncio.Queue[bytes | OstrakaError] = asyncio.Queue()
         group.propose(Request(encode(command)), lambda reply, error: answers.put_nowait(error or reply or b""))

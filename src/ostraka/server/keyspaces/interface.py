@@ -143,7 +143,7 @@ class ServedKeyspace(ABC):
 
     @abstractmethod
     def history(self) -> LocalHistory | None:
-        """None if this node has no replica, or must leave the history alone."""
+        """The keyspace's local history. None if this node has no replica, or must leave the history alone."""
 
     @abstractmethod
     def auto_compact(self, revision: int, done: Done) -> None:

@@ -16,12 +16,13 @@ from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.rpc.member import Member
 
-MIN_FREE_SHARE: Final = 0.2  # Of the size that the data can reach.
-MIN_FREE_BYTES: Final = 2 << 30  # Other programs may fill the disk. At most a twentieth of the volume is required.
+MIN_FREE_SHARE: Final = 0.2  # The part of the data's possible size that should be free.
+MIN_FREE_BYTES: Final = 2 << 30  # Free bytes below which a warning comes; at most a twentieth of the volume.
 SPACE_RECOVERY: Final = 1.25  # The warning ends with this multiple of the room, so that it does not flap.
-CERTIFICATE_NOTICE: Final = 30 * 86_400  # Seconds. At most a quarter of its life, since tools renew it at a third.
-MAX_NAMED_CLIENTS: Final = 5  # Those whose certificates end first.
-BACKUP_GRACE: Final = 60  # Seconds beyond two intervals.
+CERTIFICATE_NOTICE: Final = 30 * 86_400
+"""Seconds before a certificate's end to warn; at most a quarter of its life, as tools renew at a third."""
+MAX_NAMED_CLIENTS: Final = 5  # Maximum clients in a warning: those whose certificates end first.
+BACKUP_GRACE: Final = 60  # Seconds beyond two intervals after which a backup is overdue.
 MAX_MIRROR_LAG: Final = 60  # Seconds.
 MAX_COPIER_SILENCE: Final = 20 * SECOND  # A copier makes a step each second.
 MAX_SIBLINGS: Final = 10
@@ -48,7 +49,7 @@ class Checks:
         self._steps: dict[str, tuple[tuple[int, int], Instant]] = {}  # Each mirror's last epoch and number, and when.
 
     def run(self, time: float) -> None:
-        """`time`: seconds since 1970."""
+        """Run all checks. `time`: seconds since 1970."""
         found = dict([*self._space(), *self._certificates(time), *self._backup(time), *self._mirrors(time)])
         found.update(self._buckets())
         for key in self._found | found:

@@ -13,11 +13,14 @@ from ostraka.api.monitoring import MAX_FSYNC_DURATION
 from ostraka.model.ids import Duration, Instant
 
 MIN_DELAY: Final = MAX_FSYNC_DURATION
-"""A shorter delay is no sickness. In the unit of `Delays`."""
+"""The shortest delay that counts as a sickness, in the unit of `Delays`."""
 SICK_FACTOR: Final = 5
-"""A delay is much longer than another from this multiple on."""
+"""The factor from which a delay counts as much longer than another."""
 BUSY_SHARE: Final = 1 / 6
-"""A process that gets this part of a core is late because it has work. Another node would be just as late with it."""
+"""The part of a core from which a late process counts as busy, not sick.
+
+Another node would be just as late with its work.
+"""
 
 
 class Reading(NamedTuple):
@@ -37,7 +40,7 @@ class Delays:
         """`unit`: usually a second."""
         self._readings: Final[deque[Reading]] = deque()
         self._floor: Final = int(MIN_DELAY * unit)
-        self._slow_time: Duration = 0  # Of the readings at or above the floor.
+        self._slow_time: Duration = 0  # The total time of the readings at or above the floor.
         # Each pair is a time, and the past in which a delay must have lasted for that time. If all nodes are equally
         # slow, each sees its own trouble later, and forgets it sooner, than it admits the same trouble to the others.
         self._proven: Final = 3 * unit // 2, 3 * unit

@@ -34,7 +34,10 @@ QUESTION_INTERVAL: Final = 0.25
 TRANSFER_RETRY: Final = 3  # The pause after a failed leadership transfer. Requests wait during each transfer.
 
 KEPT_QUESTIONS: Final = 8
-"""The last questions whose answers count. A time would not do, since it also passes while this process is paused."""
+"""Number of the last questions whose answers count.
+
+A time would not do, since it also passes while this process is paused.
+"""
 
 _EVENTS: Final = {
     Condition.HEALTHY: "{} is no longer much slower than the other nodes",
@@ -45,7 +48,7 @@ _EVENTS: Final = {
 
 
 class HealthCheck:
-    """Sets `Host.health`."""
+    """Measures the node's health, and sets `Host.health`."""
 
     def __init__(
         self, member: Member, peers: Peers, timeout: Duration, cpu_seconds: Callable[[], float], lateness: Histogram
@@ -155,7 +158,10 @@ class HealthCheck:
             self._peers.send(Report(own_health(self._member)))
 
     def _give_up_leaderships(self, now: Instant) -> None:
-        """PBFT has no transfers. Its backups replace a primary that they avoid."""
+        """Transfer this node's leaderships to faster voters.
+
+        PBFT can't: its backups replace a primary that they avoid.
+        """
         for group in self._host.groups.values():
             if group.role == "leader" and group.can_transfer_leadership and now >= self._transfer_at.get(group.id, now):
                 faster = _quorum_among(group, self._faster())

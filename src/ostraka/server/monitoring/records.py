@@ -22,7 +22,7 @@ MAX_EVENTS: Final = 500  # For each node.
 MAX_LOADS: Final = 256  # Ranges that a node reports: the busiest ones.
 MAX_LISTED_EVENTS: Final = 2000  # For all nodes together.
 MAX_LISTED_SAMPLES: Final = 4000  # For all nodes together. If there are more, neighbours are joined.
-MIN_HOT_RATE: Final = 100  # Reads and writes per second.
+MIN_HOT_RATE: Final = 100  # Reads and writes per second from which a range can be hot.
 HOT_FACTOR: Final = 5  # A hot range has this many times the mean load of the others.
 CLOCK_READINGS: Final = 10  # The number of reports by which a node's clock is judged.
 
@@ -108,7 +108,7 @@ class Records:
 
     def __init__(self, name: Callable[[NodeId], str]) -> None:
         self.of: Final[defaultdict[NodeId, NodeRecord]] = defaultdict(NodeRecord)
-        self.backups: BackupState | None = None  # That of this node; None: it saves none.
+        self.backups: BackupState | None = None  # This node's state; None: it saves no backups.
         self._name: Final = name
 
     def events(self) -> list[ClusterEvent]:

@@ -88,7 +88,7 @@ def node_statuses(member: Member, for_root: bool) -> list[NodeStatus]:
 
 
 def _reported_health(member: Member, node: Node) -> Health | None:
-    """With PBFT, the alarms of the own state count, and not those that another member reports."""
+    """A node's reported health. With PBFT, it lacks the alarms: only those of the own state count."""
     health = member.records.of[node.id].health
     return replace(health, alarms=()) if health is not None and member.group.byzantine else health
 

@@ -10,10 +10,10 @@ from ostraka.transport.tls import ClientCertificate, Credentials
 
 @dataclass
 class Vitals:
-    """The defaults are those of a simulated node."""
+    """Functions that measure a process. The defaults are those of a simulated node."""
 
     cpu_seconds: Callable[[], float] = lambda: 0.0
     memory: Callable[[], int | None] = lambda: None  # Resident bytes.
     volume: int = 0  # Bytes of its smallest volume.
     credentials: Sequence[Credentials] = ()
-    clients: Callable[[], Iterable[ClientCertificate]] = tuple  # Those that are connected.
+    clients: Callable[[], Iterable[ClientCertificate]] = tuple  # The connected clients' certificates.

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 JOIN_TIMEOUT: Final = 60.0  # Seconds in which a new member must get the list of members.
 JOIN_RETRY_INTERVAL: Final = 0.5
 REMOVED_FILE: Final = "removed"  # The file that marks the data directory of a removed member.
-_PROVEN: Final = "proven by signatures\n"  # Its second line with PBFT. Earlier releases believed any refusal.
+_PROVEN: Final = "proven by signatures\n"  # The file's second line with PBFT. Earlier releases believed any refusal.
 
 log = logging.getLogger("ostraka.server")
 
@@ -318,7 +318,7 @@ def check_identity(config: ServerConfig, found: Identity, birth: Birth) -> None:
 
 
 def _check_data_node(config: ServerConfig, found: Identity, birth: Birth) -> None:
-    """A node keeps its kind for life. `NodeRegistration` checks the address of a data node."""
+    """Refuse a start as another kind of node. `NodeRegistration` checks the address of a data node."""
     owner = f"{config.data_dir} belongs to {birth.name} ({found.member:x})"
     if not birth.machine:
         raise WrongIdentity(f"{owner}, which is a member: leave out --join, or give another --data-dir")

@@ -27,7 +27,7 @@ SAVE_TIMEOUT: Final = 12 * 3600  # Seconds. A mount that hangs must not keep the
 
 
 class RegularBackups:
-    """Implements `BackupSaver`."""
+    """Starts the processes of regular backups. Implements `BackupSaver`."""
 
     def __init__(self, listener: Listener, config: ServerConfig) -> None:
         self._listener: Final = listener

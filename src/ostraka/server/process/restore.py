@@ -62,7 +62,10 @@ def restore_backup(config: ServerConfig, file: BboltFile, bump: int | None, mark
 
 
 def _refuse_users_with_keys(table: Table) -> None:
-    """Only PBFT knows keys. It can restore users with passwords, since the members' keys can then change them."""
+    """Refuse users with keys, which only PBFT knows.
+
+    PBFT can restore users with passwords, since the members' keys can then change them.
+    """
     auth = AuthState(TrackedTable(table))
     if auth.enabled and any(is_stored_key(user.password) for user in auth.users()):
         raise ConfigurationError(
@@ -117,7 +120,10 @@ def convert_etcd_member(config: ServerConfig, file: BboltFile, found: RestoredMe
 
 
 def _new_member(config: ServerConfig, cluster: bytes, found: RestoredMember | None = None) -> tuple[Identity, Birth]:
-    """`cluster`: the new id, unless a founding file fixes it. `found`: the members, in place of those of the flags."""
+    """The restored member.
+
+    `cluster`: the new id, unless a founding file fixes it. `found`: the members, in place of those of the flags.
+    """
     founded, own_id, birth = as_founder(config, read_keys(config)[1])
     if found is not None:
         own_id, peers = found.member, found.peer_urls

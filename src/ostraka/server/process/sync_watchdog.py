@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 from ostraka.model.ids import NodeId
 
 CHECK_INTERVAL: Final = 0.25  # In the unit of `HealthCheck`, usually seconds.
-STALL_CHECKS: Final = 12  # Checks and not seconds, so that a pause of the whole process does not count.
+STALL_CHECKS: Final = 12  # Checks until a sync counts as stalled. Unlike seconds, they ignore a paused process.
 SILENT_CHECKS: Final = 6  # A peer that has sent nothing for this many checks may hang, too.
 FULL_SOCKET_BYTES: Final = 32 << 10  # With this many unread bytes, a running peer may be unable to send more.
 REFUSAL_INTERVAL: Final = 0.01  # Seconds for which a new connection to a stalled node may wait.
@@ -34,7 +34,7 @@ class Watched(NamedTuple):
     unread_bytes: Callable[[], Mapping[NodeId, int]]  # Of each peer's connection.
     is_dispensable: Callable[[Collection[NodeId]], bool]  # True if these peers can serve without this node.
     clients: Callable[[], list[asyncio.Transport]]
-    ports: Collection[socket.socket]  # They don't block.
+    ports: Collection[socket.socket]  # The listening sockets. They don't block.
     stalled: Callable[[], None]  # Called in the event loop, after the sync.
 
 
@@ -45,7 +45,7 @@ class SyncWatchdog:
         self._gate: Final = threading.Lock()
         self._closing: Final = threading.Event()
         self._thread: threading.Thread | None = None
-        self._sync: Callable[[], None] | None = None  # The one that blocks the loop now.
+        self._sync: Callable[[], None] | None = None  # The sync that blocks the loop now.
         self._after_stall: Callable[[], None] | None = None  # Set once the clients are disconnected.
 
     def run(self, sync: Callable[[], None]) -> None:
@@ -61,7 +61,7 @@ class SyncWatchdog:
                 after()
 
     def start(self, node: Watched, unit: float) -> None:
-        """`unit`: seconds."""
+        """Start the thread. `unit`: the time unit in seconds."""
         interval = CHECK_INTERVAL * unit
         self._thread = threading.Thread(target=self._watch, args=(node, interval), name="ostraka-watchdog", daemon=True)
         self._thread.start()

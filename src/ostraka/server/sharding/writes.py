@@ -1,4 +1,4 @@
-"""Small writes. Those of one turn share a work, which takes their tickets into one of the `batches`.
+"""Small writes. The writes of one turn share a work, which takes their tickets into a batch.
 
 A write that its batch has skipped continues in a work of its own.
 
@@ -23,7 +23,10 @@ from ostraka.sharding.tickets import MAX_TICKET_BYTES, Ticket, ticket_of_command
 from ostraka.sharding.writes.batches import UNDECIDED
 
 MAX_WRITES_PER_WORK: Final = 32
-"""A work begins at once with this many writes, or with `MAX_TICKET_BYTES`, since all of them join the same batch."""
+"""Number of writes at which a work begins at once, as it does at `MAX_TICKET_BYTES`.
+
+All of them join the same batch.
+"""
 
 
 class _SmallWrite(PendingCall):

@@ -76,7 +76,7 @@ class _Shard(Protocol):
 
 
 class EarlierCommands:
-    """These commands in one data group."""
+    """Executes the commands of earlier releases in one data group."""
 
     def __init__(self, shard: _Shard, table: Table, locks: Locks, state: ShardState) -> None:
         self._shard: Final = shard

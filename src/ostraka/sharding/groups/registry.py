@@ -127,7 +127,7 @@ class Registry:
         return True
 
     def add_keys(self, lease: LeaseId, size: int, spans: dict[LeaseId, Spans] | None) -> None:
-        """The same as `attach`, without its conditions."""
+        """Count keys for a lease as `attach` does, without its conditions."""
         known = self._size(lease)
         if spans is None:
             self._table.delete(_spans_key(lease))

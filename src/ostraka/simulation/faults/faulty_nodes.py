@@ -137,7 +137,7 @@ class FalseReplies(NodeAttack):
 
 
 def _is_upgraded(group: Group) -> bool:
-    """Before this version, leases and alarms trust single members."""
+    """True if the cluster has consents. Before that, leases and alarms trust single members."""
     return bool(group.query(ReadStatus()).knows(Feature.CONSENT))
 
 

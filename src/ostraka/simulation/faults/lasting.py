@@ -20,7 +20,7 @@ from ostraka.simulation.tools.trace import FaultInjected
 
 
 class LastingFault(Fault):
-    """A fault of one node, or of all nodes alike."""
+    """A lasting fault of one node, or of all nodes alike."""
 
     hits_all: ClassVar[bool] = False
     stalls: ClassVar[bool] = False  # True: the node runs, but can serve nothing. It must refuse calls.
@@ -141,4 +141,4 @@ LASTING_FAULTS: Final[tuple[type[LastingFault], ...]] = (
     *(HungDisk, SickDisk, StutteringDisk, StutteringNode, ThrottledNode),
     *(SickDisks, StutteringDisks, StutteringNodes, ThrottledNodes),
 )
-"""The workload `service` draws one of these."""
+"""The faults from which the workload `service` draws one."""

@@ -48,7 +48,7 @@ class OlderCopies(Mishap):
     name = "any nodes start from older copies of their disks"
 
     def happen(self, world: Simulation, operator: Operations) -> None:
-        """The copies are from one moment, or each from its own."""
+        """Start nodes from older copies. The copies are from one moment, or each from its own."""
         nodes, count = operator.some_nodes(self._dice), len(operator.copies)
         moment, is_common = roll(self._dice, count), self._dice.getrandbits(1)
         moments = {node: moment if is_common else roll(self._dice, count) for node in nodes}
@@ -62,7 +62,10 @@ class OlderCatalogs(Mishap):
     name = "the members lose changes of the catalog, and make others"
 
     def happen(self, world: Simulation, operator: Operations) -> None:
-        """`OlderCopies` seldom lets the new lineage become longer than the lost one, which counters can't show."""
+        """Return the members to older copies, and make other changes.
+
+        `OlderCopies` seldom lets the new lineage become longer than the lost one, which counters can't show.
+        """
         copies = operator.copy_disks()
         for _ in range(2):
             operator.move_group()
@@ -78,7 +81,7 @@ class WipedNodes(Mishap):
     name = "nodes start empty, with their old flags"
 
     def happen(self, world: Simulation, operator: Operations) -> None:
-        """One node, or all members."""
+        """Give empty disks to nodes. One node, or all members."""
         nodes = world.nodes if self._dice.getrandbits(1) else [self._pick(world.all_nodes)]
         with operator.changing_disks(nodes, self._dice):
             for node in nodes:
@@ -90,7 +93,10 @@ class SecondRestores(Mishap):
     name = "a backup is restored twice"
 
     def happen(self, world: Simulation, operator: Operations) -> None:
-        """The second time, one of several members is forgotten. The data nodes keep their disks."""
+        """Restore the members from a backup.
+
+        The second time, one of several members is forgotten. The data nodes keep their disks.
+        """
         forgotten = self._pick(world.nodes) if world.nodes[1:] else 0
         for nodes in (world.nodes, [each for each in world.nodes if each != forgotten]):
             with operator.changing_disks(nodes, self._dice):
@@ -105,7 +111,10 @@ class Clones(Mishap):
     loses_data = False
 
     def happen(self, world: Simulation, operator: Operations) -> None:
-        """The clone calls the other nodes, and their calls reach the original. Only a linked peer can see both."""
+        """Start a clone.
+
+        The clone calls the other nodes, and their calls reach the original. Only a linked peer can see both.
+        """
         node = self._pick(world.all_nodes)
         operator.meet()
         original = world.members[node].host
@@ -122,7 +131,7 @@ class NewAddresses(Mishap):
     loses_data = False
 
     def happen(self, world: Simulation, operator: Operations) -> None:
-        """It starts there before or after the operator has told the cluster."""
+        """Move a node to another address. It starts there before or after the operator has told the cluster."""
         member = world.members[self._pick(world.all_nodes)]
         operator.stop([member.node])
         member.url = f"http://n{member.id}-{self.occurrences}:2380"

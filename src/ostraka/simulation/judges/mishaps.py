@@ -21,7 +21,7 @@ _PREFIX_BYTES: Final = len(Descriptor().prefix(DEFAULT_GROUP))
 
 
 class Answers:
-    """All nodes that answer show one database, in which each transaction is whole."""
+    """The check that all nodes that answer show one database, in which each transaction is whole."""
 
     def __init__(self) -> None:
         self._last: tuple[NodeId, Values] = 0, {}
@@ -44,7 +44,7 @@ class Answers:
 
 
 class LastCopies:
-    """Only the operator destroys data: a write to a sharded keyspace that is in some node's table stays in one."""
+    """The check that only the operator destroys data. A sharded write that is in some node's table must stay in one."""
 
     def __init__(self, world: BaseCluster) -> None:
         self._world: Final = world

@@ -25,7 +25,7 @@ MAX_NEW_LEADERS: Final = 2  # For each group: any healthy node, and then the hea
 
 
 class JudgedFault(Protocol):
-    """See `faults.lasting.LastingFault`."""
+    """The parts of `faults.lasting.LastingFault` that the judge reads."""
 
     hits_all: ClassVar[bool]
     added_latency: ClassVar[Duration]
@@ -72,7 +72,7 @@ class ServiceJudge:
                 assert named == {f"n{each}" for each in fault.victims}, f"the findings of n{node} are {found}"
 
     def verdict(self, fault: JudgedFault, ended: Instant) -> None:
-        """Raises AssertionError. `ended`: the end of the fault."""
+        """Check the bounds. `ended`: the end of the fault. Raises AssertionError."""
         wrong = {node: each.value for node, each in self._sick.items() if fault.hits_all or node not in fault.victims}
         assert not wrong, f"nodes that are no slower than the others call themselves sick: {wrong}"
         assert not self.lost_locks, f"living owners have lost their locks: {self.lost_locks}"

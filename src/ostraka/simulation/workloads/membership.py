@@ -70,7 +70,7 @@ class SlowOrganisations(Verifying):
                 member.birth = replace(member.birth, administrators={})
 
     def draw_faults(self, tolerated: Sequence[type[Fault]]) -> list[PlannedFault]:
-        """None: each step has a deadline, and must not wait for the end of the faults."""
+        """Draw no faults: each step has a deadline, and must not wait for the end of the faults."""
         return []
 
     def begin(self) -> None:

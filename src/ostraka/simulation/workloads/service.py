@@ -148,7 +148,7 @@ class SteadyService(Programs):
                     self.judge.lost_locks.append(f"{lock.name!r} in {name!r}: {lock.lost.reason}")
 
     def at_rest(self) -> bool:
-        """The leases that are left expire by themselves, which other workloads check."""
+        """Leave the remaining leases alone. They expire by themselves, which other workloads check."""
         return True
 
     def check(self) -> None:

@@ -93,7 +93,7 @@ class Verifying(Programs):
         return any(each.query(commands.ReadStatus()).knows(Feature.CONSENT) for each in groups)
 
     async def probe(self, client: AsyncClient) -> None:
-        """A member must answer, and f + 1 of them must execute a user's put."""
+        """Check that a member answers, and that f + 1 of them execute a user's put."""
         if self._can_have_users() and not self.judge.is_enabled:
             raise NotExecuted("users are not enabled yet")
         await client.call(SIGNED_MEMBERS, etcd.SignedRequest())

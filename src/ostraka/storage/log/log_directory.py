@@ -64,7 +64,7 @@ def choose_log_directory(data_dir: Path, wal_dir: Path) -> Path:
 
 
 def _two_logs_advice(data_dir: Path, wal_dir: Path) -> str:
-    """They may be the two parts of one log, whose move was interrupted."""
+    """The advice for two logs, which may be the parts of one whose move was interrupted."""
     owner = owner_of_log(DirectoryFiles(wal_dir))
     if owner is not None and owner != identity.read_identity(DirectoryFiles(data_dir, data_dir)):
         return "the latter belongs to another data directory, so give a new --wal-dir"

@@ -15,10 +15,13 @@ from typing import Any, Final
 from ostraka.storage.table.rocks_library import rocksdict
 
 SLOW_STEP_SECONDS = 0.0002
-"""A scan that needs longer to reach its next row may have skipped many deleted ones."""
+"""Seconds for one row above which a scan may have skipped many deleted ones."""
 
 SCANS_PER_SAMPLE = 13
-"""One of this many scans measures all its steps, and the others only the first. A prime, since requests repeat."""
+"""Number of scans of which one measures all its steps, and the others only the first.
+
+A prime, since requests repeat.
+"""
 
 MIN_LOST_SECONDS = 0.05
 """The time that slow steps must take together before a removal."""

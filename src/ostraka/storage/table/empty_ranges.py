@@ -20,7 +20,7 @@ ASCENDING_MISSES = 16
 """Number of missing keys in ascending order after which a search for the next row is worth its cost."""
 
 MISSES_PER_SEARCH: Final = 256
-"""The same in any order. Each new key is also looked up among the deleted ones, which may be few."""
+"""The same limit for misses in any order. Each new key is also looked up among the deleted ones, which may be few."""
 
 
 class Section:

@@ -137,7 +137,7 @@ class Compactor:
             self._begin([done])
 
     def remove_deleted(self, family: Any, start: bytes, end: bytes | None) -> Future[None]:
-        """See `deleted_rows.Remove`. A failure loses nothing, and the next flush reports a lasting one."""
+        """Implements `deleted_rows.Remove`. A failure loses nothing, and the next flush reports a lasting one."""
         self.writeback.expect_files()
         return self._worker.submit(self._remove_deleted, family, start, end)
 

@@ -28,9 +28,9 @@ from ostraka.client import Client
 from ostraka.errors import ConfigurationError, OstrakaError, Refused, Unauthenticated
 from ostraka.transport.urls import endpoint
 
-PLACEHOLDER: Final = "certificate"  # The page sends it in place of a token: see `gateway.js`.
+PLACEHOLDER: Final = "certificate"  # The page sends this in place of a token: see `gateway.js`.
 MAX_REQUEST_BYTES: Final = 64 << 20
-READ_TIMEOUT: Final = 60.0  # Seconds. The stream of events sends one every few seconds.
+READ_TIMEOUT: Final = 60.0  # Seconds. The stream of events is never silent for so long.
 _REQUEST_HEADERS: Final = ("accept", "authorization", "content-type", "grpc-", "ostraka-")
 _HOP_HEADERS: Final = ("connection", "keep-alive", "transfer-encoding")
 
@@ -64,7 +64,7 @@ class Proxy(ThreadingHTTPServer):
     """Passes the browser's requests to the first endpoint that accepts a connection."""
 
     def __init__(self, options: argparse.Namespace, client: Client) -> None:
-        """Raises OstrakaError, OSError."""
+        """Log in at the cluster. Raises OstrakaError, OSError."""
         self._options: Final = options
         self._client: Final = client
         self._tls: Final = http_context(options)
@@ -82,7 +82,7 @@ class Proxy(ThreadingHTTPServer):
         self.token = self._client.call("/etcdserverpb.Auth/Authenticate", etcd.AuthenticateRequest()).token
 
     def connect(self) -> HTTPConnection:
-        """Raises OSError."""
+        """Connect to the first endpoint that accepts. Raises OSError."""
         errors = []
         for url in self._options.endpoints:
             host, port = endpoint(url if "://" in url else f"http://{url}")

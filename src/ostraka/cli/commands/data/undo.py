@@ -19,7 +19,7 @@ from ostraka.cli.times import add_past_options
 from ostraka.client import Client
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
 
-SHOWN_CHANGES: Final = 20  # Without --dry-run.
+SHOWN_CHANGES: Final = 20  # Maximum number of printed changes without --dry-run.
 
 
 def undo(arguments: Sequence[str]) -> int:

@@ -31,7 +31,7 @@ from ostraka.sharding.steps import ClockPassed, Pause, Work
 MAX_INTERVALS = 256
 """Maximum number of watched ranges for which the groups select new changes. With more, they send all."""
 MAX_HISTORY_INTERVALS = 2048
-"""The same for the history, whose pages are much longer."""
+"""The same limit for reads of the history, whose pages are much longer."""
 MAX_RECENT_BYTES = 32 << 20
 """Maximum size of the changes that are kept for slow watches."""
 MAX_RECENT_STRETCHES: Final = 256

@@ -138,7 +138,7 @@ class Merge:
         return [each for each in self._cursors if each.upto < last and each.needed_at < self.first]
 
     def _follow_moves(self) -> None:
-        """A range moves with its history. So the merge reads again from `first`, and only at the present owners."""
+        """Restart the merge from `first` after a move, at the present owners: a range moves with its history."""
         pieces: dict[GroupId, list[KeyRange]] = {}
         for keys in merged(map(keys_of, self.selection.intervals)):
             for group, piece in pieces_of(self._ranges, keys):

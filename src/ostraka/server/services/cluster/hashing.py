@@ -47,7 +47,7 @@ Add = Callable[[int, Pair, Pinned], int]
 
 class KeyspaceHash(NamedTuple):
     crc: int
-    revision: int  # The present one.
+    revision: int  # The present revision.
     compact_revision: int
 
 

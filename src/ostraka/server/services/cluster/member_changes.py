@@ -78,7 +78,7 @@ ASK_ANOTHER_MEMBER: Final[Refusal] = (
     "ostraka: members may lie, so more of them than could must be asked for this: ask another one the same, soon",
 )
 CONSENT_IS_LOGGED: Final[Refusal] = (Status.UNAVAILABLE, f"{ASK_ANOTHER_MEMBER[1]}; its consent lasts 24 hours")
-"""Commands of earlier releases look for the first part."""
+"""The answer to a logged consent. The command line of earlier releases looks for its first part."""
 FOLLOWS_ITS_SERVER: Final[Refusal] = (
     Status.FAILED_PRECONDITION,
     "ostraka: a further process gets its address from its server: update the first process; nothing was done",
@@ -363,7 +363,10 @@ class MemberReplace(MemberAddWithKey):
         self._old: NodeId = 0
 
     def _matching(self, view: MembershipView) -> list[NodeId]:
-        """An id has priority, since a faulty member can choose any name."""
+        """The members that match the wanted name or id.
+
+        An id has priority, since a faulty member can choose any name.
+        """
         by_id = [node for node in view.configuration.everyone() if f"{node:x}" == self._wanted.lower().lstrip("0")]
         return by_id or [node for node, each in view.registrations.items() if each.member.name == self._wanted]
 

@@ -115,7 +115,10 @@ class Mix(Programs):
         self._watch_sometimes(node)
 
     def _watch_sometimes(self, node: NodeId) -> None:
-        """Most nodes get no lasting watch, since the first watch of a keyspace takes a path of its own."""
+        """Watch at some new processes.
+
+        Most get no lasting watch, since the first watch of a keyspace takes a path of its own.
+        """
         if self._watches_nodes and roll(self.dice, 3) == 0:
             self._liveness.watch(node, needs_leader=bool(roll(self.dice, 2)))
 

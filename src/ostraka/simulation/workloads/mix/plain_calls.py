@@ -88,7 +88,7 @@ class PlainCalls:
         user: str = "root",
         needs_leader: bool = False,
     ) -> PlainCall:
-        """`method`: one of etcd's, such as "KV/Put"."""
+        """Begin a call. `method`: one of etcd's, such as "KV/Put"."""
         fields = {KEYSPACE: keyspace, "token": self.tokens.get(user, ""), "hasleader": "true" * needs_leader}
         metadata = [pair for pair in fields.items() if pair[1]]
         return PlainCall(self._world, self._port_of(node), f"/etcdserverpb.{method}", request, metadata)

@@ -48,7 +48,10 @@ MAX_ATTEMPTS: Final = 5  # Of a command that the operator repeats.
 
 
 class Operator:
-    """No answer is wrong once all nodes have met, and no node deletes the last copy of a write."""
+    """The workload.
+
+    It checks that no answer is wrong once all nodes have met, and that no node deletes the last copy of a write.
+    """
 
     def __init__(self, world: Simulation, dice: Dice) -> None:
         if not Feature.SHARDED_KEYSPACES.works_with(world.consensus.signs):

@@ -108,10 +108,10 @@ class EngineCluster:
         self.requested: dict[Token, Members] = {}
         first = Members(tuple(range(1, nodes + 1)))
         start: State = (genesis(with_keys(first) if consensus.signs else first), ())
-        stranger: State = start if consensus.signs else (genesis(Members(())), ())
+        outsider: State = start if consensus.signs else (genesis(Members(())), ())
         self.members = {n: EngineMember(n, start, durable=start) for n in range(1, nodes + 1)}
         for n in range(nodes + 1, nodes + spare + 1):
-            self.members[n] = EngineMember(n, stranger, durable=stranger)
+            self.members[n] = EngineMember(n, outsider, durable=outsider)
         self.were = [start[0].members]  # All configurations that were chosen.
         for n in self.members:
             self.start(n)

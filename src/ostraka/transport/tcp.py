@@ -46,7 +46,7 @@ MAX_RETRY_DELAY: Final = 1.0  # The longest delay between two attempts, in secon
 RESTART_RETRY_DELAY: Final = 0.2  # The same while the peer's port is closed: its process may be restarting.
 MAX_LOGGED_PROBLEMS: Final = 1000  # Maximum number of peers whose problems are logged, to save memory and disk space.
 MAX_UNIDENTIFIED: Final = 256  # Maximum accepted connections without a valid hello. One more closes the oldest.
-MAX_STRANGER_LINKS: Final = 64  # With PBFT: maximum links to unknown ids, which anybody can invent.
+MAX_OUTSIDER_LINKS: Final = 64  # With PBFT: maximum links to unknown ids, which anybody can invent.
 REFUSAL_DELAY: Final = 1.0  # Seconds before a refused connection is closed, so that callers can't repeat quickly.
 CONNECT_BACK_DELAY = 2.0  # Seconds without a connection after which the member with the higher id connects.
 REDIAL_ATTEMPTS: Final = 3  # A dying process may still accept a connection, just before its port closes.
@@ -376,8 +376,8 @@ class TcpNetwork:
         if link.channel == Channel.CONSENSUS and link.peer in self._unreported:
             self._report_down(link.peer)
         self._links[key] = link
-        strangers = [each for each in self._links.values() if each.peer not in self.members]
-        for oldest in strangers[:-MAX_STRANGER_LINKS] if self.keys is not None else ():
+        outsiders = [each for each in self._links.values() if each.peer not in self.members]
+        for oldest in outsiders[:-MAX_OUTSIDER_LINKS] if self.keys is not None else ():
             oldest.close()
         self.log_problem(link.name, "")
         if link.channel == Channel.CONSENSUS and self.receiver is not None:

@@ -87,12 +87,12 @@ def proceed(replica: Replica, role: Leader) -> None:
 def advance(replica: Replica, role: Leader, change: MembershipChange, now: Members) -> None:
     """Add new voters as learners, wait until they have caught up, then make them voters. (Thesis §4.2.1)"""
     joining = sorted(set(change.target.voters) - set(now.voters))
-    strangers = tuple(node for node in joining if node not in now.learners)
+    outsiders = tuple(node for node in joining if node not in now.learners)
     others = [role.progress[node] for node in joining if node in role.progress]
     silent = replica.now - SILENCE_TIMEOUTS * replica.settings.election_timeout
-    if strangers:
-        change.added = strangers
-        append_configuration(replica, role, Members(now.voters, tuple(sorted({*now.learners, *strangers}))))
+    if outsiders:
+        change.added = outsiders
+        append_configuration(replica, role, Members(now.voters, tuple(sorted({*now.learners, *outsiders}))))
     elif change.caught_up(
         [each.chosen for each in others], replica.chosen, replica.now, replica.settings.election_timeout
     ):

@@ -155,7 +155,7 @@ def claims(message: Message, sender: NodeId, by: Configuration, window: int) -> 
 def _key(by: Configuration, node: NodeId) -> bytes:
     key = by.keys.get(node)
     if key is None:
-        raise Unfounded("signed by a stranger")
+        raise Unfounded("signed by an outsider")
     return key
 
 

@@ -112,7 +112,7 @@ def on_receive(replica: Replica, event: events.Receive) -> None:
     if type(message) not in ON_MESSAGE:
         replica.discard(sender, f"no such message: {type(message).__name__}")
         return
-    if sender not in replica.peers and type(message) not in FROM_STRANGERS:
+    if sender not in replica.peers and type(message) not in FROM_OUTSIDERS:
         replica.discard(sender, "not a member")
         return
     late = LATE.get(type(message))
@@ -226,7 +226,7 @@ LATE: dict[type[Message], Callable[[Replica, Any], bool]] = {
 }
 """Functions that return True if a message comes too late to change anything. Such a message is not verified."""
 
-FROM_STRANGERS: Final = (messages.Report, messages.SnapshotOffer, messages.Decided)
+FROM_OUTSIDERS: Final = (messages.Report, messages.SnapshotOffer, messages.Decided)
 """Messages that are accepted from unknown nodes. These may be members of a new configuration, with certificates."""
 
 ON_EVENT: dict[type[Event], Callable[[Replica, Any], None]] = {

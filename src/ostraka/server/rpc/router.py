@@ -56,7 +56,7 @@ Handler = Callable[[Rpc, Any], Any]
 Recall = Callable[[Rpc, bytes], Steps[Result]]
 """Finds the result of an earlier attempt of a call, whose user has no permission for its sharded keyspace any more.
 
-It returns None if there was none, so that strangers don't learn of the keyspace.
+It returns None if there was none, so that outsiders don't learn of the keyspace.
 """
 
 SLOWED_METHODS: Final = "KV/Put", "KV/Txn", "KV/DeleteRange", "Transactions/Commit", "Lease/LeaseGrant"
@@ -161,7 +161,7 @@ class Pipeline:
 
     def _wait_for_turn(self, rpc: Rpc, message: bytes, backlogs: Backlogs) -> Steps[Result]:
         """Slow a write while the background work of its keyspace falls behind: see `node.tasks.backlog`."""
-        if self._refusal(rpc, message, False) is None:  # Strangers must not take the turns of others.
+        if self._refusal(rpc, message, False) is None:  # Outsiders must not take the turns of others.
             member = self._member
             wait = backlogs.admit_write(rpc.keyspace.name, member.host.clock.now(), member.request_timeout // 4)
             if wait is None:

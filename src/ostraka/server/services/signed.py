@@ -118,9 +118,9 @@ class Signed:
             return _UNSIGNED
         if not (yield Wait(partial(group.signer.verify, (claim_of(request),)))):  # It would spoil its whole batch.
             return _FORGED
-        if self._is_of_stranger(request):
+        if self._is_of_outsider(request):
             yield ReadIndex()  # This member may not know a new user yet.
-            if self._is_of_stranger(request):
+            if self._is_of_outsider(request):
                 return USER_EMPTY
         rpc.writes = True
         command = decode_signed(request.payload)
@@ -132,7 +132,7 @@ class Signed:
             reply = yield from _with_counts(rpc, reply)
         return self._signed(reply, reply_to_sign(request, reply))
 
-    def _is_of_stranger(self, request: Request) -> bool:
+    def _is_of_outsider(self, request: Request) -> bool:
         """True for a request that would only fill the log. With an empty one, a deleted user learns an outcome."""
         access, key = self.member.access, request.signature[:KEY_BYTES]
         if not access.enabled or not request.payload or access.state.caller_with(key).user:

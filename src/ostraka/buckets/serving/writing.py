@@ -138,7 +138,7 @@ def _execute(
 
 
 def _seen_after(request: Change, origin: Origin, delta: Delta | None, row: Row) -> Seen:
-    """The versions that the client has seen after its write. If it has sent `seen`, that contains no concurrent writes."""
+    """The versions that the client has seen after its write: no concurrent ones, if it has sent `seen`."""
     seen, own = request.seen, (origin.actor, origin.count)
     if seen is None:
         observed = request.observed or Seen({})

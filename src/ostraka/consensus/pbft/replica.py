@@ -75,8 +75,7 @@ class Replica:
         self.clock = Clock(2 * settings.election_timeout, settings.clock_drift)
         self.own_commits: deque[tuple[SaveToken, Commit]] = deque()  # This replica's commits that are not durable yet.
         self.delays = Delays()
-        # In log recovery: the configuration and last index of the lost votes.
-        self.lost_votes: tuple[int, Index] | None = None
+        self.lost_votes: tuple[int, Index] | None = None  # In log recovery: the votes' configuration and last index.
         self.unverified = Unverified()
 
         # Execution.

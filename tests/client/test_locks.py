@@ -292,6 +292,17 @@ def test_locks_follow_the_idioms_of_threading(endpoint, kind):
                 second.acquire(timeout=0)
             first.release()
             assert not client.get_prefix("l/").kvs
+        assert first.acquire(True, 60) is True
+        assert second.acquire(True, 0.01) is second.acquire(1, 0) is second.acquire(False, -1) is False
+        assert second.acquire(True, timeout=0) is second.acquire(blocking=True, timeout=0) is False
+        with pytest.raises(TimeoutError):  # As in all releases.
+            second.acquire(0.01)
+        with pytest.raises(ValueError, match="omit the timeout"):
+            second.acquire(False, 2)
+        if kind == "write lock":
+            with pytest.raises(TimeoutError):  # This call sets no limit, so its program may ignore the result.
+                second.acquire(True)
+        first.release()
 
 
 async def test_clients_that_do_not_wait_get_all_free_slots_of_a_semaphore(endpoint):

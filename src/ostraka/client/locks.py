@@ -18,7 +18,7 @@ import contextlib
 import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from functools import partial
+from functools import partial, wraps
 from os import getpid
 from socket import gethostname
 from typing import Any, Final, Self
@@ -380,6 +380,21 @@ class AsyncQueuedKey:
             await asyncio.sleep(RETRY_PAUSE)
 
 
+_Acquire = Callable[..., Coroutine[Any, Any, bool]]
+
+
+def _also_with_blocking_first(acquire: _Acquire) -> _Acquire:
+    """Accept the positions of `threading`, too: `acquire(False)` and `acquire(True, 2)`. A lone number is a timeout."""
+
+    @wraps(acquire)
+    async def in_either_order(lock: AsyncLock, *args: Any, **options: Any) -> bool:
+        if args and (isinstance(args[0], bool) or len(args) > 1):
+            return await acquire(lock, *args[1:], blocking=args[0], **options)
+        return await acquire(lock, *args, **options)
+
+    return in_either_order
+
+
 class AsyncLock(AsyncQueuedKey):
     """A lock, with a fencing `token`.
 
@@ -402,17 +417,22 @@ class AsyncLock(AsyncQueuedKey):
             self._value = as_bytes(f"{gethostname()}, process {getpid()}")
         await super()._enqueue()
 
-    async def acquire(self, timeout: float | bool | None = None, *, blocking: bool = True) -> bool:
+    @_also_with_blocking_first
+    async def acquire(self, timeout: float | None = None, *, blocking: bool | None = None) -> bool:
         """Wait for the lock, acquire it, and return True. `blocking=False`: return False instead of waiting for others.
 
         Raises TimeoutError after `timeout` seconds. None: that of the lock; 0: if the lock is not free; -1: never.
+        With both `blocking=True` and a `timeout`, it returns False instead, as in `threading`.
         Raises Lost if the lease is lost while waiting, NotExecuted, OutcomeUnknown. After an error the lock is not
         held.
         """
-        if type(timeout) is bool:  # In `threading`, the first argument is `blocking`.
-            timeout, blocking = None, bool(timeout)
-        if blocking:
-            await self._acquire(math.inf if timeout == -1 else timeout)
+        if blocking is None or blocking:
+            try:
+                await self._acquire(math.inf if timeout == -1 else timeout)
+            except TimeoutError:
+                if blocking is None or timeout is None:  # Such callers don't look at the result.
+                    raise
+                return False
             return True
         if timeout not in (None, -1):
             raise ValueError("an acquire with blocking=False does not wait: omit the timeout")

@@ -3,7 +3,7 @@
 Each system is one server on loopback, with one blocking client. The table has 1,000 rows and two
 indexes, one of them unique. Rows of both systems become dataclasses. A step does nothing but return a number. Its time
 is the difference between runs of 21 steps and of 1, divided by 20, so it leaves out the begin and the end of a run.
-The systems take turns, and the medians count. It needs PostgreSQL's programs, and `pip install dbos 'psycopg[binary]'`.
+The systems take turns, and the medians count. Without PostgreSQL, psycopg or DBOS, the row says how to install them.
 """
 
 from __future__ import annotations
@@ -14,17 +14,18 @@ import os
 import shutil
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import astuple, dataclass
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 from benchmarks.harness.cluster import Cluster
-from benchmarks.harness.driver import Missing
 from benchmarks.harness.options import new_parser, positive_int
 from benchmarks.harness.systems import find_ostraka
 from ostraka.client import Client, unique
@@ -97,12 +98,14 @@ def operations_of_postgresql(connection: Any, dbos: Any) -> Operations:
     }
 
 
+def find_pg_ctl() -> str | None:
+    folders = [os.environ["PATH"], *map(str, Path("/usr/lib/postgresql").glob("*/bin"))]
+    return shutil.which("pg_ctl", path=os.pathsep.join(folders))
+
+
 @contextmanager
-def postgresql() -> Iterator[str]:
+def postgresql(program: str) -> Iterator[str]:
     """Run a server, and give its URL. It refuses to run as root."""
-    folders = os.pathsep.join([os.environ["PATH"], *map(str, Path("/usr/lib/postgresql").glob("*/bin"))])
-    if (program := shutil.which("pg_ctl", path=folders)) is None:
-        raise Missing("PostgreSQL is missing: apt-get install postgresql")
     user, [port] = "postgres" if os.getuid() == 0 else None, free_ports(1)
     with tempfile.TemporaryDirectory() as data:
         if user:
@@ -145,14 +148,18 @@ def main() -> None:
     parser = new_parser(__doc__)
     parser.add_argument("--rounds", type=positive_int, default=5, help="how often each is measured (5)")
     options = parser.parse_args()
-    try:
-        dbos, psycopg = importlib.import_module("dbos").DBOS, importlib.import_module("psycopg")
-    except ImportError as error:
-        raise Missing(f"{error.name} is missing: run `pip install dbos 'psycopg[binary]'`") from None
+    program, has_libraries = find_pg_ctl(), all(map(find_spec, ("dbos", "psycopg")))
+    if program is None:
+        print("Left out: PostgreSQL is missing. On Debian, `apt-get install postgresql` installs it.")
+    if not has_libraries:
+        print(f"Left out: DBOS or psycopg is missing. Run `{sys.executable} -m pip install dbos 'psycopg[binary]'`.")
+    if program is None or not has_libraries:
+        return
+    dbos, psycopg = importlib.import_module("dbos").DBOS, importlib.import_module("psycopg")
     with (
         Cluster(find_ostraka(), 1) as cluster,
         Client(cluster.endpoints) as client,
-        postgresql() as url,
+        postgresql(program) as url,
         closing(psycopg.connect(url, autocommit=True)) as connection,
     ):
         dbos(config={"name": "bench", "system_database_url": url, "log_level": "ERROR", "run_admin_server": False})

@@ -33,3 +33,13 @@ def test_a_file_system_in_memory_is_refused(monkeypatch, tmp_path):
     monkeypatch.setattr(usage, "file_system", lambda _: "tmpfs")
     monkeypatch.setattr(usage, "sync_latency_us", lambda _: 0)
     assert "move it to a real disk" in command.main()
+
+
+def test_without_postgresql_its_row_names_all_that_is_missing_and_stops_no_other(monkeypatch, capsys):
+    row = command.module_of("postgresql")
+    monkeypatch.setattr(sys, "argv", ["benchmarks", "postgresql"])
+    monkeypatch.setattr(command, "check_conditions", lambda: None)
+    monkeypatch.setattr(row, "find_pg_ctl", lambda: None)
+    monkeypatch.setattr(row, "find_spec", lambda _: None)
+    assert command.main() is None
+    assert re.search(r"install postgresql.*\n.*-m pip install dbos", capsys.readouterr().out)

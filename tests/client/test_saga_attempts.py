@@ -6,9 +6,9 @@ import signal
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from enum import Enum
-from typing import Annotated
+from typing import Annotated, Any, get_origin
 
 import pydantic
 import pytest
@@ -338,9 +338,30 @@ async def test_a_worker_keeps_only_the_runs_that_are_due_soon(member, clock, mon
         await wait_for_any(worker.work(), check())
 
 
+@pytest.mark.parametrize("seconds", ["60", timedelta(days=1), [60], 0, 1.5, float("nan")])
+def test_a_wrong_time_for_finished_runs_is_named(seconds):
+    with pytest.raises(ValueError if isinstance(seconds, int | float) else TypeError, match="keep_finished is a whole"):
+        Saga("trip", keep_finished=seconds)
+
+
 class Receipt(pydantic.BaseModel):
     details: dict
     at: Annotated[datetime, pydantic.PlainSerializer(lambda at: int(at.timestamp()))]
+
+
+@pytest.mark.parametrize("data_type", [dict, dict[str, Any], list[dict], list[Any]])
+def test_a_model_becomes_a_dict_if_the_type_of_the_data_has_no_place_for_it(member, data_type):
+    model, expected = pydantic.create_model("Cart", cents=int)(cents=5), {"cents": 5}
+    if get_origin(data_type) is list:
+        model, expected = [model], [expected]
+    saga = Saga("trip", data_type=data_type)
+
+    @saga.step
+    def show(step):
+        return step.data
+
+    with Client(member) as client:
+        assert saga.run(client, "1", model) == {"show": expected}
 
 
 def test_a_model_whose_json_changes_its_fields_does_not_undo_a_run(member):

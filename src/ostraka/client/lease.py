@@ -101,10 +101,15 @@ class AsyncLoss:
         self._event.set()
 
 
-def check_ttl(ttl: int) -> None:
-    """Raise ValueError unless this is a valid time to live."""
-    if not 1 <= ttl <= 9_000_000_000 or ttl % 1:
-        raise ValueError(f"a time to live is a whole number from 1 to 9,000,000,000 seconds, not {ttl!r}")
+def check_ttl(ttl: int, name: str = "a time to live") -> None:
+    """Raise ValueError or TypeError unless this is a valid time to live."""
+    kind: type[Exception] = ValueError
+    try:
+        if 1 <= ttl <= 9_000_000_000 and not ttl % 1:
+            return
+    except TypeError:
+        kind = TypeError
+    raise kind(f"{name} is a whole number from 1 to 9,000,000,000 seconds, not {ttl!r}")
 
 
 async def grant_unrenewed(calls: Calls, ttl: int, timeout: float | None = None) -> int:

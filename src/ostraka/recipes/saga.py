@@ -93,7 +93,7 @@ class Saga(Generic[Data]):
         if not name or "/" in name:
             raise ValueError(f"the name of a saga must not be empty, or contain a slash: {name!r}")
         if keep_finished is not None:
-            check_ttl(keep_finished)
+            check_ttl(keep_finished, "keep_finished")
         self._keep_finished: Final = keep_finished
         self.name: Final = name
         self._attempts: Final = max(attempts, 1)

@@ -46,7 +46,8 @@ class RecordValues:
             codec, converted = self._codec(DATA), typed_json.decode(typed_json.encode(data), self._types[DATA])
             try:
                 declared = codec.decode(codec.encode(data))
-                if _lacks_classes(data, declared) or not any(differences(data, declared, types_of(self._types[DATA]))):
+                must_convert = _lacks_classes(data, declared) or _models(data) - _models(declared)
+                if must_convert or not any(differences(data, declared, types_of(self._types[DATA]))):
                     data = declared  # Otherwise it is stored with the names of its types.
             except (TypeError, ValueError):
                 if _lacks_classes(data, converted):

@@ -370,10 +370,10 @@ AS_NUMBER = Annotated[
     pydantic.BeforeValidator(lambda value: UUID(int=value) if isinstance(value, int) else value),
 ]
 TOKEN = UUID(int=7)
-serializers = pytest.mark.parametrize(("before", "after"), [(UUID, AS_HEX), (AS_HEX, AS_URN), (AS_NUMBER, UUID)])
+READABLE_FORMS = [(UUID, AS_HEX), (AS_HEX, AS_URN)]
 
 
-@serializers
+@pytest.mark.parametrize(("before", "after"), READABLE_FORMS)
 def test_another_serializer_of_an_indexed_field_is_refused_until_a_rewrite(client, before, after):
     older, old = version(client, "token", kind="model", token=before)
     orders, row = version(client, "token", kind="model", token=after)
@@ -396,7 +396,25 @@ def test_another_serializer_of_an_indexed_field_is_refused_until_a_rewrite(clien
         older.find(token=TOKEN)
 
 
-@serializers
+@pytest.mark.parametrize(
+    ("before", "old_value", "after", "value"),
+    [(str, "soon", date, date(2026, 3, 1)), (bool, True, str, "yes"), (AS_NUMBER, TOKEN, UUID, TOKEN)],
+)
+def test_rows_whose_indexed_field_does_not_fit_can_be_replaced(client, caplog, before, old_value, after, value):
+    """Releases allow a new type, which looks just like the removal of a serializer."""
+    warn_once.cache_clear()
+    older, old = version(client, "field", kind="model", field=before)
+    older.put(old(id=1, field=old_value))
+    orders, row = version(client, "field", kind="model", field=after)
+    with pytest.raises(ValueError, match="is no valid"):
+        orders.get(1)
+    orders.put(row(id=2, field=value))
+    assert "lookups miss them" in caplog.text and ids(orders.find(field=value)) == [2]
+    orders.put(row(id=1, field=value))
+    assert ids(orders.find(field=value)) == [1, 2]
+
+
+@pytest.mark.parametrize(("before", "after"), [*READABLE_FORMS, (AS_NUMBER, UUID)])
 @pytest.mark.parametrize("is_from_older_client", [False, True])
 def test_another_serializer_of_the_key_is_refused(client, before, after, is_from_older_client):
     (older, old), (orders, row) = (version(client, kind="model", id=each) for each in (before, after))

@@ -12,6 +12,7 @@ import msgspec.inspect
 from ostraka.client.collections.keys import KeyField, encode_key, lacks_field, values_of
 from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.typed_json import Codec
+from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.nodes import node_of
 from ostraka.errors import Refused
 from ostraka.model.declarations import fields_of, is_model
@@ -110,30 +111,34 @@ class RowType(Generic[Row]):
         """Raise Refused if the class serializes a field in another way than these rows have it.
 
         Each row is JSON, with its `is_validated`. One row in the class's form is enough, since the others may just have
-        unvalidated values. Returns False if no row has the field.
+        unvalidated values. A row that does not fit the class may be from before a change of the field's type. It can be
+        replaced, unless this field is in its key. Returns False if no row has the field.
         """
         names = {field.stored_name: each for each, field in self._fields.items()}
         try:
             field = self.searched.get(name) or SearchField(self.row_class, names[name])
         except (KeyError, TypeError, ValueError):  # Only other programs have this field.
             return True
-        has_other_form = False
+        is_key, has_field, has_other_form = any(each.name == name for each in self.key), False, False
         for data, is_validated in rows:
             with suppress(ValueError, msgspec.DecodeError):  # It is no JSON object, so it has no form.
                 if (stored := msgspec.json.decode(data, type=dict).get(name)) is not None:
                     if field.can_find(stored, is_validated):
                         return True
-                    has_other_form = True  # Unless only a validator can parse it:
+                    has_field = True
                     if _is_same(field.stored, stored, node_of(self._codec.decode(data)).json.get(name)):
-                        return True
-        if not has_other_form:
+                        return True  # Only a validator can parse it.
+                    has_other_form = True
+        if not has_field:
             return False
         advice = "call drop_index() for each index of the field, and then rewrite()"
-        if any(each.name == name for each in self.key):
+        if is_key:
             advice = "copy the rows to a new collection"
-        raise Refused(
-            f"the class stores {name} in another form than the collection: use the same serializer, or {advice}"
-        )
+        reason = f"the class stores {name} in another form than the collection: use the same serializer, or {advice}"
+        if has_other_form or is_key:
+            raise Refused(reason)
+        warn_once(f"stored rows don't fit {self.row_class.__name__}, and lookups miss them, because {reason}")
+        return True
 
     def with_defaults(self, data: bytes, indexed: Sequence[KeyField]) -> bytes:
         """A row's JSON with the defaults under which the indexes have it, where the class now has other ones."""

@@ -7,7 +7,7 @@ import contextlib
 import os
 import ssl
 import warnings
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextvars import Context
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Final, Literal, Self, overload
@@ -245,17 +245,21 @@ class AsyncClient(AsyncKV):
         async def run(*args: Any, **kwargs: Any) -> Any:
             if parameter.is_given(args, kwargs):
                 return await function(*args, **kwargs)
-            attempts = Attempts(is_retried=True)
-            while True:
-                try:
-                    async with self._attempt(attempts) as transaction:
-                        with transaction._outside_writes:
-                            return await function(*parameter.insert(transaction, args), **kwargs)
-                except Conflict as conflict:
-                    pause = attempts.pause_after(conflict)
-                await asyncio.sleep(pause)
+            return await self._transact(lambda t: function(*parameter.insert(t, args), **kwargs))
 
         return run
+
+    async def _transact(self, function: Callable[[AsyncTransaction], Awaitable[Answer]]) -> Answer:
+        """Run a function in a new transaction, and again after each conflict."""
+        attempts = Attempts(is_retried=True)
+        while True:
+            try:
+                async with self._attempt(attempts) as transaction:
+                    with transaction._outside_writes:
+                        return await function(transaction)
+            except Conflict as conflict:
+                pause = attempts.pause_after(conflict)
+            await asyncio.sleep(pause)
 
     @overload
     def watch(

@@ -265,19 +265,25 @@ class AsyncScan:
         return self
 
     async def __anext__(self) -> KeyValue:
-        while not self._page:
-            if not self._more:
-                raise StopAsyncIteration
+        if not self._page:
+            self._page = (await self._next_pairs())[::-1]
+        if not self._page:
+            raise StopAsyncIteration
+        return self._page.pop()
+
+    async def _next_pairs(self) -> list[KeyValue]:
+        """The next page that is not empty. Empty: the scan has ended."""
+        while self._more:
             reply = await self._next_page()
             if not self._request.revision:
                 self._request.revision = reply.header.revision
                 self._is_certain = True
                 self._level.continue_at(reply.header)
-            self._page = [results.key_value(kv) for kv in reversed(reply.kvs)]
             self._more = reply.more
-            if self._page:
-                self._continue_after(self._page[0].key)
-        return self._page.pop()
+            if pairs := [*map(results.key_value, reply.kvs)]:
+                self._continue_after(pairs[-1].key)
+                return pairs
+        return []
 
     def _continue_after(self, key: bytes) -> None:
         """Remove this key from the range, and all that the scan would return before it."""

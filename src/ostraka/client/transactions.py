@@ -337,7 +337,9 @@ class AsyncTransaction(AsyncBasicKV):
         keys = [key for key in keys if key not in self._loaded and key not in self._granted]
         if len(keys) < 2:
             return
-        request = etcd.TxnRequest(success=[{"request_range": {"key": key}} for key in keys])
+        request = etcd.TxnRequest()
+        for key in keys:
+            request.success.add().request_range.key = key
         async with self._first_read if not self._snapshot else nullcontext():
             try:
                 reply = await self._calls.unary(TXN, request, writes=False)

@@ -12,9 +12,9 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypedDict, Unpack
 from uuid import UUID
 
-from ostraka.client.collections.indexes import Indexes, IndexSchema, take
+from ostraka.client.collections.indexes import Indexes, IndexSchema
 from ostraka.client.collections.keys import KeyField
-from ostraka.client.collections.ranges import Ranges, spellings
+from ostraka.client.collections.ranges import PairScan, Ranges, spellings
 from ostraka.client.collections.reading import RowReader
 from ostraka.client.collections.rewrite import Rewrite
 from ostraka.client.collections.row_types import Names, Row, RowType
@@ -85,7 +85,7 @@ class _Selected:
     transaction: AsyncTransaction
     index: IndexSchema | None
     ranges: Ranges
-    pairs: AsyncIterator[KeyValue]
+    pairs: PairScan
 
 
 class AsyncCollection(Generic[Row]):
@@ -182,7 +182,7 @@ class AsyncCollection(Generic[Row]):
         In a transaction, it visits each row once, in the order that the rows had when it began.
         """
         selected = await self._select(selection, None, READ_ROWS)
-        while pairs := await take(selected.pairs, READ_ROWS):
+        while pairs := await selected.pairs.take(READ_ROWS):
             selected.transaction._check_open()
             async for row in self._rows(selected, pairs):
                 yield row
@@ -196,7 +196,7 @@ class AsyncCollection(Generic[Row]):
         except ValueError:
             raise ValueError(f"{cursor!r:.80} is not the cursor of a page") from None
         selected = await self._select(selection, after, min(limit, READ_ROWS) + 1)
-        pairs = await take(selected.pairs, limit + 1)
+        pairs = await selected.pairs.take(limit + 1)
         rows = [row async for row in self._rows(selected, pairs[:limit])]
         return Page(rows, pairs[limit - 1].key.hex() if len(pairs) > limit else None)
 
@@ -265,7 +265,7 @@ class AsyncCollection(Generic[Row]):
                 await self._require_ready(t, self._indexes.declared)
                 return await change(t)
 
-        return await (self._client.transactional(run)() if self._transaction is None else run(self._transaction))
+        return await (self._client._transact(run) if self._transaction is None else run(self._transaction))
 
     async def _require_ready(self, t: AsyncTransaction, indexes: Sequence[IndexSchema]) -> None:
         """Build missing indexes. A small collection needs one step, which is done in this transaction."""
@@ -283,11 +283,11 @@ class AsyncCollection(Generic[Row]):
         if index is not None and self._transaction is None:
             # The index is usually ready, so this is checked afterwards, in the request that also reads the rows.
             t = await self._reader.transaction()
-            first = await take(rest := ranges.scan(t, after, reverse, page), page)
-            await self._indexes.load_for_lookup(t, first)
+            entries = ranges.scan(t, after, reverse, page)
+            await self._indexes.load_for_lookup(t, await entries.peek(page))
             if await self._indexes.is_ready(t, index) and not await self._reader.complete_index(t, index):
                 await self._indexes.check_forms(t, index.fields)
-                return _Selected(t, index, ranges, _chained(first, rest))
+                return _Selected(t, index, ranges, entries)
         t = await self._reading_transaction(index)
         if index is not None and await self._reader.complete_index(t, index):
             t = await self._reading_transaction(index)
@@ -376,13 +376,6 @@ class AsyncRowWatch(Generic[Row]):
             raise
         self._pending = None
         return RowChange(row, previous, event.revision)
-
-
-async def _chained(first: Sequence[KeyValue], rest: AsyncIterator[KeyValue]) -> AsyncIterator[KeyValue]:
-    for pair in first:
-        yield pair
-    async for pair in rest:
-        yield pair
 
 
 def _names_of(index: Names | Unique) -> Names:

@@ -10,7 +10,7 @@ Evidence: tests/client/test_collections.py, tests/simulation/transaction_program
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Literal
 
@@ -317,14 +317,6 @@ async def next_step(
         if len(pairs) == count or size >= STEP_BYTES:
             return pairs, False
     return pairs, True
-
-
-async def take(scan: AsyncIterator[KeyValue], count: int) -> list[KeyValue]:
-    """The next pairs of a scan. They are fewer than `count` only at its end."""
-    pairs: list[KeyValue] = []
-    while len(pairs) < count and (pair := await anext(scan, None)) is not None:
-        pairs.append(pair)
-    return pairs
 
 
 def _signature(fields: Sequence[KeyField]) -> str:

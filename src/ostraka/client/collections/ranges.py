@@ -7,8 +7,9 @@ a field, by their *ranks*: the keys that they would have with numbers.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from ostraka.client.collections.keys import NULL, in_order
@@ -19,6 +20,29 @@ from ostraka.client.transactions import AsyncTransaction
 from ostraka.model.shapes import SCALARS
 
 SORTED_PAGE_KEYS: Final = 500  # Keys that are read at a time, if the client sorts them.
+
+
+class PairScan:
+    """The pairs of several sources in order. Each call of a source gives its next page, or none at its end."""
+
+    def __init__(self, sources: list[Callable[[], Awaitable[list[KeyValue]]]]) -> None:
+        self._sources: Final = sources
+        self._ahead: Final[list[KeyValue]] = []  # Pairs that are read, but not taken.
+
+    async def peek(self, count: int) -> list[KeyValue]:
+        """The next pairs. They are fewer than `count` only at the end."""
+        while len(self._ahead) < count and self._sources:
+            if page := await self._sources[0]():
+                self._ahead.extend(page)
+            else:
+                del self._sources[0]
+        return self._ahead[:count]
+
+    async def take(self, count: int) -> list[KeyValue]:
+        """As `peek`, but the scan continues after them."""
+        pairs = await self.peek(count)
+        del self._ahead[:count]
+        return pairs
 
 
 class Ranges:
@@ -77,17 +101,18 @@ class Ranges:
         """The common prefix of the keys that are sorted together with this one."""
         return self._base + b"".join(self._values(key)[: self._leading])
 
-    async def scan(self, t: AsyncTransaction, after: bytes | None, reverse: bool, page: int) -> AsyncIterator[KeyValue]:
-        """The pairs in these ranges."""
+    def scan(self, t: AsyncTransaction, after: bytes | None, reverse: bool, page: int) -> PairScan:
+        """The pairs in these ranges. `t` must get no further writes."""
         if self._ranked:
-            async for group in self._groups(t, after, reverse):
-                for pair in sorted(group, key=lambda each: self._rank(each.key), reverse=reverse):
-                    if after is None or (pair.key != after and (self._rank(pair.key) < self._rank(after)) == reverse):
-                        yield pair
-            return
-        for start, end in reversed(self._bounds) if reverse else self._bounds:
-            async for pair in t.scan(start, end, after=after, reverse=reverse, page=page):
-                yield pair
+            return PairScan([partial(_page_of_one, self._sorted(t, after, reverse))])
+        bounds = reversed(self._bounds) if reverse else self._bounds
+        return PairScan([t.scan(*each, after=after, reverse=reverse, page=page)._next_pairs for each in bounds])
+
+    async def _sorted(self, t: AsyncTransaction, after: bytes | None, reverse: bool) -> AsyncIterator[KeyValue]:
+        async for group in self._groups(t, after, reverse):
+            for pair in sorted(group, key=lambda each: self._rank(each.key), reverse=reverse):
+                if after is None or (pair.key != after and (self._rank(pair.key) < self._rank(after)) == reverse):
+                    yield pair
 
     async def _groups(self, t: AsyncTransaction, after: bytes | None, reverse: bool) -> AsyncIterator[list[KeyValue]]:
         start, end = self._to_sort
@@ -104,6 +129,10 @@ class Ranges:
                 if pair.key in self:
                     group.append(pair)
         yield group
+
+
+async def _page_of_one(pairs: AsyncIterator[KeyValue]) -> list[KeyValue]:
+    return [] if (pair := await anext(pairs, None)) is None else [pair]
 
 
 def spellings(fields: Sequence[SearchField], key: Any, fewest: int = 0) -> list[bytes]:

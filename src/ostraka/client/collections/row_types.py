@@ -84,11 +84,12 @@ class RowType(Generic[Row]):
     def read(self, key: bytes, data: bytes) -> tuple[Row, bool]:
         """The row, and True if it needs no `decode`. Raises ValueError if it does not fit the class."""
         try:
-            row, may_vary, needs_validation = self._codec.read(data)
+            read = self._codec.read(data)
         except (ValueError, RecursionError):
             with self._naming(key):  # Only here: around each read, it would double the cost.
                 raise
-        return row, not (may_vary or needs_validation or (self._defaulted and lacks_field(data, self._defaulted)))
+        is_open = read.may_vary or read.needs_validation or (self._defaulted and lacks_field(data, self._defaulted))
+        return read.value, not is_open
 
     def decode(self, key: bytes, data: bytes, indexed: Sequence[KeyField], is_validated: bool) -> tuple[Row, bytes]:
         """The row, and the JSON that must be stored so that later reads and the indexes agree with it.

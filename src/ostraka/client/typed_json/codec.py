@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from datetime import UTC, date, datetime
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgspec
 
@@ -28,7 +28,7 @@ from ostraka.model.differences import Difference, Steps, differences, is_same_da
 _CORRECTION: Final = f'{SUFFIX}"'.encode()
 
 
-class Decoded(NamedTuple):
+class Decoded(msgspec.Struct):
     value: Any
     may_vary: bool = False  # The JSON lacks a field whose default may differ at the next read: see `completed`.
     needs_validation: bool = False  # The value is right only if the writer has validated it: see `read`.
@@ -41,7 +41,7 @@ class Codec:
     """
 
     def __init__(self, annotation: Any, indexed: Collection[str] = (), key: Collection[str] = ()) -> None:
-        self._annotation: Final = annotation
+        self._decode: Final = plain.decoder(annotation)
         self._types: Final = types_of(annotation)
         self._indexed: Final = indexed
         self._key: Final = key
@@ -240,14 +240,14 @@ class Codec:
     def _validated(self, data: bytes) -> Any:
         """The value as msgspec or pydantic builds it."""
         try:
-            if self._allowed or _CORRECTION in data:
+            if self._allowed or data.find(_CORRECTION) >= 0:
                 json = without_corrections(msgspec.json.decode(data))
                 data = msgspec.json.encode(json)
                 if self._allowed and isinstance(json, dict) and not json.keys() <= self._allowed:
                     with suppress(ValueError, msgspec.DecodeError):  # A validator may take the other keys.
-                        return plain.decode(data, self._annotation)
+                        return self._decode(data)
                     data = msgspec.json.encode({key: each for key, each in json.items() if key in self._allowed})
-            return plain.decode(data, self._annotation)
+            return self._decode(data)
         except msgspec.DecodeError as error:
             raise ValueError(str(error)) from None
 

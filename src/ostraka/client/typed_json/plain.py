@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -16,9 +18,14 @@ def encode(value: Any) -> bytes:
 
 def decode(data: bytes, annotation: Any) -> Any:
     """The value of this type. Raises ValueError or msgspec.DecodeError if the JSON does not fit it."""
+    return decoder(annotation)(data)
+
+
+def decoder(annotation: Any) -> Callable[[bytes], Any]:
+    """`decode` for many values of one type."""
     if is_model(annotation):
-        return annotation.model_validate_json(data, by_alias=False, by_name=True)
-    return msgspec.json.decode(data, type=annotation, dec_hook=_decode_model)
+        return partial(annotation.model_validate_json, by_alias=False, by_name=True)
+    return partial(msgspec.json.decode, type=annotation, dec_hook=_decode_model)
 
 
 def _encode_model(value: Any) -> msgspec.Raw:

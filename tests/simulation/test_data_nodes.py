@@ -9,6 +9,8 @@ from ostraka.database import commands as c
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from ostraka.node.catalog import publisher
+from ostraka.server.services.cluster.member_changes import MemberAdd, MemberPromote, MemberRemove
+from ostraka.simulation.cluster.member import peer_url
 from ostraka.simulation.cluster.network import DATA_NODE_IDS
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults import data_loss, faults, link_faults
@@ -36,9 +38,26 @@ def test_new_members_call_a_data_node_that_has_missed_the_replacement_of_all_vot
 
 
 def test_a_data_node_finds_a_learner_that_has_replaced_all_voters():
-    world = World(911_793, workload="list-append", data_nodes=3, zones=3)
-    world.run()
-    assert world.nodes == [12] and world.counts["a learner promoted"]
+    world = World(1, nodes=1, data_nodes=1, calls=1, faults=[])
+    world.start()
+    away, churn = world.members[FIRST_ID], world.member_churn
+    churn.starts_added = False
+
+    def change(asked, kind, *arguments, until):
+        for _ in range(5):  # A new member needs a moment to catch up.
+            churn._request(asked, lambda host, group, answer: kind(host, group, *arguments, answer))
+            if world.run_until(until, 2 * SECOND):
+                return
+        raise AssertionError(f"{kind.__name__} has failed")
+
+    assert world.run_until(lambda: world.data_nodes.has_joined(FIRST_ID), 5 * SECOND)
+    change(1, MemberAdd, 12, (peer_url(12),), True, until=lambda: away.group.meta.members.learners == (12,))
+    world.boot(12)
+    world.network.cut([link for node in (1, 12) for link in ((node, FIRST_ID), (FIRST_ID, node))])
+    change(1, MemberPromote, 12, until=lambda: churn.members.voters == (1, 12))
+    change(12, MemberRemove, 1, until=lambda: world.nodes == [12])
+    world.network.heal()
+    assert world.run_until(lambda: away.group.leader == 12 and away.group.meta.members.voters == (12,), 5 * SECOND)
 
 
 def test_links_are_made_on_demand_and_a_removed_node_stops():

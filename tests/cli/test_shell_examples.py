@@ -43,7 +43,7 @@ ELSEWHERE = {
     "docs/operate/init.md": r"",  # tests/process/test_init.py
     "docs/operate/performance.md": r"make bench",  # tests/benchmarks/test_rows.py
     "docs/operate/signing.md": r"",  # tests/process/test_pbft_users.py
-    "docs/operate/sites.md": r"",  # It needs nodes in three zones.
+    "docs/operate/sites.md": r"",  # tests/process/test_sites.py
     "docs/operate/undo.md": r"",  # tests/cli/test_undo.py
     "docs/operate/tls.md": r"",  # tests/process/test_tls.py
     "docs/operate/users.md": r"etcdctl",  # tests/differential/test_auth_against_etcd.py

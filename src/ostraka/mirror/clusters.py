@@ -298,10 +298,11 @@ class Target(Side):
     async def create(self, source: Source) -> None:
         """Create the sharded keyspace, with the layout of a sharded source as far as it suits this cluster."""
         request = etcd.KeyspaceCreateRequest(name=self.keyspace, sharded=True, mirror=True)
+        zones = []
         if source.keyspace:
             found = await source.read(f"{_KEYSPACES}/Describe", etcd.KeyspaceDescribeRequest(name=source.keyspace))
             request.data_groups = min(found.keyspace.data_groups, max(len(await self.nodes()), 2))
-            request.replicas = found.keyspace.replicas
+            request.replicas, zones = found.keyspace.replicas, list(found.keyspace.leader_zones)
             request.splits.extend([each.key for each in found.ranges[1 :: len(found.ranges) // MAX_FIRST_RANGES + 1]])
         try:
             await self.calls.unary(f"{_KEYSPACES}/Create", request, repeatable=True)
@@ -309,6 +310,17 @@ class Target(Side):
             if not await self.exists():
                 raise
         await self.read_status()
+        await self.copy_leader_zones(self.keyspace, zones)
+
+    async def copy_leader_zones(self, keyspace: str, zones: list[str]) -> list[str]:
+        """Give a new keyspace those of these leader zones that this cluster has. Returns the others."""
+        if not zones or not Feature.LEADER_ZONES.is_in(self.status.command_version):
+            return zones
+        listed = await self.read("/ostraka.v1.Nodes/List", etcd.NodeListRequest(linearizable=True))
+        if found := [zone for zone in zones if any(each.zone == zone for each in listed.nodes)]:
+            request = etcd.KeyspaceSetLeaderZonesRequest(name=keyspace, zones=found)
+            await self.calls.unary(f"{_KEYSPACES}/SetLeaderZones", request, repeatable=True)
+        return [zone for zone in zones if zone not in found]
 
     async def standby_keyspaces(self) -> tuple[list[Target], dict[str, OstrakaError]]:
         """The sharded mirrors that belong to this mirror of a cluster, and the errors of keyspaces that may do so."""

@@ -10,6 +10,7 @@ from ostraka.model.engine import Settings
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members
 from ostraka.node.durable_log import MAX_SEGMENTS
+from ostraka.node.health import Condition
 from ostraka.node.links import LEAVE_DELAY
 from ostraka.node.placement import placer, reports
 from ostraka.node.placement.findings import problems
@@ -169,6 +170,20 @@ def test_a_restart_moves_nothing_but_a_dead_node_is_replaced():
     assert cluster.placement == before
     cluster.until(lambda: 3 not in cluster.placement.nodes)
     assert len(cluster.holders()) == 3
+
+
+def test_a_node_that_stays_stalled_is_replaced_but_a_slow_one_is_not():
+    cluster = Five().place(1, 2, 3)
+    for node in cluster.nodes.values():
+        node.keyspaces.placer.reports.repair_after = 12 * SECOND
+    before, health = cluster.placement, cluster.nodes[3].host.health
+    health.enter(Condition.SLOW_DISK)
+    cluster.wait(15)
+    health.enter(Condition.STALLED)
+    cluster.wait(10)
+    assert cluster.placement == before
+    cluster.until(lambda: 3 not in cluster.placement.nodes)
+    assert len(cluster.placement.nodes) == 3
 
 
 def test_a_keyspace_has_a_replica_on_every_member_until_it_gets_a_number(cluster):

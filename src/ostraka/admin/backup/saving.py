@@ -141,6 +141,7 @@ class ClusterSave:
         self._states: dict[str, KeyspaceMoment | str] = {}  # As in a `Moment`. The revision 0 means the newest one.
         self._parts: Final[list[Part]] = []
         self._missing: Final[dict[str, str]] = {}
+        self._leader_zones: Final[dict[str, list[str]]] = {}
 
     def run(self) -> Manifest:
         """Save all parts.
@@ -167,7 +168,7 @@ class ClusterSave:
             wait_for(client, holds.end())
         for each in client.call(LIST, etcd.BucketListRequest()).buckets:
             self._try(Part("bucket", each.name, "", id=each.id), partial(self._write_bucket, client, each))
-        version = NEWEST_FORMAT if self._missing else FORMAT
+        version, origin.leader_zones = NEWEST_FORMAT if self._missing else FORMAT, self._leader_zones
         return Manifest(version, began, datetime.now(UTC), self._parts, missing=self._missing or UNSET, origin=origin)
 
     def _try(self, part: Part, write: Callable[[Part, Path], int]) -> None:
@@ -215,6 +216,8 @@ class ClusterSave:
         if described.keyspace.id != part.id:
             raise Refused("it was deleted and created again meanwhile")
         part.groups, part.replicas = described.keyspace.data_groups, described.keyspace.replicas
+        if described.keyspace.leader_zones:
+            self._leader_zones[part.name] = list(described.keyspace.leader_zones)
         part.splits, part.leases = _splits(described.ranges), state.leases if state.revision else dict(lease_ttls(file))
         return revision_of(file)
 

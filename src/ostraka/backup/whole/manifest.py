@@ -49,6 +49,7 @@ class Origin(msgspec.Struct):
 
     cluster: str  # Its hexadecimal id.
     loading: list[str] = []  # The keyspaces that were left out, since they were mirrors with a part of their keys.
+    leader_zones: dict[str, list[str]] = {}  # Of the keyspaces that have some.
     sha256: str = ""
 
 

@@ -9,17 +9,18 @@ import msgspec
 import pytest
 
 from ostraka.buckets.background import hints
-from ostraka.buckets.messages import Beat, Compared, Row, Store, Write
+from ostraka.buckets.background import repair as repair_of_buckets
+from ostraka.buckets.messages import Beat, Compared, NewerRing, Row, Store, Write
 from ostraka.buckets.operations import Assign, ChangeSet, Delete
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change, Changed, Get, Scan, Scanned, Session
 from ostraka.buckets.serving.catching_up import MAX_PARTITIONS
-from ostraka.buckets.state import kept_hints
+from ostraka.buckets.state import kept_hints, peers
 from ostraka.buckets.state.recent_writes import RecentWrites
 from ostraka.buckets.state.store import row_key
 from ostraka.buckets.values import Cell
 from ostraka.errors import Corruption, OutcomeUnknown, Refused, TooFewReplicas
-from ostraka.model.buckets import ValueType
+from ostraka.model.buckets import Ring, ValueType
 from ostraka.model.events import Receive, SaveFailed
 from ostraka.model.ids import SECOND
 from ostraka.simulation.judges.buckets import differences
@@ -86,6 +87,37 @@ def test_hints_over_a_thin_link_are_sent_once():
     cluster.heal()
     cluster.run(30)
     assert are_equal(cluster) and cluster.bytes.total() < 2_200_000
+
+
+@pytest.mark.parametrize("source", [1, 2])
+def test_the_messages_of_a_repair_grow_on_a_fast_link(source):
+    cluster = ready(2, bucket(REGISTER, 1, 1, 1, replicas=2))
+    for number in range(1, 201):
+        row = Row(Cell({7: number}, (((), (7, number), bytes(50_000)),)))
+        cluster.members[source].replica.data.put(1, b"%d" % number, row)
+    sizes, send = [], cluster.send
+    cluster.send = lambda sender, receiver, data: (sizes.append(len(data)), send(sender, receiver, data))
+    cluster.run(10)
+    assert are_equal(cluster) and next(each for each in sizes if each > 50_000) < 350_000 and max(sizes) > 1_000_000
+
+
+def test_a_comparison_ends_with_its_ring():
+    """Its clocks would count rows that the replica has dropped since."""
+    cluster = ready(3, bucket(REGISTER, 1, 1, 1, replicas=3))
+    put(cluster, 2, b"key")
+    replica, partition = cluster.members[1].replica, partition_of(b"key")
+    cluster.run(1)
+    cluster.members[2].replica.knowledge(1, partition).adopt({7: 1}, {})
+    cluster.members[2].replica.data.changed(1, partition)
+    cluster.members[2].step()
+    repair_of_buckets.compare(replica, replica.buckets[1], 2, [partition])
+    cluster.members[1].step()
+    members = cluster.ring.members
+    cluster.members[1].step(Receive(3, NewerRing(0, Ring(cluster.ring.epoch + 3, members, members[1:]))))
+    cluster.divide([1, 2], [3])
+    cluster.run(0.05)
+    seen = replica.knowledge(1, partition).seen
+    assert not seen or replica.data.row(1, b"key") is not None
 
 
 def repair(unchanged: int, changed: int, is_new: bool) -> tuple[int, int]:
@@ -198,6 +230,7 @@ def test_a_repair_sends_large_values_in_small_messages(monkeypatch, kind):
         send(sender, receiver, data)
 
     monkeypatch.setattr(cluster, "send", observed)
+    monkeypatch.setattr(peers, "MAX_MESSAGE_BYTES", 512 << 10)
     fill(cluster, (1, 2), (b"old%d" % number for number in range(200)), 1)
     keys = [key for key in (b"%d" % number for number in range(3000)) if partition_of(key) < 6]
     for number, key in enumerate(keys, 1):

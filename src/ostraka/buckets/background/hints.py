@@ -13,7 +13,7 @@ from ostraka.buckets.messages import Store, Stored, Write, Written
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.state.data import decoded
-from ostraka.buckets.state.kept_hints import BATCH_BYTES, BATCH_ROWS, hint_place
+from ostraka.buckets.state.kept_hints import BATCH_ROWS, hint_place
 from ostraka.buckets.state.store import key_in
 from ostraka.buckets.tasks import Task
 from ostraka.model.events import Message
@@ -63,7 +63,8 @@ class _Delivery(Task):
 
     def on_due(self) -> None:
         """Send the next batch. If the last one was not answered, end; the next delivery repeats it."""
-        batch = [] if self._sent else self._replica.hints.next(self._home) or self._next_missed()
+        max_bytes = self._replica.peers.message_bytes(self._home)
+        batch = [] if self._sent else self._replica.hints.next(self._home, max_bytes) or self._next_missed(max_bytes)
         window = self._replica.peers.windows[self._home]
         if not batch:
             if self._sent:
@@ -78,11 +79,11 @@ class _Delivery(Task):
         self._replica.send(self._home, Store(self.number, self._replica.epoch, bucket, rows))
         self._replica.tasks.wake(self, self._replica.now + _DELIVERY_TIMEOUT + window.time_for(_size_of(batch)))
 
-    def _next_missed(self) -> list[tuple[bytes, bytes]]:
+    def _next_missed(self, max_bytes: int) -> list[tuple[bytes, bytes]]:
         """The next recent writes that the owner has missed, all of one bucket, in the form of hints."""
         replica, batch, size = self._replica, list[tuple[bytes, bytes]](), 0
         replica.data.fold()
-        while self._missed and len(batch) < BATCH_ROWS and size < BATCH_BYTES:
+        while self._missed and len(batch) < BATCH_ROWS and size < max_bytes:
             row, changed = self._missed[-1]
             if batch and batch[0][0][9:13] != row[1:5]:
                 break

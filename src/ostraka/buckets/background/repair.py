@@ -30,10 +30,8 @@ MAX_LISTED_ROWS: Final = 4
 """The maximum number of rows below a node whose digests are sent one by one, unless it belongs to a leaf."""
 MAX_REPLY_ROWS: Final = 64
 """The maximum number of rows below a node that are sent without comparing its children."""
-MAX_REPLY_BYTES: Final = 512 << 10
-"""The size of rows after which a message ends. The rest comes with the next one."""
-MIN_ROW_BYTES: Final = 1 << 10
-"""The size that smaller rows have in this sum. So a message has a limited number of rows, and never takes long."""
+MAX_MESSAGE_ROWS: Final = 512
+"""The number of rows after which a message ends, so that it never takes long. The window limits its size."""
 MAX_ATTEMPTS: Final = 5
 """The maximum number of times that a request is sent. After that, the comparison ends without a result."""
 RESEND_INTERVAL: Final = 2 * SECOND
@@ -162,6 +160,9 @@ class Comparison(OpenComparison):
     def on_answer(self, sender: NodeId, message: Message) -> None:
         if not isinstance(message, Compared) or message.step != self._step or self._bucket not in self._replica.buckets:
             return
+        if self._epoch != self._replica.epoch:  # Rows of earlier answers may be dropped. The clocks would count them.
+            self._replica.tasks.end(self)
+            return
         if self.is_summary:
             self.is_summary, self._attempts = False, 0
             if message.equal:
@@ -216,12 +217,13 @@ class Comparison(OpenComparison):
 
     def _send_missing(self) -> None:
         """Send rows that the peer lacks. If they are large, the others follow after the next answer."""
-        found, size, self._sent_bytes = [], 0, 0
-        while self._missing and size < MAX_REPLY_BYTES:
+        found, self._sent_bytes = list[tuple[bytes, Row]](), 0
+        while self._missing and not _is_full(
+            len(found), self._sent_bytes, self._replica.peers.message_bytes(self._peer)
+        ):
             key, length = self._missing.popitem()
             if (row := self._replica.data.row(self._bucket, key)) is not None:
                 found.append((key, row))
-                size += max(len(key) + length, MIN_ROW_BYTES)
                 self._sent_bytes += len(key) + length
         if found:
             self._replica.send(self._peer, Store(0, self._epoch, self._bucket, tuple(found)))
@@ -256,7 +258,7 @@ def on_compare(replica: BucketReplica, sender: NodeId, message: Compare) -> None
         equal = data.summary(message.bucket, partitions) == message.summary
         replica.send(sender, Compared(message.number, 0, (), (), (), b"", (), equal))
         return
-    _note_visit(replica, sender, message)
+    visit = _note_visit(replica, sender, message)
     clocks = []
     for partition, theirs in message.clocks:
         if replica.is_ring_changing() or data.clocks_digest(message.bucket, partition) != theirs:
@@ -264,21 +266,31 @@ def on_compare(replica: BucketReplica, sender: NodeId, message: Compare) -> None
             requests = replica.requests.executed(message.bucket, partition) if replica.is_ring_changing() else ()
             seen = known.seen if known.whole else {}  # After damage, the clock may contain writes whose rows are lost.
             clocks.append(Clocks(partition, dict(seen), dict(known.purged), requests))
-    replica.send(sender, _differences(data, tree, message, tuple(clocks)))
+    answer, visit.sent_bytes = _differences(data, tree, message, tuple(clocks), replica.peers.message_bytes(sender))
+    replica.send(sender, answer)
 
 
-def _note_visit(replica: BucketReplica, sender: NodeId, message: Compare) -> None:
+def _note_visit(replica: BucketReplica, sender: NodeId, message: Compare) -> Visit:
     """Remember that the peer compares, and end a comparison in the other direction that should give way."""
     place = message.bucket, sender
     visit = replica.visits.setdefault(place, Visit())
+    if visit.number == message.number:  # The next request confirms the last answer.
+        replica.peers.windows[sender].answered(visit.sent_bytes, replica.now - visit.last)
     visit.number, visit.last = message.number, replica.now
     own = replica.comparisons.get(place)
     if own is not None and own.is_regular and replica.tasks.is_open(own) and _gives_way(replica, *place):
         replica.tasks.end(own)
+    return visit
 
 
-def _differences(data: Data, tree: Tree, message: Compare, clocks: tuple[Clocks, ...]) -> Compared:
-    """The answer to a request with nodes."""
+def _is_full(rows: int, size: int, max_bytes: int) -> bool:
+    return rows >= MAX_MESSAGE_ROWS or size >= max_bytes
+
+
+def _differences(
+    data: Data, tree: Tree, message: Compare, clocks: tuple[Clocks, ...], max_bytes: int
+) -> tuple[Compared, int]:
+    """The answer to a request with nodes, and the size of its rows."""
     nodes: list[NodeSummary] = []
     parents: list[tuple[int, bytes]] = []
     rows: list[tuple[bytes, Row]] = []
@@ -287,27 +299,27 @@ def _differences(data: Data, tree: Tree, message: Compare, clocks: tuple[Clocks,
     for node in message.nodes:
         if node.rows is None and tree.sum(node.node) == node.sum:
             continue
-        if message.step == 1 or size >= MAX_REPLY_BYTES:
+        if message.step == 1 or _is_full(len(rows), size, max_bytes):
             nodes.append(NodeSummary(node.node, tree.sum(node.node)))
         elif node.rows is not None and tree.count(node.node) <= MAX_REPLY_ROWS:
             theirs = _split(node.rows)
             present = {_digest(*row): row for row in data.below(message.bucket, node.node)}
             wanted |= theirs - present.keys()
             for place, value in (row for each, row in present.items() if each not in theirs):
-                if size >= MAX_REPLY_BYTES:
+                if _is_full(len(rows), size, max_bytes):
                     nodes.append(NodeSummary(node.node, tree.sum(node.node)))  # The next answer has the other rows.
                     break
-                size += max(len(place) + len(value), MIN_ROW_BYTES)
+                size += len(place) + len(value)
                 rows.append((key_in(place), decoded(value)))
         elif node.rows is None and (change := data.changed_row(tree.sum(node.node) - node.sum)) is not None:
             place, value = change  # The sender lacks only this change.
-            size += max(len(place) + len(value), MIN_ROW_BYTES)
+            size += len(place) + len(value)
             rows.append((key_in(place), decoded(value)))
         else:
             sums = [each.to_bytes(_DIGEST_BYTES, "big") for each in tree.sums_below(node.node)]
             parents.append((node.node, b"".join(sums)))
     lacking = b"".join(sorted(wanted))
-    return Compared(message.number, message.step, tuple(nodes), tuple(parents), tuple(rows), lacking, clocks)
+    return Compared(message.number, message.step, tuple(nodes), tuple(parents), tuple(rows), lacking, clocks), size
 
 
 def _split(digests: bytes) -> set[bytes]:

@@ -17,7 +17,6 @@ MAX_HINTS = 100_000
 MAX_HINT_BYTES: Final = 64 << 20
 """The maximum size of all hints on a member."""
 BATCH_ROWS: Final = 250
-BATCH_BYTES: Final = 512 << 10
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -51,12 +50,12 @@ class Hints:
         self._count(place, old is None, size)
         return True
 
-    def next(self, home: NodeId) -> list[tuple[bytes, bytes]]:
+    def next(self, home: NodeId, max_bytes: int = MAX_HINT_BYTES) -> list[tuple[bytes, bytes]]:
         """The next hints for an owner, all of one bucket."""
         start = HINT + home.to_bytes(8, "big")
         batch, size = list[tuple[bytes, bytes]](), 0
         for place, value in islice(self._store.scan(start, start + b"\xff" * 13), BATCH_ROWS):
-            if (batch and place[9:13] != batch[0][0][9:13]) or size >= BATCH_BYTES:
+            if (batch and place[9:13] != batch[0][0][9:13]) or size >= max_bytes:
                 break
             batch.append((place, value))
             size += len(place) + len(value)

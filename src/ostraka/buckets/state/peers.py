@@ -10,6 +10,8 @@ from ostraka.model.window import Window
 
 PEER_TIMEOUT: Final = 3 * SECOND
 """A replica that has sent nothing for this time counts as unreachable. Each sends a message every second."""
+MAX_MESSAGE_BYTES = 4 << 20
+"""The size of rows after which a message ends, however large the window is."""
 MAX_FORWARDS: Final = 10_000
 """The maximum number of forwarded requests that are remembered, to recognise messages that arrive twice."""
 MAX_SKEW: Final = 60 * SECOND
@@ -42,6 +44,10 @@ class Peers:
     def has_missed(self, node: NodeId, since: Instant) -> None:
         """Note that a peer may lack the writes since this time."""
         self.missed_since[node] = min(since, self.missed_since.get(node, since))
+
+    def message_bytes(self, node: NodeId) -> int:
+        """The size of rows after which a message to this peer ends. The rest follows after its answer."""
+        return min(self.windows[node].size, MAX_MESSAGE_BYTES)
 
     def is_first(self, node: NodeId, number: Count) -> bool:
         """Note a forwarded request. Returns False if it has come before."""

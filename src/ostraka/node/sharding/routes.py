@@ -23,7 +23,7 @@ from ostraka.model.ids import MILLISECOND, SECOND, Duration, Epoch, GroupId, Ind
 from ostraka.node.divergence.tears import GroupChecks
 from ostraka.node.group import Group
 from ostraka.node.host import Host
-from ostraka.node.sharding.calls import PeerCall
+from ostraka.node.sharding.calls import NO_REPLICA, PeerCall
 from ostraka.node.sharding.local_replica import LocalReplica
 from ostraka.sharding.commands import OwnedRange, ReadAt, ReadClock, ReadKeys, ReadLoad, ReadProgress, Snapshot, encode
 from ostraka.sharding.reads import READ_CLOCK
@@ -44,7 +44,7 @@ Done = Callable[[Any, OstrakaError | None], None]
 SNAPSHOT_LIFETIME: Final[Duration] = 100 * MILLISECOND
 """The time for which a snapshot from another node serves works that need no fresh one."""
 CALLS_PER_TIMEOUT: Final = 5
-"""Number of calls that can time out, one after the other, within the time limit of a work."""
+"""Number of calls that can time out, one after the other, within the time limit of a work. Fewer in a slow group."""
 ROUND_PAUSE: Final[Duration] = 50 * MILLISECOND
 """The pause after all replicas have refused a step."""
 AVOIDING_TIME: Final[Duration] = 30 * SECOND
@@ -96,6 +96,7 @@ class GroupRoute:
     def __init__(self, routes: Routes, group: GroupId) -> None:
         self.seen: Index = 0  # The highest entry that works have seen or required, apart from the local replica's.
         self._had_read_index = False
+        self._commit_time: Duration = 0  # The longest recent wait for a proposal. Each shorter one lowers it.
         self._routes: Final = routes
         self._host: Final = routes.host
         self._checks: Final = routes.checks
@@ -311,7 +312,8 @@ class GroupRoute:
         body = step.subject if step.action is Action.PROPOSE else encode(step.subject)
         query = QUERY_NUMBERS[type(step.subject)] if step.action is Action.ASK else 0
         request = encode(RemoteStep(step.action, self.seen, self._digest, body, query, step.wait))
-        timeout = step.wait + self._routes.timeout // CALLS_PER_TIMEOUT
+        limit = self._routes.timeout
+        timeout = step.wait + max(limit // CALLS_PER_TIMEOUT, min(2 * self._commit_time, limit // 2))
         answered = partial(self._on_answer, step, node, self._snapshot.ranges)
         step.seen, step.call = self.seen, host.links.calls.to(node).call(self._group, request, timeout, answered)
 
@@ -346,6 +348,9 @@ class GroupRoute:
 
     def _on_answer(self, step: _OpenStep, node: NodeId, ranges: tuple[OwnedRange, ...], answer: bytes | None) -> None:
         """`ranges`: the range map whose digest the call has named."""
+        if step.action is Action.PROPOSE and step.call is not None and answer != NO_REPLICA:
+            # A timeout counts, too, and so doubles the next one. Otherwise no answer of a slow group would be in time.
+            self._commit_time = max(self._host.clock.now() - step.call.began, self._commit_time * 7 // 8)
         fate = Fate.UNKNOWN if answer is None else Fate.REFUSED
         if answer:
             result = decode_result(answer)

@@ -66,7 +66,7 @@ MAX_BATCH_WAIT: Final[Duration] = 1000 * MILLISECOND
 """The maximum length of this wait. A shorter one would split the batches of an overloaded node, and slow it further."""
 
 GROUP_TIMEOUT: Final[Duration] = 500 * MILLISECOND
-"""The time after which a batch goes on without the groups that have not answered."""
+"""The time after which a batch goes on without the groups that have not answered, unless the ledger is slow, too."""
 assert GROUP_TIMEOUT < HOLDER_TIMEOUT
 
 NEWCOMER_PAUSE: Final[Duration] = 2 * MILLISECOND
@@ -109,6 +109,7 @@ class Batches:
         self._under_way = 0  # The number of their tickets.
         self._burst = 0  # The number of batches that have locked a busy key since the last pause.
         self._silent: Final[set[GroupId]] = set()  # Groups whose answer is overdue. They must not delay other groups.
+        self._decision_time: Duration = 0
         self._callers: Final = ReturningCallers()
         self._returned = Signal()
 
@@ -250,9 +251,9 @@ class Batches:
         if wanting := [replace(part, writes=[]) for part in batch.own if part.wanted]:
             batch.replies[ledger] = yield Ask(ledger, LockBatch(txn, tuple(wanting)))
         if batch.awaited:
-            yield Wait(batch.prepared, GROUP_TIMEOUT)
+            yield Wait(batch.prepared, max(GROUP_TIMEOUT, 3 * self._decision_time))
         self._silent.update(batch.awaited)
-        if batch.awaited and len(batch.parts) == 1 and not batch.own:  # Nothing could go on without this group.
+        if batch.awaited and not batch.replies and not batch.own:  # Nothing could go on without these groups.
             self._let_next_begin(batch)
             yield Wait(batch.prepared)
         for group in batch.parts.keys() - batch.replies.keys():
@@ -336,8 +337,9 @@ class Batches:
         batch.outcome = None
         for ticket in tickets.values():
             ticket.is_in_doubt = True
+        began = self._now()
         outcome = yield from self._outcome_of(command)
-        batch.outcome = outcome
+        batch.outcome, self._decision_time = outcome, self._now() - began
         skipped = set(outcome.skipped) if isinstance(outcome, BatchCommitted) else set()
         for place, ticket in tickets.items():
             ticket.is_in_doubt = False

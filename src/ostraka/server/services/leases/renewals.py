@@ -1,9 +1,9 @@
-"""Lease renewals: the keep-alives of all clients of a member are batched into one command at a time.
+"""Lease renewals: the keep-alives of all clients of a member are batched into few commands.
 
 A renewal is ordered like a write. So it needs a quorum and a lease that exists in the log, and a former leader can't
-renew. Keep-alives that come while a command is under way form the next batch, so they share the cost of the log.
-Several keep-alives of the same lease cost as much as one. Those of many programs arrive one by one, so a keep-alive
-that is in no hurry waits until `COMMAND_INTERVAL` has passed since the last command.
+renew. A keep-alive waits until `COMMAND_INTERVAL` has passed since the last command, so that many share the cost of the
+log. One that is in a hurry waits only while a command is under way. None waits longer: on slow disks, that would double
+the time of a renewal. Several keep-alives of the same lease cost as much as one.
 
 A repeated renewal does no harm, since clients renew all the time. So a renewal that is lost with a leader is proposed
 again for the client until its timeout.
@@ -12,6 +12,7 @@ again for the client until its timeout.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from ostraka.database.commands import Failure, LeaseId, LeaseRenew, LeaseRenewed, Reply, decode_reply, encode
@@ -27,6 +28,8 @@ from ostraka.sharding.recovery import propose
 
 Renewed = Callable[[LeaseId, int, int, OstrakaError | None], None]
 """Called once with the lease, the store's revision and the TTL (0: no such lease), or with an error."""
+_Batch = dict[LeaseId, list[tuple[Instant, Renewed]]]
+"""The keep-alives of each lease, with their deadlines."""
 
 MAX_LEASES_PER_COMMAND: Final = 1000
 """Maximum number of leases in one command. Each member executes such a command in 3 ms."""
@@ -54,9 +57,8 @@ class LeaseRenewals:
         self._group: Final = group
         self._timeout: Final = timeout
         self._waiting_count = 0
-        # The waiting keep-alives of each lease, with their deadlines: for the next command, and for the present one.
-        self._next_batch: dict[LeaseId, list[tuple[Instant, Renewed]]] = {}
-        self._current_batch: dict[LeaseId, list[tuple[Instant, Renewed]]] = {}
+        self._next_batch: _Batch = {}
+        self._commands_under_way = 0
         self._is_scheduled = False  # True if a call of `_propose` is scheduled.
         self._is_urgent = False  # True if a keep-alive of the next batch can't wait.
         self._next_command: Instant = 0  # Until then, the other ones wait.
@@ -76,10 +78,10 @@ class LeaseRenewals:
         self._schedule()
 
     def _is_due(self) -> bool:
-        return self._is_urgent or self._host.clock.now() >= self._next_command
+        return (self._is_urgent and not self._commands_under_way) or self._host.clock.now() >= self._next_command
 
     def _schedule(self) -> None:
-        if self._current_batch or self._is_scheduled or not self._next_batch:
+        if self._is_scheduled or not self._next_batch:
             return
         if self._is_due():
             self._is_scheduled = True
@@ -95,18 +97,20 @@ class LeaseRenewals:
         self._is_scheduled, self._next_command = False, self._host.clock.now() + COMMAND_INTERVAL
         batch = self._next_batch
         if len(batch) <= MAX_LEASES_PER_COMMAND:
-            self._current_batch, self._next_batch, self._is_urgent = batch, {}, False
+            self._next_batch, self._is_urgent = {}, False
         else:
             self._is_urgent = True
-            self._current_batch = {lease: batch.pop(lease) for lease in list(batch)[:MAX_LEASES_PER_COMMAND]}
-        ids, group = tuple(self._current_batch), self._group
+            batch = {lease: self._next_batch.pop(lease) for lease in list(batch)[:MAX_LEASES_PER_COMMAND]}
+        self._commands_under_way += 1
+        self._schedule()
+        ids, group, answered = tuple(batch), self._group, partial(self._answered, batch)
         if isinstance(group, OpenKeyspace):
-            group.run(propose(group.keyspace.ledger, RenewLeases(ids)), self._answered)
+            group.run(propose(group.keyspace.ledger, RenewLeases(ids)), answered)
         else:
-            group.propose(Request(encode(LeaseRenew(ids))), self._answered)
+            group.propose(Request(encode(LeaseRenew(ids))), answered)
 
-    def _answered(self, reply: bytes | Reply | None, error: OstrakaError | None) -> None:
-        asked, self._current_batch = self._current_batch, {}
+    def _answered(self, asked: _Batch, reply: bytes | Reply | None, error: OstrakaError | None) -> None:
+        self._commands_under_way -= 1
         if reply is None:
             assert error is not None, "there must be a reply or an error"
             self._failed(asked, error)
@@ -116,7 +120,7 @@ class LeaseRenewals:
             self._failed(asked, Outdated(done.message.removeprefix("ostraka: ")))
             return
         assert isinstance(done, LeaseRenewed), f"the machine answered a renewal with {done}"
-        if self._next_batch and self._is_due():
+        if self._next_batch and self._is_due() and not self._is_scheduled:
             self._propose()
         self._schedule()
         for (lease, waiting), ttl in zip(asked.items(), done.ttls, strict=True):
@@ -124,7 +128,7 @@ class LeaseRenewals:
             for _, renewed in waiting:
                 renewed(lease, done.revision, ttl, None)
 
-    def _failed(self, asked: dict[LeaseId, list[tuple[Instant, Renewed]]], error: OstrakaError) -> None:
+    def _failed(self, asked: _Batch, error: OstrakaError) -> None:
         """Retry the keep-alives that have time left, unless this member has failed."""
         now = self._host.clock.now()
         late: list[tuple[LeaseId, Renewed]] = []
@@ -134,7 +138,7 @@ class LeaseRenewals:
                     late.append((lease, renewed))
                 else:
                     self._next_batch.setdefault(lease, []).append((deadline, renewed))
-        if self._next_batch:
+        if self._next_batch and not self._is_scheduled:
             self._is_scheduled = True
             self._host.clock.call_at(now + RETRY_INTERVAL, self._propose)
         self._waiting_count -= len(late)

@@ -46,3 +46,15 @@ def test_no_leader_of_multipaxos_changes_if_all_disks_hang_together():
 
 def test_no_node_blames_itself_if_all_pause_together():
     run("stuttering-nodes")
+
+
+def test_pbft_keeps_its_primary_and_its_locks_if_all_disks_are_slow():
+    run("sick-disks", "pbft")
+
+
+def test_nodes_without_replicas_wait_for_groups_on_slow_disks():
+    run("sick-disks", data_nodes=3)
+
+
+def test_a_node_catches_up_over_a_thin_link_while_the_others_serve():
+    run("thin-link:2")

@@ -7,6 +7,7 @@ import pytest
 from ostraka.consensus.multipaxos import MULTIPAXOS
 from ostraka.consensus.pbft import PBFT
 from ostraka.consensus.raft import RAFT
+from ostraka.model.ids import SECOND
 from tests.simulation.thin_links import MB, ThinLinks
 
 all_engines = pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS, PBFT], ids=lambda each: each.name)
@@ -45,6 +46,25 @@ def test_new_entries_cross_thin_links_once(consensus):
     world.narrow(world.links_of(*world.nodes), MB)
     world.write(2 * MB, size=400_000)
     world.judge_catching_up(seconds=1, most_bytes=2.5 * MB)
+
+
+@all_engines
+def test_a_burst_of_new_entries_leaves_room_for_heartbeats(consensus):
+    world = ThinLinks(consensus)
+    world.narrow(world.links_of(*world.nodes), MB, 20)
+    queues = []
+    world.judge.on_turn.append(lambda _: queues.append(max(world.network._busy_until.values(), default=0) - world.now))
+    world.write_at_once(world.leader, 4 * MB)
+    world.judge_catching_up(seconds=1, most_bytes=4.5 * MB)
+    assert max(queues) < 1.5 * SECOND
+
+
+@all_engines
+def test_a_follower_that_gets_new_entries_slowly_gets_them_once(consensus):
+    world = ThinLinks(consensus)
+    world.narrow(world.links_of(world.follower), MB, 20)
+    world.write_at_once(world.leader, 3 * MB)
+    world.judge_catching_up(seconds=3.5, most_bytes=3.5 * MB)
 
 
 @all_engines

@@ -22,9 +22,9 @@ def no_clients(world, dice):
 
 
 class ThinLinks(World):
-    def __init__(self, consensus, keeps_log=True):
+    def __init__(self, consensus, keeps_log=True, nodes=0):
         settings = Settings() if keeps_log else Settings(tail=1, tail_bytes=1, compact_every=1, checkpoint_every=8)
-        nodes = 4 if consensus.signs else 3
+        nodes = nodes or (4 if consensus.signs else 3)
         super().__init__(1, consensus=consensus, nodes=nodes, faults=[], workload=no_clients, settings=settings)
         self.config.flush_policy = FlushPolicy()
         self.start()
@@ -49,6 +49,16 @@ class ThinLinks(World):
             request = Request(commands.encode(commands.Put(b"k%d" % self.keys, bytes(size))))
             member.post(lambda request=request: member.group.propose(request, lambda _, error: errors.append(error)))
             assert self.run_until(lambda: bool(errors), 30 * SECOND) and errors.pop() is None
+
+    def write_at_once(self, node, total, size=100_000):
+        """Put values at a node, without waiting for answers. All must succeed."""
+        member, errors = self.members[node], []
+        for _ in range(total // size):
+            self.keys += 1
+            request = Request(commands.encode(commands.Put(b"k%d" % self.keys, bytes(size))))
+            member.post(partial(member.group.propose, request, lambda _, error: errors.append(error)))
+            self.run_for(10 * MILLISECOND)
+        assert self.run_until(lambda: len(errors) == total // size, 30 * SECOND) and not any(errors)
 
     def miss(self, total):
         """Let the follower miss this many bytes."""

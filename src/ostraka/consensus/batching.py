@@ -48,6 +48,11 @@ class BatchQueue:
     undecided: int = 0  # Bytes of all accepted batches that are not decided yet, including proposed ones.
     idle_since: Instant = 0  # The time when the last proposed entry was decided.
 
+    @property
+    def proposed(self) -> int:
+        """Bytes of the batches that are proposed, and not decided yet."""
+        return self.undecided - self.size
+
     def add(self, batch: Batch) -> bool:
         """Add a batch to the queue. Return False if too many bytes are undecided already."""
         size = len(batch.requests)

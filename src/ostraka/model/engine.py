@@ -21,7 +21,8 @@ class Settings(msgspec.Struct, frozen=True):
     election_timeout: Duration = 1000 * MILLISECOND  # The minimum; each timeout is drawn from once to twice this.
     tell_within: Duration = 2 * MILLISECOND  # The maximum delay until undelayed followers learn of a commit.
     linger: Duration = 4 * MILLISECOND  # The maximum wait of requests for their batch while another is in progress.
-    max_entry: int = 1 << 20  # The maximum size of an entry's requests; a larger request has an entry of its own.
+    # The maximum size of an entry's requests; a larger request has an entry of its own. Heartbeats queue behind it.
+    max_entry: int = 256 << 10
     max_append: int = 4 << 20  # The maximum size of the entries in one message.
     phase2_quorum: int = 0  # Multi-Paxos: acceptances needed to choose a value; 0: a majority. Equal on all members.
     max_in_flight: int = 64  # The maximum number of unanswered messages with entries to one follower.

@@ -33,9 +33,12 @@ class Window:
         self._base: Duration = 0  # The time of an answer without a queue.
         self._byte_time = FIRST_BYTE_TIME
 
-    def answered(self, size: int, took: Duration) -> None:
-        """Learn from the time between sending this many bytes and their answer."""
-        if size <= SMALL_MESSAGE_BYTES:
+    def answered(self, size: int, took: Duration, in_flight: int = MAX_WINDOW_BYTES) -> None:
+        """Learn from the time between sending this many bytes and their answer.
+
+        `in_flight`: all unanswered bytes. If they don't fill half of the window, the answer says nothing about it.
+        """
+        if size <= SMALL_MESSAGE_BYTES or 2 * in_flight < self.size:
             return
         took = max(took, 1)
         self._byte_time = max(took // size, MIN_BYTE_TIME)

@@ -306,6 +306,11 @@ class Group(Driver):
         """With PBFT, the first state of each configuration: see `pbft.messages.Certified`."""
         return getattr(self.engine, "history", ())
 
+    def is_certainly_removed(self) -> bool:
+        """With PBFT, True if this replica has a certificate of its removal. Its state may be too old to show it."""
+        engine: Any = self.engine
+        return hasattr(engine, "was_removed") and engine.was_removed()
+
     def has_caught_up(self, node: NodeId) -> bool:
         """With PBFT, True if this learner may become a voter."""
         engine: Any = self.engine

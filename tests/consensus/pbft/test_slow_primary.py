@@ -7,14 +7,14 @@ from functools import partial
 import pytest
 
 from ostraka.consensus.pbft import PBFT, reconfiguration
-from ostraka.consensus.pbft.messages import Prepare, PrePrepare
+from ostraka.consensus.pbft.messages import Prepare, PrePrepare, Report
 from ostraka.consensus.pbft.roles import Clock
 from ostraka.consensus.pbft.slow_primary import PERIOD, Delays
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.requests import Entry, Kind, Members, SnapshotMeta
 from ostraka.testing.engine_cluster import EngineCluster
 
-from .lone import FOUR, Lone, batch, pre_prepare
+from .lone import FOUR, Lone, batch, entry, forward, pre_prepare
 
 
 class Delaying(EngineCluster):
@@ -87,3 +87,18 @@ def test_a_time_far_in_the_past_or_the_future_is_refused(stamps, accepted):
         found.append(bool(lone.sends(Prepare)))
         lone.wait(2000)
     assert found == accepted
+
+
+def test_a_backup_grants_the_primary_the_time_of_its_own_slow_saves_and_no_more():
+    lone = Lone()
+    lone.save()
+    lone.receive(1, pre_prepare(entry(1, b"first")))
+    lone.wait(700)
+    lone.save()
+    lone.receive(3, forward(batch(b"withheld", number=2)))
+    waited = 0
+    while not lone.replica.suspects:
+        lone.receive(1, Report(0, True, 0, 0))
+        lone.wait(100)
+        waited += 100
+    assert waited == 2800

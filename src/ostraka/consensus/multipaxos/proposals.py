@@ -51,4 +51,6 @@ def value_due(replica: Replica, role: Leader) -> Instant:
     if replica.transfer is not None:
         return replica.now
     under_way = bool(role.open)
+    if under_way and role.batches.proposed >= role.window.size:
+        return replica.now + replica.settings.heartbeat  # Or sooner, when a value is chosen.
     return role.batches.due(replica.now, writing=under_way and role.next - 1 in replica.unsaved, under_way=under_way)

@@ -136,6 +136,7 @@ def count(replica: Replica, role: Leader) -> None:
         if not membership.phase2(replica, replica.chosen + 1)(proposal.accepted):
             break
         role.leased = (replica.chosen + 1, proposal.proposed)
+        role.window.answered(proposal.size, replica.now - proposal.proposed, role.batches.proposed)
         close(role, replica.chosen + 1)
         advance(replica, replica.chosen + 1)
         role.heartbeat_at = min(role.heartbeat_at, replica.now + replica.settings.tell_within)

@@ -18,6 +18,7 @@ from ostraka.consensus.shared.state import MembershipChange
 from ostraka.consensus.shared.transfer import Transfer
 from ostraka.model.ids import ClusterTime, Instant, NodeId, SaveToken
 from ostraka.model.requests import Entry
+from ostraka.model.window import Window
 
 
 @dataclass(slots=True)
@@ -110,6 +111,7 @@ class Leader:
     batches: BatchQueue  # Accepted requests that are not proposed yet.
     recovered_upto: Slot = 0  # The highest slot for which an acceptor reported a value.
     open: dict[Slot, Proposal] = field(default_factory=dict)  # Proposals that are not chosen yet, by ascending slot.
+    window: Window = field(default_factory=Window)  # It limits the bytes of these proposals.
     unsent: Slot = 0  # The first slot whose proposal was not sent yet; 0: none.
 
     # Fields for requests.

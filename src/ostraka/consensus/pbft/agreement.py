@@ -32,9 +32,12 @@ from ostraka.model import effects
 from ostraka.model.ids import SECOND, ClusterTime, Index, NodeId
 from ostraka.model.requests import Entry, Members
 from ostraka.model.requests import Kind as EntryKind
+from ostraka.model.window import SMALL_MESSAGE_BYTES
 
 MAX_TIME_STEP: Final = 10 * 365 * 86_400 * SECOND
 """The largest step of time that a backup accepts without an estimate. Near 2^64, deadlines could not be stored."""
+MAX_LAG_HEARTBEATS: Final = 6
+"""A backup lags if it has executed less than the primary had so many heartbeats ago."""
 
 
 # The primary.
@@ -54,12 +57,28 @@ def propose(replica: Replica, role: Primary, entry: Entry, seals: Signatures) ->
     index, digest = entry.index, digest_of(entry)
     assert index == role.next
     signature = replica.sign(statement(Kind.PRE_PREPARE, replica.view, index, digest))
-    replica.send_now(replica.voters, PrePrepare(replica.view, entry, seals, signature))
+    replica.send_now(receivers_of(replica, entry), PrePrepare(replica.view, entry, seals, signature))
     slot = replica.log.slot(index)
     slot.seals = seals
     save_entry(replica, slot, digest, entry)
     accept(replica, index, slot, Accepted(replica.view, index, digest, signature))
     role.next += 1
+
+
+def receivers_of(replica: Replica, entry: Entry) -> tuple[NodeId, ...]:
+    """The backups that get a proposal. One that lags gets a large entry when it is decided, through its window.
+
+    In a long queue, the proposal would only grow too old to be accepted.
+    """
+    if entry.size() <= SMALL_MESSAGE_BYTES:
+        return replica.voters
+    reports, receivers = replica.reports, []
+    for node in replica.voters:
+        if node in reports.latest and reports.latest[node].executed < reports.executed[-MAX_LAG_HEARTBEATS]:
+            reports.transfers[node].decided.lost_upto = entry.index
+        else:
+            receivers.append(node)
+    return tuple(receivers)
 
 
 # The backups.

@@ -16,6 +16,7 @@ from typing import Final
 
 from ostraka.consensus.pbft import agreement, reconfiguration, requests
 from ostraka.consensus.pbft.certificates import Kind, digest_of, statement
+from ostraka.consensus.pbft.membership import has_left
 from ostraka.consensus.pbft.messages import Certified, Checkpoint, Checkpointed, SnapshotOffer, Stable
 from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import Stopped
@@ -121,7 +122,7 @@ def on_stable(replica: Replica, proof: Stable) -> None:
     """Move the window to a new stable checkpoint. This replica may not have reached it yet. (§4.3)"""
     if proof.index > replica.low:
         replica.stable = proof
-        replica.save_state()
+        replica.save_stable()
         replica.states.votes = {index: votes for index, votes in replica.states.votes.items() if index > proof.index}
         check_own_state(replica)
         forget(replica)
@@ -178,6 +179,8 @@ def forget(replica: Replica) -> None:
     if replica.low == replica.configuration.since:
         tail = max(tail, replica.window)
     upto = min(replica.flushed, replica.low) - tail
+    if replica.configuration.members.learners and replica.log.size <= 2 * replica.settings.tail_bytes:
+        upto = min(upto, replica.reports.executed[0])  # Learners get their entries a few heartbeats late.
     if upto - replica.log.base >= replica.settings.compact_every or (tail == 0 and upto > replica.log.base):
         replica.log.forget(upto)
         replica.effects.append(Compact(replica.log.base + 1))
@@ -199,6 +202,12 @@ def offer(replica: Replica, peer: NodeId, number: int, executed: Index) -> None:
     vouched = weakly_certified(replica) if number == replica.configuration.number and executed < held else None
     if states or vouched is not None or executed < replica.configuration.since == held:
         replica.send_now((peer,), SnapshotOffer(states, vouched, held))
+
+
+def tell_stable(replica: Replica, peer: NodeId) -> None:
+    """Send the certificate of the stable checkpoint, but offer no snapshot: the peer is only a few entries behind."""
+    if (latest := replica.states.own.get(replica.low)) is not None and replica.low > replica.configuration.since:
+        replica.send_now((peer,), SnapshotOffer((Certified(latest, replica.stable),), None, 0))
 
 
 def weakly_certified(replica: Replica) -> Certified | None:
@@ -223,7 +232,14 @@ def on_offer(replica: Replica, sender: NodeId, message: SnapshotOffer) -> None:
         if state.meta.index <= replica.executed:
             on_stable(replica, state.proof)
     ahead = tuple([state for state in message.states if state.meta.index > replica.executed])
+    if has_left(replica.id, (*replica.history, *ahead)):  # No member would answer its pull.
+        if replica.awaited_checkpoint == 0 and replica.states.installing is None:
+            replica.states.fetching = ()
+            adopt_states(replica, ahead)
+        return
     if ahead and ahead[-1].meta.index != message.held:
+        if len(ahead) == 1 and ahead[0].meta.members == replica.configuration.members:
+            on_stable(replica, ahead[0].proof)
         if needs_a_state(replica):
             adopt_states(replica, ahead)
         return

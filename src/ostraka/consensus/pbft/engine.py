@@ -22,6 +22,7 @@ from ostraka.consensus.pbft import (
     view_change,
 )
 from ostraka.consensus.pbft.certificates import Unfounded, claims
+from ostraka.consensus.pbft.membership import has_left
 from ostraka.consensus.pbft.messages import Vote
 from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import Backup, Changing, Primary, Stopped
@@ -61,6 +62,7 @@ class PbftEngine(Replica):
         if self.records:
             self.last_save += 1
             effects.insert(0, Save(self.last_save, tuple(self.records)))
+            self.save_times.issued(self.last_save, self.now)
             self.records = []
         return effects
 
@@ -71,7 +73,7 @@ class PbftEngine(Replica):
             return None
         due = [self.reports.due, *requests.deadlines(self)]
         if isinstance(self.role, Primary) and self.role.batches and self.role.next <= self.high and not self.role.last:
-            due.append(self.role.pace.due(self.now, self.settings.linger))
+            due.append(self.role.pace.due(self.now, self.settings.linger, self.disk_time))
         elif isinstance(self.role, Backup) and self.votes and not self.suspects:
             due += view_change.deadlines(self)
         elif isinstance(self.role, Changing) and self.role.until is not None:
@@ -83,6 +85,10 @@ class PbftEngine(Replica):
     def has_caught_up(self, node: NodeId) -> bool:
         """True if this peer is running, and reports enough progress to become a voter."""
         return node in self.alive() and reconfiguration.has_caught_up(self, (node,))
+
+    def was_removed(self) -> bool:
+        """True if a certified configuration has removed this replica, whose state may not show it."""
+        return not self.is_member and has_left(self.id, self.history)
 
     def status(self) -> Status:
         return Status(
@@ -162,8 +168,11 @@ def on_verified(replica: Replica, event: events.Verified) -> None:
 def on_saved(replica: Replica, event: events.Saved) -> None:
     """Count this replica's own votes and checkpoints that are durable now."""
     replica.now_saved = max(replica.now_saved, event.token)
+    replica.save_times.saved(event.token, replica.now)
     if event.token >= replica.state_save:
         replica.state_save = 0
+    if event.token >= replica.view_save:
+        replica.view_save = 0
     if not isinstance(replica.role, Stopped):
         agreement.on_saved(replica)
         checkpoint.on_saved(replica)

@@ -7,10 +7,11 @@ Evidence: tests/consensus/pbft/test_membership.py, tests/consensus/test_engine_c
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from ostraka.consensus.pbft.messages import View
+from ostraka.consensus.pbft.messages import Certified, View
 from ostraka.consensus.quorum import Quorum, byzantine, faulty, weak
 from ostraka.model.effects import Why
 from ostraka.model.ids import Index, NodeId
@@ -52,6 +53,12 @@ class Configuration:
     def after(self, meta: SnapshotMeta) -> Configuration:
         """The configuration after this state. It is a new configuration if the state names other members."""
         return self if meta.members == self.members else Configuration(self.number + 1, meta.index, meta.members)
+
+
+def has_left(node: NodeId, states: Sequence[Certified]) -> bool:
+    """True if one of these states names the node as a member, and the last one does not. No id ever returns."""
+    is_member = [node in state.meta.members.everyone() for state in states]
+    return any(is_member) and not is_member[-1]
 
 
 # Checks of a requested configuration.

@@ -15,6 +15,8 @@ from ostraka.model.ids import Duration, Instant
 
 BUSY_LINGER_FACTOR: Final = 6
 """Under load, requests wait for the previous round for at most this multiple of `Settings.linger`."""
+MAX_OPEN_ROUNDS: Final = 48
+"""Rounds that begin in the time that slow disks need for one. More would fill the windows of batches and entries."""
 
 
 class Pace:
@@ -42,13 +44,16 @@ class Pace:
             self._ended = now
             self._callers += self.count
 
-    def due(self, now: Instant, linger: Duration) -> Instant:
-        """The time for the next round. The wait for callers is at most half as long as the last round took."""
+    def due(self, now: Instant, linger: Duration, disk_time: Duration = 0) -> Instant:
+        """The time for the next round. The wait for callers is at most half as long as the last round took.
+
+        `disk_time`: see `Replica.disk_time`.
+        """
         if self.size >= FULL_ENTRY_BYTES:
             return now
         if self._ended is None:
             is_busy = self._callers + self.count >= MIN_CALLERS_TO_WAIT
-            return self._began + (BUSY_LINGER_FACTOR if is_busy else 1) * linger
+            return self._began + max((BUSY_LINGER_FACTOR if is_busy else 1) * linger, disk_time // MAX_OPEN_ROUNDS)
         if self._callers < MIN_CALLERS_TO_WAIT or self.count >= self._callers - self._callers // 8:
             return now
         return self._ended + min((self._ended - self._began) // 2, BUSY_LINGER_FACTOR * linger)

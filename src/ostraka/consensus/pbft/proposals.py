@@ -22,7 +22,7 @@ def propose_due(replica: Replica, role: Primary) -> None:
             continue
         if needs_filler(replica, role):
             agreement.propose(replica, role, Entry(role.next, replica.view, agreement.stamp(replica, role)), ())
-        elif role.batches and replica.now >= role.pace.due(replica.now, replica.settings.linger):
+        elif role.batches and replica.now >= role.pace.due(replica.now, replica.settings.linger, replica.disk_time):
             propose_batches(replica, role)
         else:
             return

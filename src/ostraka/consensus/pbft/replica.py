@@ -18,7 +18,7 @@ from ostraka.consensus.pbft.log import Log
 from ostraka.consensus.pbft.membership import Configuration
 from ostraka.consensus.pbft.messages import Certified, Commit, HardState, NewView, Stable, View, ViewChange
 from ostraka.consensus.pbft.roles import Backup, Changing, Clock, Primary, Role
-from ostraka.consensus.pbft.slow_primary import Delays
+from ostraka.consensus.pbft.slow_primary import Delays, SaveTimes
 from ostraka.consensus.pbft.state import (
     ExecutedBatches,
     ExpectedRequests,
@@ -31,7 +31,7 @@ from ostraka.consensus.pbft.state import (
 from ostraka.model.effects import Discarded, Effect, Record, RoleChanged, Send
 from ostraka.model.engine import Settings, Sign
 from ostraka.model.events import Message
-from ostraka.model.ids import Index, Instant, NodeId, SaveToken
+from ostraka.model.ids import Duration, Index, Instant, NodeId, SaveToken
 from ostraka.model.requests import Members, SnapshotMeta
 
 
@@ -74,7 +74,7 @@ class Replica:
         self.changes: dict[NodeId, ViewChange] = {}  # The latest view-change of each voter.
         self.clock = Clock(2 * settings.election_timeout, settings.clock_drift)
         self.own_commits: deque[tuple[SaveToken, Commit]] = deque()  # This replica's commits that are not durable yet.
-        self.delays = Delays()
+        self.delays, self.save_times = Delays(), SaveTimes()
         self.lost_votes: tuple[int, Index] | None = None  # In log recovery: the votes' configuration and last index.
         self.unverified = Unverified()
 
@@ -86,8 +86,7 @@ class Replica:
         self.states = States()
 
         # Requests.
-        self.own_requests = OwnRequests()
-        self.expected_requests = ExpectedRequests()
+        self.own_requests, self.expected_requests = OwnRequests(), ExpectedRequests()
         self.change_requests: dict[NodeId, messages.ChangeRequest] = {}
         self.own_change: OwnChange | None = None
         self.reports = Reports(now)
@@ -97,7 +96,8 @@ class Replica:
         self.deferred: list[Record] = []  # Records that nothing waits for. They join the next save or heartbeat.
         self.last_save: SaveToken = 0
         self.now_saved: SaveToken = 0  # All saves up to this token are durable.
-        self.state_save: SaveToken = 0  # The pending save with the view; 0 if there is none.
+        self.state_save: SaveToken = 0  # The pending save with the hard state; 0 if there is none.
+        self.view_save: SaveToken = 0  # The same, if it has a new view or life.
 
         self.voters: tuple[NodeId, ...] = ()  # The other voters.
         self.peers: tuple[NodeId, ...] = ()  # All other members, and the members of the previous configuration.
@@ -148,6 +148,11 @@ class Replica:
         """The primary of the present view, even if it has failed; 0 during a view change."""
         return self.configuration.primary(self.view) if self.takes_part else 0
 
+    @property
+    def disk_time(self) -> Duration:
+        """The time that a request may wait for disks like this replica's, even with a perfect primary."""
+        return self.save_times.request_time(self.now) if self.now_saved else 0  # A start measures nothing.
+
     def save(self, record: Record) -> None:
         """Make this record durable. Messages sent afterwards wait for it."""
         self.save_deferred()
@@ -159,6 +164,11 @@ class Replica:
 
     def save_state(self) -> None:
         """Save the view, so that the replica never returns to a lower view after a crash."""
+        self.save_stable()
+        self.view_save = self.state_save
+
+    def save_stable(self) -> None:
+        """Save the proof of the stable checkpoint. Heartbeats and proposals don't wait for it."""
         self.save(self.hard_state()[0])
         self.state_save = self.pending_save()
 
@@ -174,7 +184,7 @@ class Replica:
     def send_now(self, to: tuple[NodeId, ...], message: Message) -> None:
         """Send a message that promises nothing, after the save of the present view."""
         if to:
-            self.effects.append(Send(to, message, self.state_save))
+            self.effects.append(Send(to, message, self.view_save))
 
     def discard(self, sender: NodeId, reason: str) -> None:
         self.effects.append(Discarded(sender, reason))

@@ -66,9 +66,9 @@ def begin_to_wait(replica: Replica) -> None:
 def is_due(replica: Replica) -> bool:
     """True if a batch should be made now."""
     callers = replica.own_requests
-    if callers.open and callers.numbers + 1 - next(iter(callers.open)) >= WINDOW:
-        return False
-    return replica.now >= callers.pace.due(replica.now, replica.settings.linger)
+    return callers.has_room() and replica.now >= callers.pace.due(
+        replica.now, replica.settings.linger, replica.disk_time
+    )
 
 
 def submit(replica: Replica) -> None:
@@ -107,7 +107,7 @@ def seal(replica: Replica, callers: OwnRequests) -> None:
         count += 1
     taken, callers.incoming = callers.incoming[:count], callers.incoming[count:]
     reads, callers.reading = tuple(callers.reading), []
-    callers.numbers += 1
+    callers.numbers, callers.since = callers.numbers + 1, replica.now
     size = sum([len(request.payload) for _, request in taken])
     callers.pace.begin_round(count, size, replica.now)
     batch = Batch(replica.id, replica.life, callers.numbers, pack(tuple([request for _, request in taken])))
@@ -115,8 +115,9 @@ def seal(replica: Replica, callers: OwnRequests) -> None:
     forward = Forward(batch, replica.sign(seal_of(batch)))
     tokens = tuple([token for token, _ in taken])
     expires = replica.now + REPLY_TIMEOUTS * replica.settings.election_timeout
-    again_at = replica.now + replica.settings.election_timeout // 2 * intervals(batch)
-    callers.open[callers.numbers] = OpenBatch(forward, tokens, reads, expires, again_at)
+    queue_time = callers.window.time_for(callers.open_bytes - len(batch.requests))
+    again_at = replica.now + queue_time + replica.settings.election_timeout // 2 * intervals(batch)
+    callers.open[callers.numbers] = OpenBatch(forward, tokens, reads, replica.now, expires, again_at)
     if isinstance(replica.role, Primary):
         add_batch(replica, replica.role, forward)
     elif isinstance(replica.role, Changing) or not replica.leader:
@@ -188,7 +189,9 @@ def executed(replica: Replica, entry: Entry) -> list[Named]:
         )
         if each is None:
             continue
-        replica.own_requests.size -= len(each.forward.batch.requests)
+        size, window = len(each.forward.batch.requests), replica.own_requests.window
+        window.answered(size, replica.now - each.sealed_at, replica.own_requests.open_bytes)
+        replica.own_requests.size -= size
         if not replica.own_requests.open:
             replica.own_requests.pace.end_rounds(replica.now)
         if each.forward.batch != batch:
@@ -209,8 +212,8 @@ def deadlines(replica: Replica) -> list[Instant]:
     due = []
     if callers.incoming or callers.reading:
         due.append(callers.since + REPLY_TIMEOUTS * replica.settings.election_timeout)
-        if callers.numbers + 1 - next(iter(callers.open), callers.numbers) < WINDOW:
-            due.append(callers.pace.due(replica.now, replica.settings.linger))
+        if callers.has_room():
+            due.append(callers.pace.due(replica.now, replica.settings.linger, replica.disk_time))
     for each in callers.open.values():
         due.append(each.again_at)
         if each.tokens or each.reads:

@@ -19,6 +19,7 @@ from ostraka.consensus.pbft.membership import VIEWS_PER_CONFIGURATION
 from ostraka.consensus.pbft.messages import AskEntries, Decided, Digest, Entries, PrePrepare, Report
 from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import Changing, Primary
+from ostraka.consensus.pbft.state import Transfers
 from ostraka.consensus.shared.transfer import Transfer
 from ostraka.model.events import LinkUp, Message
 from ostraka.model.ids import Index, NodeId
@@ -38,7 +39,7 @@ def send_report(replica: Replica) -> None:
     """Send a report with every heartbeat, and request missing entries."""
     if replica.now >= replica.reports.due:
         replica.reports.due = replica.now + replica.settings.heartbeat
-        replica.reports.before, replica.reports.executed = replica.reports.executed, replica.executed
+        replica.reports.executed.append(replica.executed)
         if replica.peers:
             replica.send_now(replica.peers, ours(replica))
         replica.reports.lacks = True
@@ -131,7 +132,7 @@ def on_report(replica: Replica, sender: NodeId, report: Report) -> None:
         catch_up(replica, sender, number, report.executed)
     elif report.stable < replica.low and (report == before or report.stable + replica.window < replica.low):
         # New votes on checkpoints are sent only to voters. A learner gets the certificate here.
-        checkpoint.offer(replica, sender, number, report.executed)
+        checkpoint.tell_stable(replica, sender)
     if number == replica.configuration.number:
         if report.view < replica.view or (report.view == replica.view and not report.active):
             send_view(replica, sender)
@@ -146,7 +147,8 @@ def catch_up(replica: Replica, peer: NodeId, number: int, executed: Index) -> No
     """Send decided entries after `executed`, or offer a snapshot if they are deleted.
 
     The receiver may send its next report before it has verified the entries. So the entries are sent again only after a
-    timeout. All members get the report, so a backup sends large entries only if those of the primary don't arrive.
+    timeout. All members get the report, and the proposals may still be under way. So large entries are sent only if the
+    receiver makes no progress, and a backup waits longer for that than the primary.
     """
     transfer, timeout = replica.reports.transfers[peer].decided, replica.settings.election_timeout
     if not transfer.may_send(executed, replica.now, timeout):
@@ -158,15 +160,17 @@ def catch_up(replica: Replica, peer: NodeId, number: int, executed: Index) -> No
         checkpoint.offer(replica, peer, number, executed)
         return
     upto, size = told[-1][0].index, sum([entry.size() for entry, _ in told])
-    is_first_helper = isinstance(replica.role, Primary) or size <= MAX_DOUBLED_BYTES
-    if is_first_helper or transfer.is_lost(executed, upto, size, replica.executed, replica.now, timeout):
+    is_primary = isinstance(replica.role, Primary)
+    is_urgent = size <= MAX_DOUBLED_BYTES or (is_primary and peer not in replica.voters)  # It has had no proposals.
+    if is_urgent or transfer.is_lost(executed, upto, size, replica.executed, replica.now, 0 if is_primary else timeout):
         transfer.sent(executed, upto, size, replica.now)
         replica.send_now((peer,), Decided(told))
 
 
 def on_link_up(replica: Replica, event: LinkUp) -> None:
     """Stop waiting for entries that were sent on an earlier connection."""
-    replica.reports.transfers.pop(event.peer, None)
+    lost_upto = replica.executed if isinstance(replica.role, Primary) else 0
+    replica.reports.transfers[event.peer] = Transfers(Transfer(lost_upto))
 
 
 def send_view(replica: Replica, peer: NodeId) -> None:

@@ -6,7 +6,7 @@ Evidence: tests/consensus/pbft/test_requests.py, tests/consensus/pbft/test_check
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import defaultdict, deque
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -25,9 +25,13 @@ from ostraka.consensus.shared.transfer import Transfer
 from ostraka.model.events import Message
 from ostraka.model.ids import Index, Instant, NodeId, SaveToken, Token
 from ostraka.model.requests import Batch, Members, Request, SnapshotMeta
+from ostraka.model.window import Window
 
 WINDOW: Final = 64
 """Maximum number of open batches of one node. This number is part of the protocol: it must never change."""
+
+REMEMBERED_HEARTBEATS: Final = 10
+"""Number of heartbeats whose progress a replica remembers. It keeps their entries for learners."""
 
 
 class Account(msgspec.Struct, array_like=True):
@@ -88,6 +92,7 @@ class OpenBatch:
     forward: Forward
     tokens: tuple[Token, ...]
     reads: tuple[Token, ...]
+    sealed_at: Instant
     expires: Instant
     again_at: Instant  # Time at which the batch is sent to all members.
 
@@ -98,11 +103,22 @@ class OwnRequests:
 
     incoming: list[tuple[Token, Request]] = field(default_factory=list)  # Requests that are in no batch yet.
     reading: list[Token] = field(default_factory=list)  # Reads that are in no batch yet.
-    since: Instant = 0  # Arrival of the first request or read that is in no batch yet.
+    since: Instant = 0  # Since then, requests or reads wait for a batch, and none was made.
     size: int = 0  # Bytes of new requests and open batches.
     open: dict[int, OpenBatch] = field(default_factory=dict)  # Open batches, by number.
     numbers: int = 0  # The number of the last batch.
     pace: Pace = field(default_factory=Pace)
+    window: Window = field(default_factory=Window)  # It limits the bytes of the open batches.
+
+    @property
+    def open_bytes(self) -> int:
+        return self.size - self.pace.size
+
+    def has_room(self) -> bool:
+        """True if another batch may be opened."""
+        return not self.open or (
+            self.numbers + 1 - next(iter(self.open)) < WINDOW and self.open_bytes < self.window.size
+        )
 
 
 @dataclass(slots=True)
@@ -158,13 +174,18 @@ class Reports:
     heard: dict[NodeId, Instant] = field(default_factory=dict)
     leading: NodeId = 0  # The leader that was last reported to the callers: see `Replica.leading`.
     suspected: View = -1  # The last view whose primary this replica has suspected, even briefly.
-    executed: Index = -1  # The value of `Replica.executed` at the last heartbeat.
-    before: Index = -1  # The value of `Replica.executed` at the second to last heartbeat.
+    # The values of `Replica.executed` at the last heartbeats, the oldest first.
+    executed: deque[Index] = field(default_factory=lambda: deque([-1] * REMEMBERED_HEARTBEATS, REMEMBERED_HEARTBEATS))
     lacks: bool = False  # True if this replica should check for missing entries, and request them.
     helper: NodeId = 0  # The peer that has sent decided entries and may have more of them; 0: none.
     helped_upto: Index = 0  # The index of the last entry that `helper` has sent.
     transfers: defaultdict[NodeId, Transfers] = field(default_factory=lambda: defaultdict(Transfers))
     quiet_until: dict[NodeId, Instant] = field(default_factory=dict)  # No votes are repeated for a peer before then.
+
+    @property
+    def before(self) -> Index:
+        """The value of `Replica.executed` at the second to last heartbeat."""
+        return self.executed[-2]
 
     def expect(self, peers: tuple[NodeId, ...], now: Instant) -> None:
         """Set the peers, and give new ones time for their first report."""

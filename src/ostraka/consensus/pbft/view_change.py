@@ -84,7 +84,8 @@ def measure_delays(replica: Replica) -> None:
         forwards = [*[each.forward for each in own.open.values()], *replica.expected_requests.forwards.values()]
         batches = [each.batch for each in forwards if not replica.executed_batches.is_settled(each.batch)]
         waiting = [((each.origin, each.life, each.number), requests.intervals(each)) for each in batches]
-        delays.measure(waiting, replica.view_timeout // replica.settings.heartbeat)
+        heartbeat = replica.settings.heartbeat
+        delays.measure(waiting, replica.view_timeout // heartbeat, replica.disk_time // heartbeat)
     if delays.is_slow and delays.shared != own.numbers:
         for number, each in own.open.items():
             if number > delays.shared:
@@ -103,7 +104,8 @@ def order_deadline(replica: Replica) -> Instant:
     expected = replica.expected_requests
     assert expected.timed is not None
     forward = expected.forwards.get(expected.timed)
-    return expected.since + replica.view_timeout * (1 if forward is None else requests.intervals(forward.batch))
+    timeout = replica.view_timeout * (1 if forward is None else requests.intervals(forward.batch))
+    return expected.since + timeout + replica.disk_time
 
 
 def double_view_timeout(replica: Replica) -> None:
@@ -229,7 +231,7 @@ def open_view_if_ready(replica: Replica) -> None:
     elif role.until is None and replica.configuration.quorum(
         {node for node, at in reached(replica).items() if at >= replica.view}
     ):
-        role.until = replica.now + replica.view_timeout
+        role.until = replica.now + replica.view_timeout + replica.disk_time
 
 
 def open_view(replica: Replica, changes: tuple[tuple[NodeId, ViewChange], ...]) -> None:

@@ -109,12 +109,11 @@ class Progress:
         """Record that the follower durably holds the leader's log up to `index`."""
         self.match = max(self.match, index)
         self.next = max(self.next, index + 1)
-        is_filled = 2 * self.in_flight_bytes >= self.window.size  # Otherwise the answer says nothing about the window.
+        in_flight = self.in_flight_bytes
         while self.in_flight and self.in_flight[0][0] <= self.match:
             _, size, sent_at = self.in_flight.popleft()
             self.in_flight_bytes -= size
-            if is_filled:
-                self.window.answered(size, now - sent_at)
+            self.window.answered(size, now - sent_at, in_flight)
 
     def probe(self, next_index: Index) -> None:
         """Continue from `next_index`, one message at a time: messages may be lost, or the logs may differ."""

@@ -390,6 +390,9 @@ class MemberLifecycle:
 
     def _leave_if_removed(self, view: MembershipView) -> bool:
         """Stop if this member was removed. A leader first transfers its leadership."""
+        if self.group.is_certainly_removed():
+            self.host.links.expelled()
+            return True
         place = view.addresses.get(self.host.identity.member)
         if place is not None and place.status is not MembershipStatus.REMOVED:
             return False

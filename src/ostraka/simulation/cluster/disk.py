@@ -41,6 +41,7 @@ class DiskFaults:
     def __init__(self) -> None:
         self.torn = False  # True: a random part of the unsynced data survives a crash. False: none survives.
         self.latency: Duration = SYNC_TIME  # Minimum duration of a sync. The maximum is twice this value.
+        self.added_latency: Duration = 0  # The same for each sync.
         self.stall_permille = 0
         self.stall: Duration = 0
         self.failing_permille = 0
@@ -223,7 +224,7 @@ class SimulatedDisk:
     def perform(self, job: Callable[[], None], done: Done) -> None:
         """Run `job` after the duration of a sync, and pass its error to `done`. A crash cancels the job."""
         faults = self.faults
-        delay = faults.latency + roll(self._dice, faults.latency)
+        delay = faults.added_latency + faults.latency + roll(self._dice, faults.latency)
         if faults.stall_permille and roll(self._dice, 1000) < faults.stall_permille:
             delay += roll(self._dice, faults.stall)
             self._computer.count("a stalled sync")

@@ -161,8 +161,10 @@ class SimulatedNetwork:
                 self._connect((peer, node))
 
     def dial_again(self, node: NodeId) -> None:
-        """Let a process try its connections again, as it does after each pause. A peer may now know of its removal."""
+        """Let a process try its lost connections again, as after each pause. A peer may now know of its removal."""
         for peer in sorted(self.peers_of(node)):
+            if peer in self._endpoints and node in self._endpoints[peer].peers and peer in self._endpoints[node].linked:
+                continue
             self._connect((node, peer))
             if peer in DATA_NODE_IDS:  # It may know no present member that it could call.
                 self._connect((peer, node))

@@ -232,8 +232,7 @@ class World(Simulation):
         self.wait_until(self._all_know_the_leader, "nodes know the leader")
 
     def _all_have_served(self) -> bool:
-        """True if all nodes have served a client. A removal that was requested during the faults may come only now."""
-        return self._removed_members_ended() and self.workload.served.keys() >= {*self.serving_nodes}
+        return self.workload.served.keys() >= {*self.serving_nodes}
 
     def _all_know_the_leader(self) -> bool:
         """True if all nodes name the same leader to their clients, and that node leads.

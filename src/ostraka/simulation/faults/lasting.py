@@ -23,12 +23,16 @@ class LastingFault(Fault):
     """A lasting fault of one node, or of all nodes alike."""
 
     hits_all: ClassVar[bool] = False
+    hits_disks: ClassVar[bool] = False  # Only needed with `hits_all`.
     stalls: ClassVar[bool] = False  # True: the node runs, but can serve nothing. It must refuse calls.
-    added_latency: ClassVar[Duration] = 0  # The time that a fault of all nodes may add to a call.
+    added_latency: ClassVar[Duration] = 0  # The time that the fault may add to a call.
     lock_ttl: ClassVar[int] = 5  # Seconds. Locks with this TTL must survive the fault.
+    bandwidth: ClassVar[int] = 0  # Of the victims' links, in bytes per second. If it is set, clients write a burst.
+    absence: ClassVar[Duration] = 0  # The time for which the victims get no frames at first.
 
     victims: tuple[NodeId, ...] = ()
     began: Instant = 0
+    ended_at: Instant = 0
 
     def begin(self, world: Simulation) -> None:
         self.began = world.now
@@ -43,8 +47,10 @@ class LastingFault(Fault):
 
     def end(self, world: Simulation) -> None:
         super().end(world)
+        self.ended_at = world.now
         for node in self.victims:
             world.members[node].disk.faults.latency = SYNC_TIME
+            world.members[node].disk.faults.added_latency = 0
             world.members[node].disk.resume()
 
     def repeat(self, world: Simulation, period: Duration, act: Callable[[], None]) -> None:
@@ -109,17 +115,44 @@ class ThrottledNode(LastingFault):
         throttle()
 
 
-class SickDisks(LastingFault):
-    name = "the syncs of all disks take 0.35 to 0.7 s"
-    hits_all, added_latency = True, 5 * SECOND
+class ThinLink(LastingFault):
+    name = "a node misses a burst of writes, and returns over thin and long links"
+    bandwidth, absence, added_latency = 1_000_000, 3 * SECOND, SECOND
 
     def afflict(self, world: Simulation, node: NodeId) -> None:
-        world.members[node].disk.faults.latency = 350 * MILLISECOND
+        links = [link for other in world.all_nodes if other != node for link in ((node, other), (other, node))]
+        world.network.faults.bandwidths.update(dict.fromkeys(links, self.bandwidth))
+        world.network.faults.link_delays.update(dict.fromkeys(links, self.strength * 25 * MILLISECOND))
+        if self.absence:
+            world.network.cut(links)
+            world.at(world.now + self.absence, partial(world.network.heal, links))
+
+    def end(self, world: Simulation) -> None:
+        super().end(world)
+        world.network.faults.bandwidths.clear()
+        world.network.faults.link_delays.clear()
+
+
+class ThinLinks(ThinLink):
+    name = "a burst of writes meets thin and long links between all nodes"
+    hits_all, absence, added_latency = True, 0, 3 * SECOND
+
+
+class SickDisks(LastingFault):
+    name = "the syncs of all disks take up to 0.7 s"
+    hits_all, hits_disks, added_latency = True, True, 5 * SECOND
+
+    def afflict(self, world: Simulation, node: NodeId) -> None:
+        faults = world.members[node].disk.faults
+        if self.strength == 3:
+            faults.added_latency = 700 * MILLISECOND
+        else:
+            faults.latency = self.strength * 175 * MILLISECOND
 
 
 class StutteringDisks(StutteringDisk):
     name = "all disks hang together for 3 s of every 10"
-    hits_all, added_latency = True, 3 * SECOND
+    hits_all, hits_disks, added_latency = True, True, 3 * SECOND
     lock_ttl = 10  # No node can renew a lease during the hang, which may begin just before a renewal.
     period = 10 * SECOND
 
@@ -138,7 +171,7 @@ class ThrottledNodes(ThrottledNode):
 
 
 LASTING_FAULTS: Final[tuple[type[LastingFault], ...]] = (
-    *(HungDisk, SickDisk, StutteringDisk, StutteringNode, ThrottledNode),
-    *(SickDisks, StutteringDisks, StutteringNodes, ThrottledNodes),
+    *(HungDisk, SickDisk, StutteringDisk, StutteringNode, ThrottledNode, ThinLink),
+    *(SickDisks, StutteringDisks, StutteringNodes, ThrottledNodes, ThinLinks),
 )
 """The faults from which the workload `service` draws one."""

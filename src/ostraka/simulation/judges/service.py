@@ -1,7 +1,8 @@
-"""The judge of the service under one lasting fault: it bounds latency, elections and lost leases, in virtual time.
+"""The judge of the service under one lasting fault: it bounds latency, elections, lost leases and bytes sent.
 
 With one sick node, clients are back within twice their usual latency after `REACTION_TIME`. If all nodes are equally
-slow, no leadership moves, and no node refuses. In both cases, no living owner loses its lock.
+slow, no leadership moves, and no node refuses. In both cases, no living owner loses its lock. A burst of writes
+crosses a thin link about once, at nearly its full speed.
 
 Evidence: tests/simulation/test_lasting_faults.py.
 """
@@ -13,6 +14,7 @@ from collections.abc import Sequence
 from typing import ClassVar, Final, NamedTuple, Protocol
 
 from ostraka.api.findings import find
+from ostraka.database.commands import ReadStatus
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Epoch, GroupId, Instant, NodeId
 from ostraka.node.health import Condition
 from ostraka.server.monitoring.status import node_statuses
@@ -22,15 +24,22 @@ REACTION_TIME: Final[Duration] = 5 * SECOND
 LATENCY_FACTOR: Final = 2
 PERCENTILE: Final = 90
 MAX_NEW_LEADERS: Final = 2  # For each group: any healthy node, and then the healthy one of the highest priority.
+BURST_BYTES: Final = 2_400_000
+MAX_RECEIVED_BYTES: Final = 5 * BURST_BYTES // 4 + 1_000_000  # The rest is for the steady calls, with PBFT's votes.
+TRANSFER_TIME_FACTOR: Final = 1.5  # The time of a transfer, as a multiple of the shortest possible one.
 
 
 class JudgedFault(Protocol):
     """The parts of `faults.lasting.LastingFault` that the judge reads."""
 
     hits_all: ClassVar[bool]
+    hits_disks: ClassVar[bool]
     added_latency: ClassVar[Duration]
+    bandwidth: ClassVar[int]
+    absence: ClassVar[Duration]
     victims: tuple[NodeId, ...]
     began: Instant
+    ended_at: Instant
 
 
 class TimedCall(NamedTuple):
@@ -71,24 +80,33 @@ class ServiceJudge:
                 named = {name for each in found if each.what.startswith("stalled") for name in each.where}
                 assert named == {f"n{each}" for each in fault.victims}, f"the findings of n{node} are {found}"
 
-    def verdict(self, fault: JudgedFault, ended: Instant) -> None:
-        """Check the bounds. `ended`: the end of the fault. Raises AssertionError."""
+    def check_transfer(self, fault: JudgedFault, revision: int) -> None:
+        """Check that the victims have the burst, which ends with this revision. Call this at `transfer_deadline`."""
+        for node in fault.victims:
+            group = self._world.members[node].group
+            assert group is None or group.query(ReadStatus()).revision >= revision, f"n{node} lacks the burst"
+
+    def verdict(self, fault: JudgedFault) -> None:
+        """Check the bounds. Raises AssertionError."""
         wrong = {node: each.value for node, each in self._sick.items() if fault.hits_all or node not in fault.victims}
         assert not wrong, f"nodes that are no slower than the others call themselves sick: {wrong}"
         assert not self.lost_locks, f"living owners have lost their locks: {self.lost_locks}"
         elected = Counter(group for (group, _), since in self._leaders.items() if since > fault.began)
-        # PBFT's backups can't tell slow peers from a faulty primary. Their timeout grows with each view.
-        limit = 0 if fault.hits_all and not self._world.consensus.signs else MAX_NEW_LEADERS
+        # PBFT's backups know the speed of disks from their own. Any other delay may be that of a faulty primary.
+        limit = 0 if fault.hits_all and (fault.hits_disks or not self._world.consensus.signs) else MAX_NEW_LEADERS
         for group, count in sorted(elected.items()):
             assert count <= limit, f"group {group} has had {count} new leaders"
-        self._check_latency(fault, ended)
+        for node in fault.victims:
+            sent = sum(size for (_, to), size in self._world.network.sent_bytes.items() if to == node)
+            assert sent <= MAX_RECEIVED_BYTES, f"n{node} was sent {sent} bytes for a burst of {BURST_BYTES}"
+        self._check_latency(fault)
 
-    def _check_latency(self, fault: JudgedFault, ended: Instant) -> None:
+    def _check_latency(self, fault: JudgedFault) -> None:
         usual, judged = defaultdict[str, list[TimedCall]](list), defaultdict[str, list[TimedCall]](list)
         for call in self.calls:
             if call.called + call.lasted < fault.began:
                 usual[call.kind].append(call)
-            elif call.called < ended and (
+            elif call.called < fault.ended_at and (
                 fault.hits_all or (call.called >= fault.began + REACTION_TIME and call.node not in fault.victims)
             ):
                 judged[call.kind].append(call)
@@ -100,6 +118,11 @@ class ServiceJudge:
             assert during <= LATENCY_FACTOR * before + fault.added_latency, (
                 f"a {kind} takes {during / MILLISECOND:.1f} ms during the fault, and usually {before / MILLISECOND:.1f}"
             )
+
+
+def transfer_deadline(fault: JudgedFault) -> Instant:
+    """The time by which the victims must have the burst. They get a second to find out what they lack."""
+    return fault.began + fault.absence + SECOND + int(TRANSFER_TIME_FACTOR * BURST_BYTES * SECOND / fault.bandwidth)
 
 
 def _percentile(calls: Sequence[TimedCall]) -> Duration:

@@ -15,12 +15,12 @@ from typing import Final
 from ostraka.api import etcd
 from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Instant, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import PlannedFault
 from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.faults.lasting import LASTING_FAULTS, LastingFault, SickDisks
-from ostraka.simulation.judges.service import REACTION_TIME, ServiceJudge, TimedCall
+from ostraka.simulation.judges.service import BURST_BYTES, REACTION_TIME, ServiceJudge, TimedCall, transfer_deadline
 from ostraka.simulation.workloads.mix.caller import Clients, pick
 from ostraka.simulation.workloads.mix.plain_calls import PlainCall, PlainCalls
 from ostraka.simulation.workloads.programs import Programs
@@ -33,6 +33,8 @@ CALL_TIMEOUT: Final = 10.0  # Seconds.
 SETTLING_TIME: Final[Duration] = 3 * SECOND  # For the preferred leaders to take over.
 USUAL_TIME: Final[Duration] = 3 * SECOND  # The time before the fault, in which the usual latency is measured.
 REFUSAL_TIME: Final[Duration] = 10 * MILLISECOND
+BURST_PUTS: Final = 12
+PBFT_TTL_ON_SLOW_DISKS: Final = 7  # Seconds. Two thirds of it must cover the six syncs of a write at a checkpoint.
 
 
 class SteadyService(Programs):
@@ -51,13 +53,10 @@ class SteadyService(Programs):
         self._plain: Final = PlainCalls(world, self._ports.get)
         self._watches: Final[dict[tuple[NodeId, str], PlainCall]] = {}
         self._is_set_up = False
-        self._ended_at: Instant = 0
 
     def draw_faults(self, tolerated: Sequence[type[Fault]]) -> list[PlannedFault]:
         dice = self.world.dice("lasting fault")
-        # PBFT loses locks if all disks are slow: see docs/operate/health.md.
-        kinds = [each for each in LASTING_FAULTS if each is not SickDisks or not self.world.consensus.signs]
-        return [PlannedFault(pick(dice, kinds), 1 + roll(dice, 3))]
+        return [PlannedFault(pick(dice, LASTING_FAULTS), 1 + roll(dice, 3))]
 
     @property
     def _fault(self) -> LastingFault | None:
@@ -84,6 +83,26 @@ class SteadyService(Programs):
         world.run_for(USUAL_TIME)
         assert world.counts["a held lock"] == len(self._watches), "without a fault, not all owners have got their locks"
         world.at(world.now + REACTION_TIME, self._check_stalled_node)
+        world.at(world.now + MILLISECOND, self._write_burst)
+
+    def _write_burst(self) -> None:
+        """Write at the leader, as soon as there is one that does not miss the burst."""
+        world, fault = self.world, self._fault
+        if fault is None or not fault.bandwidth:
+            return
+        leaders = [node for node in world.nodes if world.leads(node) and (fault.hits_all or node not in fault.victims)]
+        if not leaders:
+            world.at(world.now + 100 * MILLISECOND, self._write_burst)
+            return
+        request = etcd.PutRequest(key=b"burst", value=bytes(BURST_BYTES // BURST_PUTS))
+        puts = [self._plain.begin(leaders[0], "KV/Put", request, "") for _ in range(BURST_PUTS)]
+
+        def check() -> None:
+            failed = [each.outcome for each in puts if not each.replies]
+            assert not failed, f"{len(failed)} puts of the burst have not succeeded, first {failed[0]}"
+            self.judge.check_transfer(fault, max(each.replies[0].header.revision for each in puts))
+
+        world.at(transfer_deadline(fault), check)
 
     def _check_stalled_node(self) -> None:
         """Check with single calls, since the Python client would hide a node that hangs."""
@@ -117,7 +136,6 @@ class SteadyService(Programs):
     async def _call_steadily(self, clients: Clients, tasks: asyncio.TaskGroup) -> None:
         for number in count():
             if self.world.faults_ended:
-                self._ended_at = self._ended_at or self.world.now
                 return
             name, node = pick(self.dice, self._keyspaces), pick(self.dice, self.world.all_nodes) * roll(self.dice, 2)
             client = clients.get(name, (node,) if node else tuple(self.world.all_nodes))
@@ -138,7 +156,9 @@ class SteadyService(Programs):
     async def _hold_lock(self, clients: Clients, first: NodeId, name: str) -> None:
         """Hold a lock until the faults end, with a client whose list of all endpoints begins with this node."""
         client = clients.get(name, tuple(sorted(self.world.all_nodes, key=lambda node: node != first)))
-        lock = client.lock(pick(self.dice, KEYS) + b"/lock of %d" % first, ttl=(self._fault or LastingFault).lock_ttl)
+        is_slow_pbft = isinstance(self._fault, SickDisks) and self.world.consensus.signs
+        ttl = PBFT_TTL_ON_SLOW_DISKS if is_slow_pbft else (self._fault or LastingFault).lock_ttl
+        lock = client.lock(pick(self.dice, KEYS) + b"/lock of %d" % first, ttl=ttl)
         with suppress(OstrakaError):  # The release of a lost lock fails.
             async with lock:
                 self.world.counts["a held lock"] += 1
@@ -153,4 +173,4 @@ class SteadyService(Programs):
 
     def check(self) -> None:
         if (fault := self._fault) is not None:
-            self.judge.verdict(fault, self._ended_at)
+            self.judge.verdict(fault)

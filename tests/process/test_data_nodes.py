@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.harness.cluster import SERVE, Cluster, free_ports
@@ -38,11 +39,18 @@ def test_processes_share_a_port_and_start_and_stop_together(tmp_path):
                 client.put("k", "v")
                 assert client.status().leads
             assert "\netcd_server_is_leader 1" in node.fetch("/metrics")[1]
-            lines = node.fetch("/metrics?process=2")[1].splitlines()
-            return any("started_total" in each and '"Put"' in each and float(each.split()[-1]) for each in lines)
+            return count_of(2, "started_total", '"Put"')
+
+        def count_of(process, name, *labels):
+            lines = node.fetch(f"/metrics?process={process}")[1].splitlines()
+            return sum(float(each.split()[-1]) for each in lines if all(part in each for part in (name, *labels)))
 
         first = second_process()
         until(is_forwarded, "the second process gets a client")
+        for number in range(1, 5):  # Each connection leads to any process.
+            with Client(node.endpoint, timeout=WHILE_STARTING) as client:
+                client.call("/etcdserverpb.Maintenance/Defragment", etcd.DefragmentRequest())
+            assert [count_of(each, "backend_defrag_duration_seconds_count") for each in (1, 2)] == [number] * 2
         os.kill(first, signal.SIGSTOP)
         until(lambda: has_ended(first), "the hung process is killed", cluster)
         first = second_process()

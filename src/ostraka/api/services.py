@@ -95,6 +95,9 @@ ENGINE: Final = "ostraka-engine"
 VERSION: Final = "ostraka-version"
 """The metadata there with Ostraka's own version. The reply has the version of etcd's API."""
 
+DEFRAGMENTED: Final = "ostraka-defragmented"
+"""The metadata of a defragmentation with the ids of the server's processes that have done their part."""
+
 MIRROR_STATUS: Final = "/ostraka.v1.Mirror/Status"
 MIRROR_STEP: Final = "/ostraka.v1.Mirror/Step"
 COPIER: Final = "ostraka-copier"

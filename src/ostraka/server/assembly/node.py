@@ -46,6 +46,7 @@ from ostraka.server.monitoring.monitor import Monitor
 from ostraka.server.process import bootstrap
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.counters import Traffic
+from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.services.cluster.service import known_members
 from ostraka.server.services.router import router_of
@@ -242,12 +243,17 @@ class ServerNode:
             platform.wall_clock,
             self.traffic.lateness,
         )
-        self.router = router_of(self.member, config.watch_progress_interval, platform.watch_limits)
+        self.router = router_of(self.member, self._pass_on, config.watch_progress_interval, platform.watch_limits)
         self.watch = self.member.served.default.watch
         self.corruption_check = CorruptionCheck(self.member, checks, platform.mark_damaged)
         self.router.on_error = self.member.internal_errors.report
         if isinstance(self.group.engine, CatalogFollower):
             self.router = self._forwarding(self.router, self.group.engine)
+
+    def _pass_on(self, rpc: Rpc, node: NodeId, message: bytes, metadata: tuple[str, str]) -> None:
+        from ostraka.server.data_nodes.forwarding import pass_on  # Most members never need it.
+
+        pass_on(self._network, rpc, node, message, metadata)
 
     def _forwarding(self, router: Router, follower: CatalogFollower) -> Router:
         """The router of a data node. A member's processes forward to that member, so that its port has one status."""

@@ -53,7 +53,7 @@ class Forwarder:
         router = Router()
         router.fields, router.on_error = local.fields, local.on_error
         for path, route in local.routes.items():
-            is_local = path.startswith("/grpc.") or path in _LOCAL or (has_own_port and path == _DEFRAGMENT)
+            is_local = path.startswith("/grpc.") or path in _LOCAL or path == _DEFRAGMENT
             if route.unary is not None and has_own_port and path == _STATUS:
                 router.unary(path, partial(self._status, route.unary))
             elif route.unary is not None:
@@ -83,10 +83,7 @@ class Forwarder:
         if _needs_no_member(call) or self._member.host.suspends_all:
             serve(call, message)
         else:
-            relay = self._relay(call)
-            relay.outgoing.send(message)
-            relay.outgoing.half_close()
-            call.on_cancel = relay.on_cancel
+            self._relay(call).send_only(message)
 
     def _stream(self, serve: StreamHandler, call: ServerCall) -> Receiver:
         return serve(call) if _needs_no_member(call) or self._member.host.suspends_all else self._relay(call)
@@ -98,6 +95,14 @@ class Forwarder:
                 self._member, self._network, key[2], call, lambda: self._upstreams.pop(key)
             )
         return _Relay(Rpc(self._member, self._member.tally(call.path), call, 0), self._upstreams[key])
+
+
+def pass_on(network: PeerNetwork, rpc: Rpc, node: NodeId, message: bytes, metadata: tuple[str, str]) -> None:
+    """Let another node answer a unary call, with this further metadata. The connection ends when it is idle."""
+    member = rpc.member
+    member.host.links.need(node)
+    upstream = _Upstream(member, network, node, rpc.call, lambda: None)
+    _Relay(rpc, upstream, metadata).send_only(message)
 
 
 def _needs_no_member(call: ServerCall) -> bool:
@@ -189,14 +194,20 @@ class _Upstream(asyncio.Protocol):
 class _Relay:
     """A forwarded call. It passes the client's messages to the member. Implements `Receiver`."""
 
-    def __init__(self, rpc: Rpc, upstream: _Upstream) -> None:
+    def __init__(self, rpc: Rpc, upstream: _Upstream, *added: tuple[str, str]) -> None:
         call = rpc.call
         self.rpc: Final = rpc
         self.upstream: Final = upstream
         upstream.add(self)
-        metadata = [pair for pair in call.metadata.items() if pair[0].startswith(_METADATA)]
+        metadata = [pair for pair in {**call.metadata, **dict(added)}.items() if pair[0].startswith(_METADATA)]
         now = rpc.member.host.clock.now()
         self.outgoing: ClientCall = upstream.connection.stream(call.path, _Replies(self), now, call.deadline, metadata)
+
+    def send_only(self, message: bytes) -> None:
+        """Send the request of a unary call."""
+        self.outgoing.send(message)
+        self.outgoing.half_close()
+        self.rpc.call.on_cancel = self.on_cancel
 
     def on_message(self, message: bytes) -> None:
         self.outgoing.send(message)
@@ -247,7 +258,7 @@ class _Replies:
             rpc.tally.handled[outcome.status] += 1
             rpc.call.finish(outcome.status, outcome.message, list(outcome.trailers.items()))
             return
-        problem = f"this data node forwards to node {upstream.target:x}: {outcome.message}"
+        problem = f"this node forwards to node {upstream.target:x}: {outcome.message}"
         if outcome.refused or upstream.transport is None:
             rpc.refuse(NO_LEADER, f"nothing was done: {problem}")
         else:

@@ -12,14 +12,13 @@ from ostraka.server.keyspaces.default import DefaultKeyspace
 from ostraka.server.keyspaces.interface import ServedKeyspaces
 from ostraka.server.kv.service import KV
 from ostraka.server.kv.transactions import Transactions
-from ostraka.server.process.config import WATCH_PROGRESS_INTERVAL
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
 from ostraka.server.services.auth import Auth
 from ostraka.server.services.buckets import Buckets
 from ostraka.server.services.cluster.hashing import Hashing
 from ostraka.server.services.cluster.joining import Joining
-from ostraka.server.services.cluster.maintenance import Maintenance
+from ostraka.server.services.cluster.maintenance import Maintenance, PassOn
 from ostraka.server.services.cluster.nodes import NodesService
 from ostraka.server.services.cluster.service import Cluster
 from ostraka.server.services.cluster.snapshot import Snapshots
@@ -41,10 +40,8 @@ from ostraka.server.sharding.keyspace import ShardedKeyspace
 from ostraka.transport.http2.server import Router
 
 
-def router_of(
-    member: Member, progress_interval: Duration = WATCH_PROGRESS_INTERVAL, limits: WatchLimits | None = None
-) -> Router:
-    """Make the member's keyspaces, and route every method to its handler. The further arguments are for watches."""
+def router_of(member: Member, pass_on: PassOn, progress_interval: Duration, limits: WatchLimits | None) -> Router:
+    """Make the member's keyspaces, and route every method to its handler. The last two arguments are for watches."""
     methods = Methods(member)
     if member.group.byzantine:
         methods.router.fields.append((ATTESTED_BY, b"%x" % member.id))
@@ -59,7 +56,8 @@ def router_of(
     keys = (KV(member), Transactions(member), History(), Routing())
     data = (*keys, Lease(member), Sessions(), Keyspaces(member), Buckets(member), Mirror(member))
     waiting = (Signed(member, default.watch, reservations), Election(member, queue), Lock(queue))
-    cluster = (Cluster(member), Joining(member), Maintenance(member), Hashing(), Snapshots(member), Auth(member))
-    for service in (*data, *waiting, *cluster, NodesService(member), Health(member), Monitoring(member), Reflection()):
+    cluster = (Cluster(member), Joining(member), Maintenance(member, pass_on), Hashing(), Snapshots(member))
+    others = (Auth(member), NodesService(member), Health(member), Monitoring(member), Reflection())
+    for service in (*data, *waiting, *cluster, *others):
         service.register(methods)
     return methods.router

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 from ostraka import __version__
 from ostraka.api import etcd
-from ostraka.api.services import BUILD, DATA_NODE, ENGINE, HELD_VERSION, KEYSPACE_PORT, VERSION
+from ostraka.api.services import BUILD, DATA_NODE, DEFRAGMENTED, ENGINE, HELD_VERSION, KEYSPACE_PORT, VERSION
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import (
     COMMAND_VERSION,
@@ -19,6 +19,8 @@ from ostraka.database.commands import (
     DatabaseStatus,
     Failure,
     FindNode,
+    ListNodes,
+    NodeState,
     ReadStatus,
     SetAlarm,
 )
@@ -71,11 +73,16 @@ _NO_WAY_BACK: Final = (
 _VERSION: Final = re.compile(r"\d+\.\d+(\.\d+)?")
 
 
+PassOn = Callable[[Rpc, NodeId, bytes, tuple[str, str]], None]
+"""Lets another node answer a call: see `data_nodes.forwarding`."""
+
+
 class Maintenance:
     """The Maintenance service of one member."""
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, member: Member, pass_on: PassOn) -> None:
         self.member: Final = member
+        self._pass_on: Final = pass_on
 
     def register(self, methods: Methods) -> None:
         methods.unary(f"{_SERVICE}/Status", self.status, ServedBy.LEARNERS)
@@ -207,7 +214,8 @@ class Maintenance:
     def defragment(self, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Return the space of overwritten and deleted data to the disk, however long it takes.
 
-        Unlike in etcd, the member serves meanwhile.
+        Unlike in etcd, the member serves meanwhile. Any of a server's processes may get the call at their shared port.
+        So each passes it on to one that has not had it.
         """
         yield Wait(self.member.group.refresh_copies, has_timeout=False)
         try:
@@ -217,7 +225,18 @@ class Maintenance:
                 self.member.host.fail(failure)
             status = Status.RESOURCE_EXHAUSTED if isinstance(failure, Overloaded) else Status.INTERNAL
             return status, f"ostraka: {failure}"
-        return b""
+        done = [*rpc.call.metadata.get(DEFRAGMENTED, "").split(), f"{self.member.id:x}"]
+        waiting = [each for each in self._processes() if f"{each:x}" not in done]
+        if not waiting or rpc.call.over:
+            return b""
+        self._pass_on(rpc, waiting[0], b"", (DEFRAGMENTED, " ".join(done)))
+        return None
+
+    def _processes(self) -> list[NodeId]:
+        """The nodes of this server: see `data_nodes.processes`."""
+        nodes = [each for each in self.member.read(ListNodes()) if each.state is not NodeState.REMOVED]
+        machines = [each.machine for each in nodes if each.id == self.member.id]
+        return [each.id for each in nodes if each.machine in machines]
 
     def _compact_files(self, done: Callable[[OstrakaError | None], None]) -> None:
         try:

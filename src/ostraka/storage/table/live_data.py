@@ -1,7 +1,8 @@
 """The size of the live data in a database's files.
 
 RocksDB removes deleted rows from its files much later, with a compaction. So after many deletions, a thread reads the
-rows that still exist: all rows of a small database, or those in the ranges of some files.
+rows that still exist: all rows of a small range, or those in some of its files. Groups share files, and each reads only
+its own rows.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ class _Range:
     version: int = -1  # The version of the files that were measured.
     file_bytes: int = 0
     deletions: int = 0  # Number of deletions in the files when the rows were last read.
-    dead_bytes: int = 0  # Size of the deleted rows that were found then.
+    dead_bytes: int = 0  # Size of the deleted rows that were found then, and of the rows of other ranges.
     must_count: bool = False
 
 
@@ -96,17 +97,17 @@ class LiveData:
         found.file_bytes = size
         if rows and (found.must_count or deletions - found.deletions > DELETIONS_PER_COUNT * rows):
             found.must_count, found.deletions = False, deletions
-            self._run(partial(self._count, found, files))
+            self._run(partial(self._count, found, files, start, stop))
 
-    def _count(self, found: _Range, files: list[Any]) -> None:
+    def _count(self, found: _Range, files: list[Any], start: bytes, stop: bytes) -> None:
         dead = 0
         for family in self._families.all():
             own = [file for file in files if self._families.family_of(file["start_key"]) is family]
-            dead += self._dead_bytes(family, own) if own else 0
+            dead += self._dead_bytes(family, own, start, stop) if own else 0
         found.dead_bytes = dead
 
-    def _dead_bytes(self, family: Any, files: list[Any]) -> int:
-        """The size of the deleted rows in these files of a family."""
+    def _dead_bytes(self, family: Any, files: list[Any], start: bytes, stop: bytes) -> int:
+        """The size of all in these files of a family that is no live row of this range."""
         last_level = max([file["level"] for file in files])
         last = [file for file in files if file["level"] == last_level]
         if last_level == 0 or len(last) <= MAX_READ_FILES:
@@ -116,19 +117,21 @@ class LiveData:
             considered, read = last, last[:: -(-len(last) // MAX_READ_FILES)]
             ranges = [(file["start_key"], file["end_key"]) for file in read]
         file_bytes, row_bytes = _sizes(family)
-        live = sum([self._read(family, first, last_key) for first, last_key in ranges]) * file_bytes / max(row_bytes, 1)
+        own = sum([self._read(family, max(first, start), min(last_key + b"\0", stop)) for first, last_key in ranges])
+        live = own * file_bytes / max(row_bytes, 1)
         dead = max(0.0, 1 - live / sum([file["size"] for file in read]))
         return int(dead * sum([file["size"] for file in considered]))
 
-    def _read(self, family: Any, first: bytes, last: bytes) -> int:
-        """The size of the rows between these keys, including both, without compression."""
+    def _read(self, family: Any, start: bytes, stop: bytes) -> int:
+        """The size of the rows with start ≤ key < stop, without compression."""
         options: Any = rocksdict.ReadOptions()  # rocksdict's stub declares `fill_cache` without its parameter.
         options.fill_cache(False)
+        options.set_iterate_upper_bound(stop)
         options.set_background_purge_on_iterator_cleanup(True)  # Or files are deleted with the interpreter lock.
         found = pause_at = 0
         with contextlib.suppress(Exception):  # Calls that need a damaged block report it.
-            for key, value in family.items(from_key=first, read_opt=options):
-                if key > last or self.closing:
+            for key, value in family.items(from_key=start, read_opt=options):
+                if self.closing:
                     break
                 found += len(key) + len(value)
                 if found > pause_at:

@@ -25,7 +25,10 @@ from ostraka.database.mvcc import OPEN_END
 from ostraka.errors import Compacted, NotExecuted, NotSupported, OstrakaError, OutcomeUnknown, Refused, TooLarge
 
 FIRST_KEY: Final = b"\0"
-PART_BYTES: Final = 512 << 10  # Maximum size of one step, unless the mirror accepts less.
+PART_BYTES: Final = (
+    1500 << 10
+)  # Maximum size of one step, unless the mirror accepts less. The default limit is 1536 KiB.
+TIMEOUT_BYTES: Final = 512 << 10  # Size of an action for which its last step gets a further timeout.
 MIN_PART_BYTES: Final = 256
 MAX_PAGE_KEYS: Final = 2000
 PAGE_BYTES: Final = 2 << 20  # A page of keys that is smaller is followed by a longer one.
@@ -345,7 +348,7 @@ class Target(Side):
         """Send an action, in as many steps as it needs. After an error, only `begin` continues."""
         data = memoryview(encode(action))
         # The last step executes all parts at once, which takes many seconds for a very large revision.
-        last_timeout = self.calls.timeout * (1 + len(data) // PART_BYTES)
+        last_timeout = self.calls.timeout * (1 + len(data) // TIMEOUT_BYTES)
         async with self._sending:
             if self._number and self.status.phase == Phase.SWITCHED:  # Its copier runs until all keyspaces are open.
                 return

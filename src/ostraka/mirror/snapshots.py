@@ -6,8 +6,9 @@ import asyncio
 import tempfile
 from collections.abc import Iterable, Iterator
 from heapq import merge
-from itertools import chain, islice, repeat
+from itertools import chain, groupby, islice, repeat
 from math import ceil
+from operator import attrgetter
 from pathlib import Path
 from typing import Final
 
@@ -23,11 +24,16 @@ from ostraka.database.commands import KeyValue
 from ostraka.database.mirror.actions import Load, Loaded, Phase, SetLeases, SetUsers
 from ostraka.database.mirror.steps import OTHER_HISTORY
 from ostraka.errors import NotExecuted, Refused
-from ostraka.mirror.clusters import Source, Target
+from ostraka.mirror.clusters import PART_BYTES, Source, Target
 from ostraka.mirror.deletions import MAX_LISTED_DELETIONS, send_changes
 
 BATCH_CHANGES: Final = 500  # Changes or leases in one action, unless one revision has more.
-BATCH_BYTES: Final = 256 << 10  # Size of keys and values after which an action ends with its revision.
+BATCH_BYTES: Final = PART_BYTES - (64 << 10)
+"""Size of the keys and values in one action, unless one revision has more.
+
+Steps follow each other, while a source takes the writes of many clients at once. So a mirror keeps up only if each step
+carries all that has arrived during the last one. An action that needs several steps is written twice.
+"""
 
 
 class SourceSnapshot:
@@ -178,11 +184,13 @@ def batches(pairs: Iterable[KeyValue]) -> Iterator[list[KeyValue]]:
     """Divide changes into lists of whole revisions."""
     batch: list[KeyValue] = []
     size = 0
-    for pair in pairs:
-        if (len(batch) >= BATCH_CHANGES or size >= BATCH_BYTES) and pair.mod_revision != batch[-1].mod_revision:
+    for _, changed in groupby(pairs, attrgetter("mod_revision")):
+        revision = list(changed)
+        added = sum([len(pair.key) + len(pair.value) for pair in revision])
+        if batch and (len(batch) >= BATCH_CHANGES or size + added > BATCH_BYTES):
             yield batch
             batch, size = [], 0
-        batch.append(pair)
-        size += len(pair.key) + len(pair.value)
+        batch += revision
+        size += added
     if batch:
         yield batch

@@ -82,7 +82,7 @@ def execute(
     """Execute a step. `alarm`: the reason why it may add no data. `version`: see `permissions`."""
     ledger = coordinator.ledger
     refused = yield from (_next_step(coordinator, step, alarm, version) if step.number else _propose(ledger, step))
-    progress = yield from read_progress(ledger)
+    progress = yield from read_progress(ledger, is_current=refused is not None)  # A node sees its own commands.
     # Another node may have executed the same step meanwhile.
     return progress if refused is None or progress.state.is_last(step.copier, step.number) else refused
 
@@ -98,7 +98,9 @@ def _next_step(coordinator: Coordinator, step: MirrorStep, alarm: Failure | None
     Only steps change a closed mirror, so if the ledger accepts this one, all that was read for it is still true.
     """
     ledger = coordinator.ledger
-    progress: MirrorProgress = yield from ask(ledger, _READ, is_current=True)
+    progress: MirrorProgress = yield Ask(ledger, _READ)
+    if not progress.state.is_next(step.copier, step.number):
+        progress = yield from ask(ledger, _READ, is_current=True)
     if not progress.state.is_next(step.copier, step.number):
         return steps.SUPERSEDED
     if step.more:
@@ -169,10 +171,8 @@ def _commit(coordinator: Coordinator, step: MirrorStep, changes: WithDeletions, 
     terms = replace(
         coordinator.leases.terms(tuple(sorted({pair.lease for pair in pairs} - {0})), leased), copied=copied
     )
-    while True:
-        snapshot = yield from fresh_snapshot(coordinator.ledger)
-        if snapshot.timestamp >= copied.first:
-            return steps.SUPERSEDED
+    snapshot = yield from snapshot_since(coordinator.ledger, 0)
+    while snapshot.timestamp < copied.first:
         attempt = coordinator.attempts.run_on_terms(snapshot, snapshot.timestamp, footprint, terms)
         reply = yield from permitted(coordinator.ledger, version, attempt)
         if isinstance(reply, Failure):
@@ -180,6 +180,8 @@ def _commit(coordinator: Coordinator, step: MirrorStep, changes: WithDeletions, 
         if isinstance(reply, Outcome) and reply.timestamp:
             return None
         yield Pause(RETRY_PAUSE)
+        snapshot = yield from fresh_snapshot(coordinator.ledger)
+    return steps.SUPERSEDED
 
 
 def _write(pair: KeyValue, sub: int) -> Write:

@@ -8,15 +8,24 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Final, TypeVar
 
-from ostraka.database.commands import DueLeaseList, ListDeletions, ListDueLeases, ReadSweep
+from ostraka.database.commands import DueLeaseList, ListDeletions, ListDueLeases, ReadStatus, ReadSweep
 from ostraka.database.lease import MAX_HEAP_CHECKS
+from ostraka.database.mirror.actions import MirrorState, Phase, ReadMirror
 from ostraka.model.ids import SECOND, ClusterTime, Duration, GroupId, Index, Instant
 from ostraka.node.group import Group
 from ostraka.node.host_core import Problem
 from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.node.tasks.backlog import Job, Pending
 from ostraka.server.rpc.member import Member
-from ostraka.sharding.commands import DueLeases, Holding, ListHeldRanges, ListPrepared, ReadDueLeases, ReadRemoval
+from ostraka.sharding.commands import (
+    DueLeases,
+    Holding,
+    ListHeldRanges,
+    ListPrepared,
+    ReadDueLeases,
+    ReadMirrorProgress,
+    ReadRemoval,
+)
 from ostraka.sharding.reads import READ_CLOCK
 
 Item = TypeVar("Item")
@@ -28,6 +37,7 @@ WORK: Final = {
     "removal": "the removal of a moved range",
     "expiry": "the expiry of leases",
     "resolution": "the resolution of transactions",
+    "mirror": "the copying of the source's changes",
 }
 """The kinds of backlogs."""
 
@@ -84,6 +94,7 @@ class BacklogSampler:
         yield Pending(Job("compaction", "", group.id), revisions, (position, deletions[:1]))  # It waits for them.
         due: DueLeaseList = group.query(ListDueLeases(self._cluster_time(group) - EXPIRY_GRACE, MAX_HEAP_CHECKS))
         yield Pending(Job("expiry", "", group.id), due.total if due.more else len(due.ids), due.ids[:1])
+        yield _uncopied("", group, group.query(ReadMirror()), group.query(ReadStatus()).revision)
 
     def _of_data_group(self, name: str, group: Group) -> Iterator[Pending]:
         yield Pending(Job("compaction", name, group.id), *group.query(ReadSweep()))
@@ -102,6 +113,8 @@ class BacklogSampler:
         waiting = [*self._lasting(job, due.ending), *due.due]
         is_many = due.more or len(due.ending) == MAX_HEAP_CHECKS
         yield Pending(job, due.total if is_many else len(waiting), (due.ending[:1], due.due[:1]))
+        progress = group.query(ReadMirrorProgress())
+        yield _uncopied(name, group, progress.state, progress.revision)
 
     def _lasting(self, job: Job, items: Collection[Item]) -> list[Item]:
         """The items that the last sample had, too. Under load, there are always some new ones."""
@@ -114,3 +127,9 @@ class BacklogSampler:
         if self._entries.get(group.id, (None, 0))[0] != group.applied:
             self._entries[group.id] = group.applied, now
         return group.applied_stamp + now - self._entries[group.id][1]
+
+
+def _uncopied(name: str, group: Group, mirror: MirrorState, revision: int) -> Pending:
+    """The revisions that a mirror lacks, of those that its copier has last reported."""
+    lacking = mirror.source_revision - revision if mirror.phase is Phase.FOLLOWING else 0
+    return Pending(Job("mirror", name, group.id), lacking, revision)

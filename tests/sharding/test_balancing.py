@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from ostraka.database.commands import Put, Range
 from ostraka.model.ids import SECOND
 from ostraka.sharding import balancing
-from ostraka.sharding.balancing import MAX_RANGE_BYTES, MAX_RANGES_PER_GROUP, next_change
+from ostraka.sharding.balancing import MAX_RANGE_BYTES, MAX_RANGES_PER_GROUP, next_change, still_stored
 from ostraka.sharding.commands import BeginMove, Merge, OwnedRange, ReadClock, Split
 from ostraka.sharding.routing import owner_of
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
@@ -50,6 +50,14 @@ def test_a_range_is_split_after_much_was_written_to_it():
     samples = [(b"a1", 1), (b"a2", 1), (b"b1", 1), (b"b2", 1)]
     assert decide(ranges(LEFT, RIGHT), samples, {b"b": MAX_RANGE_BYTES + 1}) == Split(b"b2")
     assert decide(ranges(LEFT, RIGHT), samples, {b"b": MAX_RANGE_BYTES}) is None
+
+
+def test_writes_that_compactions_have_removed_split_no_range():
+    owned, written = ranges(LEFT, LEFT, RIGHT), Counter()
+    for _ in range(100):
+        written.update({b"": 30 * MB, b"b": 10 * MB, b"c": MB})
+        written = still_stored(owned, written, {LEFT: 80 * MB, RIGHT: 500 * MB})
+    assert written == {b"": 60 * MB, b"b": 20 * MB, b"c": 100 * MB}
 
 
 def test_quiet_neighbours_are_merged_if_there_are_many_ranges():

@@ -315,6 +315,18 @@ def test_deleted_rows_do_not_count_towards_the_size(store: Store) -> None:
     assert 140_000 < store.live_size(P) < 170_000
 
 
+def test_a_count_leaves_out_the_other_tables_in_the_same_files(store: Store) -> None:
+    one, other = P + b"1/", P + b"2/"
+    for prefix, rows in ((one, 100), (other, 300)):
+        table = store.table(prefix)
+        for number in range(rows):
+            table.put(b"%d" % number, os.urandom(1000))
+        table.commit()
+    store.drop(P + b"3/")
+    flush(store)
+    assert 95_000 < live_size(store, one) < 110_000 and 290_000 < live_size(store, other) < 320_000
+
+
 def test_dropped_rows_do_not_count_towards_the_size(store: Store) -> None:
     """The files of dropped rows may still exist for a while."""
     old, new = P + b"1/", P + b"2/"

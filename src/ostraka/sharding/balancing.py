@@ -110,6 +110,7 @@ class Balancer:
             self._written[starts[bisect_right(starts, key) - 1]] += size
         samples = sorted(samples + [sample for load in loads for sample in load.read])
         sizes = {group: load.size for group, load in zip(data, loads, strict=True)}
+        self._written = still_stored(ranges, self._written, sizes)
         command = next_change(ranges, data, samples, self._written, self._earlier, sizes)
         self._earlier = [key for key, _ in samples]
         if command is None and self._filling and sum([size for _, size in samples]) < MIN_WRITTEN:
@@ -132,6 +133,24 @@ class Balancer:
             return None
         self._filling = {group for group in self._filling if sizes[group] < FILLED_SHARE * sizes.total() / len(loads)}
         return next_change(ranges, list(loads), sorted(samples), Counter()) if self._filling else None
+
+
+def still_stored(ranges: Sequence[OwnedRange], written: Counter[bytes], sizes: Mapping[GroupId, int]) -> Counter[bytes]:
+    """The bytes written to each range, as far as its group can still have them.
+
+    Compactions remove what was overwritten or deleted. If that counted, a few busy keys would be split for ever.
+    """
+    owners = {owned.start: owned.owners[-1][1] for owned in ranges}
+    totals: Counter[GroupId] = Counter()
+    for start, group in owners.items():
+        totals[group] += written[start]
+    return Counter(
+        {
+            start: written[start] * min(sizes[group], totals[group]) // totals[group]
+            for start, group in owners.items()
+            if written[start]
+        }
+    )
 
 
 def next_change(

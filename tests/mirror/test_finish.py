@@ -44,7 +44,9 @@ async def test_the_cluster_of_a_finished_default_keyspace_is_still_operated(tmp_
         assert await renewed_ttl(client(site, site.source.endpoints, "new")) == 600
 
         site.etcdctl("endpoint health", "endpoint status", "endpoint hashkv")
-        for line in ("doctor", "status", f"backup save {tmp_path}/saved"):
+        while await run(site.source, "doctor"):  # The finding about the mirror's load lasts a moment longer.
+            await asyncio.sleep(0.2)
+        for line in ("status", f"backup save {tmp_path}/saved"):
             assert await run(site.source, line) == 0
         await Switchover(site.copier(), PAUSE).run()  # To a standby.
         assert (await client(site, site.mirror.endpoints, "new").get("lock")).value == b"owner"

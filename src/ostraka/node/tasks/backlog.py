@@ -93,6 +93,7 @@ class Backlogs:
     def __init__(self) -> None:
         self.of: dict[Job, Backlog] = {}
         self.write_gaps: dict[str, Duration] = {}  # For each slowed keyspace.
+        self.for_space: list[Pressure] = []  # While history fills this node's quota: see `tasks.early_compaction`.
         self._shares: dict[tuple[str, str], int] = {}
         self._next_write: dict[str, Instant] = {}
 
@@ -112,7 +113,8 @@ class Backlogs:
     def pressures(self) -> tuple[Pressure, ...]:
         """The needs of this node's backlogs."""
         pressing = [(job, each) for job, each in self.of.items() if each.share > 1]
-        return tuple([Pressure(job.kind, job.keyspace, each.share, each.write_gap) for job, each in pressing])
+        own = [Pressure(job.kind, job.keyspace, each.share, each.write_gap) for job, each in pressing]
+        return (*own, *self.for_space)
 
     def share(self, kind: str, keyspace: str = "") -> int:
         """The factor by which this kind of work should run faster than usual."""

@@ -2,6 +2,9 @@
 
 A fixed threshold would be wrong: once the present values alone exceed it, all history would be compacted all the time.
 The thresholds are therefore parts of the room that the last compaction has left.
+
+Space returns only seconds after a compaction, and later during a move or a backup. So while overwrites and deletions
+fill a quota, writers are slowed in proportion to the room that is left.
 """
 
 from __future__ import annotations
@@ -9,8 +12,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from ostraka.database.commands import ListNodes, NodeState
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Duration, Instant
+from ostraka.model.machine import Outcome
+from ostraka.model.requests import Entry
+from ostraka.node.tasks.backlog import MAX_WRITE_GAP, MIN_WRITE_GAP, Pressure
 from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor
@@ -18,6 +25,8 @@ from ostraka.server.tasks.disk_space import DiskSpaceMonitor
 KEEP_FROM: Final = 0.25  # When this part of the room is used, the history begins that the next compaction keeps.
 COMPACT_AT: Final = 0.5  # The part of the room at which that compaction is due.
 FULL_RETENTION: Final[Duration] = 5 * SECOND  # The history that a full node keeps.
+ROOM_TIME: Final[Duration] = 20 * SECOND  # Slowed writers need at least this time to fill the room that is left.
+REPLACING_SHARE: Final = 0.25  # The part of the changes that must leave history, or no compaction is worth waiting for.
 REPORT_INTERVAL: Final[Duration] = 600 * SECOND  # Minimum time between two events.
 
 
@@ -32,6 +41,32 @@ class EarlyCompaction:
         self._kept: dict[ServedKeyspace, int] = {}  # The revisions to which the next compaction goes.
         self._kept_since: Instant = 0
         self._next_report: Instant = 0
+        self._revisions = self._changes = self._replacing = self._bytes = 0  # Counts of the recent writes.
+        if member.quota:
+            member.served.observe_replicas(lambda _, group: group.observers.append(self._count))
+
+    def _count(self, entry: Entry, outcome: Outcome) -> None:
+        if self._bytes > self._member.quota // 4:  # Older writes count less and less.
+            counts = self._revisions, self._changes, self._replacing, self._bytes
+            self._revisions, self._changes, self._replacing, self._bytes = [each // 2 for each in counts]
+        revision = 0
+        for change in outcome.changes:
+            new = change.new
+            self._revisions += change.revision != revision
+            self._replacing += new is None or new.version > 1
+            self._bytes += len(change.key) + (0 if new is None else len(new.value))
+            revision = change.revision
+        self._changes += len(outcome.changes)
+
+    def _slow_writers(self, room: int, is_full: bool) -> None:
+        """Any node may admit writes, so each gets an equal part. A full node must not delay deletions."""
+        member, gap = self._member, 0
+        is_tight = room < member.quota // 2 and not is_full
+        if is_tight and self._replacing > REPLACING_SHARE * self._changes and self._is_allowed():
+            nodes = sum([each.state is not NodeState.REMOVED for each in member.query(ListNodes()) or ()])
+            gap = min(ROOM_TIME * nodes * self._bytes // max(self._revisions * room, 1), MAX_WRITE_GAP)
+        names = [each.name for each in member.served.all()] if gap >= MIN_WRITE_GAP else []
+        member.host.backlogs.for_space = [Pressure("space", name, 1, gap) for name in names]
 
     def check(self, is_full: bool) -> None:
         """Called after each check of the disk."""
@@ -39,6 +74,7 @@ class EarlyCompaction:
         used, now = member.capacity_in_use(), member.host.clock.now()
         self._lowest = min(self._lowest, used)
         filled = (used - self._lowest) / max(member.capacity() - self._lowest, 1)
+        self._slow_writers(member.capacity() - used, is_full)
         is_too_small = not member.quota and used < self._disk.min_free  # Then other files have filled the disk.
         is_due = now - self._kept_since >= FULL_RETENTION if is_full else filled > COMPACT_AT
         if is_too_small or not (is_full or filled > KEEP_FROM) or not self._is_allowed():

@@ -14,25 +14,31 @@ from ostraka.errors import Conflict, Refused
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.sharding.commands import (
     Adopt,
+    BeginCopy,
     BeginMove,
     Decide,
     EndMove,
+    Freeze,
     HeldRange,
     HeldRanges,
     Holding,
     KeyRange,
     ListHeldRanges,
+    Load,
     Merge,
+    NotMine,
     OwnedRange,
     Prepare,
     ReadClock,
+    ReadVersions,
     Split,
     TxnId,
     Write,
 )
 from ostraka.sharding.groups import range_copy
 from ostraka.sharding.moves import Moves, _missing_commands
-from ostraka.sharding.steps import Propose, Start
+from ostraka.sharding.recovery import propose
+from ostraka.sharding.steps import Propose, Start, ask
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
 
 ACCOUNTS = [b"a", b"f", b"k", b"p", b"u"]
@@ -94,12 +100,28 @@ def test_a_range_moves_with_its_history_and_the_source_forgets_it_later(keyspace
     assert run(coordinator.execute(Put(b"f", b"3", prev_kv=True))).previous.value == b"2"
     history = [run(coordinator.read(Range(b"f"), at)).kvs for at in range(1, 9)]
     assert [pairs[0].value if pairs else None for pairs in history] == [None, None, b"0", b"0", b"1", b"1", b"2", b"3"]
-    assert holdings(keyspace, LEFT)[1] == (b"c", Holding.FROZEN)
+    assert holdings(keyspace, LEFT)[1] == (b"c", Holding.LEFT)
     tidy(keyspace, 4, 60 * SECOND)
     assert holdings(keyspace, LEFT)[1] == (b"c", Holding.NOTHING)
     assert [run(coordinator.read(Range(b"f"), at)).kvs for at in range(1, 9)] == history
     run(coordinator.change_ranges(Merge(b"m")))
     assert owners(keyspace) == {b"": LEFT, b"c": RIGHT}
+
+
+def test_the_source_removes_compacted_history_while_it_keeps_its_copy(keyspace):
+    coordinator, run = keyspace.coordinator, keyspace.run
+    run(coordinator.change_ranges(Split(b"c")))
+    run(coordinator.change_ranges(BeginMove(b"c", 1, RIGHT)))
+    tidy(keyspace, 2)
+    for _ in range(5):
+        revision = run(coordinator.execute(Put(b"a", b"v"))).revision
+    run(coordinator.compact(revision))
+    tidy(keyspace, 10)
+    moved = KeyRange(b"c", b"m")
+    for late in (BeginCopy(moved, 2), Freeze(moved, 2), Load(moved, 2, (), ())):
+        assert isinstance(run(propose(LEFT, late)), NotMine)
+    assert holdings(keyspace, LEFT)[1] == (b"c", Holding.LEFT)
+    assert len(run(ask(LEFT, ReadVersions(KeyRange(b"", b"c"), revision, 1 << 20, b""))).versions) == 1
 
 
 @pytest.mark.parametrize("seed", range(4))

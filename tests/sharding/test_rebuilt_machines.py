@@ -67,6 +67,7 @@ def data_command(dice: Random, now: int) -> c.Command:
             s.Freeze(moved, epoch, dice.randrange(2) == 0),
             s.Load(moved, epoch, (version,), (9,)),
             s.Adopt(moved, epoch, now // 2, now // 2),
+            s.Leave(moved, epoch),
             s.Drop(moved, epoch),
         )
     )

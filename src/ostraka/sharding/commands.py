@@ -597,6 +597,16 @@ class Adopt(Command, frozen=True, tag=27):
     compacted: Timestamp
 
 
+class Leave(Command, frozen=True, tag=107):
+    """Tell the source of a frozen range that the target has adopted it. It sweeps again. Since command version 14.
+
+    `epoch`: that of the `Freeze`. Reply: `Done`, or `NotMine` if the range is not frozen, or has a higher epoch.
+    """
+
+    range: KeyRange
+    epoch: int
+
+
 class Drop(Command, frozen=True, tag=28):
     """Delete the versions of a range that has left, or whose arrival was cancelled, step by step.
 
@@ -806,6 +816,7 @@ class Holding(IntEnum):
     ARRIVING = 3  # Its versions are being loaded.
     DROPPED = 4  # Its versions are being removed.
     COPIED = 5  # It is owned, and its versions are being copied to another group.
+    LEFT = 6  # As `FROZEN`, but no copy reads it any more. Since command version 14.
 
 
 class HeldRange(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -1156,7 +1167,8 @@ _LedgerCommand = (
 )
 _EarlierCommand = PrepareBatch | Execute | ExecuteIfSmall | ExecuteWithinLimits
 _LockCommand = _EarlierCommand | Prepare | LockFirst | LockBatch | Reserve | ReserveKeys
-_DataCommand = _LockCommand | Resolve | Floor | CompactHistory | CloseHistory | BeginCopy | Freeze | Load | Adopt | Drop
+_MoveCommand = BeginCopy | Freeze | Load | Adopt | Leave | Drop
+_DataCommand = _LockCommand | Resolve | Floor | CompactHistory | CloseHistory | _MoveCommand
 _CheckCommand = RequestComparison | CompareStates | ReportHash | ReportHashOfCopy
 _RegistryReply = Answered | EntryTime | LeaseRenewed | SessionBegun
 _Outcome = Outcome | BatchOutcome | BatchCommitted

@@ -34,6 +34,7 @@ from ostraka.sharding.commands import (
     HeldRanges,
     Holding,
     KeyRange,
+    Leave,
     ListHeldRanges,
     ListPrepared,
     Load,
@@ -194,6 +195,8 @@ class Moves:
         is_settled = True
         for owned in snapshot.ranges:
             commands = _missing_commands(owned, held)
+            if not commands and self._knows(Feature.SWEEPS_AFTER_MOVES):
+                commands = _leaves(owned, held)
             for group, command in commands:
                 yield from propose(group, command)
             is_owned = all(part.holding == Holding.OWNED for _, part in held_parts(owned, held[owned.owners[-1][1]]))
@@ -242,7 +245,20 @@ def _missing_commands(owned: OwnedRange, held: dict[GroupId, HeldRanges]) -> lis
         for group in held
         if group not in (*owners, owned.moving_to)
         for keys, part in held_parts(owned, held[group])
-        if part.holding in (Holding.FROZEN, Holding.ARRIVING)
+        if part.holding in (Holding.FROZEN, Holding.LEFT, Holding.ARRIVING)
+    ]
+
+
+def _leaves(owned: OwnedRange, held: dict[GroupId, HeldRanges]) -> list[tuple[GroupId, Command]]:
+    """The commands that let former owners sweep again. They keep their copy for minutes, while their history grows."""
+    *former, owner = [group for _, group in owned.owners]
+    if not all(part.holding in READABLE for _, part in held_parts(owned, held[owner])):
+        return []
+    return [
+        (group, Leave(keys, part.epoch))
+        for group in former
+        for keys, part in held_parts(owned, held[group])
+        if part.holding == Holding.FROZEN and part.epoch < owned.epoch
     ]
 
 

@@ -24,7 +24,7 @@ from ostraka.sharding.commands import (
     ReadProgress,
     Snapshot,
 )
-from ostraka.sharding.groups.holdings import LOCKABLE, READABLE
+from ostraka.sharding.groups.holdings import LOCKABLE, MOVABLE
 from ostraka.sharding.moves import held_parts
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.steps import Ask, Work, ask
@@ -74,7 +74,7 @@ def _tear_in_moves(group: GroupId, progress: Progress, before: Snapshot, after: 
         for _, part in held_parts(owned, progress.held):
             if part.epoch > owned.epoch:
                 return Tear.AHEAD
-            has_keys = part.holding in READABLE or part.holding == Holding.ARRIVING
+            has_keys = part.holding in MOVABLE or part.holding == Holding.ARRIVING
             if owned in unchanged and (not has_keys if is_owner else part.holding in LOCKABLE):
                 return Tear.AHEAD if part.epoch == owned.epoch else Tear.BEHIND
     return None

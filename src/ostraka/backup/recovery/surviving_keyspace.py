@@ -211,7 +211,7 @@ def newest_copies(held: dict[GroupId, HeldRanges], lost: GroupId) -> list[OwnedR
         for group, found in held.items():
             copy = found.ranges[bisect_right(found.ranges, start, key=lambda each: each.start) - 1]
             if copy.holding in READABLE:  # After a move, the frozen source has the same epoch as the target.
-                copies.append((copy.epoch, copy.holding != Holding.FROZEN, group))
+                copies.append((copy.epoch, copy.holding not in (Holding.FROZEN, Holding.LEFT), group))
         epoch, _, owner = max(copies)
         ranges.append(OwnedRange(start, end, epoch, ((0, owner),)))
     return ranges

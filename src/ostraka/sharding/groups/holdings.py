@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from ostraka.database.commands import Code, Failure
 from ostraka.model.machine import Table
-from ostraka.sharding.commands import Adopt, BeginCopy, Drop, Freeze, HeldRange, Holding, KeyRange, Load, NotMine
+from ostraka.sharding.commands import Adopt, BeginCopy, Drop, Freeze, HeldRange, Holding, KeyRange, Leave, Load, NotMine
 from ostraka.sharding.groups.range_copy import Removal
 from ostraka.sharding.groups.range_map import RangeMap
 
@@ -23,11 +23,13 @@ EARLIER_COPY: Final = Failure(
 
 LOCKABLE: Final = (Holding.OWNED, Holding.COPIED)
 """The group gives locks on these ranges."""
-READABLE: Final = (*LOCKABLE, Holding.FROZEN)
+MOVABLE: Final = (*LOCKABLE, Holding.FROZEN)
+"""A move can copy these ranges."""
+READABLE: Final = (*MOVABLE, Holding.LEFT)
 """The group answers reads of these ranges."""
 _BEING_COPIED: Final = (Holding.COPIED, Holding.FROZEN, Holding.ARRIVING)
 
-_RangeCommand = BeginCopy | Freeze | Load | Adopt | Drop
+_RangeCommand = BeginCopy | Freeze | Load | Adopt | Leave | Drop
 
 
 class Holdings:
@@ -82,7 +84,8 @@ class Holdings:
         arrives = True
         for held in self._ranges.overlapping(command.range):
             current = held.epoch == command.epoch
-            if held.holding == Holding.COPIED or held.holding == (Holding.FROZEN if current else Holding.OWNED):
+            has_left = held.holding in (Holding.FROZEN, Holding.LEFT)
+            if held.holding == Holding.COPIED or (has_left if current else held.holding == Holding.OWNED):
                 return NotMine(command.range, held.epoch)  # This group is the source of the move.
             arrives &= held.holding == Holding.NOTHING or (current and held.holding != Holding.DROPPED)
         if arrives:

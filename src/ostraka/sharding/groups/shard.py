@@ -73,6 +73,7 @@ from ostraka.sharding.commands import (
     IsCrowded,
     KeyRange,
     Leased,
+    Leave,
     ListHeldRanges,
     ListPrepared,
     Load,
@@ -109,7 +110,7 @@ from ostraka.sharding.groups.earlier_commands import EarlierCommands
 from ostraka.sharding.groups.execution import (
     revision_after,
 )
-from ostraka.sharding.groups.holdings import LOCKABLE, READABLE, Holdings
+from ostraka.sharding.groups.holdings import LOCKABLE, MOVABLE, READABLE, Holdings
 from ostraka.sharding.groups.leased_keys import leased_version, read_lease_keys
 from ostraka.sharding.groups.locks import Locks, contains, is_one_key, merged, range_of
 from ostraka.sharding.groups.machine import AgingRows, GroupMachine, encode_txn
@@ -168,6 +169,7 @@ class Shard(GroupMachine):
             Freeze: self._freeze,
             Load: self._load_versions,
             Adopt: self._adopt,
+            Leave: self._leave,
             Drop: self._drop,
         }
         super().__init__(table)
@@ -625,7 +627,7 @@ class Shard(GroupMachine):
     # ---- Moves of ranges ---------------------------------------------------------------------------------------------
 
     def _begin_copy(self, command: BeginCopy) -> Reply:
-        if refused := self._holdings.outdated(command, READABLE):
+        if refused := self._holdings.outdated(command, MOVABLE):
             return refused
         held = self._holdings.at(command.range.start)
         if (held.holding, held.epoch) != (Holding.FROZEN, command.epoch):  # It was copied before, up to this point.
@@ -633,7 +635,7 @@ class Shard(GroupMachine):
         return Done()
 
     def _freeze(self, command: Freeze) -> Reply:
-        if refused := self._holdings.outdated(command, READABLE):
+        if refused := self._holdings.outdated(command, MOVABLE):
             return refused
         self._holdings.hold(command, Holding.OWNED if command.undo else Holding.FROZEN)
         return Frozen(tuple(sorted(self._locks.holders_in([command.range]))))
@@ -659,6 +661,12 @@ class Shard(GroupMachine):
         state.floor = max(state.floor, command.floor)
         state.compact(command.compacted, command.compacted)
         state.sweep_from = compaction.sweep_start(0)  # The new versions are anywhere in the history.
+        return Done()
+
+    def _leave(self, command: Leave) -> Reply:
+        if refused := self._holdings.outdated(command, (Holding.FROZEN, Holding.LEFT)):
+            return refused
+        self._holdings.hold(command, Holding.LEFT)
         return Done()
 
     def _drop(self, command: Drop) -> Reply:

@@ -63,7 +63,7 @@ class EarlyCompaction:
         member, gap = self._member, 0
         is_tight = room < member.quota // 2 and not is_full
         if is_tight and self._replacing > REPLACING_SHARE * self._changes and self._is_allowed():
-            nodes = sum([each.state is not NodeState.REMOVED for each in member.query(ListNodes()) or ()])
+            nodes = sum([each.state is not NodeState.REMOVED for each in member.query(ListNodes()) or ()]) or 1
             gap = min(ROOM_TIME * nodes * self._bytes // max(self._revisions * room, 1), MAX_WRITE_GAP)
         names = [each.name for each in member.served.all()] if gap >= MIN_WRITE_GAP else []
         member.host.backlogs.for_space = [Pressure("space", name, 1, gap) for name in names]

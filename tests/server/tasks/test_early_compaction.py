@@ -1,0 +1,38 @@
+"""Writers are slowed while their history fills a quota."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from ostraka.database.commands import Put, encode
+from ostraka.model.ids import MILLISECOND
+from ostraka.model.requests import Request
+from ostraka.server.tasks.early_compaction import EarlyCompaction
+from tests.server.scripted import World
+
+MB = 1_000_000
+
+
+def gap_after(keys, used, is_full=False, is_allowed=True):
+    """The milliseconds between two puts of 10 kB, on a quota of 100 MB."""
+    world = World(quota=100 * MB)
+    member, backlogs = world.member, world.member.host.backlogs
+    early = EarlyCompaction(member, SimpleNamespace(min_free=0), lambda: is_allowed)
+    for key in keys:
+        member.group.propose(Request(encode(Put(key, bytes(9999)))), lambda reply, error: None)
+    world.settle()
+    world.store.live_size = lambda prefix: used * MB
+    early.check(is_full)
+    backlogs.update([], [])
+    return backlogs.write_gaps.get("", 0) / MILLISECOND
+
+
+@pytest.mark.parametrize(("used", "gap"), [(40, 0), (60, 5), (90, 20), (99, 25)])
+def test_overwrites_are_slowed_until_the_room_lasts_20_seconds(used, gap):
+    assert gap_after([b"k"] * 10, used) == pytest.approx(gap, rel=0.05)
+
+
+def test_nobody_waits_for_space_that_will_not_return():
+    assert gap_after([b"%d" % number for number in range(10)], 90) == 0
+    assert gap_after([b"k"] * 10, 90, is_allowed=False) == 0
+    assert gap_after([b"k"] * 10, 100, is_full=True) == 0

@@ -104,7 +104,8 @@ class LiveData:
         for family in self._families.all():
             own = [file for file in files if self._families.family_of(file["start_key"]) is family]
             dead += self._dead_bytes(family, own, start, stop) if own else 0
-        found.dead_bytes = dead
+        # The job may have waited for a compaction, which has removed some of these bytes.
+        found.dead_bytes = max(dead - max(sum([file["size"] for file in files]) - found.file_bytes, 0), 0)
 
     def _dead_bytes(self, family: Any, files: list[Any], start: bytes, stop: bytes) -> int:
         """The size of all in these files of a family that is no live row of this range."""

@@ -17,6 +17,7 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from random import Random
 from statistics import median
+from subprocess import PIPE, STDOUT
 
 import psutil
 
@@ -34,12 +35,12 @@ APPENDERS, EVENT_BYTES = 8, 1000
 BLOCK_EVENTS, KEPT_BLOCKS = 1000, 3  # Each deletion removes one block of the ascending keys.
 BACKUP_INTERVAL = 60  # Seconds.
 GROWS_AT, SHRINKS_AT = 0.3, 0.55  # Parts of the run.
-EARLY, LATE = (0.15, GROWS_AT), (0.85, 1)  # The parts that are compared. Both have three nodes.
+EARLY, GROWN, LATE = (0.15, GROWS_AT), (0.45, SHRINKS_AT), (0.85, 1)  # The parts that are compared.
 MAX_MOVE = 120  # Seconds.
+MAX_DRAIN = 240  # Seconds.
 MAX_LAG = 30  # Seconds.
-MAX_GROWTH = 1.3  # From the early median of a figure to the late one.
-NOISE = {"disk MB": 64, "memory MB": 0, "ranges": 12, "lag s": 3, "standby disk MB": 64, "standby memory MB": 0}
-"""The figures that must stay level, each with the growth that it may have besides. Six nodes need more ranges."""
+MAX_RANGES = 48
+MAX_GROWTH = 1.3  # From the earlier median of a figure to the late one.
 
 
 class Load:
@@ -126,7 +127,7 @@ class Run:
     """The two clusters, their load, and a sample of them for each second."""
 
     def __init__(self, stack, directory, seconds, quota):
-        self.stack, self.directory, self.seconds = stack, directory, seconds
+        self.stack, self.directory, self.seconds, self.quota = stack, directory, seconds, quota
         self._backups = (
             "--backup-dir",
             str(directory / "backups"),
@@ -148,15 +149,18 @@ class Run:
         self.stack.push_async_callback(end, process)
         return process
 
-    async def succeed(self, line):
-        assert await (await self.command(line, self.source)).wait() == 0, f"ostraka {line} has failed"
+    async def succeeds(self, line):
+        process = await self.command(line, self.source, stdout=PIPE, stderr=STDOUT)
+        output, _ = await process.communicate()
+        print(*output.decode().splitlines()[-8 if process.returncode else -1 :], sep="\n", flush=True)
+        return process.returncode == 0
 
     async def start(self):
         for node in self.source.nodes:
             self.source.launch(node, self._backups)
         self.standby.start()
         self.source.await_ready()
-        await self.succeed(f"keyspace create {KEYSPACE} --sharded --groups 3")
+        assert await self.succeeds(f"keyspace create {KEYSPACE} --sharded --groups 3")
         self.client, self.copy = [
             self.stack.push_async_exit(AsyncClient(each.endpoints, keyspace=KEYSPACE, timeout=DURING_FAULTS))
             for each in (self.source, self.standby)
@@ -188,7 +192,9 @@ class Run:
         nodes = (await self.client.call("/ostraka.v1.Nodes/List", etcd.NodeListRequest())).nodes
         self.problems += [f"the node {each.name} has got no replica" for each in nodes if not each.replicas]
         for node in added:
-            await self.succeed(f"node remove {node.name}")
+            async with asyncio.timeout(MAX_DRAIN):  # The command gives up if no node has room for 15 s.
+                while not await self.succeeds(f"node remove {node.name}"):
+                    await asyncio.sleep(1)
         print(f"the new nodes are removed after {self.elapsed:.0f} s", flush=True)
         await asyncio.sleep(self.seconds - self.elapsed)
 
@@ -266,15 +272,24 @@ class Run:
             problems += [f"a move of a {kind} took over {MAX_MOVE} s"] * (max(took, default=0) > MAX_MOVE)
         problems += ["all keys are in one group"] * (samples[-1]["groups with keys"] == 1)
         problems += [f"the lag was over {MAX_LAG} s"] * any(each["lag s"] > MAX_LAG for each in samples)
-        for name, noise in NOISE.items():
-            early, late = [
-                median(each[name] for each in samples if start <= each["second"] / self.seconds <= end)
-                for start, end in (EARLY, LATE)
-            ]
+        problems += [f"there were over {MAX_RANGES} ranges"] * any(each["ranges"] > MAX_RANGES for each in samples)
+        sawtooth = self.quota >> 21  # Compactions let the data rise and fall by up to half of the quota.
+        for name, earlier, noise in (
+            ("disk MB", EARLY, sawtooth),
+            ("memory MB", EARLY, 0),
+            ("ranges", GROWN, 6),  # Six nodes need more of them, and few ranges are never merged.
+            ("lag s", EARLY, 3),
+            ("standby disk MB", EARLY, sawtooth),
+            ("standby memory MB", EARLY, 0),
+        ):
+            medians = {part: self._median(name, *part) for part in (EARLY, GROWN, LATE)}
             most = max(each[name] for each in samples)
-            print(f"{name}: {early:g} before the growth, {late:g} at the end, at most {most}")
-            problems += [f"the figure {name!r} grows"] * (late > MAX_GROWTH * early + noise)
+            print("{}: {:g} early, {:g} on six nodes, {:g} late, at most {}".format(name, *medians.values(), most))
+            problems += [f"the figure {name!r} grows"] * (medians[LATE] > MAX_GROWTH * medians[earlier] + noise)
         return problems
+
+    def _median(self, name, start, end):
+        return median(each[name] for each in self.samples if start <= each["second"] / self.seconds <= end)
 
 
 async def end(process):

@@ -1,6 +1,7 @@
 """`make test` runs the files and folders in quick.txt, and `make test-slow` all others."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -10,13 +11,41 @@ import pytest
 ROOT = Path(__file__).parent.parent
 QUICK = [ROOT / line for line in (ROOT / "tests/quick.txt").read_text().split()]
 TEST_THE_TESTS = {"mutants", "soak"}  # These folders belong to no part of the product.
+TESTED_BY = {
+    "cli/tpcc": "tests/cli/test_bench.py",
+    "client/bft": "tests/client/test_quorum_calls.py",
+    "labs/page": "tests/labs/test_labs.py",
+    "labs/picture": "tests/labs/test_labs.py",
+    "pages": "tests/labs/test_labs.py",
+    "server/assembly": "tests/server/services/test_services.py",
+}
+"""Folders of the source, and quick tests that use them without naming them."""
 
 
-def test_the_quick_suite_has_tests_of_every_part():
+def test_the_quick_suite_has_tests_of_every_folder_of_tests():
     assert [path for path in QUICK if not path.exists()] == []
     files = list((ROOT / "tests").rglob("test_*.py"))
     covered = {file.parent for file in files if {file, *file.parents}.intersection(QUICK)}
     assert {file.parent.name for file in files if file.parent not in covered} <= TEST_THE_TESTS
+
+
+def test_the_quick_suite_tests_every_package_of_the_source_and_its_folders():
+    """A quick test has the folder's name in its own path, imports from the folder, or is listed in `TESTED_BY`."""
+    files = [file for path in QUICK for file in (path.rglob("test_*.py") if path.is_dir() else [path])]
+    assert {ROOT / file for file in TESTED_BY.values()} <= set(files)
+    paths = " ".join(str(file.relative_to(ROOT)) for file in files)
+    imports = {name for file in files for name in re.findall(r"^from ostraka\.(\S+) import", file.read_text(), re.M)}
+    source = ROOT / "src/ostraka"
+    folders = [
+        file.parent.relative_to(source) for depth in ("*", "*/*") for file in source.glob(f"{depth}/__init__.py")
+    ]
+    untested = {
+        str(folder)
+        for folder in folders
+        if not re.search(rf"[/_]{folder.name}[/_.]", paths)
+        and not any(Path(*name.split(".")).is_relative_to(folder) for name in imports)
+    }
+    assert untested <= TESTED_BY.keys(), f"add tests of {sorted(untested - TESTED_BY.keys())} to tests/quick.txt"
 
 
 def test_the_tests_that_the_compiled_build_skips_are_listed(tmp_path):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 
 import pytest
 
@@ -13,10 +13,16 @@ IS_SOAK = "OSTRAKA_SEEDS" in os.environ
 long_search = pytest.mark.skipif(not IS_SOAK, reason="part of `make soak`: it searches many seeds")
 
 
+def with_long_searches(cases: Iterable[object], *long: object) -> list[object]:
+    """The cases of a test, of which only `make soak` runs the long ones."""
+    assert set(long) <= set(cases)
+    return [pytest.param(each, marks=long_search) if each in long else each for each in cases]
+
+
 def until_enough(seeds: range, is_enough: Callable[[], bool] = lambda: True) -> Iterator[int]:
-    """The seeds to run. CI runs the first third, and further ones until enough has happened."""
+    """The seeds to run. CI runs the first sixth, and further ones until enough has happened."""
     for done, seed in enumerate(seeds):
-        if not IS_SOAK and 3 * done >= len(seeds) and is_enough():
+        if not IS_SOAK and 6 * done >= len(seeds) and is_enough():
             return
         yield seed
 

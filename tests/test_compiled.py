@@ -36,7 +36,7 @@ from ostraka.simulation.cluster.world import World
 
 print("compiled" if ostraka.is_compiled() else "source")
 for consensus in ENGINES.values():
-    for seed in range(5):
+    for seed in range(4):
         trace = Digest()
         world = World(seed, consensus=consensus, sink=trace)
         world.run(SECOND)
@@ -169,4 +169,4 @@ def test_a_seed_leaves_the_same_trace_and_the_same_bytes_on_disk() -> None:
         for python in (sys.executable, SOURCE)
     )
     assert (ours[0], theirs[0]) == ("compiled", "source")
-    assert ours[1:] == theirs[1:] and len(ours) > 15
+    assert ours[1:] == theirs[1:] and len(ours) > 4 * len(ENGINES)

@@ -44,7 +44,10 @@ def test_a_mutant_is_found(name: str) -> None:
 
 
 def test_a_surviving_mutant_is_reported() -> None:
-    harmless = replace(MUTANTS[0], file="model/ids.py", old="ORIGIN: Final = ", new="ORIGIN: Final  = ")
+    (quick,) = (mutant for mutant in MUTANTS if mutant.name == A_FEW[0])
+    harmless = replace(
+        quick, tests=quick.tests[:1], file="model/ids.py", old="ORIGIN: Final = ", new="ORIGIN: Final  = "
+    )
     assert trial(harmless, simulator=False).survived == f"it passes {', '.join(harmless.tests)}"
     gone = replace(harmless, old="not there")
     assert "the catalogue must follow it" in trial(gone, simulator=False).survived

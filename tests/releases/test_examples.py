@@ -17,10 +17,12 @@ from ostraka.client import Client
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.client.guide_pages import PAGES
 from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, check_out, git, needs_history, read, released_path, since
+from tests.seeds import IS_SOAK
 
 pytestmark = [pytest.mark.process, needs_history]
 PAGES_HERE = ("docs/use/buckets.md", "docs/use/embedding.md", "docs/use/testing.md")
 EXIT_CODES = {"sequencer": 0, "tickets": 0, "forgetful": 1}
+LONG_TESTS = "a_deploy_and_its_rollback or during_restarts"  # Of the shop. `make soak` runs them, too.
 
 
 def distinct(*paths):
@@ -47,7 +49,8 @@ def test_the_tests_among_the_examples_and_in_the_manual_pass(release, tmp_path):
     examples = check_out(release, tmp_path, "examples") / "examples"
     for number, block in enumerate(BLOCK.findall(read(release, "docs/use/testing.md"))):
         (examples / f"test_manual_{number}.py").write_text(block)
-    done = python(tmp_path, "-m", "pytest", "-o", "pythonpath=examples", "--ostraka-seeds", "2", "--basetemp", "runs")
+    options = ["-o", "pythonpath=examples", "--ostraka-seeds", "2", "--basetemp", "runs"]
+    done = python(tmp_path, "-m", "pytest", *options, *([] if IS_SOAK else ["-k", f"not ({LONG_TESTS})"]))
     assert done.returncode == 0, done.stdout + done.stderr
 
 

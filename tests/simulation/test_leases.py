@@ -34,7 +34,7 @@ from ostraka.simulation.faults.faults import (
     Pauses,
 )
 from ostraka.simulation.judges.raft import RaftJudge
-from tests.seeds import until_enough, until_seen
+from tests.seeds import long_search, until_enough, until_seen, with_long_searches
 
 from .mutations import Patch, rewrite
 
@@ -157,9 +157,12 @@ MUTANTS: dict[Callable[[Patch], None], tuple[type[Fault], ...]] = {
     ignores_the_duration_in_messages: (Drift, Partitions),
     never_waits_after_a_transfer: (LeadershipTransfers, Partitions),
 }
+CASES = with_long_searches(
+    MUTANTS, waits_from_its_own_start, ignores_the_duration_in_messages, never_waits_after_a_transfer
+)
 
 
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.__name__)
+@pytest.mark.parametrize("mutant", CASES, ids=lambda mutant: mutant.__name__)
 def test_a_mutant_of_raft_is_found(mutant: Callable[[Patch], None], monkeypatch: Patch) -> None:
     set_lease_duration(monkeypatch, 600)
     mutant(monkeypatch)
@@ -192,6 +195,7 @@ def test_a_mutant_of_multipaxos_is_found(mutant: Callable[[Patch], None], monkey
     assert "may read under its lease" in first_failure(60, *MULTIPAXOS_MUTANTS[mutant], consensus=MULTIPAXOS)
 
 
+@long_search
 def test_the_history_shows_that_a_leader_does_not_wait(monkeypatch: Patch) -> None:
     """The history of the clients shows stale reads, even if the judge does not check the leases."""
     set_lease_duration(monkeypatch, 600)

@@ -16,10 +16,17 @@ from ostraka.simulation.cluster.world import World
 from ostraka.simulation.judges.judge import ENGINE_JUDGES
 from ostraka.simulation.tools.shrink import from_file
 from ostraka.simulation.tools.sweep import run
-from tests.seeds import until_seen
+from tests.seeds import until_seen, with_long_searches
 from tests.simulation.sweeps import SEEDS
 
 KEPT = Path(__file__).parent / "kept"
+SLOW = (
+    "requests_for_an_old_snapshot",
+    "requests_repeated_too_often",
+    "snapshot_sources_that_have_ended",
+    "snapshot_that_no_member_has",
+)
+"""Kept scenarios in which seven members of PBFT change their view for a long time."""
 CHUNK = max(150, SEEDS // 40)
 MUST_SEE = (
     "a conflict truncation",
@@ -54,10 +61,10 @@ def test_nothing_acknowledged_is_lost(first: int, record_property: Callable[[str
     assert end - first < CHUNK or all(counts[what] for what in MUST_SEE), f"too little happened: {seen}; {counts}"
 
 
-@pytest.mark.parametrize("file", sorted(KEPT.glob("*.yaml")), ids=lambda file: file.stem)
-def test_a_scenario_that_failed_once_passes(file: Path) -> None:
+@pytest.mark.parametrize("name", with_long_searches(sorted(file.stem for file in KEPT.glob("*.yaml")), *SLOW))
+def test_a_scenario_that_failed_once_passes(name: str) -> None:
     """Run scenarios that once failed because of a bug or a mutant. `ostraka simulate --shrink` has created them."""
-    result = run(from_file(file))
+    result = run(from_file(KEPT / f"{name}.yaml"))
     assert result.holds, result.report
 
 

@@ -13,6 +13,7 @@ from ostraka.simulation.faults.faults import Crashes, Fault, Partitions
 from ostraka.simulation.faults.faulty_clients import FaultyClients
 from ostraka.simulation.faults.signed_lies import SignedLies
 from ostraka.simulation.faults.traitors import Censors, Rollbacks, Twins, traitors_of
+from tests.seeds import with_long_searches
 
 from .sweeps import SEEDS
 
@@ -44,7 +45,8 @@ def test_f_traitors_are_tolerated(nodes: int, kinds: tuple[type[Fault], ...], se
     assert len({abs(traitor) for traitor in world.traitors}) == ((nodes - 1) // 3 if kinds != (FaultyClients,) else 0)
 
 
-@pytest.mark.parametrize(("nodes", "first"), [(nodes, first) for nodes in (4, 7) for first in range(0, MORE, CHUNK)])
+@pytest.mark.parametrize("first", range(0, MORE, CHUNK))
+@pytest.mark.parametrize("nodes", with_long_searches([4, 7], 7))
 def test_byzantine_faults_among_all_others(nodes: int, first: int) -> None:
     """The faults of each run are drawn from the seed."""
     counts: Counter[str] = Counter()

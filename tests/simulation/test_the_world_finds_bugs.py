@@ -38,6 +38,7 @@ from ostraka.simulation.faults.faults import (
 from ostraka.storage.log import hard_state
 from ostraka.storage.log.wal import SYNC_POINTS
 from ostraka.transport import wire
+from tests.seeds import with_long_searches
 
 from .lying_disk import skip_sync
 from .mutations import Patch, executes_a_retry_again, reads_without_a_quorum, rewrite
@@ -190,9 +191,10 @@ MUTANTS: dict[Callable[[Patch], None], tuple[int, Kinds]] = {
     continues_with_a_damaged_log: (20, ROT),
     accepts_every_peer: (20, (LostDisks, Partitions, Crashes)),
 }
+CASES = with_long_searches(MUTANTS, commits_uncompared_entries, votes_before_log_recovery)
 
 
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.__name__)
+@pytest.mark.parametrize("mutant", CASES, ids=lambda mutant: mutant.__name__)
 def test_a_mutant_is_found(mutant: Callable[[Patch], None], monkeypatch: Patch) -> None:
     mutant(monkeypatch)
     first_failure(*MUTANTS[mutant])

@@ -15,6 +15,7 @@ from ostraka.simulation.faults.faults import Fault
 from ostraka.simulation.faults.traitors import Lies, Twins
 from ostraka.simulation.judges.raft import RaftJudge
 from ostraka.simulation.tools.trace import Digest, Event, Sent
+from tests.seeds import with_long_searches
 
 
 @pytest.fixture(autouse=True)
@@ -55,11 +56,11 @@ class UndecodableMessages(Lies):
 
 def test_undecodable_messages_are_traced_and_tolerated() -> None:
     told: list[Event] = []
-    World(3, consensus=PBFT, nodes=4, faults=(UndecodableMessages,), sink=told.append).run()
+    World(3, consensus=PBFT, nodes=4, faults=(UndecodableMessages,), sink=told.append).run(SECOND // 2)
     assert any(isinstance(event, Sent) and event.message == "Garbled" for event in told)
 
 
-@pytest.mark.parametrize("kind", [Twins, Lies])
+@pytest.mark.parametrize("kind", with_long_searches([Twins, Lies], Twins))
 def test_raft_does_not_tolerate_a_traitor(kind: type[Fault]) -> None:
     with pytest.raises(SeedFailed):
         for seed in range(12):

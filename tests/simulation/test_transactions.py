@@ -17,7 +17,7 @@ from ostraka.database.execution import keys
 from ostraka.database.ranges import listing
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Fault, Partitions
-from tests.seeds import until_seen
+from tests.seeds import until_seen, with_long_searches
 
 from .mutations import executes_a_retry_again, reads_without_a_quorum, rewrite
 
@@ -109,9 +109,10 @@ MUTANTS: dict[Callable[[Patch], None], tuple[int, Kinds]] = {
     executes_a_retry_again: (20, None),
     reads_without_a_quorum: (50, (Partitions,)),
 }
+CASES = with_long_searches(MUTANTS, reads_without_a_quorum)
 
 
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.__name__)
+@pytest.mark.parametrize("mutant", CASES, ids=lambda mutant: mutant.__name__)
 def test_a_mutant_is_found(mutant: Callable[[Patch], None], monkeypatch: Patch) -> None:
     mutant(monkeypatch)
     most, kinds = MUTANTS[mutant]

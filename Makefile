@@ -45,9 +45,9 @@ PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/pytest --dist worksteal
 test: install
 	$(PYTEST) -n 3 @tests/quick.txt
 
-# All tests that `make test` leaves out, or not all: WITHOUT=tests/process
+# All tests that `make test` leaves out.
 test-slow: install
-	$(PYTEST) -n 4 $(addprefix --ignore=,$(WITHOUT)) $$(sed 's/^/--ignore=/' tests/quick.txt)
+	$(PYTEST) -n 4 $$(sed 's/^/--ignore=/' tests/quick.txt)
 
 # The tests nearest to the dependencies, with the lowest versions that pyproject.toml allows.
 LOWEST := build/lowest

@@ -359,7 +359,7 @@ def test_rows_that_are_flushed_with_a_drop_count_towards_the_size(store: Store) 
 @settings(
     max_examples=60,
     derandomize=True,
-    suppress_health_check=[HealthCheck.function_scoped_fixture],
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 def test_a_table_is_a_sorted_map(store: Store, steps: list[tuple[str, bytes, bytes]]) -> None:
     store.drop(P)

@@ -8,7 +8,7 @@ import tempfile
 import time
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from itertools import count
+from itertools import chain, count
 from random import Random
 
 import pytest
@@ -168,12 +168,44 @@ def test_a_backup_is_of_this_cluster_and_from_before_the_mistake(client, ostraka
     save("a")
     client.compact(revision(client))
     code, shown = ostraka("undo", "--all", "--backup", place, "--yes")
-    assert code == 1 and "after the mistake: add --to" in shown
+    assert code == 1 and "after the mistake: to undo that, add --to" in shown
     for options, value in (("--to", then), "good"), (("--from-cluster", "abc"), "stale"), (("--rev", good), "good"):
         assert ostraka("undo", "--all", "--backup", place, *options, "--yes")[0] == 0
         assert state(client) == {"real": value}
     code, shown = ostraka("undo", "--all", "--backup", place, "--to", "1d", "--yes")
     assert code == 1 and "no backup is old enough" in shown
+    assert "all have a later revision" in ostraka("undo", "--all", "--backup", place, "--rev", 1, "--yes")[1]
+
+
+def test_the_newest_backup_is_not_taken_after_a_larger_loss(client, ostraka, node, tmp_path):
+    def undo(prefix, *options):
+        return ostraka("undo", prefix, "--backup", tmp_path / "backups", "--yes", *options)
+
+    def save(time):
+        save_regular(BackupJob(str(tmp_path / "backups"), 9, "a", str(tmp_path / "a"), time, [], node, ""))
+
+    keys = {prefix: [f"{prefix}/{number}" for number in range(5)] for prefix in ("deleted", "wrong", "busy", "same")}
+    for key in chain(*keys.values()):
+        client.put(key, "good")
+    save(10**9)
+    client.delete(prefix="deleted/")
+    for key in (*keys["wrong"], *keys["busy"][:2], "added/0"):
+        client.put(key, "newer")
+    for second in (1, 2):
+        save(10**9 + second)
+    saved = state(client)
+    for prefix in keys:
+        client.put(f"{prefix}/4", "latest")
+    for prefix in ("deleted/", "wrong/"):
+        code, shown = undo(prefix)
+        assert code == 1 and "5 of 5 keys were deleted or overwritten" in shown and client.get(f"{prefix}4")
+    assert undo("wrong/", "--only-deleted")[0] == 0 and "and 1 were added, so" in undo("added/")[1]
+    code, shown = undo("busy/")
+    assert code == 0 and "2 of 5 keys were deleted or overwritten" in shown
+    for _ in range(2):
+        code, shown = undo("same/")
+        assert code == 0 and "overwritten" not in shown
+    assert state(client) == saved | {"deleted/4": "latest", "wrong/4": "latest"}
 
 
 @pytest.mark.parametrize("damaged", ["nothing", "users/@row/", "users/@index/mail"])

@@ -141,6 +141,8 @@ class Catalog:
 
         early = [each for each in own if before is None or each.ended <= before.astimezone()]
         chosen = next(filter(is_early, sorted(early, key=rank, reverse=True)), None)
+        if chosen is None and is_early is not None:
+            raise Refused("no backup is old enough: all have a later revision than the given one")
         if chosen is None:
             raise Refused(f"no backup is old enough: the oldest one has ended at {own[0]._shown_end()}")
         if rival := next((each for each in reversed(own) if each._contradicts(chosen)), None):

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final
 
@@ -12,7 +14,7 @@ from ostraka.admin.backup.catalog import Backup, Catalog, names_manifest
 from ostraka.admin.reporter import Reporter
 from ostraka.backup.contents import newest_pairs, open_backup, revision_of
 from ostraka.backup.whole.manifest import Part
-from ostraka.errors import Refused
+from ostraka.errors import Corruption, Refused
 
 
 class SavedKeys:
@@ -22,7 +24,7 @@ class SavedKeys:
         self._location: Final = location
         self._keyspace: Final = "" if keyspace == "default" else keyspace
         self._reporter: Final = reporter
-        self._is_unchosen = False  # True if no time was given, so the newest of several backups was taken.
+        self._candidates: list[Backup] = []  # If the newest backup was taken because no time was given: all.
 
     def pairs(self, own_cluster: str, from_cluster: str, to: datetime | int | None) -> Iterator[Any]:
         """The keys of the last backup that is not after `to`."""
@@ -35,13 +37,42 @@ class SavedKeys:
             yield from newest_pairs(file)
             return
         backup = self._choose(own_cluster, from_cluster, to)
+        yield from self._pairs_of(backup)
+
+    def _pairs_of(self, backup: Backup) -> Iterator[Any]:
         with backup._reading(self._part(backup), self._reporter) as path:
             yield from newest_pairs(open_backup(path))
 
-    def refuse_if_unchosen(self) -> None:
-        """Refuse an undo that has found no change, if its backup was only taken for being the newest."""
-        if self._is_unchosen:
-            raise Refused("the newest backup has the present keys, so it may be from after the mistake: add --to TIME")
+    def check_choice(self, prefix: bytes, only_deleted: bool, planned: int) -> None:
+        """Look for the mistake between the backups, unless the user has chosen one. `planned`: the number of changes.
+
+        Ordinary writes look like a small mistake, and scripts rely on the newest backup. So it is refused only if the
+        undo would change nothing, or less than an earlier loss of most keys. Other differences are reported.
+        """
+        steps = self._differences(prefix, only_deleted)
+        lost, added, total, backup = max(steps, key=itemgetter(0, 1), default=(0, 0, 0, None))
+        if backup is None or not lost + added:
+            return
+        end = backup._shown_end()
+        found = f"between the backup of {end} and the next one, {lost} of {total} keys were deleted or overwritten"
+        found += f", and {added} were added" * bool(added)
+        advice = f"to undo that, add --to '{end}'"
+        if not planned or lost > max(planned, total / 2):
+            advice += f"; to take the newest one, give {self._candidates[-1].path}"
+            raise Refused(f"{found}, so the newest one may be from after the mistake: {advice}")
+        self._reporter.warn(f"{found}, which the newest one does not undo: {advice}")
+
+    def _differences(self, prefix: bytes, only_deleted: bool) -> Iterator[tuple[int, int, int, Backup]]:
+        """For each backup, the numbers of keys that the next one has lost and added, and of its own keys."""
+        later: dict[int, int] | None = None
+        for backup in reversed(self._candidates):
+            with suppress(Corruption, Refused, FileNotFoundError):  # It is damaged or deleted, or lacks the keyspace.
+                pairs = (each for each in self._pairs_of(backup) if each.key.startswith(prefix) and not each.lease)
+                saved = {hash(each.key): only_deleted or hash(each.value) for each in pairs}
+                if later is not None:
+                    added = 0 if only_deleted else len(later.keys() - saved.keys())
+                    yield len(saved.items() - later.items()), added, len(saved), backup
+                later = saved
 
     def _choose(self, own_cluster: str, from_cluster: str, to: datetime | int | None) -> Backup:
         catalog = Catalog(self._location)
@@ -56,9 +87,9 @@ class SavedKeys:
         if backup.cluster != own_cluster:
             origin = f"is of the cluster {backup.cluster}" if backup.cluster else "does not name its cluster"
             self._reporter.warn(f"the backup {origin}, and this one is {own_cluster}")
-        self._is_unchosen = to is None and catalog.backups[0] is not backup
-        if self._is_unchosen:
-            self._reporter.warn("the newest backup may be from after the mistake: --to TIME takes an earlier one")
+        if to is None and catalog._is_series:
+            earlier = [each for each in catalog._of_cluster(backup.cluster) if each.began < backup.began]
+            self._candidates = [*earlier, backup] if earlier else []
         return backup
 
     def _has_revision_up_to(self, revision: int, backup: Backup) -> bool:

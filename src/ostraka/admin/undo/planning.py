@@ -98,6 +98,7 @@ def plan_undo(
 
     `to`: the time or the revision of the earlier state. Raises Compacted if the history lacks it.
     `backup`: take the state from the newest backup in this location that is not after `to`, or from a snapshot file.
+    Without `to`, it raises Refused if older backups show a larger loss of these keys than the undo would repair.
     `from_cluster`: the hexadecimal id of the cluster whose regular backups count; default: that of the client.
     `only_deleted`: only bring back missing keys.
     """
@@ -118,8 +119,8 @@ def plan_undo(
             for pair in saved.pairs(undo._cluster, from_cluster, to):
                 difference.add_earlier(pair)
         wait_for(client, difference.subtract_present(only_deleted))
-        if saved is not None and not any(undo.changes()):
-            saved.refuse_if_unchosen()
+        if saved is not None:
+            saved.check_choice(start, only_deleted, sum(1 for _ in undo.changes()))
         unless_planned.pop_all()
     return undo
 

@@ -54,8 +54,8 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument(
         "--backup",
         metavar="LOCATION",
-        help="the state in a backup: a directory, s3://BUCKET/PREFIX or a snapshot. With --to or --rev, in the last "
-        "backup before that",
+        help="the state in a backup: a directory, s3://BUCKET/PREFIX or a snapshot. Of several backups, --to or "
+        "--rev chooses the last one up to that time or revision",
     )
     add_cluster_option(parser)
     parser.add_argument("--only-deleted", action="store_true", help="only bring back missing keys, and keep all others")

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from ostraka import __version__
 from ostraka.api.findings import find
-from ostraka.api.monitoring import Health
+from ostraka.api.monitoring import Finding, Health
 from ostraka.cli.__main__ import main
 from ostraka.client import diagnosis
 from ostraka.errors import NotSupported
@@ -143,3 +143,12 @@ def test_a_clone_of_the_only_member_is_found(tmp_path: Path, capsys: pytest.Capt
             clone.start()
             assert "two databases with one id" in said(capsys, *original.endpoints, *clone.endpoints)[1]
         assert "clone" not in said(capsys, *original.endpoints, *original.endpoints)[1]
+
+
+@pytest.mark.parametrize(("kinds", "code"), [(["backup_disk"], 0), (["backup_disk", "clock"], 1)])
+def test_the_defaults_of_init_are_reported_and_healthy(kinds, code, closed_endpoints, monkeypatch, capsys):
+    found = [Finding(kind, "what", "advice") for kind in kinds]
+    monkeypatch.setattr("ostraka.cli.commands.admin.doctor.diagnose", lambda *arguments: ({}, found))
+    assert main(["doctor", "-o", "json", "--endpoints", closed_endpoints[0]]) == code
+    shown = json.loads(capsys.readouterr().out)
+    assert shown["healthy"] is (code == 0) and len(shown["findings"]) == len(kinds)

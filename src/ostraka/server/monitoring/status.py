@@ -14,6 +14,7 @@ from ostraka.api.findings import KINDS
 from ostraka.api.monitoring import Finding, Health, NodeStatus
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import DatabaseStatus, ListNodes, Node, NodeState, ReadStatus
+from ostraka.database.mirror.actions import OPEN, ReadMirror
 from ostraka.node.placement.findings import problems
 from ostraka.server.monitoring.records import NodeRecord
 from ostraka.server.rpc.member import Member
@@ -68,6 +69,8 @@ def node_statuses(member: Member, for_root: bool) -> list[NodeStatus]:
     """The members and then the data nodes, by name. Only root gets the details of findings."""
     nodes = [each for each in member.query(ListNodes()) or () if each.state is not NodeState.REMOVED]
     found = [each if each.kind in KINDS else replace(each, kind="other") for each in _findings(member, nodes)]
+    if (mirror := member.query(ReadMirror())) is not None and mirror.phase in OPEN:  # Reports are some seconds old.
+        found = [each for each in found if each.kind != "restore"]
     if not for_root:
         found = [replace(each, what=KINDS[each.kind], advice="log in with the role root for details") for each in found]
     statuses = [

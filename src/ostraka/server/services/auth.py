@@ -92,8 +92,9 @@ class Auth:
         for name, respond in reads.items():
             methods.unary(PATH + name, partial(self._read, respond))
 
-    def status(self, rpc: Rpc, ask: Any) -> bytes:
-        """Return the status of authentication and the auth revision."""
+    def status(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+        """Return the status of authentication and the auth revision. `--require-users` gets time to enable it."""
+        yield from wait_for_version(rpc, lambda: self.member.access.is_required and not self.member.access.enabled)
         state = self.member.access.state
         return self._pack(etcd.AuthStatusResponse(enabled=state.enabled, authRevision=state.revision))
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -12,6 +12,8 @@ from ostraka.cli.printing import print_as
 from ostraka.cli.request import DONE, NOT_DONE, command_parser
 from ostraka.client.diagnosis import Access, diagnose
 from ostraka.text import printable
+
+ADVISORY: Final = "backup_disk"  # It follows from the defaults of `ostraka init`, and nothing has failed.
 
 
 def doctor(arguments: Sequence[str]) -> int:
@@ -30,11 +32,12 @@ def doctor(arguments: Sequence[str]) -> int:
     lines = ["{endpoint}: node {id}, etcd API {version}, {state}".format(**each) for each in endpoints]
     for _, _, where, what, advice in rows:
         lines += [f"{where}: {what}", f"    {advice}"]
-    if not findings:
-        lines.append("nothing is wrong")
-    document = {"healthy": not findings, "endpoints": endpoints, "findings": msgspec.to_builtins(findings)}
+    is_healthy = all(each.kind == ADVISORY for each in findings)
+    if is_healthy:
+        lines.append("apart from that, nothing is wrong" if findings else "nothing is wrong")
+    document = {"healthy": is_healthy, "endpoints": endpoints, "findings": msgspec.to_builtins(findings)}
     print_as(options.output, [*map(printable, lines)], ("level", "kind", "where", "what", "advice"), rows, document)
-    return NOT_DONE if findings else DONE
+    return DONE if is_healthy else NOT_DONE
 
 
 def _describe(endpoint: str, status: Any) -> dict[str, str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
+import re
 import signal
 import sys
 import time
@@ -31,7 +32,7 @@ from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.endpoints import Endpoints
 from ostraka.client.connections.login import Login
 from ostraka.database.mirror.actions import CLOSED, FINISHED_FENCE, FailOver, Phase
-from ostraka.errors import OstrakaError, OutcomeUnknown
+from ostraka.errors import OstrakaError, OutcomeUnknown, TlsError
 from ostraka.mirror.clusters import Source, Target
 from ostraka.mirror.copier import Copier
 from ostraka.mirror.finish import finish_mirror
@@ -118,7 +119,8 @@ def failover(arguments: Sequence[str]) -> int:
     )
 
     async def fail_over(target: Target) -> None:
-        _report(_line(target.status))
+        if target.status.phase in CLOSED:  # Its lag is lost.
+            _report(_line(target.status))
         await target.begin(FailOver(next_revision(max(target.revision, target.status.source_revision))))
 
     return _run(parser.parse_args(arguments), partial(_in_all_keyspaces, fail_over))
@@ -222,7 +224,13 @@ def _run_copier(
                 target.calls.loop.add_signal_handler(number, task.cancel)
         target.calls.in_background(_show_progress(target))
         async with AsyncExitStack() as opened:
-            await work(Copier(Source(_connect(source, opened)), target, _report))
+            calls = _connect(source, opened)
+            try:
+                await work(Copier(Source(calls), target, _report))
+            except TlsError as error:
+                if not any(f"{each.name}: " in str(error) for each in calls.endpoints.each):
+                    raise
+                raise TlsError(re.sub(r"--(cacert|cert|key)\b", r"--from-\1", str(error))) from None
 
     return _run(options, copy)
 

@@ -13,6 +13,7 @@ from ostraka.cli.serve.command import configure
 from ostraka.client import AsyncClient
 from ostraka.client.environment import defaults
 from ostraka.errors import ConfigurationError, NotExecuted
+from ostraka.transport.revoked_keys import read_revoked
 
 ADMIN = "cluster/admin/client.yaml"
 
@@ -96,10 +97,20 @@ def test_keys_are_issued_and_revoked_without_a_cluster_and_a_new_one_knows_it(mo
     assert main(["init", "db7", "--authority", "cluster/admin", "--service", "db.example", "--dir", "new"]) == 0
     first, second = (configure(["--config-file", f"{each}/n1/ostraka.yaml"], {})[0] for each in ("cluster", "new"))
     assert new.public_key() != leaked.public_key() and first.token != second.token
-    assert [each.value for each in new.subject] == ["shop", str(second.revoked_keys["shop"])]
+    assert [each.value for each in new.subject] == ["shop", str(*read_revoked(Path("new/n1")).values())]
     new.verify_directly_issued_by(read_certificate(Path("new/n1/ca.crt")))
     assert main(["init", "--add-user", "ann", "--dir", "new"]) == 0
     assert AsyncClient(config="new/ann/client.yaml").endpoints == ["https://db.example:2379"]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_the_folders_merge_their_revocations_and_refuse_a_damaged_file(encoding, capsys):
+    Path("cluster/n1/revoked-keys").write_text("ann@1=1000000002\r\nbob@1=1000000001\r\n", encoding)
+    Path("cluster/admin/revoked-keys").write_text("ann@1=1000000001\nbob@1=1000000003")
+    assert main(["init", "--renew"]) == 0
+    assert [*contents("*/revoked-keys").values()] == [b"ann@1=1000000002\nbob@1=1000000003\n"] * 4
+    Path("cluster/n1/revoked-keys").write_text("ann@1=10")
+    assert main(["init", "--renew"]) == 2 and "n1/revoked-keys is damaged" in capsys.readouterr().err
 
 
 def test_a_moved_node_has_its_new_address_everywhere():

@@ -10,6 +10,7 @@ from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.errors import OstrakaError
+from ostraka.harness import cluster
 from ostraka.harness.cluster import SERVE, _reserve, free_ports
 from tests.process.recorder import until
 from tests.timeouts import WHILE_STARTING
@@ -53,17 +54,23 @@ def auth_status(node):
 
 
 class Nodes:
-    """The running nodes, by their folders."""
+    """The running nodes, by their folders. `flags` are for all of them."""
 
-    def __init__(self):
-        self.processes = {}
+    def __init__(self, *flags):
+        self.processes, self.flags = {}, flags
+
+    def spawn(self, name, *command):
+        self.processes[name] = cluster.Popen(command, stdin=subprocess.DEVNULL, stdout=2, stderr=2)
 
     def launch(self, folder, *flags):
-        self.processes[folder] = subprocess.Popen([*SERVE, f"--config-file={folder}/ostraka.yaml", *flags])
+        self.spawn(folder, *SERVE, f"--config-file={folder}/ostraka.yaml", *self.flags, *flags)
 
     def start(self, *folders):
         for folder in folders:
             self.launch(folder)
+        self.wait(*folders)
+
+    def wait(self, *folders):
         until(lambda: all((status := auth_status(each)) and status.enabled for each in folders), f"users at {folders}")
 
     def kill(self, *folders):

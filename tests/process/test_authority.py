@@ -2,16 +2,19 @@
 
 import io
 import shutil
-import subprocess
+import time
 from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
+from ostraka.admin import restore_backup
+from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.cli.init.certificates import read_certificate
 from ostraka.cli.init.folders import Issuer
+from ostraka.database.access.revocations import in_roles
 from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.process.recorder import until
@@ -26,7 +29,7 @@ N1, D1 = "cluster/n1", "cluster/d1"
 def nodes(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     init(address())
-    with closing(Nodes()) as nodes:
+    with closing(Nodes("--backup-dir=")) as nodes:
         yield nodes
 
 
@@ -49,6 +52,7 @@ def is_revoked(node, user):
 
 
 def doctor_says(text, node, capsys):
+    time.sleep(0.3)  # Each call costs much CPU time.
     main(["doctor", f"--config={Path(node).parent}/admin/client.yaml", f"--endpoints={url_of(node)}"])
     return text in capsys.readouterr().out
 
@@ -77,33 +81,83 @@ def test_a_leaked_key_never_works_again(nodes):
 
     init(f"{address()} --authority cluster/admin --dir new")
     nodes.start("new/n1")
+    init("--replace-key root --dir new")
     assert run("backup restore backup", "new") == 0  # The backup is older than two of the revocations.
     assert all(is_revoked("new/n1", f"cluster/{name}") for name in ("first", "second", "old-root"))
     assert is_served("new/n1", "cluster/shop")
     init("--revoke shop --dir new")
     assert is_revoked("new/n1", "cluster/shop")
 
+    assert run("backup save later", "new") == 0
+    init(f"{address()} --dir other")  # The revocations of one CA don't affect the keys of another one.
+    nodes.start("other/n1")
+    assert run("backup restore later", "other") == 0 and is_served("other/n1", "admin")
 
-def test_a_restore_into_the_old_folders_revives_no_key(nodes):
+
+def restore_by_snapshot(nodes):
+    assert main(["snapshot", "restore", "old.db", f"--config-file={N1}/ostraka.yaml"]) == 0
+    nodes.start(N1)
+
+
+def restore_by_recovery(nodes):
+    assert main(["recover", "old/n1/data", f"--data-dir={N1}/data"]) == 0
+    nodes.start(N1)
+
+
+def restore_by_program(nodes):
+    nodes.start(N1)
+    with client_at(N1, timeout=WHILE_STARTING) as client:
+        restore_backup(client, "backup")
+
+
+def revocations_in(node):
+    with client_at(node, timeout=WHILE_STARTING) as client:
+        roles = client.call("/etcdserverpb.Auth/RoleList", etcd.AuthRoleListRequest()).roles
+    return in_roles(roles)
+
+
+def test_each_holder_of_a_revocation_keeps_it_through_a_restore(nodes):
+    """The administrator is on another machine, and has a second copy of the folders from before the revocation."""
+    own, admin = Path(N1, "revoked-keys"), Path("cluster/admin/revoked-keys")
     nodes.start(N1)
     init("--add-user shop --prefix /shop/")
-    assert run("backup save backup") == 0
-    shutil.copytree("cluster/shop", "cluster/leaked")
-    init("--replace-key shop")
+    assert run("backup save backup") == run("snapshot save old.db") == 0
     nodes.kill(N1)
-    shutil.rmtree(f"{N1}/data")
+    for copy in ("old", "elsewhere"):
+        shutil.copytree("cluster", copy)
     nodes.start(N1)
-    assert run("backup restore backup") == 0
-    assert is_served(N1, "shop") and is_revoked(N1, "leaked")
+    init("--replace-key shop --dir elsewhere")
+    newest = Path("elsewhere/admin/revoked-keys").read_text()
+    assert Path("elsewhere/n1/revoked-keys").read_text() == newest != admin.read_text()
+    until(lambda: own.read_text() == newest, "the node records it")
+    init(f"{address()} --authority old/admin --dir standby")  # It asks the running cluster.
+    assert Path("standby/n1/revoked-keys").read_text() == newest
 
+    def restore(method, holder):
+        nodes.kill(N1)
+        shutil.rmtree(f"{N1}/data")
+        for file in (own, admin):
+            file.write_text(newest if file == holder else "")
+        method(nodes)
 
-def test_no_user_is_added_for_a_missing_keyspace(nodes, capsys):
-    nodes.start(N1)
-    assert main(["init", "--add-user=shop", "--prefix=/shop/", "--keyspace=typo"]) == 1
-    assert "no sharded keyspace 'typo'" in capsys.readouterr().err
-    assert run("user get shop") == run("role get shop") == 1
-    init("--add-user shop --prefix /shop/ --keyspace default")
+    def assert_revoked():
+        assert is_revoked(N1, "shop") and is_served(N1, "elsewhere/shop")
+        until(lambda: revocations_in(N1) == newest.split(), "the cluster has only the newest one")
+
+    for method, holder in ((restore_by_snapshot, own), (restore_by_recovery, own), (restore_by_program, admin)):
+        restore(method, holder)
+        assert_revoked()
+    assert run(f"role delete revoked-keys:{newest}") == 0
+    assert_revoked()
+
+    restore(restore_by_snapshot, admin)
     assert is_served(N1, "shop")
+    init(f"--add-data-node {address()}")
+    assert_revoked()
+
+    restore(restore_by_snapshot, None)
+    assert is_served(N1, "shop") and is_served(N1, "elsewhere/shop")  # The new key is the last holder.
+    assert_revoked()
 
 
 def test_only_root_is_served_until_users_are_enabled(nodes):
@@ -117,9 +171,14 @@ def test_only_root_is_served_until_users_are_enabled(nodes):
     assert "without --hold-command-version" in put_error(N1, "shop", timeout=1)
 
 
-def test_a_password_is_set_and_a_certificate_that_ends_soon_is_a_finding(nodes, monkeypatch, capsys):
+def test_a_user_needs_its_keyspace_gets_a_password_and_is_named_when_its_certificate_ends(nodes, monkeypatch, capsys):
     nodes.start(N1)
-    init("--add-user shop --prefix /shop/")
+    assert main(["init", "--add-user=shop", "--prefix=/shop/", "--keyspace=typo"]) == 1
+    assert "no sharded keyspace 'typo'" in capsys.readouterr().err
+    assert run("user get shop") == run("role get shop") == 1
+    init("--add-user shop --prefix /shop/ --keyspace default")
+    assert is_served(N1, "shop")
+
     monkeypatch.setattr("sys.stdin", io.StringIO("secret\n"))
     assert run("user passwd root --interactive=false") == 0
     assert main(["put", "other", "1", "--config=cluster/shop/client.yaml", "--user=root:secret"]) == 0
@@ -151,14 +210,8 @@ def test_a_cluster_without_users_moves_in_and_is_restored(nodes, tmp_path, capsy
         source.start()
         at = ["--endpoints", source.endpoints[0], f"--timeout={WHILE_STARTING}"]
         assert main(["put", "/shop/old", "1", *at]) == main(["backup", "save", "backup", *at]) == 0
-        command = [
-            *SERVE[:-1],
-            "mirror",
-            "follow",
-            f"--from={source.endpoints[0]}",
-            "--config=cluster/admin/client.yaml",
-        ]
-        nodes.processes["follow"] = subprocess.Popen(command)
+        options = f"--from={source.endpoints[0]}", "--config=cluster/admin/client.yaml"
+        nodes.spawn("follow", *SERVE[:-1], "mirror", "follow", *options)
         until(lambda: run("mirror status") == 0 and "following" in capsys.readouterr().out, "it follows")
         init("--add-user shop --prefix /shop/")
         assert "is a mirror" in put_error(N1, "shop")

@@ -196,7 +196,8 @@ class ClientCertificate(msgspec.Struct, frozen=True):
     """The facts in a client's verified certificate."""
 
     user: str
-    generation: int  # See `server.auth.revocations`.
+    issuer: str  # The CommonName of its CA.
+    generation: int  # See `database.access.revocations`.
     begin: float  # Seconds since 1970.
     end: float
 
@@ -292,9 +293,9 @@ class Credentials:
         found = transport.get_extra_info("peercert") if self.config.client_cert_auth else None
         if not found:
             return None
-        generation = _attribute(found, "generationQualifier")
+        issuer, qualifier = _attribute(found, "commonName", "issuer"), _attribute(found, "generationQualifier")
         begin, end = (ssl.cert_time_to_seconds(found[name]) for name in ("notBefore", "notAfter"))
-        return ClientCertificate(common_name(found), int(generation) if generation.isdecimal() else 0, begin, end)
+        return ClientCertificate(common_name(found), issuer, int(qualifier) if qualifier.isdecimal() else 0, begin, end)
 
     def _make_contexts(self) -> tuple[ssl.SSLContext | None, ssl.SSLContext | None]:
         """The contexts for incoming and outgoing connections. None: there are no files for it."""
@@ -433,9 +434,9 @@ def common_name(certificate: Certificate | None) -> str:
     return _attribute(certificate, "commonName")
 
 
-def _attribute(certificate: Certificate | None, name: str) -> str:
-    subject = certificate.get("subject", ()) if certificate else ()
-    return next((value for part in reversed(subject) for key, value in reversed(part) if key == name), "")
+def _attribute(certificate: Certificate | None, name: str, field: str = "subject") -> str:
+    parts = certificate.get(field, ()) if certificate else ()
+    return next((value for part in reversed(parts) for key, value in reversed(part) if key == name), "")
 
 
 def is_valid_for(certificate: Certificate | None, host: str) -> bool:

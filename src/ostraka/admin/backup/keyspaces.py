@@ -7,7 +7,7 @@ and clients see no key before all are there. Only a keyspace that is open alread
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -94,18 +94,9 @@ def _is_closed_for(client: Client, target: Target, source: int) -> bool:
 
 
 def _fill_open_keyspace(client: Client, name: str, file: BboltFile, revision: int, reporter: Reporter) -> int:
-    def require_empty(reader: Client | Transaction) -> None:
-        if reader.range(prefix="", limit=1).kvs:
-            raise Refused(f"the keyspace {name} has keys already: give a new name; nothing was written")
-
-    require_empty(client)
-    try:
-        raise_revision(client, name, revision)
-    except Refused as error:
-        reporter.warn(f"the keys may get lower revisions than clients have seen, so restart these clients: {error}")
     count = 0
-    try:  # Of two restores at the same time, only one may begin.
-        for written in write_keys(client, file, dict(lease_ttls(file)), require_empty):
+    try:
+        for written in put_keys(client, name, file, dict(lease_ttls(file)), revision, reporter):
             count += written
     except OstrakaError as error:
         if not count:
@@ -116,15 +107,21 @@ def _fill_open_keyspace(client: Client, name: str, file: BboltFile, revision: in
     return count
 
 
-def raise_revision(client: Client, name: str, saved: int) -> None:
-    """Let an open keyspace continue above the revisions of the saved one."""
-    client.call(f"{KEYSPACES}/Raise", etcd.KeyspaceRaiseRequest(name=name, revision=next_revision(saved)))
-
-
-def write_keys(
-    client: Client, file: BboltFile, ttls: dict[int, int], check: Callable[[Transaction], None] | None = None
+def put_keys(
+    client: Client, name: str, file: BboltFile, ttls: dict[int, int], revision: int, reporter: Reporter
 ) -> Iterator[int]:
-    """Put the keys into an open keyspace. See `put_all`."""
-    yield from put_all(client, (pair for pair in newest_pairs(file) if not pair.lease), check)
+    """Fill the client's keyspace, which is open and empty, by ordinary writes. Yields the number of keys after each."""
+
+    def require_empty(reader: Client | Transaction) -> None:
+        if reader.range(prefix="", limit=1).kvs:
+            raise Refused(f"the keyspace {name} has keys already: give a new name; nothing was written")
+
+    require_empty(client)
+    try:
+        client.call(f"{KEYSPACES}/Raise", etcd.KeyspaceRaiseRequest(name=name, revision=next_revision(revision)))
+    except Refused as error:
+        reporter.warn(f"the keys may get lower revisions than clients have seen, so restart these clients: {error}")
+    # Of two restores at the same time, only one may begin.
+    yield from put_all(client, (pair for pair in newest_pairs(file) if not pair.lease), require_empty)
     if ttls:
         yield from put_with_leases(client, ttls, by_creation(pair for pair in newest_pairs(file) if pair.lease in ttls))

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from ostraka.admin.backup.buckets import LIST, create_bucket, put_values
 from ostraka.admin.backup.catalog import Backup, Catalog
-from ostraka.admin.backup.keyspaces import KEYSPACES, ClosedKeyspace, load_keys, raise_revision, write_keys
+from ostraka.admin.backup.keyspaces import KEYSPACES, ClosedKeyspace, load_keys, put_keys
 from ostraka.admin.reporter import LOG, Reporter
 from ostraka.api import etcd
 from ostraka.api.services import COPIER
@@ -30,6 +30,7 @@ from ostraka.backup.whole.manifest import Part
 from ostraka.client import Client
 from ostraka.client.access import another_client, arguments_of, calls_of, wait_for
 from ostraka.database.access.auth import ROOT
+from ostraka.database.access.revocations import missing_roles
 from ostraka.database.access.users import Role, User, is_stored_key
 from ostraka.database.features import Feature
 from ostraka.database.mirror import actions
@@ -37,6 +38,7 @@ from ostraka.database.mirror.actions import OPEN, Action, Phase
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, Refused
 from ostraka.mirror.clusters import Target
 from ostraka.model.placement import DEFAULT_REPLICAS, MAX_FIRST_GROUPS, MAX_GROUPS
+from ostraka.transport.revoked_keys import read_revoked
 
 CONFIRM_INTERVAL: Final = 1.0  # Seconds between two checks that no other restore has taken over.
 TAKEOVER_PAUSE = 6.0  # Seconds in which an earlier restore notices its end, and its last requests time out.
@@ -68,6 +70,8 @@ class Restore:
         self._target: Final = Target(calls_of(client))
         # Earlier releases take the first digits. They also load deleted keys, so their restores can't be continued.
         self._source: Final = int(backup._manifest.sha256[-16:], 16)
+        ca_file = arguments_of(client)["ca_cert"]
+        self._revoked: Final = read_revoked(Path(ca_file).parent) if ca_file else {}
         self._closed: Final[list[ClosedKeyspace]] = []
         self._confirmed_at = 0.0  # When the last accepted step was sent.
 
@@ -129,7 +133,7 @@ class Restore:
 
     def _load_parts(self) -> None:
         """Users come first, since they protect the keys. They get access to sharded keyspaces when those are whole."""
-        users, whole_users = self._contents.users, self._contents.whole_users
+        users, whole_users = map(self._with_revocations, (self._contents.users, self._contents.whole_users))
         revision, has_root = wait_for(self._client, self._target.auth_version())
         if has_root and not users.enabled:
             self._reporter.warn("this cluster requires a login, unlike the backup's: use `ostraka init --add-user`")
@@ -147,6 +151,11 @@ class Restore:
             self._send(replace(whole_users, revision=revision + 1))
         for each in self._confirmed(self._closed):  # Last, since their leases begin to expire.
             each.open()
+
+    def _with_revocations(self, saved: actions.SetUsers) -> actions.SetUsers:
+        """Add the revocations in the client's folder. They may be newer than the backup and the nodes' folders."""
+        missing = missing_roles(self._revoked, [each.name for each in saved.roles])
+        return replace(saved, roles=[*saved.roles, *map(Role, missing)]) if missing else saved
 
     def _load_default(self, part: Part, path: Path) -> Iterator[int]:
         file = BboltFile(path)
@@ -172,10 +181,9 @@ class Restore:
             yield from self._closed[-1].load(self._source, file, part.leases.items(), revision)
             return
         self._reporter.warn(f"the keys of the {part.title} get new revisions, since this cluster is not upgraded")
-        raise_revision(self._client, part.name, revision)
         with another_client(self._client, keyspace=part.name) as client:
             calls_of(client).metadata = (*calls_of(client).metadata, (COPIER, "1"))
-            yield from write_keys(client, file, part.leases)
+            yield from put_keys(client, part.name, file, part.leases, revision, self._reporter)
 
     def _load_bucket(self, part: Part, path: Path) -> Iterator[int]:
         settings, pairs = bucket_file.read(path)

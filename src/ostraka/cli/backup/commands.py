@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import argparse
-import os
 from collections.abc import Sequence
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 from rich.filesize import decimal
@@ -16,12 +14,9 @@ from ostraka.api import etcd
 from ostraka.cli.backup import progress
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import open_client
-from ostraka.cli.init.folders import read_revocations
-from ostraka.cli.init.users import revoke_again
 from ostraka.cli.printing import FORMATS, print_as
 from ostraka.cli.request import DONE, NOT_DONE, Subcommand, call_when_ready, command_parser, print_error
 from ostraka.cli.times import past_time
-from ostraka.client.environment import CONFIG_VARIABLE
 from ostraka.errors import NotExecuted, OstrakaError, Refused
 
 _LOCATION: Final = "a directory, or s3://BUCKET/PREFIX"
@@ -86,8 +81,6 @@ def restore(arguments: Sequence[str]) -> int:
     parser.add_argument("--incomplete", action="store_true", help="accept a backup that lacks keyspaces or buckets")
     _add_choice_options(parser)
     options = parser.parse_args(arguments)
-    config = options.config or os.environ.get(CONFIG_VARIABLE)
-    revoked = read_revocations(Path(config).parent) if config else {}
     with open_client(options) as client:
         backup = _chosen(options)
         backup.verify(incomplete=options.incomplete, reporter=TERMINAL)
@@ -95,7 +88,6 @@ def restore(arguments: Sequence[str]) -> int:
             members = etcd.MemberListRequest(linearizable=True)
             call_when_ready(client, "/etcdserverpb.Cluster/MemberList", members, options.timeout)
         restore_backup(client, backup, incomplete=options.incomplete, reporter=TERMINAL)
-        revoke_again(client, revoked)
     return _print_result(options, backup, "is restored")
 
 

@@ -62,6 +62,12 @@ class Authority(NamedTuple):
             raise ConfigurationError(f"{folder / stem}.key does not belong to {stem}.crt: put the original files back")
         return found
 
+    @property
+    def name(self) -> str:
+        """Its CommonName."""
+        names = self.certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+        return str(names[-1].value) if names else ""
+
     def files(self, stem: str) -> Files:
         return _pair(stem, self.certificate, self.key)
 
@@ -74,7 +80,7 @@ class Authority(NamedTuple):
         hosts: Sequence[str] = (),
         generation: int = 0,
     ) -> Files:
-        """A new key, and its certificate with this CommonName. `generation`: see `server.auth.revocations`."""
+        """A new key, and its certificate with this CommonName. `generation`: see `database.access.revocations`."""
         key = _new_key()
         draft = (
             _draft(_subject(name, generation), self.certificate.subject, key.public_key(), days)

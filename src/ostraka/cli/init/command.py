@@ -52,7 +52,7 @@ def run(arguments: Sequence[str]) -> int:
         if options.hosts:
             _create(options)
         else:
-            _change(options, Issuer.read(options.dir / ADMIN, options.days))
+            _change(options, Issuer.read(options.dir / ADMIN, options.days).merged_with(options.dir))
     except OstrakaError as error:
         return print_error(error)
     except OSError as error:
@@ -162,7 +162,9 @@ def _create(options: argparse.Namespace) -> None:
             raise ConfigurationError(f"{host}:{port} is too close to another member: each needs PORT and PORT + 1")
         members[f"n{number}"] = Address(host, port)
     s3_place(options.backup_dir or ".", "--backup-dir")  # No member would start with an invalid URL.
-    earlier = Issuer.read(options.authority, options.days) if options.authority else None
+    earlier = None
+    if options.authority:
+        earlier = users.with_revocations_of_its_cluster(Issuer.read(options.authority, options.days), options.authority)
     service = Address(options.service.host, options.service.port or CLIENT_PORT).client_url if options.service else ""
     issuer = Issuer.create(options.backup_dir, options.days, service, earlier)
     peers = [(name, address.peer_url) for name, address in members.items()]

@@ -6,6 +6,7 @@ import re
 import secrets
 import tempfile
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
@@ -13,19 +14,19 @@ import yaml
 from cryptography.exceptions import InvalidSignature
 
 from ostraka.cli.init.certificates import CLIENT, SERVER, Authority, Files, as_pem, read_certificate
+from ostraka.database.access import revocations
 from ostraka.database.access.auth import ROOT
 from ostraka.errors import ConfigurationError
 from ostraka.files import WholeFile, sync_directory
 from ostraka.model.paths import CONFIG_DIR
-from ostraka.server.auth import revocations
 from ostraka.text import decode_text
+from ostraka.transport.revoked_keys import REVOKED_FILE, content_of, merge_revoked, read_revoked
 from ostraka.transport.urls import endpoint, listen_url
 
 ADMIN: Final = "admin"  # The administrator's folder.
 NODE_FILE: Final = "ostraka.yaml"
 CLIENT_FILE: Final = "client.yaml"
 MEMBERS_FILE: Final = "members.yaml"  # The settings that each new member gets.
-REVOKED_FILE: Final = "revoked-keys"  # A line USER=GENERATION for each user.
 SERVICE_FILE: Final = "service"  # The URL for applications.
 JOIN_DAYS: Final = 7  # Validity of a data node's certificate as root, which only its first start needs.
 
@@ -52,7 +53,7 @@ class Issuer(NamedTuple):
     peers: Authority
     member_settings: bytes
     days: int  # The validity of new certificates.
-    revoked: Mapping[str, int]  # The minimum generations of the users' keys.
+    revoked: revocations.Minimums
     service: str  # The URL at which applications reach whichever cluster serves them; "": they use the members'.
 
     @classmethod
@@ -78,23 +79,35 @@ class Issuer(NamedTuple):
             raise ConfigurationError(f"there is no folder {admin} with {MEMBERS_FILE}: give one of `ostraka init`")
         settings = (_read_text(admin / MEMBERS_FILE).rstrip() + "\n").encode()
         authorities = Authority.read(admin, "ca"), Authority.read(admin, "peer-ca")
-        return cls(*authorities, settings, days, read_revocations(admin), _read_text(admin / SERVICE_FILE).strip())
+        return cls(*authorities, settings, days, read_revoked(admin), _read_text(admin / SERVICE_FILE).strip())
 
-    def revoking(self, admin: Path, minimums: Mapping[str, int]) -> Self:
-        """Record these minimum generations in the administrator's folder, and return an issuer that knows them."""
-        issuer = self._replace(revoked={**self.revoked, **minimums})
-        if issuer.revoked != self.revoked:
-            write_file(admin / REVOKED_FILE, "\n".join(issuer._revoked_keys()).encode())
+    def owner(self, user: str) -> str:
+        """The name of a user in `revoked`."""
+        return revocations.owner(user, self.clients.name)
+
+    def knowing(self, records: Iterable[str]) -> Self:
+        """An issuer that also knows these revocations."""
+        return self._replace(revoked=revocations.merged(self.revoked, records))
+
+    def merged_with(self, directory: Path) -> Self:
+        """Merge its revocations with those in the folders of the administrator and the nodes, in both directions."""
+        issuer, nodes = self, [path.parent for path in directory.glob(f"[!.]*/{NODE_FILE}")]
+        for folder in nodes:
+            with suppress(OSError):  # A node that runs here may be another user, and has its own ways to learn them.
+                issuer = issuer.knowing(revocations.as_records(read_revoked(folder)))
+        issuer = issuer._replace(revoked=merge_revoked(directory / ADMIN, issuer.revoked))
+        for folder in nodes:
+            with suppress(OSError):
+                merge_revoked(folder, issuer.revoked)
         return issuer
 
-    def _revoked_keys(self) -> list[str]:
-        return [f"{name}={generation}" for name, generation in sorted(self.revoked.items())]
+    def _revoked_file(self) -> Files:
+        return {REVOKED_FILE: content_of(self.revoked)} if self.revoked else {}
 
     def administrator(self, endpoints: Iterable[str]) -> Files:
         files = self.user(ROOT, endpoints) | self.clients.files("ca") | self.peers.files("peer-ca")
-        records = {REVOKED_FILE: "\n".join(self._revoked_keys()), SERVICE_FILE: self.service}
-        files |= {name: text.encode() for name, text in records.items() if text}
-        return files | {MEMBERS_FILE: self.member_settings}
+        service = {SERVICE_FILE: self.service.encode()} if self.service else {}
+        return files | service | self._revoked_file() | {MEMBERS_FILE: self.member_settings}
 
     def user(self, name: str, endpoints: Iterable[str]) -> Files:
         files = _beside({"cacert": "ca.crt", "cert": "client.crt", "key": "client.key"})
@@ -107,7 +120,7 @@ class Issuer(NamedTuple):
 
     def login(self, stem: str, name: str, days: int) -> Files:
         """A new key of a user, and its certificate."""
-        return self.clients.issue(stem, name, days, CLIENT, generation=self.revoked.get(name, 0))
+        return self.clients.issue(stem, name, days, CLIENT, generation=self.revoked.get(self.owner(name), 0))
 
     def member(self, name: str, address: Address, peers: Iterable[tuple[str, str]], state: str) -> Files:
         """The files of a member. `peers`: name and peer URL of all members."""
@@ -133,10 +146,10 @@ class Issuer(NamedTuple):
             "client-transport-security": security("server", "ca"),
             "peer-transport-security": security("peer", "peer-ca"),
         }
-        revoked = {"revoked-keys": self._revoked_keys()} if self.revoked else {}
         hosts = [address.host, endpoint(self.service)[0]] if self.service else [address.host]
         return {
-            NODE_FILE: _as_yaml({**settings, **further, **revoked}),
+            NODE_FILE: _as_yaml({**settings, **further}),
+            **self._revoked_file(),
             "ca.crt": as_pem(self.clients.certificate),
             "peer-ca.crt": as_pem(self.peers.certificate),
             **self.clients.issue("server", name, self.days, SERVER, hosts=hosts),
@@ -175,11 +188,6 @@ class Issuer(NamedTuple):
                         f"{path} is not from this cluster's CA, and nothing was renewed: move its folder elsewhere"
                     ) from None
         return found
-
-
-def read_revocations(folder: Path) -> dict[str, int]:
-    """The minimum generations that an administrator's folder records. Raises ConfigurationError, OSError."""
-    return revocations.parse(",".join(_read_text(folder / REVOKED_FILE).split()))
 
 
 def require_new(folder: Path) -> None:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,13 +17,14 @@ from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DEFAULT_TIMEOUT, call_when_ready
 from ostraka.client import Client
 from ostraka.client.operations import prefix_end
+from ostraka.database.access import revocations
 from ostraka.database.access.auth import ROOT
 from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import CLOSED
 from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError, OutcomeUnknown, Refused
-from ostraka.server.auth import revocations
 
 _AUTH: Final = "/etcdserverpb.Auth/"
+ASKING_TIMEOUT: Final = 2.0  # Seconds for the answer of a cluster that is being replaced.
 _NOT_UPGRADED: Final = "the cluster refuses revoked keys only when all its nodes are upgraded"
 
 
@@ -59,7 +61,7 @@ def _create(issuer: Issuer, directory: Path, client: Client, name: str) -> Issue
     else:
         if Feature.REVOKED_KEYS.is_in(status.command_version):
             issuer = _next_generation(issuer, directory, name)
-            _publish(client, name, issuer.revoked[name])
+            _publish(client, issuer, name)
         else:
             print(f"The keys of a former user {name} work again: {_NOT_UPGRADED}.")
         client.call(f"{_AUTH}UserAdd", etcd.AuthUserAddRequest(name=name, options={"no_password": True}))
@@ -87,7 +89,7 @@ def revoke(issuer: Issuer, directory: Path, name: str, replaces: bool) -> None:
     with connect(directory) as client:
         endpoints = list(client.endpoints)
         issuer, known = _ask_if_running(issuer, directory, client)
-    if not (has_folder or name in issuer.revoked or name in (known or ())):
+    if not (has_folder or issuer.owner(name) in issuer.revoked or name in (known or ())):
         raise ConfigurationError(f"no user {name} is known: check the name, or start the cluster; nothing was done")
     issuer = _next_generation(issuer, directory, name)
     if replaces and has_folder:
@@ -101,7 +103,7 @@ def revoke(issuer: Issuer, directory: Path, name: str, replaces: bool) -> None:
         with connect(directory) as client:  # With root's new key, if it has one.
             if not Feature.REVOKED_KEYS.is_in(_status(client).command_version):
                 raise NotExecuted(_NOT_UPGRADED)
-            _publish(client, name, issuer.revoked[name])
+            _publish(client, issuer, name)
     except OstrakaError as error:
         raise OutcomeUnknown(
             f"new clusters from {directory / ADMIN} refuse the old keys of {name}, but this one may still accept "
@@ -110,25 +112,25 @@ def revoke(issuer: Issuer, directory: Path, name: str, replaces: bool) -> None:
     print(f"The old keys of {name} are revoked.")
 
 
-def revoke_again(client: Client, revoked: Mapping[str, int]) -> None:
-    """Give a restored cluster the revocations that are newer than its backup. Raises OutcomeUnknown."""
-    if not revoked:
-        return
-    try:
-        restored = revocations.minimums({}, _roles(client))
-        for name, generation in revoked.items():
-            if restored.get(name, 0) < generation:
-                _publish(client, name, generation)
-    except OstrakaError as error:
-        raise OutcomeUnknown(
-            f"the backup is restored, but revoked keys of {', '.join(revoked)} may work again, so run `ostraka init "
-            f"--replace-key` or `--revoke` for each: {error}"
-        ) from error
-
-
 def with_revocations(issuer: Issuer, directory: Path, client: Client) -> Issuer:
-    """Record the cluster's revocations, too. Another copy of the administrator's folder may have made them."""
-    return issuer.revoking(directory / ADMIN, revocations.minimums(issuer.revoked, _roles(client)))
+    """Merge the revocations of the folders and of the cluster, in both directions."""
+    issuer = issuer.knowing(revocations.in_roles(_roles(client))).merged_with(directory)
+    # A cluster with only root must stay new, for a mirror. Root's key has told it the revocations of root.
+    if names := {*_users(client)} - {ROOT}:
+        with suppress(Refused):  # A mirror gets them from its source.
+            _publish(client, issuer, *names)
+    return issuer
+
+
+def with_revocations_of_its_cluster(issuer: Issuer, admin: Path) -> Issuer:
+    """Add the revocations that an older copy of the administrator's folder lacks, if its cluster still runs."""
+    try:
+        with Client(config=admin / CLIENT_FILE, timeout=ASKING_TIMEOUT) as client:
+            roles = client.call(f"{_AUTH}RoleList", etcd.AuthRoleListRequest()).roles
+    except OstrakaError:
+        print(f"The cluster of {admin} does not answer, so only the revocations in that folder are taken over.")
+        return issuer
+    return issuer.knowing(revocations.in_roles(roles))
 
 
 def _ask_if_running(issuer: Issuer, directory: Path, client: Client) -> tuple[Issuer, Sequence[str] | None]:
@@ -142,16 +144,20 @@ def _ask_if_running(issuer: Issuer, directory: Path, client: Client) -> tuple[Is
 
 def _next_generation(issuer: Issuer, directory: Path, name: str) -> Issuer:
     # The generation is the time, so it also exceeds those that an old copy of the administrator's folder lacks.
-    return issuer.revoking(directory / ADMIN, {name: max(int(time.time()), issuer.revoked.get(name, 0) + 1)})
+    owner = issuer.owner(name)
+    generation = max(int(time.time()), issuer.revoked.get(owner, revocations.FIRST_GENERATION) + 1)
+    return issuer.knowing([f"{owner}={generation}"]).merged_with(directory)
 
 
-def _publish(client: Client, name: str, generation: int) -> None:
-    """Let the cluster refuse a user's keys below this generation. The roles of earlier revocations are deleted."""
-    roles = _roles(client)
-    client.call(f"{_AUTH}RoleAdd", etcd.AuthRoleAddRequest(name=revocations.role_of(name, generation)))
-    for role in roles:
-        if revocations.minimums({}, [role]).get(name, generation) < generation:
-            client.call(f"{_AUTH}RoleDelete", etcd.AuthRoleDeleteRequest(role=role))
+def _publish(client: Client, issuer: Issuer, *names: str) -> None:
+    """Let the cluster refuse the revoked keys of these users."""
+    known = {owner: issuer.revoked.get(owner, 0) for owner in map(issuer.owner, names)}
+    for role in revocations.missing_roles(known, _roles(client)):
+        try:
+            client.call(f"{_AUTH}RoleAdd", etcd.AuthRoleAddRequest(name=role))
+        except Refused:
+            if role not in _roles(client):  # A member may have been faster.
+                raise
 
 
 def _status(client: Client) -> Any:

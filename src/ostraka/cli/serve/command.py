@@ -21,7 +21,6 @@ from ostraka.errors import ConfigurationError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.model.paths import require_local
-from ostraka.server.auth import revocations
 from ostraka.server.process import logs
 from ostraka.server.process.config import (
     BackupSettings,
@@ -105,7 +104,6 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
         _member_config(settings, text),
         join=_optional_urls(settings, "join"),
         requires_users=text.get("require-users") in TRUE,
-        revoked_keys=revocations.parse(text.get("revoked-keys", "")),
         holds_version=text.get("hold-command-version") in TRUE,
         zone=text.get("zone", ""),
         processes=_number(settings, "processes", 1, minimum=1),

@@ -180,7 +180,6 @@ SUPPORTED: tuple[Flag, ...] = (
         "Enable users, and keep them enabled. A missing user root is created without a password, so this needs\n"
         "      --client-cert-auth.",
     ),
-    Flag("revoked-keys", T, "", "Refuse older certificates of these users: USER=GENERATION,... from `ostraka init`."),
     Flag("auth-token-ttl", N, "300", "Lifetime of a simple token after its last use, in seconds."),
     Flag(
         "bcrypt-cost", N, "10", "Cost of the hashes of passwords, from 4 to 31. Each step doubles the time of a login."

@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 
 from ostraka.database import error_messages, lease, mvcc
+from ostraka.database.access import revocations
 from ostraka.database.access.auth import ROOT, AuthState
 from ostraka.database.call_journal import OBJECT_ROWS
 from ostraka.database.cluster import buckets, keyspaces
@@ -81,10 +82,11 @@ class DefaultMirror(MirrorSteps):
         """True if this mirror requires a login, and its source did not at the first load. Clients manage its users."""
         return self._table.get(_OWN_USERS) is not None
 
-    def _has_only_root(self) -> bool:
+    def _has_only_root(self, or_revocations: bool = False) -> bool:
         """True if there are no other users and roles than those that `--require-users` creates at the start."""
         has_users = any(each.name != ROOT or each.password for each in self._auth.users())
-        return not has_users and all(each.name == ROOT for each in self._auth.roles())
+        roles = [each.name for each in self._auth.roles() if each.name != ROOT]
+        return not has_users and len(roles) == (len(revocations.in_roles(roles)) if or_revocations else 0)
 
     def _set_users(self, action: actions.SetUsers) -> None:
         auth, database = self._auth, self._database
@@ -110,7 +112,7 @@ class DefaultMirror(MirrorSteps):
         table, auth = self._table.table, self._auth
         has_users, feature = auth.version != 0, Feature.RESTORED_USERS if restores else Feature.MIRROR_LOGINS
         if (restores or auth.enabled) and self._database.knows(feature):
-            has_users = not self._has_only_root()
+            has_users = not self._has_only_root(restores and self._database.knows(Feature.REVOKED_KEYS))
         has_others = len(self._leases) or has_users or keyspaces.known(table) or buckets.known(table).buckets
         return self._database.revision == 1 and not has_others and not self._has_objects()
 

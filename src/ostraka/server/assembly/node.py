@@ -271,7 +271,9 @@ class ServerNode:
         """Configure tokens and password checks as the flags say. Raises ConfigurationError."""
         config, access = self.config, self.member.access
         access.passwords.run, access.passwords.cost = self._platform.run_in_thread, config.bcrypt_cost
-        access.is_required, access.revoked_keys = config.requires_users, config.revoked_keys
+        access.is_required = config.requires_users
+        access.revoked, access.save_revoked = self._platform.revoked_keys, self._platform.save_revoked_keys
+        access.merge_revocations()
         if self.group.byzantine:
             from ostraka.server.auth.signed_calls import SignedCalls  # It loads the library for signatures.
 

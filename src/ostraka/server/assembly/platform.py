@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from ostraka.database.commands import COMMAND_VERSION
 from ostraka.database.machine import Database, MakeApplication
@@ -51,6 +51,7 @@ class Platform:
         self.vitals = Vitals()
         self.event_file: EventFile | None = None
         self.start_backup: StartBackup | None = None
+        self.revoked_keys: Mapping[str, int] = {}  # Those that the node's folder had at the start.
         self.backup_saver: BackupSaver | None = None  # None: no regular backups.
 
     def make_machine(self, byzantine: bool, table: Table) -> Machine:
@@ -60,6 +61,9 @@ class Platform:
     def say(self, line: str) -> None:
         """Warn the operator."""
         log.warning("%s", line)
+
+    def save_revoked_keys(self, known: Mapping[str, int]) -> None:
+        """Record revocations outside the data directory, so that they outlast a restore."""
 
     def state_size(self) -> int:
         """Bytes of the table's files."""

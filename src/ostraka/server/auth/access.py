@@ -12,13 +12,14 @@ executes them. While authentication is disabled, no call is identified or checke
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from hmac import compare_digest
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from ostraka.database import error_messages
+from ostraka.database.access import revocations
 from ostraka.database.access.auth import ROOT, AuthState
 from ostraka.database.access.users import NOBODY, Caller, ReadAuth
 from ostraka.database.commands import (
@@ -38,7 +39,6 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request
 from ostraka.node.group import Answer, Group
 from ostraka.node.host import Host
-from ostraka.server.auth import revocations
 from ostraka.server.auth.passwords import Passwords
 from ostraka.server.auth.simple_tokens import SimpleTokens
 from ostraka.translation.refusals import Refusal
@@ -49,6 +49,7 @@ from ostraka.transport.http2.server import ServerCall
 if TYPE_CHECKING:
     from ostraka.server.auth.jwt_tokens import JwtTokens
     from ostraka.server.auth.signed_calls import SignedCalls
+    from ostraka.transport.tls import ClientCertificate
 
 INVALID_TOKEN: Final[Refusal] = (Status.UNAUTHENTICATED, "etcdserver: invalid auth token")
 USERS_NOT_ENABLED: Final[Refusal] = (
@@ -67,8 +68,8 @@ class AccessControl:
         self.enabled = self.state.enabled  # True while authentication is enabled, as far as this member knows.
         self.tokens: SimpleTokens | JwtTokens = SimpleTokens(host, group)  # The kind that `--auth-token` selects.
         self.is_required = False  # True with `--require-users`.
-        self.revoked_keys: Mapping[str, int] = {}  # The value of `--revoked-keys`.
-        self._minimums: dict[str, int] | None = None  # The cache of `is_revoked`.
+        self.revoked: revocations.Minimums = {}  # All revocations that this node has met.
+        self.save_revoked: Callable[[revocations.Minimums], None] = lambda known: None
         self.backup_token = ""  # The secret of this member's own process, while that saves a regular backup.
         self.signed: SignedCalls | None = None  # With PBFT, it replaces passwords, tokens and certificates.
         self.passwords: Final = Passwords(host.clock)
@@ -90,11 +91,21 @@ class AccessControl:
             return False
         return compare_digest((_token_of(head) or "").encode(errors="replace"), self.backup_token.encode())
 
-    def is_revoked(self, name: str, generation: int) -> bool:
-        """True if the key in a certificate with this user and generation is revoked."""
-        if self._minimums is None:
-            self._minimums = revocations.minimums(self.revoked_keys, [each.name for each in self.state.roles()])
-        return generation < self._minimums.get(name, 0)
+    def is_revoked(self, certificate: ClientCertificate) -> bool:
+        """True if a client's key is revoked. A key of a newer generation revokes the older ones."""
+        owner = revocations.owner(certificate.user, certificate.issuer)
+        minimum = self.revoked.get(owner, 0)
+        if certificate.generation > minimum and self.merge_revocations([f"{owner}={certificate.generation}"]):
+            self._host.clock.call_soon(self._changed)
+        return certificate.generation < minimum
+
+    def merge_revocations(self, records: Iterable[str] = ()) -> bool:
+        """Take over these revocations, and those in the roles. Returns True if one of them is new."""
+        in_roles = revocations.in_roles(each.name for each in self.state.roles())
+        before, self.revoked = self.revoked, revocations.merged(self.revoked, [*records, *in_roles])
+        if self.revoked != before:
+            self.save_revoked(self.revoked)
+        return self.revoked != before
 
     def _identify(self, head: RequestHead, name: str) -> Caller | Refusal:
         if self.is_own_backup(head):
@@ -261,7 +272,7 @@ class AccessControl:
 
     def _changed(self) -> None:
         self.enabled, self._version = self.state.enabled, self._present_version()
-        self._minimums = None
+        self.merge_revocations()
         for look in self.on_change:
             look()
 

@@ -337,7 +337,7 @@ class Listener:
 
     def revocation_of(self, client: ClientCertificate | None) -> str:
         """The reason to refuse a client whose key is revoked; "" for others."""
-        if client is None or not self.member.access.is_revoked(client.user, client.generation):
+        if client is None or not self.member.access.is_revoked(client):
             return ""
         return f"this key of the user {client.user} was revoked: use the newest folder from `ostraka init`"
 

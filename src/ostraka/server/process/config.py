@@ -109,7 +109,6 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     token_ttl: Duration = 300 * SECOND  # The lifetime of a simple token after its last use.
     bcrypt_cost: int = 10
     requires_users: bool = False  # See `tasks.required_users`.
-    revoked_keys: Mapping[str, int] = {}  # See `auth.revocations`.
     holds_version: bool = False  # True if this member announces no higher command version than the cluster has.
     settings: Settings = Settings()
     max_request_bytes: int = 1_572_864

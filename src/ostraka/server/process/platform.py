@@ -7,7 +7,7 @@ import logging
 import os
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -50,6 +50,7 @@ from ostraka.storage.table.damage import mark_damaged, set_aside
 from ostraka.storage.table.rocks import MEMTABLE_BYTES, MEMTABLES_PER_VOLUME
 from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import TABLE_DIRECTORY, Store
+from ostraka.transport.revoked_keys import merge_revoked, read_revoked
 
 log = logging.getLogger("ostraka.server")
 
@@ -90,6 +91,18 @@ class ServerPlatform(Platform):
         thread = PasswordThread(loop.call_soon_threadsafe)
         closers.append(thread.close)
         self.run_in_thread = thread.run
+        self._ca_file: Final = config.client_tls.trusted_ca_file
+        self.revoked_keys = read_revoked(self._ca_file.parent) if self._ca_file else {}
+
+    def save_revoked_keys(self, known: Mapping[str, int]) -> None:
+        def save(folder: Path) -> None:
+            try:
+                merge_revoked(folder, known)
+            except (ConfigurationError, OSError) as error:
+                self.say(f"revoked keys can't be recorded: {error}; let this node write to {folder}")
+
+        if self._ca_file is not None:
+            self.run_in_thread(partial(save, self._ca_file.parent), lambda _: None)
 
     def _with_log_directory(self, disk: ThreadDisk) -> Disk:
         """Add the separate directory of the log if there is one."""

@@ -1,9 +1,23 @@
-"""`--require-users`: a member creates the user root, and enables users, without a call of a client."""
+"""`--require-users`: a member creates the user root, and enables users, without a call of a client.
+
+It also gives the cluster the revocations that only this member knows, as after the restore of an older backup.
+"""
 
 from __future__ import annotations
 
 from ostraka.database.access.auth import ROOT, AuthState
-from ostraka.database.commands import AuthCommand, AuthEnable, RoleAdd, UserAdd, UserGrantRole, encode
+from ostraka.database.access.revocations import missing_roles, outdated_roles
+from ostraka.database.commands import (
+    AuthCommand,
+    AuthEnable,
+    ReadStatus,
+    RoleAdd,
+    RoleDelete,
+    UserAdd,
+    UserGrantRole,
+    encode,
+)
+from ostraka.database.mirror.actions import CLOSED, ReadMirror
 from ostraka.model.requests import Request
 from ostraka.server.rpc.member import Member
 
@@ -19,10 +33,23 @@ def keep_users_enabled(member: Member) -> None:
         pause = settings.election_timeout if state.enabled else settings.heartbeat
         clock.call_at(clock.now() + pause, lambda: keep_users_enabled(member))
 
-    if state.enabled or state.unavailable is not None:
+    step = None if state.unavailable is not None else _revocation(member) if state.enabled else _next_step(state)
+    if step is None:
         check_again()
     else:
-        member.group.propose(Request(encode(_next_step(state))), check_again)
+        member.group.propose(Request(encode(member.access.for_server(step))), check_again)
+
+
+def _revocation(member: Member) -> AuthCommand | None:
+    """The next change of the roles that store revocations. A new cluster gets none: it may yet become a mirror."""
+    if not member.access.revoked:
+        return None
+    state, mirror, status = member.access.state, member.query(ReadMirror()), member.query(ReadStatus())
+    if mirror is None or status is None or mirror.phase in CLOSED or (status.revision == 1 and len(state.users()) == 1):
+        return None
+    roles = [each.name for each in state.roles()]
+    steps: list[AuthCommand] = [RoleAdd(each) for each in missing_roles(member.access.revoked, roles)]
+    return next(iter(steps or map(RoleDelete, outdated_roles(roles))), None)
 
 
 def _next_step(state: AuthState) -> AuthCommand:

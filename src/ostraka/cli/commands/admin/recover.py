@@ -184,7 +184,7 @@ def _save_keyspaces(recovered: Recovered, directory: Path) -> bool:
         settings = (
             f"--groups {placed.first_groups} --replicas {placed.replicas}" if placed else f"--groups {len(each.data)}"
         )
-        print(f"  In the new cluster: ostraka keyspace create {each.name} --sharded {settings}")
+        print(f"  In the new cluster: ostraka keyspace create {each.name} --sharded --mirror {settings}")
         print(f"                      ostraka keyspace restore {each.name} {shell_word(path)}")
     return are_whole
 

@@ -30,7 +30,6 @@ from ostraka.client.access import calls_of, wait_for
 from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import ConfigurationError, OstrakaError
-from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.restore import restore_backup
 
 BOOLEANS: Final = {
@@ -92,22 +91,22 @@ def status(arguments: Sequence[str]) -> int:
 
 def restore(arguments: Sequence[str]) -> int:
     """Run `ostraka snapshot restore FILE`. Returns the exit code."""
-    default = ServerConfig()
     parser = argparse.ArgumentParser(
         prog="ostraka snapshot restore",
         description="Create the data directory of a member of a new cluster from a backup of Ostraka or etcd. Run this "
         "for each member, with the same file and the same --initial-cluster. Then start the members with these flags.",
     )
     parser.add_argument("file", type=path_argument)
+    parser.add_argument("--config-file", help="the member's file for `ostraka serve`, with defaults for the next flags")
     parser.add_argument("--data-dir", help="the new directory; default: NAME.ostraka")
     parser.add_argument("--wal-dir", help="a separate new directory for the log")
-    parser.add_argument("--name", default=default.name, help="name of this member; default: default")
+    parser.add_argument("--name", help="name of this member; default: default")
     parser.add_argument("--initial-cluster", help="name=URL,… of all members; default: only this member")
     parser.add_argument("--initial-cluster-token", help="default: etcd-cluster; with PBFT, a new one for each restore")
     parser.add_argument(
         "--initial-advertise-peer-urls", help="peer URLs of this member; default: http://localhost:2380"
     )
-    parser.add_argument("--consensus", default=default.consensus, help="raft, multipaxos or pbft; default: raft")
+    parser.add_argument("--consensus", help="raft, multipaxos or pbft; default: raft")
     for name in _ENGINE_FLAGS:
         parser.add_argument(f"--{name}", help="as for `ostraka serve`")
     parser.add_argument(
@@ -124,11 +123,12 @@ def restore(arguments: Sequence[str]) -> int:
     )
     _add_hash_option(parser)
     options = parser.parse_args([BOOLEANS.get(each, each) for each in arguments])
-    if options.consensus in ENGINES and ENGINES[options.consensus].signs and options.initial_cluster_token is None:
-        raise ConfigurationError(_NEEDS_TOKEN)
+    _require_token(options.consensus or "", options)  # Before other errors, since all members must agree on it.
     names = ("data-dir", "wal-dir", "name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls")
-    given = {name: getattr(options, name.replace("-", "_")) for name in (*names, "consensus", *_ENGINE_FLAGS)}
+    flags = "config-file", *names, "consensus", *_ENGINE_FLAGS
+    given = {name: getattr(options, name.replace("-", "_")) for name in flags}
     config, _ = configure([f"--{name}={text}" for name, text in given.items() if text is not None], {})
+    _require_token(config.consensus, options)
     file = open_backup(options.file, options.skip_hash_check)
     if len(file.data) != file.size + DIGEST_BYTES:  # This is the database of an etcd, not a backup.
         if options.file.resolve().parent.name == "snap":
@@ -141,6 +141,11 @@ def restore(arguments: Sequence[str]) -> int:
         + new_revision(restored.old_revision, options.bump_revision)
     )
     return DONE
+
+
+def _require_token(consensus: str, options: argparse.Namespace) -> None:
+    if consensus in ENGINES and ENGINES[consensus].signs and options.initial_cluster_token is None:
+        raise ConfigurationError(_NEEDS_TOKEN)
 
 
 def new_revision(old: int, bump: int | None) -> str:

@@ -1,0 +1,38 @@
+"""The file `revoked-keys` beside a CA's certificate, which outlasts the data. See `database.access.revocations`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+from ostraka.database.access.revocations import RECORD, Minimums, as_records, merged
+from ostraka.errors import ConfigurationError
+from ostraka.files import WholeFile
+from ostraka.text import decode_text
+
+REVOKED_FILE: Final = "revoked-keys"
+
+
+def read_revoked(folder: Path) -> dict[str, int]:
+    """The minimums that a folder records. Raises ConfigurationError, OSError."""
+    path = folder / REVOKED_FILE
+    records = decode_text(path.read_bytes()).split() if path.exists() else []
+    if not all(map(RECORD.fullmatch, records)):
+        raise ConfigurationError(f"{path} is damaged: replace it by that of the folder admin, or of another node")
+    return merged({}, records)
+
+
+def merge_revoked(folder: Path, known: Minimums) -> dict[str, int]:
+    """Add minimums to those of a folder, and return all. Raises ConfigurationError, OSError."""
+    stored = read_revoked(folder)
+    found = merged(stored, as_records(known))
+    if found != stored:
+        with WholeFile(folder / REVOKED_FILE) as new:
+            new.temporary.chmod(0o644)  # It has no secret, and its writer may be another user than the node's.
+            new.file.write(content_of(found))
+            new.finish()
+    return found
+
+
+def content_of(known: Minimums) -> bytes:
+    return "".join(f"{each}\n" for each in as_records(known)).encode()

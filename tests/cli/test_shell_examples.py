@@ -24,36 +24,19 @@ PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
 PROGRAMS = ("ostraka", "curl", "etcdctl", "helm", "kubectl", "make", "openssl", "pip", "python")
 
 ELSEWHERE = {
+    **{f"docs/operate/{page.name}": r"" for page in ROOT.glob("docs/operate/*.md")},  # tests/deploy/test_operating.py
     "README.md": r"make |pip |python counter.py|ostraka (serve|status)",  # tests/embed/test_examples.py, and CI.
-    "docs/operate/backup.md": r"",  # tests/backup/test_manual.py
     "docs/use/buckets.md": r"",  # tests/process/test_buckets.py
     "docs/use/cli.md": r"",  # tests/cli/test_auth.py
-    "docs/operate/dashboard.md": r"ostraka dashboard",  # tests/dashboard/test_certificate_login.py
-    "docs/operate/data-nodes.md": r"",  # tests/server/data_nodes/test_data_nodes.py, tests/process/test_data_nodes.py
-    "docs/operate/deploying.md": r"",  # tests/deploy renders the chart: it needs Kubernetes.
     "docs/use/gateway.md": r"",  # tests/server/connections/test_gateway.py
     "docs/use/keyspaces.md": r"",  # tests/process/test_keyspaces.py
-    "docs/operate/mirror.md": r"",  # tests/mirror/test_copier.py
     "docs/internals/protocols/pbft.md": r"",  # tests/process/test_pbft.py
-    "docs/start/tutorial.md": r"",  # tests/process/test_tutorial.py, as the next two.
-    "docs/operate/production.md": r"",
-    "docs/operate/troubleshooting.md": r"",
-    "docs/operate/scaling.md": r"",  # tests/process/test_scaling.py
+    "docs/start/tutorial.md": r"",  # tests/process/test_tutorial.py
     "docs/use/simulating.md": r"",  # tests/cli/test_simulate.py
-    "docs/operate/init.md": r"",  # tests/process/test_init.py
-    "docs/operate/performance.md": r"make bench",  # tests/benchmarks/test_rows.py
-    "docs/operate/signing.md": r"",  # tests/process/test_pbft_users.py
-    "docs/operate/sites.md": r"",  # tests/process/test_sites.py
-    "docs/operate/undo.md": r"",  # tests/cli/test_undo.py
-    "docs/operate/tls.md": r"",  # tests/process/test_tls.py
-    "docs/operate/users.md": r"etcdctl",  # tests/differential/test_auth_against_etcd.py
 }
 HISTORY = (
     '{"type": "invoke", "process": 0, "f": "write", "value": 1}\n{"type": "ok", "process": 0, "f": "write", "value": 1}'
 )
-PREPARED = {
-    "docs/operate/users.md": ["ostraka keyspace create orders --sharded", "ostraka role add app"],
-}
 
 
 def commands(page: Path) -> list[str]:
@@ -93,7 +76,7 @@ def test_the_commands_of_a_page_run(
     page_text = (ROOT / page).read_text()
     history = re.findall(r'^    (\{"type": .*\})$', page_text, re.MULTILINE) or [HISTORY]
     Path("history.jsonl").write_text("\n".join(history))
-    for line in [*PREPARED.get(page, []), *lines]:
+    for line in lines:
         line = re.sub(r"--seeds \d+", "--seeds 1", re.sub(r"127\.0\.0\.1:2379", node, line))
         words = shlex.split(line, comments=True)
         if words[0] != "ostraka":
@@ -102,5 +85,3 @@ def test_the_commands_of_a_page_run(
             continue
         violates = words[1] == "check" and page == "docs/use/checking.md"  # The page shows how that looks.
         assert main(words[1:]) == int(violates), line
-    if page in PREPARED:
-        main(["keyspace", "delete", "orders", "--yes"])

@@ -11,6 +11,7 @@ from ostraka.admin import plan_undo
 from ostraka.admin.undo import plan
 from ostraka.api import etcd
 from ostraka.client import Client
+from tests.seeds import IS_SOAK
 from tests.timeouts import WHILE_STARTING
 
 LEASE = 7
@@ -49,19 +50,19 @@ def write(client, writes):
     return state(client)
 
 
-@pytest.mark.parametrize(("keyspace", "examples"), [("", 25), ("model", 12)])
+@pytest.mark.parametrize(("keyspace", "examples"), [("", 10), ("model", 5)])
 def test_an_undo_does_what_the_model_does(node, keyspace, examples, tmp_path, monkeypatch):
     monkeypatch.setattr(plan, "BATCH_KEYS", 9)
     numbers = count()
 
-    @settings(max_examples=examples, phases=[Phase.generate])  # Shrinking would take minutes.
+    @settings(max_examples=examples * (10 if IS_SOAK else 1), phases=[Phase.generate])  # Shrinking would take minutes.
     @given(WRITES, WRITES, WRITES, st.sampled_from([b"a/", b"", b"a"]), st.booleans())
     def compare(before, mistakes, meanwhile, prefix, only_deleted):
         client.delete(prefix="")
         client.put("z", "")  # So that the keyspace has a revision.
         earlier, number = write(client, before), next(numbers)
         source = {"to": client.range("z").revision}
-        if number % 20 == 9:  # A snapshot takes as long as many examples.
+        if number % 10 == 4:  # A snapshot takes as long as many examples.
             client.save_backup(tmp_path / "snapshot")
             source = {"backup": tmp_path / "snapshot"}
         planned = write(client, mistakes)

@@ -3,20 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import json
-import re
-import shlex
 import shutil
 import ssl
-from contextlib import ExitStack, suppress
-from pathlib import Path
+from contextlib import ExitStack
 from random import Random
 
 import pytest
 
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main
-from ostraka.client import Client
 from ostraka.database.commands import KeyValue
 from ostraka.database.mirror.actions import Append, FailOver, Load
 from ostraka.errors import (
@@ -29,18 +24,17 @@ from ostraka.errors import (
     Refused,
     Unauthenticated,
 )
-from ostraka.harness.cluster import SERVE, Cluster, MemberProcess, choose_addresses
+from ostraka.harness.cluster import SERVE, Cluster
 from ostraka.mirror.clusters import Source
 from ostraka.mirror.copier import Copier
 from ostraka.mirror.snapshots import load
 from ostraka.mirror.switch import Switchover
-from tests.backup.etcd_tools import ETCD, TTL, cluster
+from tests.backup.etcd_tools import ETCD, TTL
 from tests.certificates import Authority
 from tests.client.proxy import Proxy
 from tests.mirror.sites import WAIT, Site, lose_reply, stop, switch_with
 from tests.mirror.sites import pytestmark as pytestmark
 from tests.mirror.sites import quick_polls as quick_polls
-from tests.process.recorder import until
 
 
 async def test_keys_leases_users_and_watches_move_although_messages_are_lost(tmp_path):
@@ -296,58 +290,3 @@ def test_each_side_has_its_own_certificates(tmp_path):
             made.start()
             words += [option, *made.endpoints, f"{prefix}cacert", ca, f"{prefix}cert", cert, f"{prefix}key", key]
         assert main(words) == 0
-
-
-def test_the_commands_of_the_manual(tmp_path, capsys):
-    """Moves from etcd to Ostraka, and then fails over to a standby of that."""
-    page = (Path(__file__).parents[2] / "docs/operate/mirror.md").read_text()
-    page = re.sub(r" --from-cacert .*\\\n.*", "", page)  # These clusters are open. tests/soak/operating.py has TLS.
-    with ExitStack() as started:
-        commands = {"etcd": ETCD, "new": SERVE, "standby": SERVE}
-        clusters = {name: started.enter_context(cluster(tmp_path / name, 1, each)) for name, each in commands.items()}
-        for name, each in clusters.items():
-            each.start()
-            page = page.replace(f"{name}1:2379", each.endpoints[0])
-        assert not re.search(r":2379\b", page), "each address of the page must be replaced"
-        old, new, standby = [started.enter_context(Client(each.endpoints)) for each in clusters.values()]
-        lines = [[*shlex.split(each), WAIT] for each in re.findall(r"^ +ostraka (mirror .*)", page, re.M)]
-        follow, status, switch, finish, stand_by, fail_over = [each for each in lines if "--keyspace" not in each]
-        copier = MemberProcess("copier", choose_addresses(1)[0], tmp_path)
-        started.callback(copier.kill)
-
-        def is_copied():
-            with suppress(Refused):  # It still loads.
-                return standby.get("k") == new.get("k")
-
-        def standby_status():
-            assert main(["mirror", "status", WAIT, "--endpoints", *standby.endpoints]) == 0
-            return capsys.readouterr().out
-
-        def lag():
-            capsys.readouterr()
-            assert main([*status, "-o", "json"]) == 0
-            return json.loads(capsys.readouterr().out)["lag_seconds"]
-
-        old.put("k", "old")
-        copier.launch([*SERVE[:-1], *follow])
-        until(lambda: lag() is not None, "the lag is known")
-        assert [main(each) for each in (finish, [*switch, "--max-pause", "30"], switch, finish, finish)] == [
-            1,
-            *[0] * 4,
-        ]
-        assert copier.process.wait(30) == 0
-        assert main(["keyspace", "create", "orders", "--sharded", WAIT, "--endpoints", *new.endpoints]) == 0
-        copier.launch([*SERVE[:-1], *stand_by])
-        for value in ("first", "second"):
-            new.put("k", value)
-            until(is_copied, "the standby follows")
-        until(lambda: "keyspace orders: following" in standby_status(), "the standby has all keyspaces")
-        copier.kill()
-        assert "not copied" not in copier.output()
-        lost = new.put("k", "lost").revision
-        clusters["new"].stop()
-        assert (main(stand_by), main(fail_over)) == (1, 0)
-        done = standby.put("k", "standby", prev_kv=True)
-        assert done.revision > lost and done.previous.value == b"second"
-        with pytest.raises(EventsLost), standby.watch("k", start_revision=lost + 1) as watch:
-            next(watch)

@@ -2,8 +2,7 @@
 
 import socket
 import ssl
-import subprocess
-from contextlib import ExitStack
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -11,25 +10,18 @@ import pytest
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.errors import PermissionDenied, TlsError
-from ostraka.harness.cluster import SERVE
 from tests.process.recorder import until
-from tests.process.secured import ADMIN, has_users, port_pair
-from tests.timeouts import DURING_FAULTS, WHILE_STARTING
+from tests.process.secured import ADMIN, Nodes, port_pair
+from tests.timeouts import DURING_FAULTS
 
 pytestmark = pytest.mark.process
 
 
 @pytest.fixture
-def start(tmp_path, monkeypatch):
+def nodes(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    with ExitStack() as stack:
-
-        def start(name, port):
-            server = stack.enter_context(subprocess.Popen([*SERVE, "--config-file", f"cluster/{name}/ostraka.yaml"]))
-            stack.callback(server.kill)
-            until(lambda: has_users(port), f"users at {name}")
-
-        yield start
+    with closing(Nodes("--backup-dir=")) as nodes:
+        yield nodes
 
 
 def served_certificate(port):
@@ -40,10 +32,10 @@ def served_certificate(port):
         return ssl.DER_cert_to_PEM_cert(connection.getpeercert(binary_form=True))
 
 
-def test_a_cluster_is_closed_grows_and_renews_its_certificates(start, capsys):
+def test_a_cluster_is_closed_grows_and_renews_its_certificates(nodes, capsys):
     ports = {name: port_pair() for name in ("n1", "n2", "d1")}
     assert main(["init", f"127.0.0.1:{ports['n1']}"]) == 0
-    start("n1", ports["n1"])
+    nodes.start("cluster/n1")
     with Client(f"127.0.0.1:{ports['n1']}", ca_cert="cluster/n1/ca.crt") as anonymous, pytest.raises(TlsError):
         anonymous.get("key")
     assert main(["auth", "disable", "--config", ADMIN]) == 1 and "--require-users" in capsys.readouterr().err
@@ -55,24 +47,10 @@ def test_a_cluster_is_closed_grows_and_renews_its_certificates(start, capsys):
         assert main(["init", option, f"127.0.0.1:{ports['n1'] + 1}"]) == 2
         assert "too close to the node n1" in capsys.readouterr().err
         assert main(["init", option, f"127.0.0.1:{ports[name]}"]) == 0
-        start(name, ports[name])
+        nodes.start(f"cluster/{name}")
         with Client(f"127.0.0.1:{ports[name]}", config="cluster/shop/client.yaml", timeout=DURING_FAULTS) as shop:
             shop.put(f"/shop/{name}", "1")
             with pytest.raises(PermissionDenied):
                 shop.put("/other", "1")
     with Client(config=ADMIN, timeout=DURING_FAULTS) as root:
         assert len(root.endpoints) == 2 and root.get("/shop/d1").value == b"1"
-
-
-def test_a_restore_waits_for_a_new_cluster_that_is_still_starting(start):
-    old, new = port_pair(), port_pair()
-    options = ["--config", ADMIN, "--timeout", str(WHILE_STARTING)]
-    assert main(["init", f"127.0.0.1:{old}"]) == 0
-    start("n1", old)
-    assert main(["put", "key", "saved", *options]) == main(["backup", "save", "backup", *options]) == 0
-    assert main(["init", f"127.0.0.1:{new}", "--dir", "new"]) == 0
-    with subprocess.Popen([*SERVE, "--config-file", "new/n1/ostraka.yaml"]) as server, ExitStack() as stack:
-        stack.callback(server.kill)
-        assert main(["backup", "restore", "backup", *options, "--config", "new/admin/client.yaml"]) == 0
-        with Client(config="new/admin/client.yaml", timeout=WHILE_STARTING) as client:
-            assert client.get("key").value == b"saved"

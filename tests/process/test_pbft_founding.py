@@ -17,16 +17,15 @@ import pytest
 from ostraka.api import etcd
 from ostraka.client import Client
 from ostraka.errors import PermissionDenied, Unauthenticated
-from tests.process.organisations import Person, commands_of
+from tests.process.organisations import FOUNDING_SECTIONS, Person, commands_of
 from tests.process.pbft_programs import etcdctl, gateway
 from tests.process.recorder import until
 from tests.timeouts import DURING_FAULTS
 
 IS_SOAK = bool(os.environ.get("OSTRAKA_EVERY"))
-[MAKE_KEY], WRITE_FILE, [SERVE], [EXPORT] = commands_of("Found a cluster")
-ADD_USER, [PUT] = commands_of("Users")
-[[REPLACE]] = commands_of("Replace a member")
-[[LIST, WITHDRAW]] = commands_of("Consents")
+FOUNDING, USERS, [[REPLACE]], [[LIST, WITHDRAW]] = map(commands_of, FOUNDING_SECTIONS)
+[MAKE_KEY], WRITE_FILE, [SERVE], [EXPORT] = FOUNDING
+ADD_USER, [PUT] = USERS
 RECORDED = "your consent is recorded"
 
 

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import json
-import os
-import shutil
 import socket
 import ssl
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,12 +16,12 @@ from ostraka.api import etcd
 from ostraka.cli.__main__ import main
 from ostraka.client import Client
 from ostraka.client.diagnosis import fetch
-from ostraka.harness.cluster import SERVE, Address, Cluster, MemberProcess, environment, free_ports
+from ostraka.harness.cluster import SERVE, Address, Cluster, MemberProcess, free_ports
 from tests.certificates import Authority
 from tests.conftest import size
 from tests.process.conftest import COMMAND
 from tests.process.recorder import until
-from tests.process.tls_settings import ETCDCTL, context, etcdctl, flags
+from tests.process.tls_settings import context, etcdctl, flags
 
 
 @pytest.fixture(scope="module")
@@ -88,27 +85,6 @@ def test_a_client_without_a_certificate_is_told_that_it_needs_one(one: MemberPro
     ):
         secured.recv(1)  # With TLS 1.3, the server's refusal comes after the handshake.
     until(lambda: "the caller sent no certificate" in one.output(), "the server logs the reason")
-
-
-@pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
-def test_the_example_in_the_documentation_works(tmp_path: Path) -> None:
-    page = (Path(__file__).parents[2] / "docs/operate/tls.md").read_text()
-    example = page.partition("```sh\n")[2].partition("```")[0]
-    assert "ostraka serve" in example and "--client-cert-auth" in example
-    for port, free in zip(("2379", "2380"), free_ports(2), strict=True):
-        example = example.replace(port, str(free))
-    path = f"{Path(sys.executable).parent}:{ETCDCTL.parent}:{os.environ['PATH']}"
-    script = f"set -e\ntrap 'kill %1' EXIT\n{example}"
-    done = subprocess.run(
-        ["bash", "-c", script],
-        cwd=tmp_path,
-        env={**environment(), "PATH": path},
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-    assert done.returncode == 0 and done.stdout.endswith("hello\nworld\n"), done.stdout + done.stderr
 
 
 def test_one_port_serves_clients_with_and_without_tls(authority: Authority, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Runs the tutorial in one shell, with other ports. Its cluster also serves the checklist and the troubleshooting page.
+"""Runs the tutorial in one shell, with other ports.
 
 Each command must succeed, unless its comment is `fails: TEXT`. That comment and `prints: TEXT` quote the output.
 """
@@ -48,10 +48,8 @@ def with_free_ports(script):
 
 
 @pytest.mark.timeout(500)
-def test_the_commands_of_the_tutorial_the_checklist_and_troubleshooting_work(tmp_path):
-    start, *steps = blocks("docs/start/tutorial.md")
-    checks = blocks("docs/operate/production.md") + blocks("docs/operate/troubleshooting.md")
-    script = EXPECTATION.sub(checked, with_free_ports("".join([start, *checks, *steps])))
+def test_the_commands_of_the_tutorial_work(tmp_path):
+    script = EXPECTATION.sub(checked, with_free_ports("".join(blocks("docs/start/tutorial.md"))))
     shutil.copy(ROOT / "examples/shop/app.py", tmp_path)
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "no_proxy": "*"}
     with subprocess.Popen(["bash", "-exc", script], cwd=tmp_path, env=environment, start_new_session=True) as shell:

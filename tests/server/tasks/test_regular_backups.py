@@ -133,6 +133,18 @@ def test_a_corrupt_member_a_stale_mirror_and_a_restore_save_nothing():
     assert cluster.run(15) == [1]
 
 
+def test_a_backup_that_a_restore_has_overtaken_is_repeated_and_is_no_finding():
+    def overtaken(time, heard, done):
+        del member.save
+        member.mirror = MirrorState(Phase.FAILED_OVER, epoch=1)
+        done("the restore is incomplete", "")
+
+    cluster = Cluster(1)
+    [member] = cluster.members
+    member.save = overtaken
+    assert cluster.run(3) == [1] and member.host.metrics.backups_failed == 0
+
+
 @pytest.mark.parametrize(("size", "flag"), [(1, "--consensus=raft"), (4, "--consensus=pbft")])
 @in_loop
 async def test_the_process_needs_no_login_and_saves_an_ordinary_backup(tmp_path, monkeypatch, size, flag):

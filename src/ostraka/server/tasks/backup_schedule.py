@@ -59,6 +59,7 @@ class BackupSchedule:
         self._interval: Final = interval
         self._wall_clock: Final = wall_clock
         self._saver: Final = saver
+        self._mirror_epoch = 0  # When the last backup began.
         self._states: Final[dict[NodeId, BackupState]] = {}  # The last one of each member, even if it has died.
         self._confirming: Instant | None = None  # The deadline of the present wait for a read index.
         self._shares_disk = False  # As in the `BackupRecord`.
@@ -98,6 +99,7 @@ class BackupSchedule:
         if is_due and is_first and not any(each.is_saving for each in running.values()):
             mirror = member.query(ReadMirror())
             if mirror is not None and not mirror.restores:
+                self._mirror_epoch = mirror.epoch
                 self._publish(replace(own, is_saving=True))
                 self._confirm()
 
@@ -142,6 +144,11 @@ class BackupSchedule:
     def _ended(self, failure: str, description: str) -> None:
         host, record = self._member.host, self._saver.record()
         self._shares_disk = record.shares_disk
+        mirror = self._member.query(ReadMirror())
+        if failure and mirror is not None and mirror.epoch != self._mirror_epoch:
+            # A new cluster saves a backup at its start, and a restore has closed it meanwhile. It is saved after that.
+            self._publish(replace(self._states[self._member.id], is_saving=False))
+            return
         self._publish(BackupState(record.newest, record.saved_at, self._wall_clock() / SECOND if failure else 0))
         host.report("backup_failed", _FAILED if failure else None)
         if failure:

@@ -15,18 +15,24 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
 	"google.golang.org/grpc"
 )
 
 // drainLimit bounds how long the last requests may take once no more are sent.
 const drainLimit = 10 * time.Second
 
+// startInterval is the mean time between the first requests of callers. So 1,000 leases cover one period of renewals.
+const startInterval = renewedTTL * time.Second / 3 / 1000
+
+var errSliceEnded = errors.New("the slice has ended before the request")
+
 type workload struct {
 	kind                                  kind
 	callers, connections, keys, valueSize int
 	touched                               int
 	keyspace, bucket, metadata, owners    string
-	warmup, measured                      time.Duration
+	warmup, measured, pause               time.Duration
 	untuned                               bool
 	lean                                  bool // For get: see lean.go.
 }
@@ -35,8 +41,8 @@ type workload struct {
 type kind struct {
 	putsInHundred int
 	serializable  bool
-	conditional   bool // Puts are transactions: only if the key exists.
-	interactive   bool // Interactive transactions: see transactions.go.
+	hasLease      bool
+	request       func(c *caller, l *loop, key string) error // Another request in place of all these.
 }
 
 var kinds = map[string]kind{
@@ -44,8 +50,12 @@ var kinds = map[string]kind{
 	"get":              {},
 	"serializable-get": {serializable: true},
 	"mix":              {putsInHundred: 10},
-	"txn":              {putsInHundred: 100, conditional: true},
-	"transact":         {interactive: true},
+	"txn":              {request: (*caller).putIfExists},
+	"previous":         {request: (*caller).putAndDelete},
+	"transact":         {request: (*caller).transact},
+	"stm":              {request: (*caller).transactWithSTM},
+	"lock":             {request: (*caller).lock, hasLease: true},
+	"renew":            {request: (*caller).renew, hasLease: true},
 }
 
 type report struct {
@@ -71,7 +81,8 @@ const (
 type loop struct {
 	work    workload
 	phase   atomic.Int32
-	failure chan error // Holds the first failure.
+	ended   chan struct{} // It is closed when the slice ends.
+	failure chan error    // Holds the first failure.
 	ctx     context.Context
 	cancel  context.CancelFunc
 }
@@ -89,6 +100,8 @@ type caller struct {
 	latencies  []int64           // In microseconds, of the requests answered after the warm-up.
 	stream     grpc.ClientStream // For interactive transactions of Ostraka: see transactions.go.
 	commits    uint64            // The number of commits on that stream.
+	session    *concurrency.Session
+	renewals   <-chan *clientv3.LeaseKeepAliveResponse
 }
 
 // closedLoop runs the workload. What goes wrong with a request is part of its report, not an error of its own.
@@ -104,7 +117,11 @@ func closedLoop(endpoints []string, work workload) (report, error) {
 		endpoints = strings.Split(work.owners, ",")
 		connections = max(1, connections/len(endpoints)) * len(endpoints)
 	}
-	clients, err := connect(endpoints, connections)
+	var options []grpc.DialOption
+	if work.kind.hasLease {
+		options, work.keyspace = append(options, grpc.WithPerRPCCredentials(keyspaceName(work.keyspace))), ""
+	}
+	clients, err := connect(endpoints, connections, options...)
 	if err != nil {
 		return report{}, err
 	}
@@ -128,6 +145,9 @@ func closedLoop(endpoints []string, work workload) (report, error) {
 	}
 	result := report{Connections: connections}
 	var failure error
+	if work.pause > 0 { // Connections and leases begin at random times, and before the first slice.
+		failure = l.firstRequests(callers)
+	}
 	input := bufio.NewScanner(os.Stdin)
 	for fmt.Println("paused"); input.Scan(); fmt.Println("paused") {
 		if failure == nil {
@@ -137,9 +157,25 @@ func closedLoop(endpoints []string, work workload) (report, error) {
 	return summary(callers, result, failure), nil
 }
 
+// firstRequests lets each caller make one request.
+func (l *loop) firstRequests(callers []*caller) error {
+	var running sync.WaitGroup
+	for _, c := range callers {
+		running.Go(func() {
+			time.Sleep(rand.N(time.Duration(len(callers)) * startInterval))
+			if err := c.request(l); err != nil {
+				l.fail(err)
+			}
+		})
+	}
+	running.Wait()
+	return l.sleep(0)
+}
+
 // runSlice runs the callers for the warm-up and the measured time, and adds the measured time to the result.
 func (l *loop) runSlice(callers []*caller, result *report) error {
 	l.phase.Store(warming)
+	l.ended = make(chan struct{})
 	var running sync.WaitGroup
 	for i, c := range callers {
 		running.Add(1)
@@ -159,6 +195,7 @@ func (l *loop) runSlice(callers []*caller, result *report) error {
 		failure = l.sleep(l.work.measured)
 	}
 	l.phase.Store(stopped)
+	close(l.ended)
 	result.Seconds += time.Since(begin).Seconds()
 	result.ClientCPU += cpuTime() - cpu
 
@@ -199,9 +236,19 @@ func (l *loop) fail(err error) {
 
 func (c *caller) run(l *loop) {
 	for l.phase.Load() != stopped {
+		if l.work.pause > 0 {
+			select {
+			case <-time.After(time.Duration(c.dice.ExpFloat64() * float64(l.work.pause))):
+			case <-l.ended:
+				return
+			}
+		}
 		begin := time.Now()
 		err := c.request(l)
 		took := time.Since(begin)
+		if err == errSliceEnded {
+			return
+		}
 		if err != nil {
 			if l.ctx.Err() != nil {
 				err = fmt.Errorf("no reply %v after the measured time had ended: %w", drainLimit, err)
@@ -226,9 +273,6 @@ func (c *caller) count(l *loop, took time.Duration) {
 }
 
 func (c *caller) request(l *loop) error {
-	if l.work.kind.interactive {
-		return c.transact(l)
-	}
 	number := c.dice.IntN(l.work.keys)
 	key := keyName(number)
 	if c.owners != nil {
@@ -240,8 +284,8 @@ func (c *caller) request(l *loop) error {
 		}
 		return bucketGet(l.ctx, c.client, l.work.bucket, key, l.work.valueSize)
 	}
-	if l.work.kind.conditional {
-		return c.putIfExists(l.ctx, key)
+	if l.work.kind.request != nil {
+		return l.work.kind.request(c, l, key)
 	}
 	if l.work.kind.putsInHundred > c.dice.IntN(100) {
 		return c.put(l.ctx, key)
@@ -264,9 +308,9 @@ func (c *caller) put(ctx context.Context, key string) error {
 	return nil
 }
 
-func (c *caller) putIfExists(ctx context.Context, key string) error {
+func (c *caller) putIfExists(l *loop, key string) error {
 	exists := clientv3.Compare(clientv3.CreateRevision(key), ">", 0)
-	reply, err := c.client.Txn(ctx).If(exists).Then(clientv3.OpPut(key, c.value)).Else(clientv3.OpGet(key)).Commit()
+	reply, err := c.client.Txn(l.ctx).If(exists).Then(clientv3.OpPut(key, c.value)).Else(clientv3.OpGet(key)).Commit()
 	if err != nil {
 		return fmt.Errorf("txn of %s: %w", key, err)
 	}
@@ -275,6 +319,19 @@ func (c *caller) putIfExists(ctx context.Context, key string) error {
 	}
 	c.revision = reply.Header.Revision
 	return nil
+}
+
+// putAndDelete creates a key of its own beside this one, and deletes it. Both requests want the previous value.
+func (c *caller) putAndDelete(l *loop, key string) error {
+	key = fmt.Sprintf("%s/%x", key, c.dice.Uint64())
+	if _, err := c.client.Put(l.ctx, key, c.value, clientv3.WithPrevKV()); err != nil {
+		return fmt.Errorf("put %s: %w", key, err)
+	}
+	reply, err := c.client.Delete(l.ctx, key, clientv3.WithPrevKV())
+	if err != nil {
+		return fmt.Errorf("delete %s: %w", key, err)
+	}
+	return expect(len(reply.PrevKvs), 1)
 }
 
 func (c *caller) get(l *loop, key string, options ...clientv3.OpOption) error {

@@ -5,10 +5,12 @@
 //	status  asks each endpoint who it is, who leads, and how far it has come;
 //	users   creates users, and makes the cluster require them: see users.go;
 //	fill    writes every key once, and waits until each endpoint has all of them;
-//	put, get, serializable-get, mix, txn
+//	put, get, serializable-get, mix, txn, previous
 //	        a closed loop: each caller sends its next request when the last one was answered;
-//	transact
+//	transact, stm
 //	        the same with interactive transactions: see transactions.go;
+//	lock, renew
+//	        the same with a lease for each caller: see sessions.go;
 //	watch   a fixed number of updates under three watches: see watches.go;
 //	operation
 //	        a fixed amount of lists, locks or other work: see operations.go.
@@ -56,7 +58,7 @@ func main() {
 
 func run() error {
 	var work workload
-	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, transact, watch or operation")
+	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, previous, transact, stm, lock, renew, watch or operation")
 	name := flag.String("operation", "", "for operation: its name")
 	older := flag.Int64("older", 0, "for operation: the revision of older lists")
 	updates := flag.Int("updates", 8000, "for watch: the number of updates")
@@ -74,6 +76,7 @@ func run() error {
 	flag.BoolVar(&work.lean, "lean", false, "for get and serializable-get: send the requests without grpc-go, which takes less CPU")
 	flag.DurationVar(&work.warmup, "warmup", time.Second, "how long to run before measuring, in each slice")
 	flag.DurationVar(&work.measured, "measured", 5*time.Second, "how long to measure, in each slice")
+	flag.DurationVar(&work.pause, "pause", 0, "for closed loops: the mean of a random pause before each request")
 	flag.BoolVar(&work.untuned, "untuned", false, "for closed loops: each client uses all endpoints in turn, and Go keeps its defaults")
 	flag.Parse()
 	if !work.untuned {
@@ -97,7 +100,7 @@ func run() error {
 	default:
 		known := false
 		if work.kind, known = kinds[*do]; !known {
-			return fmt.Errorf("-do %s is unknown; use status, fill, put, get, serializable-get, mix, txn or transact", *do)
+			return fmt.Errorf("-do %s is unknown; see -help", *do)
 		}
 		result, err = closedLoop(nodes, work)
 	}

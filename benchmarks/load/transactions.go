@@ -34,28 +34,11 @@ func (w workload) context() context.Context {
 // With the name of a keyspace, which may be "default", it is one of Ostraka. Otherwise it is one of etcd's software
 // transactional memory, which etcd's own client has. Both read at the revision of their first read, and run again
 // after a conflict.
-func (c *caller) transact(l *loop) error {
-	keys := make([]string, 0, l.work.touched)
-	for len(keys) < l.work.touched {
-		key := keyName(c.dice.IntN(l.work.keys))
-		if !slices.Contains(keys, key) {
-			keys = append(keys, key)
-		}
-	}
+func (c *caller) transact(l *loop, key string) error {
 	if l.work.keyspace == "" {
-		_, err := concurrency.NewSTM(c.client, func(stm concurrency.STM) error {
-			for _, key := range keys {
-				if len(stm.Get(key)) != l.work.valueSize {
-					return fmt.Errorf("get %s: not a value of %d bytes", key, l.work.valueSize)
-				}
-			}
-			for _, key := range keys {
-				stm.Put(key, c.value)
-			}
-			return nil
-		}, concurrency.WithAbortContext(l.ctx))
-		return err
+		return c.transactWithSTM(l, key)
 	}
+	keys := c.touchedKeys(l, key)
 	request := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, c.dice.Uint64()), c.dice.Uint64())
 	first := int64(0)
 	for {
@@ -77,6 +60,33 @@ func (c *caller) transact(l *loop) error {
 			return err
 		}
 	}
+}
+
+func (c *caller) transactWithSTM(l *loop, key string) error {
+	keys := c.touchedKeys(l, key)
+	_, err := concurrency.NewSTM(c.client, func(stm concurrency.STM) error {
+		for _, key := range keys {
+			if len(stm.Get(key)) != l.work.valueSize {
+				return fmt.Errorf("get %s: not a value of %d bytes", key, l.work.valueSize)
+			}
+		}
+		for _, key := range keys {
+			stm.Put(key, c.value)
+		}
+		return nil
+	}, concurrency.WithAbortContext(l.ctx))
+	return err
+}
+
+// touchedKeys returns the different keys of a transaction: this one, and random ones.
+func (c *caller) touchedKeys(l *loop, first string) []string {
+	keys := []string{first}
+	for len(keys) < l.work.touched {
+		if key := keyName(c.dice.IntN(l.work.keys)); !slices.Contains(keys, key) {
+			keys = append(keys, key)
+		}
+	}
+	return keys
 }
 
 // read reads a key at this revision, or the newest one if it is 0. It returns the revision that it has read.

@@ -1,69 +1,94 @@
-"""Measures the CPU time of writes in a sharded keyspace, beside that of a put in the default keyspace.
+"""Compares the CPU time of small writes in a sharded keyspace with that in the default keyspace, and with etcd's.
 
-One cluster of three members has both keyspaces. The groups own equal parts of 10,000 keys. The rows take turns in short
-slices, so other work on the machine affects all of them. The CPU time is that of all members, with postponed work.
-`--program` adds a cluster of another build, which takes turns with the first one.
+Clusters of three members take turns in short slices, so other work on the machine affects all of them. The groups own
+equal parts of 10,000 keys. The CPU time is that of all members for one request, with postponed work. The load is etcd's
+Go client. `--program` adds a sharded keyspace of another build.
 """
 
 from __future__ import annotations
 
 from contextlib import ExitStack
 from dataclasses import replace
-from itertools import product
-from statistics import median
+from typing import NamedTuple
 
 from benchmarks.harness.cluster import Cluster
 from benchmarks.harness.driver import KEYS, Driver, build, equal_splits
 from benchmarks.harness.options import new_parser, positive, positive_int
 from benchmarks.harness.report import Row, Sample
-from benchmarks.harness.systems import find_ostraka
+from benchmarks.harness.systems import find_etcd, find_ostraka
 
-ROWS = {  # The keyspace of each row, and the operation of the load program.
-    "default keyspace: put": ("default", "put"),
-    "put": ("sharded", "put"),
-    "compare a revision, then put": ("sharded", "txn"),
-    "interactive transaction of two keys": ("sharded", "transact"),
+
+class Load(NamedTuple):
+    """`do`, `options`: those of the load program. With `-untuned`, each client calls all members in turn."""
+
+    text: str
+    do: str
+    callers: int = 64
+    options: tuple[str, ...] = ("-untuned",)
+    keys: int = KEYS
+    connections: int = 0
+
+
+LOADS = {
+    "put-1": Load("put, one caller", "put", 1, ()),
+    "put-256": Load("put, 256 callers", "put", 256, ()),
+    "one-key": Load("put of one key", "put", keys=1),
+    "txn": Load("compare a revision, then put", "txn"),
+    "previous": Load("put and delete with `prev_kv`", "previous"),
+    "stm": Load("transfer with etcd's STM", "stm", options=()),
+    "lock": Load("lock and unlock without rivals", "lock"),
+    "arrivals": Load("1,000 connections put 500 keys a second", "put", 1000, ("-pause=2s",), connections=1000),
+    "renew": Load("1,000 programs renew leases of 10 s", "renew", 1000, ("-pause=1ms",), connections=1000),
 }
+NEED_KEYS = {"txn", "stm"}
+SYSTEMS = ("etcd", "default", "sharded")
 
 
 def main() -> None:
     parser = new_parser(__doc__)
-    parser.add_argument("--callers", type=positive_int, default=256)
-    parser.add_argument("--groups", type=positive_int, default=4)
+    parser.add_argument("--groups", type=positive_int, default=3)
     parser.add_argument("--slices", type=positive_int, default=3)
     parser.add_argument("--seconds", type=positive, default=2.0, help="measured time of a slice")
-    operations = sorted({do for _, do in ROWS.values()})
-    parser.add_argument("--only", nargs="+", choices=operations, default=operations)
-    parser.add_argument("--program", help="the command `ostraka` of another build, such as an earlier release")
+    parser.add_argument("--only", nargs="+", choices=LOADS, default=LOADS)
+    parser.add_argument("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS, help="ratios refer to the first")
+    parser.add_argument("--program", nargs="+", default=(), help="the command `ostraka` of other builds")
     options = parser.parse_args()
-    driver, system = Driver(build(), options.seconds, 0.2), find_ostraka()
-    systems = {"": system}
-    if options.program:
-        systems[" (other build)"] = replace(system, command=(options.program, "serve"))
-    drivers = {"default": driver, "sharded": replace(driver, options=("-keyspace=sharded",))}
-    samples: dict[str, list[Sample]] = {}
+    driver = Driver(build(), options.seconds, 0.2)
+    systems = {name: find_etcd() if name == "etcd" else find_ostraka() for name in options.systems}
+    systems |= {each: replace(find_ostraka(), command=(each, "serve")) for each in options.program}
     with ExitStack() as stack:
-        clusters = {label: stack.enter_context(Cluster(each)) for label, each in systems.items()}
-        for cluster in clusters.values():
-            cluster.create_sharded("sharded", options.groups, equal_splits(KEYS, options.groups))
-            for each in drivers.values():
-                each.fill(cluster.nodes)
-        rows = [name for name, (_, do) in ROWS.items() if do in options.only]
-        for number, name, label in product(range(options.slices), rows, clusters):
-            keyspace, do = ROWS[name]
-            row = Row(name, do, options.callers)
-            with drivers[keyspace].start("", row, number, clusters[label].nodes) as measurement:
-                measurement.run_slice()
-                measurement.await_idle()
-                samples.setdefault(name + label, []).append(measurement.finish())
-    print_table(samples)
+        clusters = []
+        for name, system in systems.items():
+            cluster, own = stack.enter_context(Cluster(system)), driver
+            if name not in ("etcd", "default"):
+                cluster.create_sharded("sharded", options.groups, equal_splits(KEYS, options.groups))
+                own = replace(driver, options=("-keyspace=sharded",))
+            if NEED_KEYS.intersection(options.only):
+                own.fill(cluster.nodes)
+            clusters.append((cluster, own))
+        print("Each cell: CPU µs for a request (times the first column), requests a second, median ms.\n")
+        print(f"| request | {' | '.join(systems)} |\n|---|" + "---:|" * len(systems))
+        for load in map(LOADS.__getitem__, options.only):
+            slices = [[measure(*each, load) for each in clusters] for _ in range(options.slices)]
+            medians = [
+                sorted(each, key=lambda sample: sample.cpu)[len(each) // 2] for each in zip(*slices, strict=True)
+            ]
+            print(f"| {load.text} |", *(cell(each, medians[0]) for each in medians), flush=True)
 
 
-def print_table(samples: dict[str, list[Sample]]) -> None:
-    if void := [f"{name}: {each.void}" for name, found in samples.items() for each in found if each.void]:
-        raise SystemExit("\n".join(void))
-    costs = {name: median(each.cpu for each in found) for name, found in samples.items()}
-    print("| request | per second | CPU µs | times the first row |\n|---|---:|---:|---:|")
-    for name, cost in costs.items():
-        rate = median(each.rate for each in samples[name])
-        print(f"| {name} | {rate:,.0f} | {cost:.0f} | {cost / next(iter(costs.values())):.2f} |")
+def measure(cluster: Cluster, driver: Driver, load: Load) -> Sample:
+    """Run one slice."""
+    driver = replace(driver, options=driver.options + load.options, most_keys=load.keys, connections=load.connections)
+    with driver.start(cluster.system.name, Row(load.text, load.do, load.callers), 0, cluster.nodes) as measurement:
+        measurement.run_slice()
+        if load.do != "renew":  # Renewals go on between slices.
+            measurement.await_idle()
+        sample = measurement.finish()
+    if sample.void:
+        raise SystemExit(f"{cluster.system.name}, {load.text}: {sample.void}")
+    return sample
+
+
+def cell(sample: Sample, base: Sample) -> str:
+    assert sample.load is not None
+    return f"{sample.cpu:.0f} ({sample.cpu / base.cpu:.2f}), {sample.rate:,.0f}, {sample.load.p50_us / 1000:.1f} |"

@@ -5,8 +5,8 @@ which start in the past, the present or the future. Sometimes the test waits unt
 and compares them one by one, and also all other responses. The distribution of events over responses may differ;
 `checkers.watch` checks it.
 
-`OSTRAKA_DIFFERENTIAL` is thirty times the number of requests. With OSTRAKA_TEST_SHARDED=1, our server uses a sharded
-keyspace: once with all its replicas, and once with some on a data node.
+`OSTRAKA_DIFFERENTIAL` is thirty times the number of requests. Our server uses the default keyspace, and a sharded
+one. With OSTRAKA_TEST_SHARDED=1, some of its replicas are on a data node.
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ class Server:
         return [event for each in watch.responses for event in each.events] if watch is not None else []
 
 
-@pytest.fixture(params=["observed", "pulled"] if IS_SHARDED else None)
+@pytest.fixture(params=["sharded"] if IS_SHARDED else ["default", "sharded"])
 def servers(request: Any, tmp_path: Path) -> Iterator[tuple[list[Server], selectors.BaseSelector]]:
     with (
         Cluster(tmp_path / "ours", 1, command=SERVE, flags=FLAGS) as ours,
@@ -127,13 +127,13 @@ def servers(request: Any, tmp_path: Path) -> Iterator[tuple[list[Server], select
     ):
         ours.start()
         theirs.start()
-        if IS_SHARDED:
-            if request.param == "pulled":
+        if request.param == "sharded":
+            if IS_SHARDED:
                 ours.add_data_node()
                 ours.await_ready()
             create_keyspace(ours.nodes[0].endpoint, [b"w/a", b"w/ab", b"w/c"], replicas=1)
         both = [
-            Server(ours.nodes[0].endpoint, selector, SHARDED if IS_SHARDED else ()),
+            Server(ours.nodes[0].endpoint, selector, SHARDED if request.param == "sharded" else ()),
             Server(theirs.nodes[0].endpoint, selector),
         ]
         try:

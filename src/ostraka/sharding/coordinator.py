@@ -109,6 +109,10 @@ class Coordinator:
         """The same as `read`, as a `RangeResponse`. `header` packs its header for a revision."""
         return self._memory.run(partial(reads.read_packed, self.ledger, query, at, counting, header))
 
+    def stream_snapshot(self, query: Range, at: Timestamp) -> Work[Snapshot | Failure]:
+        """See `reads.stream_snapshot`."""
+        return self._memory.run(partial(reads.stream_snapshot, self.ledger, query, at))
+
     def query(self, command: Txn) -> Work[Response | Failure]:
         """Answer a transaction without writes from the newest snapshot that this node has. It needs no majority."""
         return self._memory.run(partial(self._executor.query, command))

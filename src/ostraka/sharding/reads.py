@@ -49,7 +49,7 @@ from ostraka.sharding.commands import (
 from ostraka.sharding.groups.locks import range_of
 from ostraka.sharding.read_memory import MAX_READ_BYTES, Share
 from ostraka.sharding.recovery import RESOLVE_TIMEOUT, resolve
-from ostraka.sharding.routing import first_piece
+from ostraka.sharding.routing import first_piece, pieces_of
 from ostraka.sharding.steps import Applied, Ask, Pause, ReadIndex, Released, Signal, Start, Wait, Work, all_of
 
 T = TypeVar("T")
@@ -171,6 +171,29 @@ def _list_at(
         snapshot = yield from fresh_snapshot(ledger)
 
 
+def stream_snapshot(ledger: GroupId, query: Range, at: Timestamp, share: Share) -> Work[Snapshot | Failure]:
+    """The snapshot for a range that is sent in parts. `at`: 0 or `KNOWN`.
+
+    A weak read can't go back after its first part. So it first makes sure that the replicas have the whole range.
+    """
+    if refused := range_error(query):
+        return refused
+    chosen = max(query.revision, 0)
+    if at == KNOWN:
+        snapshot = yield from at_known_snapshot(ledger, chosen, partial(_await_range, ledger, query), share)
+    else:
+        snapshot = yield from fresh_snapshot(ledger)
+    return error_messages.FUTURE_REVISION if chosen > snapshot.timestamp else snapshot
+
+
+def _await_range(ledger: GroupId, query: Range, snapshot: Snapshot) -> Work[Snapshot]:
+    """Wait until the replicas have all versions of a range. Returns a snapshot that needs nothing more of them."""
+    at = min(max(query.revision, 0) or snapshot.timestamp, snapshot.timestamp)
+    for group in sorted({group for group, _ in pieces_of(snapshot.ranges, range_of(query.key, query.range_end), at)}):
+        yield from wait_for_versions(ledger, group, replace(snapshot, timestamp=at))
+    return Snapshot(snapshot.timestamp, {}, snapshot.ranges, snapshot.forgotten, snapshot.permissions)
+
+
 def read_snapshot(
     ledger: GroupId, snapshot: Snapshot, query: Range, at: Timestamp, share: Share, max_bytes: int
 ) -> Work[RangeDone | Failure]:
@@ -249,13 +272,16 @@ def _read_piece(
 ) -> Work[FoundAt | NotMine | Failure]:
     """Read in one group, once all its versions up to the timestamp are there."""
     yield from await_needed(group, snapshot, query.timestamp)
-    wait = snapshot.wait if isinstance(snapshot, KnownSnapshot) else 0
     while True:
         found: FoundAt | NotMine | Failure = yield Ask(group, query)
         if not isinstance(found, FoundAt) or not found.holders:
             return found
-        if (yield from are_versions(ledger, group, found.holders, query.timestamp, wait)):
+        if (yield from are_versions(ledger, group, found.holders, query.timestamp, _wait_of(snapshot))):
             return found
+
+
+def _wait_of(snapshot: Snapshot) -> Duration:
+    return snapshot.wait if isinstance(snapshot, KnownSnapshot) else 0
 
 
 def await_needed(group: GroupId, snapshot: Snapshot, at: Timestamp) -> Work[None]:
@@ -296,10 +322,10 @@ def complete_snapshot(ledger: GroupId) -> Work[Snapshot]:
 
 def wait_for_versions(ledger: GroupId, group: GroupId, snapshot: Snapshot) -> Work[None]:
     """Wait until all writes of a snapshot in a group are versions. Transactions that lock keys later commit later."""
-    yield Applied(group, snapshot.needed.get(group, 0))
+    yield from await_needed(group, snapshot, snapshot.timestamp)
     holders = yield Ask(group, ListPrepared())
     if holders:
-        yield from are_versions(ledger, group, holders, snapshot.timestamp)
+        yield from are_versions(ledger, group, holders, snapshot.timestamp, _wait_of(snapshot))
 
 
 def are_versions(
@@ -317,13 +343,14 @@ def are_versions(
             yield ReadIndex(group)
         elif outcome is not None and holder.start < outcome.timestamp <= at:  # A change commits after its start.
             complete = False
-            if (yield Released(group, holder, min(wait or RESOLVE_TIMEOUT, RESOLVE_TIMEOUT))):
+            grace = min(wait or RESOLVE_TIMEOUT, RESOLVE_TIMEOUT)
+            if (yield Released(group, holder, grace)):
                 continue
             resolving = resolve(group, Resolve(((holder, outcome.for_groups),)))
             if not wait:
                 yield from resolving
                 continue
             yield Start(resolving)
-            if not (yield Released(group, holder, wait)):
+            if not (yield Released(group, holder, wait - grace)):
                 raise _Incomplete(outcome.timestamp - 1)
     return complete

@@ -7,7 +7,7 @@ from ostraka.model.consistency import CONSISTENCY
 from ostraka.sharding.commands import Decide, Prepare, TxnId, Write
 from ostraka.sharding.recovery import propose
 from tests.node.remote.fixed_placement import no_moves  # noqa: F401
-from tests.server.placed import HOLDERS, PUT, RANGE, Placed, Port
+from tests.server.placed import HOLDERS, PUT, RANGE, SPARE, Placed, Port
 
 TXN = "/etcdserverpb.KV/Txn"
 READER = HOLDERS[0]
@@ -20,6 +20,12 @@ def weak_reads(port):
         port.ask(RANGE, key=b"a", range_end=b"z", serializable=True),
         port.ask(RANGE, {CONSISTENCY: "eventual"}, key=b"a", range_end=b"z"),
     ]
+    stream = port.stream(RANGE + "Stream", etcd.RangeRequest(key=b"a", range_end=b"z", serializable=True))
+    stream.call.half_close()
+    assert not port.until(lambda: stream.outcome).status, stream.outcome
+    lists.append(etcd.RangeResponse())
+    for part in stream.heard:
+        lists[-1].MergeFrom(part.range_response)
     txn = port.ask(TXN, success=[{"request_range": each} for each in gets])
     assert not any(isinstance(each, str) for each in (*lists, txn)), (lists, txn)
     lists.append(etcd.RangeResponse(header=txn.header, kvs=[each.response_range.kvs[0] for each in txn.responses]))
@@ -34,6 +40,16 @@ def test_an_idle_node_without_a_majority_shows_its_newest_state():
     cluster = Placed()
     cluster.cut((READER,), cluster.nodes)
     assert weak_reads(Port(cluster, READER)) == {(3, b"100", b"100")}
+
+
+def test_a_node_without_replicas_needs_only_one_that_has_what_the_node_has_seen():
+    cluster = Placed()
+    port = Port(cluster, SPARE)
+    assert port.ask(RANGE, key=b"x").kvs
+    for node in HOLDERS[1:]:
+        cluster.cut((node,), cluster.nodes)
+    cluster.wait(10)
+    assert weak_reads(port) == {(3, b"100", b"100")}
 
 
 @pytest.mark.parametrize("has_lock", [True, False], ids=["unresolved", "unprepared"])

@@ -16,7 +16,6 @@ from ostraka.database.commands import (
     Failure,
     Put,
     PutDone,
-    Range,
     Txn,
     TxnDone,
 )
@@ -74,7 +73,6 @@ class ShardedKV(KeyspaceKV):
         return coordinate(rpc, lambda: command, partial(_execute, rpc, command), response_of)
 
     def query(self, rpc: Rpc, txn: Txn, serializable: bool) -> Steps[Result]:
-        rpc.check_size()
         if not _may_be_old(rpc, serializable):
             return unless_finished(rpc, txn, coordinate(rpc, lambda: txn, partial(_execute, rpc, txn), response_of))
         coordinator = rpc.sharded.coordinator
@@ -90,12 +88,11 @@ class ShardedKV(KeyspaceKV):
         if query.count_only or query.sort_target or not has_many:
             whole = yield from self._read_snapshot(rpc, read)
             return pack_stream_part(whole) if isinstance(whole, bytes) else whole
-        # A read of the first key checks the permissions and the revision, and chooses the snapshot.
-        first = partial(rpc.sharded.coordinator.read, Range(read.key, revision=read.revision))
-        found = yield from unless_finished(rpc, query, reply_of(rpc, query, self._reading(rpc, read, first)))
-        if isinstance(found, Failure):
-            return found
-        return (yield from stream_pages(rpc, rpc.keyspace.packer, query, found.revision))
+        choose = partial(rpc.sharded.coordinator.stream_snapshot, query)
+        snapshot = yield from unless_finished(rpc, query, reply_of(rpc, query, self._reading(rpc, read, choose)))
+        if isinstance(snapshot, Failure):
+            return snapshot
+        return (yield from stream_pages(rpc, rpc.keyspace.packer, query, snapshot))
 
     def compact(self, rpc: Rpc, revision: int, physical: bool) -> Steps[Result]:
         """The history is removed gradually, also if `physical` is requested."""

@@ -14,14 +14,16 @@ from ostraka.database.ranges.pages import Page
 from ostraka.server.kv.ranges import send_part
 from ostraka.server.rpc.calls import CANCELLED, Rpc
 from ostraka.server.rpc.steps import CallRefused, Coordinate, Pause, Result, Steps, StopTimeout, Wait
+from ostraka.sharding.commands import Snapshot
 from ostraka.sharding.reads import PageFetcher, snapshot_since
 from ostraka.transport.http2.server import ServerCall
 
 
-def stream_pages(rpc: Rpc, packer: Packer, query: Range, revision: int) -> Steps[Result]:
-    """Send a range in parts, and return the last part. `revision`: that of the keyspace when the call began."""
+def stream_pages(rpc: Rpc, packer: Packer, query: Range, snapshot: Snapshot) -> Steps[Result]:
+    """Send a range in parts, and return the last part."""
+    revision = snapshot.timestamp
     listing = Listing(query, revision, packs=True)
-    fetcher = yield from _fetcher(rpc, max(query.revision, 0) or revision)
+    fetcher = PageFetcher(rpc.sharded.keyspace.ledger, snapshot, max(query.revision, 0) or revision)
     while not listing.is_complete:
         yield from _add_page(rpc, fetcher, listing)
         if refusal := rpc.member.access.command_refusal(rpc.call, query, rpc.sharded.keyspace.name):
@@ -35,17 +37,13 @@ def stream_pages(rpc: Rpc, packer: Packer, query: Range, revision: int) -> Steps
 
 def hash_keys(rpc: Rpc, revision: int) -> Steps[int]:
     """A hash of all keys at a revision, with their values, revisions and leases. Moves and compactions keep it."""
-    fetcher = yield from _fetcher(rpc, revision)
+    ledger = rpc.sharded.keyspace.ledger
+    fetcher = PageFetcher(ledger, (yield Coordinate(snapshot_since(ledger, revision))), revision)
     crc, start = 0, b"\0"
     while start:
         page = yield from _add_page(rpc, fetcher, Listing(Range(start, OPEN_END), revision))
         crc, start = crc32(b"".join(map(encode, page.pairs)), crc), page.bound
     return crc
-
-
-def _fetcher(rpc: Rpc, revision: int) -> Steps[PageFetcher]:
-    ledger = rpc.sharded.keyspace.ledger
-    return PageFetcher(ledger, (yield Coordinate(snapshot_since(ledger, revision))), revision)
 
 
 def _add_page(rpc: Rpc, fetcher: PageFetcher, listing: Listing) -> Steps[Page]:

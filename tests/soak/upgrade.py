@@ -5,6 +5,7 @@ until it succeeds. The exit code is 1 if a write fails for too long, if a member
 if the members' hashes differ, or if the command version does not rise. A release's data nodes are upgraded, too. Then
 the old keyspace and the old bucket move to new data nodes, under the same load. A cluster of the last release is first
 upgraded with `--hold-command-version`, and returns to that release. Watches of the sharded keyspace must miss nothing.
+Meanwhile, this cluster's locks must stay with their owners, and their waiters must keep their places.
 Command: `python -m tests.soak.upgrade`.
 """
 
@@ -17,6 +18,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -32,6 +34,7 @@ from tests.releases import RELEASES, ROOT, check_out, since
 
 WRITERS = 2  # For each kind of keyspace.
 PAUSE = 2.0  # Seconds of load before and after each upgrade of a member.
+LOCK_TTL = 15  # Seconds: far less than an upgrade takes.
 RETRY_TIMEOUT = 30.0  # Seconds within which a repeated write must succeed.
 
 
@@ -64,7 +67,7 @@ class DefaultKeyspace:
 
 
 class ShardedKeyspace(DefaultKeyspace):
-    """Each write is a transaction over two groups."""
+    """Each write is a transaction over two groups, and a put that depends on its key."""
 
     creation = ("keyspace", "create", "orders", "--sharded", "--split", "m")
     keyspace = "orders"
@@ -73,6 +76,7 @@ class ShardedKeyspace(DefaultKeyspace):
         with client.transaction() as transaction:
             transaction.put(f"a/{name}", name)
             transaction.put(f"z/{name}", name)
+        client.put(f"z/{name}", name, prev_kv=True)
 
     def names(self, client: Client) -> set[bytes]:
         return super().names(client) & {each.value for each in client.get_prefix("z/").kvs}
@@ -172,6 +176,29 @@ class Watches:
             assert events and events == sorted(events, key=lambda each: each[0])
 
 
+class HeldLock:
+    """A lock with an owner and a waiter, from before the upgrade until `check`."""
+
+    def __init__(self, endpoints: list[str], keyspace: str, name: str, stack: ExitStack) -> None:
+        threads = stack.enter_context(ThreadPoolExecutor(1))  # It ends last: closing the clients ends the wait.
+        clients = [stack.enter_context(Client(endpoints, keyspace=keyspace)) for _ in range(2)]
+        self._owner, self._waiter = [client.lock(name, ttl=LOCK_TTL) for client in clients]
+        self._owner.acquire()
+        self._acquired = threads.submit(self._waiter.acquire)
+        self._queue = lambda: clients[0].get_prefix(f"{name}/").kvs
+        wait_until(lambda: len(self._queue()) == 2, f"the lock {name} has a waiter")
+        self._before = self._queue()
+
+    def check(self) -> None:
+        """The queue must be unchanged, and the waiter must get the lock only now."""
+        assert not self._owner.lost.is_set(), self._owner.lost.reason
+        assert not self._acquired.done() and self._queue() == self._before, (self._acquired, self._before)
+        token = self._owner.token
+        self._owner.release()
+        assert self._acquired.result(RETRY_TIMEOUT) and self._waiter.token > token
+        self._waiter.release()
+
+
 def losses(endpoints: list[str], written: dict[DefaultKeyspace, list[str]]) -> list[str]:
     """A problem for each member that lacks acknowledged writes, and one if the members' hashes differ."""
     problems, hashes = [], set()
@@ -242,8 +269,12 @@ def upgrade(release: str, consensus: str, directory: Path) -> list[str]:
         with cluster(command=SERVE) as new:
             endpoints = [node.endpoint for node in old.all_nodes]
             watches, writers = Watches(endpoints if placed else [], stack), Writers(endpoints, kinds)
+            locks: list[HeldLock] = []
             try:
                 if release == RELEASES[-1]:  # It refuses to start if the hold has failed.
+                    locks.append(HeldLock(endpoints, "", "lock", stack))
+                    for name in ("lock", "order") if placed else ():  # In the ledger, and in the other group.
+                        locks.append(HeldLock(endpoints, ShardedKeyspace.keyspace, name, stack))
                     held = stack.enter_context(cluster(command=SERVE, flags=["--hold-command-version"]))
                     replace_nodes(old, held)
                     replace_nodes(held, old := stack.enter_context(cluster(command=install(release))))
@@ -254,6 +285,8 @@ def upgrade(release: str, consensus: str, directory: Path) -> list[str]:
             finally:
                 writers.stop()
             watches.check()
+            for lock in locks:
+                lock.check()
             return report(f"{release}, {consensus}", writers)
 
 

@@ -1,6 +1,6 @@
 """Tickets: small transactions of single keys, which commit in `batches`.
 
-`ticket_of_command` and `ticket_of_commit` choose the way of each write: without a ticket, it takes the general one.
+`ticket_of` chooses the way of each write: without a ticket, it takes the general one.
 
 A group gets the writes of both branches, and returns the pairs that the choice and the results depend on. Then the
 coordinator executes the tickets on top of each other. So the replicas execute nothing, and store no results.
@@ -8,7 +8,7 @@ coordinator executes the tickets on top of each other. So the replicas execute n
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from ostraka.database.commands import (
@@ -65,7 +65,7 @@ class Ticket:
         self.wanted: list[bytes] = []  # The keys whose pairs it depends on.
         self.needs_values = False
         self.size = 0
-        self.reads: Sequence[bytes] = ()  # An interactive transaction has read these keys at its start.
+        self.reads: list[bytes] = []  # An interactive transaction has read these keys at its start.
         self.request: tuple[bytes, Timestamp, Timestamp] = (b"", 0, 0)  # Its id, start and first start.
         self.permissions = 0  # The version of users and roles: see `permissions.permitted`.
         self.result: Response | None = None  # None: it was not executed, unless it `is_in_doubt`.
@@ -94,9 +94,19 @@ class Ticket:
         return self.size <= MAX_TICKET_BYTES and keys <= MAX_PART_KEYS
 
 
-def ticket_of_command(command: Put | DeleteRange | Txn, session: SessionRequest | None = None) -> Ticket | None:
-    """The ticket of a small command that may write, and names only single keys. Its second branch may do anything."""
+def ticket_of(
+    command: Put | DeleteRange | Txn, session: SessionRequest | None = None, reads: Sequence[KeyRange] = ()
+) -> Ticket | None:
+    """The ticket of a small command that may write, and names only single keys. Its second branch may do anything.
+
+    `reads`: those of an interactive transaction, whose writes are the command.
+    """
     ticket = Ticket(command, session)
+    for keys in reads:
+        if not is_one_key(keys):
+            return None
+        ticket.reads.append(keys.start)
+        ticket.size += len(keys.start)
     if not isinstance(command, Txn):
         is_added = _add_branch(ticket, (command,))
     elif len(command.success) > 2 * MAX_PART_KEYS or txn_error(command) or is_read_only(command):
@@ -133,27 +143,6 @@ def _add_branch(ticket: Ticket, operations: Sequence[Operation | None]) -> bool:
     for operation in simple:
         ticket.add(operation)
     return True
-
-
-def ticket_of_commit(
-    reads: Iterable[KeyRange], values: dict[bytes, Value], request: tuple[bytes, Timestamp, Timestamp]
-) -> Ticket | None:
-    """The ticket of a small interactive transaction that has read no range. `values`: those to write."""
-    if len(values) > MAX_PART_KEYS or not all(map(is_one_key, reads)):
-        return None
-    operations = tuple([_operation(key, value) for key, value in values.items()])
-    ticket = Ticket(Txn((), operations))
-    for each in operations:
-        ticket.add(each)
-    ticket.first_branch, ticket.reads, ticket.request = len(values), [each.start for each in reads], request
-    ticket.size += sum(map(len, ticket.reads))
-    return ticket if ticket.is_small else None
-
-
-def _operation(key: bytes, value: Value) -> Put | DeleteRange:
-    if isinstance(value, Leased):
-        return Put(key, value.value or b"", value.lease)
-    return DeleteRange(key) if value is None else Put(key, value)
 
 
 class Execution:

@@ -19,7 +19,7 @@ from ostraka.server.rpc.calls import PendingCall, Rpc
 from ostraka.server.rpc.runner import answer, refuse_sharded
 from ostraka.server.rpc.steps import Result, Steps
 from ostraka.sharding.leases import leases_of
-from ostraka.sharding.tickets import MAX_TICKET_BYTES, Ticket, ticket_of_command
+from ostraka.sharding.tickets import MAX_TICKET_BYTES, Ticket, ticket_of
 from ostraka.sharding.writes.batches import UNDECIDED
 
 MAX_WRITES_PER_WORK: Final = 32
@@ -49,7 +49,7 @@ class SmallWrites:
     def add(self, rpc: Rpc, command: Put | DeleteRange | Txn) -> bool:
         """Take over a call. False: it needs a work of its own."""
         access, clock = rpc.member.access, rpc.member.host.clock
-        ticket = ticket_of_command(command) if rpc.sharded.coordinator.knows(Feature.SHARDED_COMMITS) else None
+        ticket = ticket_of(command) if rpc.sharded.coordinator.knows(Feature.SHARDED_COMMITS) else None
         if ticket is None:
             return False
         # A user also needs permissions for the other keys of a lease, which only the groups know.

@@ -1,7 +1,6 @@
-"""The commands of a data group that only releases up to 0.4.0 propose.
+"""The commands that only releases up to 0.4.0 propose.
 
-Their logs and nodes may still have such commands, so the effects must never change. `Ledger.decide_batch` has the
-ledger's part of their batches.
+Their logs and nodes may still have such commands, so the effects must never change.
 """
 
 from __future__ import annotations
@@ -26,14 +25,20 @@ from ostraka.sharding.commands import (
     MAX_PART_KEYS,
     OMITTED,
     UNDECIDED_REVISION,
+    BatchOutcome,
     BatchPrepared,
     Busy,
+    Decide,
+    DecideBatch,
+    DecideBatchWithSpans,
     Execute,
     Executed,
+    ExecutedBefore,
     ExecuteIfSmall,
     ExecuteWithinLimits,
     KeyRange,
     NotMine,
+    Outcome,
     Part,
     PrepareBatch,
     Timestamp,
@@ -53,7 +58,8 @@ from ostraka.sharding.groups.execution import (
 )
 from ostraka.sharding.groups.locks import Locks, is_one_key, range_of
 from ostraka.sharding.groups.overlay import Overlay
-from ostraka.sharding.groups.rows import PreparedTxn, ShardState
+from ostraka.sharding.groups.registry import Registry
+from ostraka.sharding.groups.rows import LedgerState, PreparedTxn, ShardState
 
 MAX_ENTRY_DELETED_BYTES = 16 << 20
 """Size of the keys that the commands of one entry try to delete, above which further `ExecuteWithinLimits` fail.
@@ -211,3 +217,46 @@ class EarlierCommands:
             return done, reads, writes
         response = OMITTED if is_omitted else with_revision(response_to(command.command, done), UNDECIDED_REVISION)
         return response, reads, writes
+
+
+class _Ledger(Protocol):
+    """The methods of `ledger.Ledger` that these commands share with the present ones."""
+
+    def executed(self, request: bytes) -> ExecutedBefore | None: ...
+    def is_too_late(self, request: bytes, start: Timestamp, first_start: Timestamp) -> bool: ...
+    def remember(self, request: bytes, timestamp: Timestamp, first_start: Timestamp) -> None: ...
+    def record(self, command: Decide, outcome: Outcome) -> None: ...
+
+
+class EarlierBatches:
+    """`DecideBatch` in one ledger."""
+
+    def __init__(self, ledger: _Ledger, state: LedgerState, registry: Registry) -> None:
+        self._ledger: Final = ledger
+        self._state: Final = state
+        self._registry: Final = registry
+
+    def decide(self, command: DecideBatch, keys: EarlierCommands) -> Outcome:
+        """Commit a batch. `keys` has the ledger's own keys."""
+        ledger, first, skipped = self._ledger, self._state.clock + 1, set(command.skipped)
+        spans = command.spans if isinstance(command, DecideBatchWithSpans) else None
+        for lease, places, size in command.leases:
+            if not self._registry.attach(lease, size, spans):
+                skipped.update(places)
+        own = {part.place: part for part in command.own}
+        for place in sorted({*own, *command.requests} - skipped):
+            part, (request, start, first_start) = own.get(place), command.requests.get(place, (b"", 0, 0))
+            is_refused = request != b"" and (
+                ledger.executed(request) is not None or ledger.is_too_late(request, start, first_start)
+            )
+            if is_refused or (part is not None and not keys.accepts(part, ())):
+                skipped.add(place)
+                continue
+            if part is not None:
+                keys.write_parts(part.writes, first, ())
+            if request:
+                ledger.remember(request, first + place, first_start)
+        self._state.clock += command.count
+        outcome = BatchOutcome(first, tuple(sorted(skipped)))
+        ledger.record(command.decide, outcome)
+        return outcome

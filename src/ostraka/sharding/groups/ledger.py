@@ -95,6 +95,7 @@ from ostraka.sharding.commands import (
     WithoutRevision,
     encode,
 )
+from ostraka.sharding.groups.earlier_commands import EarlierBatches
 from ostraka.sharding.groups.execution import moved_to
 from ostraka.sharding.groups.machine import AgingRows, GroupMachine, TableSection, encode_timestamp, encode_txn
 from ostraka.sharding.groups.mirror import LedgerMirror
@@ -211,6 +212,7 @@ class Ledger(GroupMachine):
         self._aborted_requests = AgingRows(table, b"r")
         leases = Leases(TrackedTable(table))
         self._registry = Registry(table, leases)
+        self.earlier = EarlierBatches(self, self._state, self._registry)
         self._mirror = LedgerMirror(table, self._state, leases, self._registry, self._is_mirror)
         self._stop: Failure | None = self._mirror.stop()  # While it is set, only a copier advances the clock.
 
@@ -250,7 +252,7 @@ class Ledger(GroupMachine):
             case ReadOutcomes():
                 return tuple([self._outcome(txn) for txn in query.txns])
             case ReadRequest():
-                return self._executed(query.request) or (
+                return self.executed(query.request) or (
                     Forgotten() if query.first_start < self._state.expired else None
                 )
             case ReadLastCommit():
@@ -311,11 +313,11 @@ class Ledger(GroupMachine):
         known = self._outcome(command.txn)
         if isinstance(known, Outcome):
             return known
-        if request and (executed := self._executed(request)):
+        if request and (executed := self.executed(request)):
             return executed
         if permissions < self._permissions:
             return AUTH_OLD_REVISION
-        if known or (request and self._is_too_late(request, command.txn.start, command.first_start)):
+        if known or (request and self.is_too_late(request, command.txn.start, command.first_start)):
             return Forgotten()
         if any(group not in self._groups for group, _ in command.prepared):
             return UNKNOWN_GROUP
@@ -330,7 +332,7 @@ class Ledger(GroupMachine):
             return None if self._mirror.state.is_next(copied.copier, copied.number) else SUPERSEDED
         return self._registry.refusal(command.terms, command.txn.start) or self._stop
 
-    def _is_too_late(self, request: bytes, start: Timestamp, first_start: Timestamp) -> bool:
+    def is_too_late(self, request: bytes, start: Timestamp, first_start: Timestamp) -> bool:
         """True if a request's attempts with this start are too old, or were aborted."""
         if start < self._state.forgotten or first_start < self._state.expired:
             return True
@@ -343,16 +345,16 @@ class Ledger(GroupMachine):
         """
         if isinstance(command, DecideOnTerms) and (copied := command.terms.copied) is not None:
             self._mirror.commit(copied, command.terms)
-            self._record(command, Outcome(copied.first))
+            self.record(command, Outcome(copied.first))
             return Outcome(copied.first)
         if changes_own_keys or not isinstance(command, DecideOnTerms) or command.terms.is_change:
             self._state.clock += 1
         outcome = Outcome(self._state.clock)
-        self._record(command, outcome)
+        self.record(command, outcome)
         if isinstance(command, DecideOnTerms):
             self._registry.commit(command.terms, outcome.timestamp)
         if command.request:
-            self._remember(command.request, outcome.timestamp, command.first_start)
+            self.remember(command.request, outcome.timestamp, command.first_start)
         return outcome
 
     def commit_batch(self, command: CommitBatch, shard: Shard) -> Outcome:
@@ -383,7 +385,7 @@ class Ledger(GroupMachine):
                 self._registry.commit(terms, state.clock)
             if place in command.requests:
                 request, _, first_start = command.requests[place]
-                self._remember(request, state.clock, first_start)
+                self.remember(request, state.clock, first_start)
         outcome = BatchCommitted(
             min(before + 1, state.clock),
             before,
@@ -392,7 +394,7 @@ class Ledger(GroupMachine):
             command.unused,
         )
         shard.write_batch([write for part in command.own for write in part.writes], outcome)
-        self._record(command.decide, outcome)
+        self.record(command.decide, outcome)
         return outcome
 
     def _is_new(self, command: CommitBatch, place: int) -> bool:
@@ -402,41 +404,15 @@ class Ledger(GroupMachine):
         if place not in command.requests:
             return True
         request, start, first_start = command.requests[place]
-        return self._executed(request) is None and not self._is_too_late(request, start, first_start)
+        return self.executed(request) is None and not self.is_too_late(request, start, first_start)
 
-    def decide_batch(self, command: DecideBatch, shard: Shard) -> Outcome:
-        """Commit a batch of an earlier release."""
-        first, skipped = self._state.clock + 1, set(command.skipped)
-        for lease, places, size in command.leases:
-            if not self._registry.attach(
-                lease, size, command.spans if isinstance(command, DecideBatchWithSpans) else None
-            ):
-                skipped.update(places)
-        own = {part.place: part for part in command.own}
-        for place in sorted({*own, *command.requests} - skipped):
-            part, (request, start, first_start) = own.get(place), command.requests.get(place, (b"", 0, 0))
-            is_refused = request != b"" and (
-                self._executed(request) is not None or self._is_too_late(request, start, first_start)
-            )
-            if is_refused or (part is not None and not shard.earlier.accepts(part, ())):
-                skipped.add(place)
-                continue
-            if part is not None:
-                shard.earlier.write_parts(part.writes, first, ())
-            if request:
-                self._remember(request, first + place, first_start)
-        self._state.clock += command.count
-        outcome = BatchOutcome(first, tuple(sorted(skipped)))
-        self._record(command.decide, outcome)
-        return outcome
-
-    def _record(self, command: Decide, outcome: Outcome) -> None:
+    def record(self, command: Decide, outcome: Outcome) -> None:
         self._outcomes.add(encode_txn(command.txn), encode(outcome.for_groups))
         for group, index in command.prepared:
             self._need(group, index)
             self._groups[group].last_commit = command.txn
 
-    def _remember(self, request: bytes, timestamp: Timestamp, first_start: Timestamp) -> None:
+    def remember(self, request: bytes, timestamp: Timestamp, first_start: Timestamp) -> None:
         self._table.put(b"q" + request, encode((timestamp, first_start)))
         self._requests.add(encode_timestamp(first_start) + request, b"")
 
@@ -473,7 +449,7 @@ class Ledger(GroupMachine):
             return found if isinstance(found, Outcome) else Outcome(found)
         return Forgotten() if txn.start < self._state.forgotten else None
 
-    def _executed(self, request: bytes) -> ExecutedBefore | None:
+    def executed(self, request: bytes) -> ExecutedBefore | None:
         row = self._table.peek(b"q" + request)
         return None if row is None else ExecutedBefore(_decode_request(row)[0])
 
@@ -693,4 +669,4 @@ class LedgerShard(GroupMachine):
 
     def _decide_batch(self, command: DecideBatch) -> Reply:
         found = self._ledger.earlier_reply_or_refusal(command.decide, command.permissions)
-        return found or self._ledger.decide_batch(command, self._shard)
+        return found or self._ledger.earlier.decide(command, self._shard.earlier)

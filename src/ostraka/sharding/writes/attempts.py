@@ -45,14 +45,17 @@ from ostraka.sharding.commands import (
     Snapshot,
     Terms,
     Timestamp,
+    TooLate,
     TxnId,
     Write,
 )
 from ostraka.sharding.footprints import Footprint, lock_commands
 from ostraka.sharding.groups import overlay
 from ostraka.sharding.read_memory import Share
+from ostraka.sharding.reads import MAX_MOVE_PAUSE, MOVE_PAUSE
 from ostraka.sharding.recovery import propose, resolve, wait_for_holder
 from ostraka.sharding.steps import Applied, Ask, Pause, Propose, Start, Together, Work
+from ostraka.sharding.tickets import Ticket
 from ostraka.sharding.writes.batches import UNDECIDED, Batches
 from ostraka.sharding.writes.key_queues import KeyQueues
 
@@ -69,6 +72,15 @@ _Commands = Sequence[tuple[GroupId, Prepare]]
 
 Reevaluate = Callable[[], Work[Terms | None]]
 """Evaluates a transaction again while it has its locks. Returns its new terms; None if it needs other locks now."""
+
+
+class Retries:
+    """The knowledge from a request's earlier attempts on the general way."""
+
+    def __init__(self) -> None:
+        self.refusal: Reply | None = None  # That of the last attempt. None: this one is the first.
+        self.conflict: bytes | None = None  # The start of the last range that was changed during an attempt.
+        self.first_start: Timestamp = 0
 
 
 class Attempts:
@@ -95,7 +107,7 @@ class Attempts:
             self._known_version = self._version()
         return feature.is_in(self._known_version)
 
-    def note_refusal(self) -> None:
+    def _note_refusal(self) -> None:
         """Let the next attempts ask before they lock."""
         self._cautious = CAUTIOUS_ATTEMPTS
 
@@ -107,6 +119,24 @@ class Attempts:
     def new_txn(self, start: Timestamp) -> TxnId:
         self._number += 1
         return TxnId(start, self._node, self._life, self._number)
+
+    def repeat(self, ticket: Ticket | None, attempt: Callable[[Retries], Work[Reply]]) -> Work[Reply]:
+        """Try batches while the ticket allows it, and then the general way. Returns the first reply that is final."""
+        retries, pause = Retries(), MOVE_PAUSE
+        while True:
+            if ticket is not None and ticket.attempts_left > 0 and self.knows(Feature.SHARDED_COMMITS):
+                if (done := (yield from self.batches.commit(ticket))) is not None:
+                    return done
+                self._note_refusal()
+                continue
+            reply = retries.refusal = yield from attempt(retries)
+            if isinstance(reply, Changed):
+                retries.conflict = reply.range.start
+            elif isinstance(reply, NotMine):
+                yield Pause(pause)
+                pause = min(2 * pause, MAX_MOVE_PAUSE)
+            elif not (isinstance(reply, Busy | TooLate | Forgotten) or reply == Outcome(ABORTED)):
+                return reply
 
     def run_on_terms(
         self, snapshot: Snapshot, first_start: Timestamp, footprint: Footprint, terms: Terms
@@ -223,7 +253,7 @@ class Attempts:
         }
         if len(locked) == len(commands):
             return locked
-        self.note_refusal()
+        self._note_refusal()
         yield from self._end(txn, ABORTED, _entries(locked))
         blocked: tuple[GroupId, Busy] | None = None
         for (group, _), reply in zip(commands, replies, strict=True):
@@ -243,7 +273,7 @@ class Attempts:
         for group, command in commands:
             reply = yield Ask(group, command)
             if isinstance(reply, Changed | Busy):
-                self.note_refusal()
+                self._note_refusal()
             if isinstance(reply, Changed):
                 return reply
             if isinstance(reply, Busy) and reply.holder.node != RESERVER:  # Its own reservation is about to end.

@@ -32,13 +32,10 @@ from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import (
     ABORTED,
     Answered,
-    Changed,
-    NotMine,
     Outcome,
     SessionRequest,
     Snapshot,
     Terms,
-    Timestamp,
 )
 from ostraka.sharding.footprints import Footprint
 from ostraka.sharding.groups.execution import as_txn, committed_at, is_plain, with_revision
@@ -47,19 +44,16 @@ from ostraka.sharding.groups.registry import LEASE_FULL
 from ostraka.sharding.leases import Leases, in_session, leases_of
 from ostraka.sharding.read_memory import ReadMemory, Share
 from ostraka.sharding.reads import (
-    MAX_MOVE_PAUSE,
-    MOVE_PAUSE,
     READ_CLOCK,
     at_known_snapshot,
     fresh_snapshot,
     read,
 )
 from ostraka.sharding.routing import keys_of, parts_of
-from ostraka.sharding.steps import Ask, Pause, Work
-from ostraka.sharding.tickets import Ticket, ticket_of_command
-from ostraka.sharding.writes.attempts import Attempts, with_room_for
+from ostraka.sharding.steps import Ask, Work
+from ostraka.sharding.tickets import Ticket, ticket_of
+from ostraka.sharding.writes.attempts import Attempts, Retries, with_room_for
 from ostraka.sharding.writes.evaluation import Evaluation
-from ostraka.sharding.writes.key_queues import KeyQueues
 
 RESULT_LOST: Final = "the transaction was executed, but its last read could not be answered: read the data again"
 
@@ -72,7 +66,6 @@ class Executor:
         self._attempts: Final = attempts
         self._leases: Final = leases
         self._memory: Final = memory
-        self._rivals: Final = KeyQueues()  # The commands that lock first, by the range in which they had a conflict.
 
     def execute(
         self, command: Put | DeleteRange | Txn, session: SessionRequest | None, ticket: Ticket | None
@@ -87,7 +80,7 @@ class Executor:
         oldest = max([part.revision for part in parts_of(command) if isinstance(part, Range)], default=0)
         done = yield from at_known_snapshot(self._ledger, oldest, partial(self._query_at, command, share), share)
         if done == COMPACTED and not oldest:  # A compaction has overtaken the snapshot.
-            return (yield from self._execute_alone(command, None))
+            return (yield from self._write(command, None, None))
         return done
 
     def _query_at(self, command: Txn, share: Share, snapshot: Snapshot) -> Work[Response | Failure]:
@@ -113,69 +106,35 @@ class Executor:
     def _write(
         self, command: Put | DeleteRange | Txn, session: SessionRequest | None, ticket: Ticket | None
     ) -> Work[Response | Failure]:
-        if ticket is None and self._attempts.knows(Feature.SHARDED_COMMITS):
-            ticket = ticket_of_command(command, session)
-        while ticket is not None and ticket.attempts_left > 0:
-            if (done := (yield from self._attempts.batches.commit(ticket))) is not None:
-                return done
-        if not (key := _contended_key(command)):
-            return (yield from self._execute_alone(command, session))
-        yield from self._attempts.queues.enter(key)
-        try:
-            return (yield from self._execute_alone(command, session))
-        finally:
-            self._attempts.queues.leave(key)
+        attempt = partial(self._attempt_in_turn, command, session)
+        done = yield from self._attempts.repeat(ticket or ticket_of(command, session), attempt)
+        assert isinstance(done, Response | Failure), f"a command has ended with {done}"
+        return done
 
-    def _execute_alone(
-        self, command: Put | DeleteRange | Txn, session: SessionRequest | None
-    ) -> Work[Response | Failure]:
-        """Take the general way: begin new attempts until one has a result."""
-        snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
-        first_start, pause = snapshot.timestamp, MOVE_PAUSE
-        conflict: bytes | None = None  # The start of the range in which an attempt has failed.
-        known = snapshot if _only_puts(command) else None  # A command that reads nothing needs no fresh snapshot.
-        while True:
-            if conflict is None:
-                reply = yield from self._memory.run(partial(self._attempt, command, first_start, session, False, known))
-            else:
-                reply = yield from self._execute_in_turn(conflict, command, first_start, session)
-            if isinstance(reply, Response | Failure):
-                return reply
-            known = None
-            if isinstance(reply, Changed):
-                conflict = reply.range.start
-            if isinstance(reply, NotMine):
-                yield Pause(pause)
-                pause = min(2 * pause, MAX_MOVE_PAUSE)
-
-    def _execute_in_turn(
-        self, conflict: bytes, command: Put | DeleteRange | Txn, first_start: Timestamp, session: SessionRequest | None
+    def _attempt_in_turn(
+        self, command: Put | DeleteRange | Txn, session: SessionRequest | None, retries: Retries
     ) -> Work[Reply]:
-        """Run an attempt that locks first. Only one command of each node competes for the locks of a range."""
-        yield from self._rivals.enter(conflict)
+        """Only one command of each node competes for the locks of a key, or of the range of its last conflict."""
+        key = _contended_key(command) if retries.conflict is None else retries.conflict
+        if key is not None:
+            yield from self._attempts.queues.enter(key)
         try:
-            locks_first = self._attempts.knows(Feature.RANGE_LOCKS)
-            return (
-                yield from self._memory.run(partial(self._attempt, command, first_start, session, locks_first, None))
-            )
+            return (yield from self._memory.run(partial(self._attempt, command, session, retries)))
         finally:
-            self._rivals.leave(conflict)
+            if key is not None:
+                self._attempts.queues.leave(key)
 
     def _attempt(
-        self,
-        command: Put | DeleteRange | Txn,
-        first_start: Timestamp,
-        session: SessionRequest | None,
-        locks_first: bool,
-        known: Snapshot | None,
-        share: Share,
+        self, command: Put | DeleteRange | Txn, session: SessionRequest | None, retries: Retries, share: Share
     ) -> Work[Reply]:
-        """Evaluate a command on a snapshot, lock, and decide. Returns its result, or the reason to try again.
-
-        `known`: a snapshot that may be old, for a command that has only puts without leases.
-        """
+        """Evaluate a command on a snapshot, lock, and decide. Returns its result, or the reason to try again."""
+        known: Snapshot | None = None
+        if retries.refusal is None and _only_puts(command):  # It reads nothing, so it needs no fresh snapshot.
+            known = yield Ask(self._ledger, READ_CLOCK)
+        locks_first = retries.conflict is not None and self._attempts.knows(Feature.RANGE_LOCKS)
         leases = yield from self._leases.alive(leases_of(command) if known is None else ())
         snapshot = known or (yield from fresh_snapshot(self._ledger))
+        retries.first_start = retries.first_start or snapshot.timestamp
         evaluation = Evaluation(self._ledger, snapshot, command, share)
         if known is None and self._attempts.knows(Feature.RANGE_LOCKS):
             yield from evaluation.delete_whole_ranges(locks_first)
@@ -189,7 +148,7 @@ class Executor:
         terms = in_session(self._leases.terms(leases, footprint.writes), session, response)
         reevaluate = partial(_reevaluate, evaluation, leases, footprint, terms)
         txn, locks = self._attempts.new_txn(snapshot.timestamp), footprint._replace(locks_first=locks_first)
-        attempt = self._attempts.run(txn, first_start, snapshot, locks, terms, b"", reevaluate)
+        attempt = self._attempts.run(txn, retries.first_start, snapshot, locks, terms, b"", reevaluate)
         reply = yield from with_room_for(footprint.writes, attempt, share)
         if isinstance(reply, Answered):
             return reply.result
@@ -237,11 +196,11 @@ def _result(response: Response | Failure, reply: Reply) -> Reply:
     return response if isinstance(response, Failure) else committed_at(response, reply.timestamp)
 
 
-def _contended_key(command: Put | DeleteRange | Txn) -> bytes:
-    """The key for which a command queues on this node; empty: for none. One key is enough, since this is for speed."""
+def _contended_key(command: Put | DeleteRange | Txn) -> bytes | None:
+    """The key for which a command queues on this node, if any. One key is enough, since this is for speed."""
     if not isinstance(command, Txn):
         return command.key
     if command.compares:
         return command.compares[0].key
     first = command.success[0] if command.success else None
-    return first.key if isinstance(first, Put) else b""
+    return first.key if isinstance(first, Put) else None

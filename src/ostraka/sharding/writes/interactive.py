@@ -10,8 +10,11 @@ from ostraka.database import results
 from ostraka.database.commands import (
     DeleteRange,
     Failure,
+    Put,
     Range,
     Reply,
+    Txn,
+    TxnDone,
 )
 from ostraka.database.error_messages import COMPACTED, LEASE_NOT_FOUND
 from ostraka.database.features import Feature
@@ -26,6 +29,8 @@ from ostraka.errors import (
 from ostraka.model.ids import GroupId
 from ostraka.sharding import footprints
 from ostraka.sharding.commands import (
+    ABORTED,
+    MAX_PART_KEYS,
     AbortRequest,
     Busy,
     Changed,
@@ -52,17 +57,15 @@ from ostraka.sharding.groups.sorted_keys import SortedKeys
 from ostraka.sharding.leases import Leases
 from ostraka.sharding.read_memory import ReadMemory, Share
 from ostraka.sharding.reads import (
-    MAX_MOVE_PAUSE,
-    MOVE_PAUSE,
     RANGE_TOO_LARGE,
     fresh_snapshot,
     read_snapshot,
     snapshot_since,
 )
 from ostraka.sharding.recovery import propose
-from ostraka.sharding.steps import Ask, Pause, ReadIndex, Work
-from ostraka.sharding.tickets import ticket_of_commit
-from ostraka.sharding.writes.attempts import Attempts, with_room_for
+from ostraka.sharding.steps import Ask, ReadIndex, Work
+from ostraka.sharding.tickets import Ticket, ticket_of
+from ostraka.sharding.writes.attempts import Attempts, Retries, with_room_for
 
 
 class Committed(NamedTuple):
@@ -151,18 +154,16 @@ class Committer:
                 if written > start and range_of(key) in locked:
                     yield ReadIndex(self._ledger)
                     return (yield from self._earlier_result(request, start, first_start, Changed(range_of(key))))
-            may_batch = not (is_reserved or deletions) and self._attempts.knows(Feature.SHARDED_COMMITS)
-            if may_batch and (ticket := ticket_of_commit(locked, values, (request, start, first_start))) is not None:
-                if (result := (yield from self._attempts.batches.commit(ticket))) is not None:
-                    timestamp = result.revision
-                    return Committed(timestamp)
-                self._attempts.note_refusal()
             changes = [Write(key, value, sub) for sub, (key, value) in enumerate(values.items())]
-            commit = self._commit(snapshot, start, Footprint(list(locked), changes, deletions), request, first_start)
+            footprint = Footprint(list(locked), changes, deletions)
+            ticket = None if is_reserved else _ticket(footprint, (request, start, first_start))
+            attempt = partial(self._attempt, snapshot, start, footprint, request, first_start)
+            commit = self._attempts.repeat(ticket, attempt)
             if DeleteRange in map(type, writes):  # Other commits are limited by the size of their request.
                 commit = self._memory.run(partial(with_room_for, changes, commit))
             done = yield from commit
-            timestamp = done.timestamp
+            assert isinstance(done, Outcome | TxnDone), f"a commit has ended with {done}"
+            timestamp = done.revision if isinstance(done, TxnDone) else done.timestamp
             return Committed(timestamp, found.omitted + list(values.values()).count(None))
         finally:
             for key in entered:
@@ -170,38 +171,37 @@ class Committer:
                     key, 0 if values[key] is None else timestamp
                 )  # A deletion may change nothing.
 
-    def _commit(
+    def _attempt(
         self,
         snapshot: Snapshot,
         start: Timestamp,
         footprint: Footprint,
         request: bytes,
         first_start: Timestamp,
-    ) -> Work[Committed]:
-        """Begin new attempts until one succeeds, or it is clear that none can succeed."""
-        pause, writes = MOVE_PAUSE, footprint.writes
-        leases = tuple(sorted({each.value.lease for each in writes if isinstance(each.value, Leased)}))
-        terms = self._leases.terms(leases, writes)
-        while True:
-            txn = self._attempts.new_txn(start)
-            reply = yield from self._attempts.run(txn, first_start, snapshot, footprint, terms, request)
-            if isinstance(reply, Outcome) and reply.timestamp:
-                return Committed(reply.timestamp)
-            if isinstance(reply, Busy) or (reply == LEASE_FULL and (yield from self._leases.find_room(terms))):
-                continue
-            if isinstance(reply, NotMine):
-                yield Pause(pause)
-                pause = min(2 * pause, MAX_MOVE_PAUSE)
-            snapshot = yield from fresh_snapshot(self._ledger)
-            if isinstance(reply, TooLate):  # The reason is its age, or another transaction has aborted this attempt.
-                [reply] = yield Ask(self._ledger, ReadOutcomes((txn,)))
-            if reply == LEASE_NOT_FOUND:
-                yield from self._leases.alive(terms.attached)
-                raise LeaseNotFound(LEASE_NOT_FOUND.message)
-            if isinstance(reply, Failure):
-                raise Refused(f"{reply.message}: the transaction was not executed")
-            if not isinstance(reply, NotMine | Outcome):
-                return (yield from self._earlier_result(request, start, first_start, reply))
+        retries: Retries,
+    ) -> Work[Reply]:
+        """Returns the commit's `Outcome`, or the reason to try again. Raises if no attempt can succeed."""
+        if retries.refusal is not None:
+            is_moving = isinstance(retries.refusal, NotMine)
+            snapshot = yield from (fresh_snapshot(self._ledger) if is_moving else snapshot_since(self._ledger, start))
+        leases = tuple(sorted({each.value.lease for each in footprint.writes if isinstance(each.value, Leased)}))
+        txn, terms = self._attempts.new_txn(start), self._leases.terms(leases, footprint.writes)
+        reply = yield from self._attempts.run(txn, first_start, snapshot, footprint, terms, request)
+        if isinstance(reply, Busy | NotMine) or (isinstance(reply, Outcome) and reply.timestamp):
+            return reply
+        if reply == LEASE_FULL and (yield from self._leases.find_room(terms)):
+            return Outcome(ABORTED)
+        yield from fresh_snapshot(self._ledger)
+        if isinstance(reply, TooLate):  # The reason is its age, or another transaction has aborted this attempt.
+            [reply] = yield Ask(self._ledger, ReadOutcomes((txn,)))
+        if reply == LEASE_NOT_FOUND:
+            yield from self._leases.alive(terms.attached)
+            raise LeaseNotFound(LEASE_NOT_FOUND.message)
+        if isinstance(reply, Failure):
+            raise Refused(f"{reply.message}: the transaction was not executed")
+        if isinstance(reply, Outcome):
+            return Outcome(ABORTED)
+        return Outcome((yield from self._earlier_result(request, start, first_start, reply)).timestamp)
 
     def _last_writes(
         self,
@@ -278,3 +278,20 @@ class Committer:
         if self._attempts.knows(Feature.SHARDED_COMMITS):
             yield from propose(self._ledger, RaiseClock(start + 1))
         raise Conflict("the transaction took too long, and was not executed: run it again")
+
+
+def _ticket(footprint: Footprint, request: tuple[bytes, Timestamp, Timestamp]) -> Ticket | None:
+    """A transaction tries one batch, since the usual reason for a refusal is a conflict."""
+    if footprint.deletions or len(footprint.writes) > MAX_PART_KEYS:
+        return None
+    ticket = ticket_of(Txn((), tuple(map(_operation, footprint.writes))), None, footprint.reads)
+    if ticket is not None:
+        ticket.request, ticket.attempts_left = request, 1
+    return ticket
+
+
+def _operation(write: Write) -> Put | DeleteRange:
+    key, value, _ = write
+    if isinstance(value, Leased):
+        return Put(key, value.value or b"", value.lease)
+    return DeleteRange(key) if value is None else Put(key, value)

@@ -61,7 +61,8 @@ def main() -> None:
         for name, system in systems.items():
             cluster, own = stack.enter_context(Cluster(system)), driver
             if name not in ("etcd", "default"):
-                cluster.create_sharded("sharded", options.groups, equal_splits(KEYS, options.groups))
+                # The first split keeps the single key out of the ledger, where it would need only one entry.
+                cluster.create_sharded("sharded", options.groups, ["bench/", *equal_splits(KEYS, options.groups)])
                 own = replace(driver, options=("-keyspace=sharded",))
             if NEED_KEYS.intersection(options.only):
                 own.fill(cluster.nodes)

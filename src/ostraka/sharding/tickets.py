@@ -38,7 +38,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.groups.execution import PROVISIONAL
 from ostraka.sharding.groups.locks import is_one_key
-from ostraka.sharding.steps import Signal
+from ostraka.sharding.writes.busy_keys import BusyKey
 
 MAX_TICKET_BYTES: Final = 64 << 10
 """Maximum size of the keys and values of a ticket. A larger transaction gains little from a batch."""
@@ -72,7 +72,11 @@ class Ticket:
         self.is_in_doubt = False  # True if the ledger was asked to commit it, and has not answered.
         self.attempts_left = BATCH_ATTEMPTS
         self.first_start: Timestamp = 0  # The start of its first batch.
-        self.unlocked: Signal | None = None  # It has met a lock, and the signal tells when to try again.
+        self.busy_key: BusyKey | None = None  # The last key that it had to wait for.
+
+    def wait_for(self, key: BusyKey) -> None:
+        """Try again when this key is free."""
+        self.busy_key, self.attempts_left = key, BATCH_ATTEMPTS
 
     def add(self, operation: Put | DeleteRange | Range) -> None:
         """Note what an operation reads and writes."""

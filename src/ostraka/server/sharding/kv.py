@@ -16,6 +16,7 @@ from ostraka.database.commands import (
     Failure,
     Put,
     PutDone,
+    Range,
     Txn,
     TxnDone,
 )

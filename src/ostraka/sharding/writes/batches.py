@@ -29,14 +29,12 @@ from ostraka.sharding.commands import (
     BatchCommitted,
     BatchLocked,
     BatchPart,
-    Busy,
     CommitBatch,
     Decide,
     Leased,
     LockBatch,
     Outcome,
     OwnedRange,
-    Prepare,
     Resolve,
     Snapshot,
     Terms,
@@ -49,11 +47,12 @@ from ostraka.sharding.groups.lease_spans import spans_by_lease
 from ostraka.sharding.groups.overlay import DELETED_KEY_BYTES
 from ostraka.sharding.leases import in_session
 from ostraka.sharding.reads import READ_CLOCK
-from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose, wait_for_holder
+from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose
 from ostraka.sharding.returning_callers import MAX_CALLER_WAIT, ReturningCallers
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Ask, Pause, Propose, Signal, Start, Wait, Work
-from ostraka.sharding.tickets import BATCH_ATTEMPTS, Execution, Pairs, Ticket
+from ostraka.sharding.tickets import Execution, Pairs, Ticket
+from ostraka.sharding.writes.busy_keys import BusyKey, BusyKeys
 from ostraka.sharding.writes.key_queues import BURST_PAUSE, MAX_BURST
 
 MAX_BATCH_TICKETS: Final = 256
@@ -68,9 +67,6 @@ MAX_BATCH_WAIT: Final[Duration] = 1000 * MILLISECOND
 GROUP_TIMEOUT: Final[Duration] = 500 * MILLISECOND
 """The time after which a batch goes on without the groups that have not answered, unless the ledger is slow, too."""
 assert GROUP_TIMEOUT < HOLDER_TIMEOUT
-
-NEWCOMER_PAUSE: Final[Duration] = 2 * MILLISECOND
-"""The head start, when a busy key is released, of the nodes that have tried in vain to get it."""
 
 UNDECIDED: Final = (
     "the request may have been executed, since the group that decides it did not answer in time; read the data to find "
@@ -110,6 +106,7 @@ class Batches:
         self._burst = 0  # The number of batches that have locked a busy key since the last pause.
         self._silent: Final[set[GroupId]] = set()  # Groups whose answer is overdue. They must not delay other groups.
         self._decision_time: Duration = 0
+        self._busy_keys: Final = BusyKeys(ledger)
         self._callers: Final = ReturningCallers()
         self._returned = Signal()
 
@@ -123,8 +120,8 @@ class Batches:
 
         Raises OutcomeUnknown if it may have been executed.
         """
-        if ticket.unlocked is not None:
-            yield Wait(ticket.unlocked)
+        if ticket.busy_key is not None:
+            yield Wait(ticket.busy_key.unlocked)
         try:
             yield from self.join([ticket])
         except TimedOut as error:
@@ -175,7 +172,11 @@ class Batches:
             execution = _execute(batch, txn.start)
             if execution.results:
                 yield from self._decide(batch, txn, execution)
-                yield from self._await_callers(batch, self._now() - began)
+                waits = [each.busy_key for each in batch.tickets if each.busy_key and each.result is not None]
+                if wanted := [each for each in waits if each.has_rivals]:
+                    yield from self._busy_keys.end_turn(wanted, txn, self._now() - began)
+                else:
+                    yield from self._await_callers(batch, self._now() - began)
         except (NotExecuted, OutcomeUnknown):
             pass  # Each ticket tells whether it may have been executed.
         except Exception as unexpected:  # Not `finally`, which the garbage collector would run, too.
@@ -238,12 +239,18 @@ class Batches:
 
     def _prepare(self, batch: _Batch, txn: TxnId, ranges: Sequence[OwnedRange]) -> Work[None]:
         """Lock and read the keys. Skip the transactions that lack some of their locks."""
-        ledger, is_repeated = self._ledger, False
+        ledger, repeated = self._ledger, set[int]()
         for place, ticket in enumerate(batch.tickets):
+            if self._busy_keys.awaited and (busy_key := self._awaited_key(ticket)) is not None:
+                ticket.wait_for(busy_key)
+                batch.skipped.add(place)
+                continue
             _add_parts(batch.parts, ranges, ticket, place)
-            is_repeated |= ticket.first_start != 0
+            if ticket.first_start:
+                repeated.add(place)
             ticket.first_start = ticket.first_start or txn.start
-        if not is_repeated:  # Without locks, a transaction could lose against other nodes for ever.
+        # Without locks, a transaction could lose against other nodes for ever.
+        if not (repeated and any(part.place in repeated for part in batch.parts.get(ledger, ()))):
             batch.own = tuple(batch.parts.pop(ledger, ()))
         batch.awaited.update(batch.parts.keys() - self._silent)
         for group in sorted(batch.awaited):
@@ -281,34 +288,21 @@ class Batches:
                 yield from propose(group, Resolve(((command.txn, batch.outcome.for_groups),)), persistent=True)
 
     def _note_refusals(self, batch: _Batch, txn: TxnId, group: GroupId, reply: BatchLocked) -> Work[None]:
-        """Let the commands that have met a lock wait for its key together. All others take the general way."""
-        signals: dict[bytes, Signal] = {}
+        """Let the commands that have met a lock wait for its key. All others take the general way."""
         for place in reply.refused:
             ticket = batch.tickets[place]
             if place not in reply.blocked or ticket.request[0]:
                 ticket.attempts_left = 0
                 continue
             key, busy = reply.blocked[place]
-            if key not in signals:
-                signals[key] = Signal()
-                probe = Prepare(txn, ticket.first_start, (), (Write(key, b"", 0),))
-                yield Start(self._await_key(group, probe, busy, ticket.unlocked is None, signals[key]))
-            ticket.unlocked, ticket.attempts_left = signals[key], BATCH_ATTEMPTS
+            age, is_newcomer = (ticket.first_start, txn), ticket.busy_key is None
+            ticket.wait_for((yield from self._busy_keys.wait(key, group, busy, age, is_newcomer)))
 
-    def _await_key(self, group: GroupId, probe: Prepare, busy: Busy, is_newcomer: bool, unlocked: Signal) -> Work[None]:
-        """Give a signal when a key has no lock. A busy key stays with one node for a burst of batches."""
-        try:
-            for holders in range(3 * MAX_BURST):
-                yield from wait_for_holder(self._ledger, group, busy, (probe.first_start, probe.txn))
-                if is_newcomer and holders:
-                    yield Pause(NEWCOMER_PAUSE)
-                found = yield Ask(group, probe)
-                if not isinstance(found, Busy):
-                    break
-                busy = found
-        except (NotExecuted, OutcomeUnknown):
-            pass
-        unlocked.give()
+    def _awaited_key(self, ticket: Ticket) -> BusyKey | None:
+        for key, _ in () if ticket.request[0] else ticket.writes:
+            if key in self._busy_keys.awaited:
+                return self._busy_keys.awaited[key]
+        return None
 
     def _decide(self, batch: _Batch, txn: TxnId, execution: Execution) -> Work[None]:
         results, count = execution.results, len(batch.tickets)

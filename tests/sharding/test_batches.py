@@ -18,7 +18,7 @@ from ostraka.database.commands import (
     TxnDone,
 )
 from ostraka.database.error_messages import LEASE_NOT_FOUND
-from ostraka.database.etcd_enums import CompareTarget
+from ostraka.database.etcd_enums import CompareTarget, SortOrder, SortTarget
 from ostraka.errors import Conflict, NotExecuted, OutcomeUnknown
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.node.group import Group
@@ -36,6 +36,7 @@ from ostraka.sharding.commands import (
     Floor,
     Freeze,
     KeyRange,
+    Leased,
     LockBatch,
     Part,
     Prepare,
@@ -230,6 +231,30 @@ def test_others_complete_the_batch_of_a_dead_coordinator_with_only_the_executed_
     if is_tidied:
         keyspace.run(keyspace.coordinator.tidy())
     assert values(keyspace, 2) == {"x": "new"} and values(keyspace, 3) == {"x": "new", "z": "new"}
+
+
+def test_a_reader_sees_in_committed_intents_what_it_sees_in_their_versions(keyspace):
+    keyspace.run(keyspace.coordinator.execute(Txn((), (Put(b"w", b"old"), Put(b"x", b"old")))))
+    keyspace.advance(MILLISECOND)
+    written = [b"x", b"y", b"w", b"z", b"x", b"w", b"v"], [b"1", b"2", None, b"3", Leased(b"4", 7), b"5", None]
+    parts = [
+        BatchPart(place, [Write(name, value, place * MAX_PART_KEYS)], [], False, [], 2)
+        for place, (name, value) in enumerate(zip(*written, strict=True))
+    ]
+    dead = TxnId(2, 9, 9, 1)
+    locked = keyspace.run(propose(RIGHT, LockBatch(dead, tuple(parts))))
+    commit = commit_batch(Decide(dead, ((RIGHT, locked.index),)), 7, skipped=(1,), unchanged=(6,))
+    outcome = keyspace.run(propose(LEDGER, commit))
+    oldest = Range(b"a", b"\0", 1, 0, SortOrder.ASCEND, SortTarget.CREATE)
+    queries = Range(b"x"), Range(b"w"), Range(b"a", b"\0"), Range(b"m", b"\0", count_only=True), oldest
+
+    def answers():
+        return [keyspace.run(keyspace.coordinator.read(query, at)) for at in range(1, 8) for query in queries]
+
+    began, before = keyspace.clock.time, answers()
+    assert keyspace.locks()[RIGHT] == (dead,) and keyspace.clock.time == began
+    keyspace.run(propose(RIGHT, Resolve(((dead, outcome),))))
+    assert before == answers() and values(keyspace) == {"w": "5", "x": "4", "z": "3"}
 
 
 @pytest.mark.parametrize("name", [b"a", b"z"])

@@ -44,7 +44,7 @@ from ostraka.sharding.commands import (
     TxnId,
 )
 from ostraka.sharding.coordinator import Coordinator
-from ostraka.sharding.groups import shard
+from ostraka.sharding.groups import intents, shard
 from ostraka.sharding.steps import Ask, Propose
 from ostraka.sharding.writes.interactive import Committed
 from ostraka.sharding.writes.key_queues import MAX_BURST
@@ -191,7 +191,8 @@ def test_a_read_at_a_timestamp_ignores_later_writes_and_refuses_the_future(keysp
     assert isinstance(keyspace.run(keyspace.coordinator.read(ALL, 9)), Failure)
 
 
-def test_a_reader_waits_only_for_committed_writes(keyspace):
+def test_a_reader_waits_only_for_committed_writes(keyspace, monkeypatch):
+    monkeypatch.setattr(intents, "MAX_INTENTS", 0)
     undecided, committed = TxnId(1, 9, 9, 1), TxnId(1, 9, 9, 2)
     prepare(keyspace, undecided, b"a")
     place = prepare(keyspace, committed, b"b")

@@ -10,10 +10,10 @@ from unittest.mock import patch
 from ostraka.labs.accounts import ACCOUNTS, Accounts
 from ostraka.labs.lesson import READY, Exercise, Lab, SimulatedCluster, Step
 from ostraka.model.ids import MILLISECOND, NodeId
-from ostraka.sharding import recovery
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.groups import shard
 from ostraka.sharding.groups.ledger import Ledger
+from ostraka.sharding.reads import read_snapshot
 from ostraka.sharding.steps import Work
 from ostraka.sharding.writes.interactive import Committed
 from ostraka.simulation.tools.trace import Sink
@@ -86,9 +86,9 @@ def _crash(cluster: SimulatedCluster, accounts: Accounts, coordinator: NodeId) -
     yield cluster.explain(
         f"Carol reads both accounts at n{reader}, and they are locked. In classic two-phase commit, she would wait "
         f"until the coordinator has restarted. Here the ledger is replicated, so it still knows the outcome. n{reader} "
-        "asks the ledger, completes the transfer, and answers Carol: 20 and 80.",
-        look_at="the messages: both groups get `Resolve`, which removes the locks.",
-        function=recovery.recover,
+        "asks the ledger, reads the stored balances, and answers Carol: 20 and 80.",
+        look_at="the accounts: they stay locked until any node sends `Resolve`.",
+        function=read_snapshot,
         paper=PAPER,
         node=reader,
     )

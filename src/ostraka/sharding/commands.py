@@ -945,6 +945,7 @@ class ReadAt(msgspec.Struct, frozen=True, gc=False):
     backwards: bool = False  # Begin with the last key. Nodes before version 13 ignore it.
     packs: bool = False  # Answer with `FoundPacked`. They ignore this, too.
     item_depth: int = 0  # See `key_counts.is_counted`. It needs version 13.
+    outcomes: tuple[tuple[TxnId, GroupOutcome], ...] = ()  # Show these commits' intents, too. A replica may ignore it.
 
 
 class FoundAt(Reply, frozen=True, tag=77):

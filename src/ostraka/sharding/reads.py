@@ -1,7 +1,8 @@
 """Reads of any number of keys as they were at one timestamp, from any replicas of their groups.
 
-An undecided transaction can only commit later than all timestamps that were read so far. So a reader waits only for
-transactions that have committed at or before its timestamp, until their writes are versions.
+An undecided transaction can only commit later than all timestamps that were read so far. So a reader needs only the
+transactions that have committed at or before its timestamp. In a small range, the replica shows their intents. In a
+large one, the reader waits until they are versions.
 
 That may need a majority of the group. So a weak read waits only briefly, and then goes back to an older timestamp.
 """
@@ -37,6 +38,7 @@ from ostraka.sharding.commands import (
     ListHeldRanges,
     ListPrepared,
     NotMine,
+    Outcome,
     ReadAt,
     ReadClock,
     ReadKeys,
@@ -46,6 +48,7 @@ from ostraka.sharding.commands import (
     Timestamp,
     TxnId,
 )
+from ostraka.sharding.groups import intents
 from ostraka.sharding.groups.locks import range_of
 from ostraka.sharding.read_memory import MAX_READ_BYTES, Share
 from ostraka.sharding.recovery import RESOLVE_TIMEOUT, resolve
@@ -270,14 +273,27 @@ class PageFetcher:
 def _read_piece(
     ledger: GroupId, group: GroupId, snapshot: Snapshot, query: ReadAt
 ) -> Work[FoundAt | NotMine | Failure]:
-    """Read in one group, once all its versions up to the timestamp are there."""
+    """Read in one group. Committed intents count as versions in a small range; otherwise wait until they are."""
     yield from await_needed(group, snapshot, query.timestamp)
     while True:
         found: FoundAt | NotMine | Failure = yield Ask(group, query)
         if not isinstance(found, FoundAt) or not found.holders:
             return found
-        if (yield from are_versions(ledger, group, found.holders, query.timestamp, _wait_of(snapshot))):
+        outcomes = yield Ask(ledger, ReadOutcomes(found.holders))
+        committed = [
+            (holder, outcome.for_groups)
+            for holder, outcome in zip(found.holders, outcomes, strict=True)
+            if isinstance(outcome, Outcome) and _is_visible(holder, outcome, query.timestamp)
+        ]
+        if committed and not (query.outcomes or found.next or found.count > intents.MAX_KEYS_WITH_INTENTS):
+            query = replace(query, outcomes=tuple(committed))
+        elif (yield from _are_versions(group, found.holders, outcomes, query.timestamp, _wait_of(snapshot))):
             return found
+
+
+def _is_visible(holder: TxnId, outcome: Outcome, at: Timestamp) -> bool:
+    """True if a transaction has changed keys up to a timestamp. A change commits after its start."""
+    return holder.start < outcome.timestamp <= at
 
 
 def _wait_of(snapshot: Snapshot) -> Duration:
@@ -336,12 +352,22 @@ def are_versions(
     `wait`: that of a `KnownSnapshot`.
     """
     outcomes = yield Ask(ledger, ReadOutcomes(holders))
+    return (yield from _are_versions(group, holders, outcomes, at, wait))
+
+
+def _are_versions(
+    group: GroupId,
+    holders: tuple[TxnId, ...],
+    outcomes: tuple[Outcome | Forgotten | None, ...],
+    at: Timestamp,
+    wait: Duration,
+) -> Work[bool]:
     complete = True
     for holder, outcome in zip(holders, outcomes, strict=True):
         if isinstance(outcome, Forgotten):  # It was resolved long ago, so this replica lags behind.
             complete = False
             yield ReadIndex(group)
-        elif outcome is not None and holder.start < outcome.timestamp <= at:  # A change commits after its start.
+        elif outcome is not None and _is_visible(holder, outcome, at):
             complete = False
             grace = min(wait or RESOLVE_TIMEOUT, RESOLVE_TIMEOUT)
             if (yield Released(group, holder, grace)):

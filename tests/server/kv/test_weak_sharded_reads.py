@@ -5,6 +5,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.model.consistency import CONSISTENCY
 from ostraka.sharding.commands import Decide, Prepare, TxnId, Write
+from ostraka.sharding.groups import intents
 from ostraka.sharding.recovery import propose
 from tests.node.remote.fixed_placement import no_moves  # noqa: F401
 from tests.server.placed import HOLDERS, PUT, RANGE, SPARE, Placed, Port
@@ -53,7 +54,8 @@ def test_a_node_without_replicas_needs_only_one_that_has_what_the_node_has_seen(
 
 
 @pytest.mark.parametrize("has_lock", [True, False], ids=["unresolved", "unprepared"])
-def test_a_node_that_knows_a_commit_but_not_its_versions_shows_the_state_before(has_lock):
+def test_a_node_that_knows_a_commit_but_not_its_versions_shows_the_state_before(has_lock, monkeypatch):
+    monkeypatch.setattr(intents, "MAX_KEYS_WITH_INTENTS", 0)  # All ranges are large.
     cluster = Placed()
     ledger, group = cluster.orders.data
     leader = cluster.nodes[READER].host.groups[group].leader

@@ -33,5 +33,4 @@ G2: Floor → StillPrepared
 ledger: Floor → Done
 ledger: Floored → Done
 ledger: Floored → Done
-G2: Resolve(T3 committed at 4) → Done
 the client hears: alice = 70, bob = 80 at 4

@@ -14,15 +14,13 @@ the client hears: the node has crashed
 G1: locks of T3
 G2: locks of T3
 
-# The transfer is committed, so a reader waits until its writes are versions. After 5 ms, it resolves them itself.
+# The transfer is committed, so a reader sees its intents. The locks stay until a writer or the clean-up resolves them.
 read alice bob at 2
 locks
 ---
-G1: Resolve(T3 committed at 4) → Done
-G2: Resolve(T3 committed at 4) → Done
 the client hears: alice = 70, bob = 80 at 4
-G1: no locks
-G2: no locks
+G1: locks of T3
+G2: locks of T3
 
 # The client repeats its request. The keys have changed since it read them, but the ledger knows the request.
 repeat at 2
@@ -30,5 +28,6 @@ read alice bob at 3
 ---
 G1: LockBatch(T4, read alice, write alice = 70) → refused
 G2: LockBatch(T4, read bob, write bob = 80) → refused
+G1: Resolve(T3 committed at 4) → Done
 the client hears: committed at 4
 the client hears: alice = 70, bob = 80 at 4

@@ -39,6 +39,16 @@ class TooManyDeletions(Exception):
     """An overlay has reached `MAX_DELETED_BYTES`."""
 
 
+class NoRows:
+    """An empty `model.machine.TableView`."""
+
+    def get(self, key: bytes) -> None:
+        return None
+
+    def scan(self, start: bytes, stop: bytes | None, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        return iter(())
+
+
 class Overlay:
     """A `model.machine.Table` with the rows of `database.mvcc`, for commands whose changes must not be stored yet."""
 

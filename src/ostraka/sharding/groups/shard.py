@@ -104,12 +104,9 @@ from ostraka.sharding.commands import (
     Write,
     encode,
 )
-from ostraka.sharding.groups import deletions
+from ostraka.sharding.groups import deletions, intents
 from ostraka.sharding.groups.changes import read_changes, sample_keys
 from ostraka.sharding.groups.earlier_commands import EarlierCommands
-from ostraka.sharding.groups.execution import (
-    revision_after,
-)
 from ostraka.sharding.groups.holdings import LOCKABLE, MOVABLE, READABLE, Holdings
 from ostraka.sharding.groups.leased_keys import leased_version, read_lease_keys
 from ostraka.sharding.groups.locks import Locks, contains, is_one_key, merged, range_of
@@ -295,7 +292,7 @@ class Shard(GroupMachine):
     def _read_at(self, ask: ReadAt) -> FoundAt | NotMine | Failure:
         query, timestamp = ask.query, ask.timestamp
         is_simple = not (query.range_end or query.count_only or query.sort_target or mvcc.is_filtered(query))
-        if is_simple and (newest := self._unchanged_since(query.key, timestamp, query.keys_only)):
+        if is_simple and not ask.outcomes and (newest := self._unchanged_since(query.key, timestamp, query.keys_only)):
             return newest
         keys = range_of(query.key, query.range_end)
         if refused := self._holdings.refusal([keys], READABLE) or mvcc.range_error(query):
@@ -307,13 +304,32 @@ class Shard(GroupMachine):
             self._indexes.note_compaction(self._state.compacted)
         max_rows = MAX_ROWS_TO_READ if ask.packs else MAX_ROWS_TO_READ // 2 + 1  # Decoded keys take longer.
         reader = PageReader(self._table, self._newest, self._indexes, max_rows)
+        shown: set[TxnId] = set()
+        if ask.outcomes:
+            reader = self._with_intents(reader, ask, keys, shown)
         page = reader.read(query, timestamp, ask.backwards, ask.packs, ask.item_depth)
         if page.bound:
             keys = KeyRange(page.bound, keys.end) if ask.backwards else KeyRange(keys.start, page.bound)
-        holders = tuple(sorted(self._locks.writers(keys)))
+        holders = tuple(sorted(self._locks.writers(keys) - shown))
         if page.packed:
             return FoundPacked((), page.count, holders, page.bound, page.packed)
         return (FoundBackwards if ask.backwards else FoundAt)(tuple(page.pairs), page.count, holders, page.bound)
+
+    def _with_intents(self, reader: PageReader, ask: ReadAt, keys: KeyRange, shown: set[TxnId]) -> PageReader:
+        """A reader that shows committed intents as versions, if the range is small. Adds their holders to `shown`."""
+        most, at = intents.MAX_KEYS_WITH_INTENTS, ask.timestamp
+        stored = reader.read(Range(ask.query.key, ask.query.range_end, limit=most), at, False, False)
+        if stored.bound or stored.count > most:
+            return reader
+        writes: list[tuple[Write, Timestamp]] = []
+        for txn, outcome in ask.outcomes:
+            prepared = self._locks.get(txn)
+            if prepared is not None and not prepared.deletions and not isinstance(outcome, BatchOutcome):
+                inside = [write for write in prepared.writes if contains(keys, write.key)]
+                if len(writes) + len(inside) <= intents.MAX_INTENTS:
+                    writes += intents.executed_writes(inside, outcome)
+                    shown.add(txn)
+        return PageReader(intents.table_with(stored.pairs, writes, at), at)
 
     def _unchanged_since(self, key: bytes, timestamp: Timestamp, keys_only: bool) -> FoundAt | None:
         """A fast path for the most frequent query: one key, whose newest version is not later than the timestamp."""
@@ -454,11 +470,8 @@ class Shard(GroupMachine):
 
     def write_batch(self, writes: Sequence[Write], outcome: BatchCommitted) -> None:
         """Write the versions of those branches of a batch that were executed."""
-        idle, unused = {*outcome.skipped, *outcome.unchanged}, set(outcome.unused)
-        for write in writes:
-            place = write.sub // MAX_PART_KEYS
-            if place not in idle and write.sub not in unused:
-                self.write_version(write, revision_after(outcome, place), write.sub % MAX_PART_KEYS)
+        for write, timestamp in intents.executed_writes(writes, outcome):
+            self.write_version(write, timestamp, write.sub % MAX_PART_KEYS)
 
     def _reserve(self, command: Reserve) -> Reply:
         """Lock ranges even if transactions are writing there. Otherwise, new writers could always come first."""

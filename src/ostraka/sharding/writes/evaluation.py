@@ -7,7 +7,7 @@ change before the commit.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -48,7 +48,7 @@ from ostraka.sharding.footprints import Footprint
 from ostraka.sharding.groups import overlay
 from ostraka.sharding.groups.execution import as_txn, execute, is_blind, response_to
 from ostraka.sharding.groups.locks import contains, merged, overlaps_any
-from ostraka.sharding.groups.overlay import DELETION_TOO_LARGE, Overlay
+from ostraka.sharding.groups.overlay import DELETION_TOO_LARGE, NoRows, Overlay
 from ostraka.sharding.read_memory import Share
 from ostraka.sharding.reads import RANGE_TOO_LARGE, await_needed, fresh_snapshot, read_snapshot
 from ostraka.sharding.routing import keys_of, owner_of, parts_of
@@ -104,7 +104,7 @@ class Evaluation:
             return gets, Footprint()
         reading = [part for part in self._parts if not (isinstance(part, Put) and is_blind(part))]
         needed = [part for part in reading if not self._goes_to_groups(part)]
-        loaded = Overlay(_NoRows(), is_limited=False)
+        loaded = Overlay(NoRows(), is_limited=False)
         for lease in leases:
             loaded.put(row_key(lease), b"")
         for keys_only in (False, True):
@@ -239,13 +239,3 @@ def _needs_values(part: Compare | Put | Range | DeleteRange) -> bool:
     if isinstance(part, Compare):
         return part.target == CompareTarget.VALUE
     return part.prev_kv if isinstance(part, DeleteRange) else True
-
-
-class _NoRows:
-    """An empty `model.machine.TableView`."""
-
-    def get(self, key: bytes) -> None:
-        return None
-
-    def scan(self, start: bytes, stop: bytes | None, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        return iter(())

@@ -8,6 +8,7 @@ from ostraka.database import commands as c
 from ostraka.database.machine import Database
 from ostraka.database.mirror import actions as a
 from ostraka.mirror import snapshots
+from ostraka.mirror.clusters import FIRST_PART_BYTES
 from tests.backup.random_databases import saved
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
@@ -20,6 +21,7 @@ class Mirror(LocalDatabase):
 
     steps_until_crash = -1
     keyspace = ""
+    part_bytes = FIRST_PART_BYTES
 
     def __init__(self, *actions):
         super().__init__(DictTable())

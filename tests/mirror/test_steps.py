@@ -17,7 +17,7 @@ from ostraka.database.mirror import actions as a
 from ostraka.database.mirror import steps
 from ostraka.errors import Refused
 from ostraka.mirror import snapshots
-from ostraka.mirror.clusters import PART_BYTES, Target
+from ostraka.mirror.clusters import FIRST_PART_BYTES, PART_BYTES, Target
 from ostraka.mirror.snapshots import batches
 from ostraka.model.ids import SECOND
 from tests.database.dict_table import DictTable
@@ -102,18 +102,26 @@ async def test_the_step_that_executes_a_large_revision_gets_the_time_of_all_its_
         return etcd.MirrorStatus()
 
     target = Target(SimpleNamespace(unary=unary, timeout=5))
-    await target.send(a.Append([c.KeyValue(b"k", 2, 2, 1, bytes(2 * PART_BYTES))]))
+    await target.send(a.Append([c.KeyValue(b"k", 2, 2, 1, bytes(1 << 20))]))
     await target.send(a.Switch(2))
-    assert timeouts == [5, 5, 30, 5]
+    assert timeouts == [5, 5, 15, 5]
 
 
-@pytest.mark.parametrize("size", [3000, 10_000, 400_000])
-def test_a_backlog_is_sent_in_actions_that_nearly_fill_one_step(size):
-    high = 1 << 60
-    pairs = [c.KeyValue(b"k", high, high + number, high, bytes(size), high) for number in range((4 << 20) // size)]
-    *full, last = batches(pairs)
-    assert full and all(0.75 * PART_BYTES < len(c.encode(a.Append(each))) <= PART_BYTES for each in full)
-    assert [pair for each in (*full, last) for pair in each] == pairs
+@pytest.mark.parametrize(("seconds", "largest"), [(0.1, PART_BYTES), (3, FIRST_PART_BYTES)])
+async def test_a_backlog_is_sent_in_whole_steps_that_grow_unless_they_are_slow(monkeypatch, seconds, largest):
+    sent, high = [], 1 << 60
+
+    async def unary(path, step, timeout=None, repeatable=False):
+        sent.append(step)
+        return etcd.MirrorStatus()
+
+    monkeypatch.setattr("ostraka.mirror.clusters.time", SimpleNamespace(monotonic=lambda: seconds * len(sent)))
+    target = Target(SimpleNamespace(unary=unary, timeout=5))
+    pairs = [c.KeyValue(b"k", high, high + number, high, bytes(10_000), high) for number in range(600)]
+    for batch in batches(pairs, target):
+        await target.send(a.Append(batch))
+    assert [pair for step in sent for pair in a.decode_action(step.action).pairs] == pairs
+    assert 0.75 * largest < max(len(step.action) for step in sent) <= largest
 
 
 @pytest.mark.parametrize(

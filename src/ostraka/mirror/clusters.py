@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncGenerator, Container, Iterable
 from typing import Any, Final, Self
 
@@ -28,6 +29,10 @@ FIRST_KEY: Final = b"\0"
 PART_BYTES: Final = (
     1500 << 10
 )  # Maximum size of one step, unless the mirror accepts less. The default limit is 1536 KiB.
+FIRST_PART_BYTES: Final = 320 << 10  # Size of the first steps, and of all on a thin link.
+QUICK_STEP: Final = (
+    1.0  # Seconds. After a quicker step the size doubles, and after one that is twice as slow it halves.
+)
 TIMEOUT_BYTES: Final = 512 << 10  # Size of an action for which its last step gets a further timeout.
 MIN_PART_BYTES: Final = 256
 MAX_PAGE_KEYS: Final = 2000
@@ -274,7 +279,8 @@ class Target(Side):
         super().__init__(calls)
         self.copier = 0
         self._number = 0  # The number of the next step.
-        self._part_bytes = PART_BYTES
+        self.part_bytes = FIRST_PART_BYTES
+        self._accepted_bytes = PART_BYTES
         self._sending: Final = asyncio.Lock()
         self._is_interrupted = False  # True if an action was sent, but not confirmed.
 
@@ -356,7 +362,8 @@ class Target(Side):
                 raise NotExecuted("an earlier step was not confirmed")
             self._is_interrupted = True
             while data:
-                part, rest = bytes(data[: self._part_bytes]), data[self._part_bytes :]
+                size, began = min(self.part_bytes, self._accepted_bytes), time.monotonic()
+                part, rest = bytes(data[:size]), data[size:]
                 step = etcd.MirrorStepRequest(copier=self.copier, number=self._number, action=part, more=bool(rest))
                 timeout = None if rest else last_timeout
                 try:
@@ -364,10 +371,24 @@ class Target(Side):
                 except TooLarge:
                     if len(part) < MIN_PART_BYTES:
                         raise
-                    self._part_bytes = len(part) // 2
+                    self._accepted_bytes = len(part) // 2
+                except OstrakaError:
+                    self.part_bytes = FIRST_PART_BYTES
+                    raise
                 else:
+                    self._resize(len(part), time.monotonic() - began)
                     data, self._number = rest, self._number + 1
             self._is_interrupted = False
+
+    def _resize(self, sent: int, seconds: float) -> None:
+        """Steps follow each other, while a source takes the writes of many clients at once.
+
+        So a mirror keeps up only if each step carries all that has arrived during the last one.
+        """
+        if seconds > 2 * QUICK_STEP:
+            self.part_bytes = max(self.part_bytes // 2, FIRST_PART_BYTES)
+        elif seconds < QUICK_STEP and 2 * sent > self.part_bytes:
+            self.part_bytes = min(2 * self.part_bytes, PART_BYTES)
 
     async def pages(self) -> AsyncGenerator[tuple[bytes, bytes, Any]]:
         """All keys in pages, each at the revision of its moment: the start and end of its range, and the reply."""

@@ -375,7 +375,7 @@ class Copier:
         await self._append(await snapshot.pairs_after(self._copied))
 
     async def _append(self, pairs: Iterable[KeyValue]) -> None:
-        for batch in snapshots.batches(pairs):
+        for batch in snapshots.batches(pairs, self.target):
             # Known leases are read, too: a client may have granted the same id again, with another TTL.
             await self._copy_ttls({pair.lease for pair in batch if pair.lease})
             await send_changes(self.target, Append(batch))

@@ -24,16 +24,11 @@ from ostraka.database.commands import KeyValue
 from ostraka.database.mirror.actions import Load, Loaded, Phase, SetLeases, SetUsers
 from ostraka.database.mirror.steps import OTHER_HISTORY
 from ostraka.errors import NotExecuted, Refused
-from ostraka.mirror.clusters import PART_BYTES, Source, Target
+from ostraka.mirror.clusters import FIRST_PART_BYTES, Source, Target
 from ostraka.mirror.deletions import MAX_LISTED_DELETIONS, send_changes
 
 BATCH_CHANGES: Final = 500  # Changes or leases in one action, unless one revision has more.
-BATCH_BYTES: Final = PART_BYTES - (64 << 10)
-"""Size of the keys and values in one action, unless one revision has more.
-
-Steps follow each other, while a source takes the writes of many clients at once. So a mirror keeps up only if each step
-carries all that has arrived during the last one. An action that needs several steps is written twice.
-"""
+ENCODING_BYTES: Final = 64 << 10  # The part of a step that is left for all but keys and values.
 
 
 class SourceSnapshot:
@@ -128,7 +123,8 @@ async def load(snapshot: SourceSnapshot, target: Target) -> None:
     doomed = await asyncio.to_thread(snapshot.deleted_at_compaction) if present < compacted else set()
     added = {key: 0 for key in deleted if key not in doomed}
     added |= dict.fromkeys(sorted(doomed.difference(deleted)) if present + 1 < compacted else (), 1)
-    for part in batches(_with_hidden_changes(await snapshot.pairs_after(present), added, present + 1, compacted)):
+    pairs = _with_hidden_changes(await snapshot.pairs_after(present), added, present + 1, compacted)
+    for part in batches(pairs, target):
         await send_changes(target, Load(part, snapshot.compact_revision))
     await target.send(Loaded(snapshot.revision, snapshot.compact_revision))
 
@@ -180,14 +176,15 @@ async def send_leases(target: Target, ttls: list[tuple[int, int]], ended: list[i
         await target.send(SetLeases(ttls[start : start + BATCH_CHANGES], ended[start : start + BATCH_CHANGES]))
 
 
-def batches(pairs: Iterable[KeyValue]) -> Iterator[list[KeyValue]]:
-    """Divide changes into lists of whole revisions."""
+def batches(pairs: Iterable[KeyValue], target: Target | None = None) -> Iterator[list[KeyValue]]:
+    """Divide changes into lists of whole revisions, each for one step. An action in several parts is written twice."""
     batch: list[KeyValue] = []
     size = 0
     for _, changed in groupby(pairs, attrgetter("mod_revision")):
         revision = list(changed)
         added = sum([len(pair.key) + len(pair.value) for pair in revision])
-        if batch and (len(batch) >= BATCH_CHANGES or size + added > BATCH_BYTES):
+        room = (FIRST_PART_BYTES if target is None else target.part_bytes) - ENCODING_BYTES
+        if batch and (len(batch) >= BATCH_CHANGES or size + added > room):
             yield batch
             batch, size = [], 0
         batch += revision

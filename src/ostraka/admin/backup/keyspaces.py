@@ -31,7 +31,7 @@ KEYSPACES: Final = "/ostraka.v1.Keyspaces"
 def load_keys(client: Client, target: Target, file: BboltFile, ttls: Iterable[tuple[int, int]]) -> Iterator[int]:
     """Send the leases, and the keys that a claimed mirror lacks. Yields the number of keys after each step."""
     wait_for(client, send_leases(target, list(ttls), []))
-    for pairs in batches(SourceSnapshot(file).present_pairs()):
+    for pairs in batches(SourceSnapshot(file).present_pairs(), target):
         if missing := [pair for pair in pairs if pair.mod_revision > target.revision]:
             wait_for(client, target.send(Load(missing, missing[-1].mod_revision)))
         yield len(pairs)

@@ -35,11 +35,13 @@ APPENDERS, EVENT_BYTES = 8, 1000
 BLOCK_EVENTS, KEPT_BLOCKS = 1000, 3  # Each deletion removes one block of the ascending keys.
 BACKUP_INTERVAL = 60  # Seconds.
 GROWS_AT, SHRINKS_AT = 0.3, 0.55  # Parts of the run.
-EARLY, GROWN, LATE = (0.15, GROWS_AT), (0.45, SHRINKS_AT), (0.85, 1)  # The parts that are compared.
+COMPARED = 0.15  # The part that is compared before the growth, before the shrinking, and at the end.
+SETTLING = 90  # Seconds before the last part. The snapshot of a moved replica keeps its files for a minute.
 MAX_MOVE = 120  # Seconds.
 MAX_DRAIN = 240  # Seconds.
 MAX_LAG = 30  # Seconds.
 MAX_RANGES = 48
+MEMTABLE_MB = 64  # A node fills one more while it receives a replica, and the allocator keeps that memory.
 MAX_GROWTH = 1.3  # From the earlier median of a figure to the late one.
 
 
@@ -196,7 +198,7 @@ class Run:
                 while not await self.succeeds(f"node remove {node.name}"):
                     await asyncio.sleep(1)
         print(f"the new nodes are removed after {self.elapsed:.0f} s", flush=True)
-        await asyncio.sleep(self.seconds - self.elapsed)
+        await asyncio.sleep(max(self.seconds - self.elapsed, SETTLING + COMPARED * self.seconds))
 
     async def sample(self):
         layout = await self.client.call("/ostraka.v1.Keyspaces/Describe", etcd.KeyspaceDescribeRequest(name=KEYSPACE))
@@ -274,22 +276,23 @@ class Run:
         problems += [f"the lag was over {MAX_LAG} s"] * any(each["lag s"] > MAX_LAG for each in samples)
         problems += [f"there were over {MAX_RANGES} ranges"] * any(each["ranges"] > MAX_RANGES for each in samples)
         sawtooth = self.quota >> 21  # Compactions let the data rise and fall by up to half of the quota.
+        early, grown, late = GROWS_AT * self.seconds, SHRINKS_AT * self.seconds, seconds
         for name, earlier, noise in (
-            ("disk MB", EARLY, sawtooth),
-            ("memory MB", EARLY, 0),
-            ("ranges", GROWN, 6),  # Six nodes need more of them, and few ranges are never merged.
-            ("lag s", EARLY, 3),
-            ("standby disk MB", EARLY, sawtooth),
-            ("standby memory MB", EARLY, 0),
+            ("disk MB", early, sawtooth),
+            ("memory MB", early, MEMTABLE_MB),
+            ("ranges", grown, 6),  # Six nodes need more of them, and few ranges are never merged.
+            ("lag s", early, 3),
+            ("standby disk MB", early, sawtooth),
+            ("standby memory MB", early, 0),
         ):
-            medians = {part: self._median(name, *part) for part in (EARLY, GROWN, LATE)}
+            medians = {until: self._median(name, until) for until in (early, grown, late)}
             most = max(each[name] for each in samples)
             print("{}: {:g} early, {:g} on six nodes, {:g} late, at most {}".format(name, *medians.values(), most))
-            problems += [f"the figure {name!r} grows"] * (medians[LATE] > MAX_GROWTH * medians[earlier] + noise)
+            problems += [f"the figure {name!r} grows"] * (medians[late] > MAX_GROWTH * medians[earlier] + noise)
         return problems
 
-    def _median(self, name, start, end):
-        return median(each[name] for each in self.samples if start <= each["second"] / self.seconds <= end)
+    def _median(self, name, until):
+        return median(each[name] for each in self.samples if 0 <= until - each["second"] <= COMPARED * self.seconds)
 
 
 async def end(process):
@@ -303,12 +306,12 @@ async def saturate(directory, seconds, quota):
     async with AsyncExitStack() as stack:
         run = Run(stack, directory, seconds, quota)
         try:
-            async with asyncio.timeout(seconds + 5 * MAX_MOVE):
+            async with asyncio.timeout(2 * seconds + 3 * MAX_DRAIN + SETTLING):
                 await run.start()
                 await run.saturate()
                 await run.check_data()
         except (AssertionError, OstrakaError, TimeoutError, ExceptionGroup) as error:
-            if not run.samples or run.samples[-1]["second"] < LATE[0] * seconds:
+            if not run.samples or run.samples[-1]["second"] <= SHRINKS_AT * seconds + 1:
                 raise
             run.problems.append(f"the run was cut short: {error!r}")
         return run.judge()

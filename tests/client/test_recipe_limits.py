@@ -297,8 +297,9 @@ async def leave(client, begin):
 
 @pytest.mark.parametrize("loses_reply", [False, True])
 @pytest.mark.parametrize("call", [run_saga, count, proclaim, leave])
-async def test_no_call_is_called_not_executed_after_its_effect(endpoint, call, loses_reply):
+async def test_no_call_is_called_not_executed_after_its_effect(endpoint, call, loses_reply, monkeypatch):
     """The outage begins after each request in turn, and the client is closed in it."""
+    monkeypatch.setattr("ostraka.recipes.base.REVOKE_TIMEOUT", 0.01)  # A cancelled write is tried again for this long.
     async with AsyncClient([endpoint]) as other:
         for after in itertools.count():
             await other.delete(prefix="")

@@ -1,16 +1,18 @@
 """Workers that are stopped begin nothing new, and keep their locks and items until their functions have ended."""
 
 import asyncio
+import itertools
 import subprocess
 import sys
 import threading
+from functools import partial
 
 import pytest
 
 from ostraka.client import AsyncClient, Client
 from ostraka.client.locks import wait_for_any
 from ostraka.errors import Interrupted, Undone
-from ostraka.recipes import AsyncQueue, Queue, Saga
+from ostraka.recipes import AsyncQueue, Impossible, Queue, Saga
 
 from .recipe_steps import keys, saga_of, until
 from .workers import member as member
@@ -53,6 +55,75 @@ async def test_a_client_closes_after_its_running_step_and_saves_the_result(membe
         assert type(end) is (asyncio.CancelledError if is_cancelled else Interrupted if way == "run" else type(None))
         assert not await keys(other, "saga-locks/") and (await saga.status(other, "1")).results == {"slow": "paid"}
         assert (await saga.run(other, "1"))["<lambda>"] == "paid" and len(slow.calls) == 1
+
+
+async def stopped_at(number, is_executed, endpoint, work):
+    """Run `work(client)`, and close the client during its call with this number. Returns False if it has fewer."""
+    async with AsyncClient(endpoint) as client:
+        unary, numbers, is_reached = client._calls.unary, itertools.count(), asyncio.Event()
+
+        async def call(*arguments, **options):
+            if next(numbers) != number:
+                return await unary(*arguments, **options)
+            reply = await unary(*arguments, **options) if is_executed else None
+            is_reached.set()
+            await asyncio.sleep(0.01)
+            return reply or await unary(*arguments, **options)
+
+        client._calls.unary = call
+        working = asyncio.create_task(work(client))
+        await wait_for_any(is_reached.wait(), asyncio.wait([working]))
+    await asyncio.gather(working, return_exceptions=True)
+    return is_reached.is_set()
+
+
+@pytest.mark.parametrize("is_executed", [False, True])
+async def test_a_stop_during_any_request_repeats_no_finished_step_and_uses_no_attempt(member, is_executed):
+    def pay(step):
+        events.append("pay")
+
+    async def count(step, t):
+        await t.add(f"count/{step.data}", 1)
+
+    def pack(step):
+        events.append("pack")
+
+    def ship(step):
+        raise Impossible
+
+    saga = Saga("trip", attempts=1)
+    saga.step(pay).undo(lambda step: events.append("refund"))
+    for each in (count, pack, ship):
+        saga.step(each)
+    async with AsyncClient(member) as other:
+        for number in itertools.count():
+            events = []
+            run = partial(saga.run, run_id=str(number), data=number)
+            was_stopped = await stopped_at(number, is_executed, member, run)
+            assert not await keys(other, f"saga-locks/trip/{number}/")
+            with pytest.raises(Undone, match="ship: Impossible"):
+                await run(other)
+            assert events == ["pay", "pack", "refund"] and (await other.get(f"count/{number}")).value == b"1"
+            if not was_stopped:
+                break
+    assert number > 10
+
+
+@pytest.mark.parametrize("is_executed", [False, True])
+async def test_a_stop_during_the_removal_of_an_item_does_not_repeat_it(member, is_executed):
+    async def commit(txn):
+        del client.commit
+        if is_executed:
+            await client.commit(txn)
+        working.cancel()
+        await asyncio.Future()
+
+    async with AsyncClient(member) as client:
+        async with AsyncQueue(client, "jobs") as queue:
+            await queue.put("a")
+            working = asyncio.create_task(queue.work(lambda item: setattr(client, "commit", commit), concurrency=1))
+            await asyncio.wait([working])
+        assert await queue.length() == 0
 
 
 @pytest.mark.parametrize("is_async", [False, True])

@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 from ostraka.client import AsyncClient, Txn, TxnResult
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.outcomes import is_temporary
+from ostraka.client.lease import REVOKE_TIMEOUT
 from ostraka.client.running_work import Stopped
 from ostraka.errors import LeaseNotFound, Lost, NoSpace, NotExecuted, OstrakaError, OutcomeUnknown
 from ostraka.model.ids import SECOND
@@ -102,6 +103,17 @@ async def await_user(work: Awaitable[Answer]) -> Answer:
         if (task := asyncio.current_task()) is None or task.cancelling():
             raise
         raise RuntimeError("the function has awaited a cancelled task or future") from error
+
+
+async def once_more_if_cancelled(save: Callable[[], Awaitable[Answer]]) -> Answer:
+    """Await the end of some work, which is safe to repeat. A stop must not make others repeat or wait for that work."""
+    try:
+        return await save()
+    except asyncio.CancelledError:
+        with contextlib.suppress(OstrakaError, TimeoutError):
+            async with asyncio.timeout(REVOKE_TIMEOUT):
+                await save()
+        raise
 
 
 def may_pass(error: OstrakaError) -> bool:

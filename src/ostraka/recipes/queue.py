@@ -62,6 +62,7 @@ from ostraka.recipes.base import (
     error_text,
     log,
     may_pass,
+    once_more_if_cancelled,
     require_ordinary,
 )
 from ostraka.recipes.clients import async_client, own_transaction
@@ -403,7 +404,7 @@ class AsyncItem:
         try:
             if error is None and self._is_held():
                 if self._transaction is None:
-                    await self.done()
+                    await once_more_if_cancelled(self.done)
                 elif self._transaction._open:
                     raise ValueError("the transaction of `done` must end before the item's block: begin it inside")
                 else:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import Any, Final, cast
 
 from msgspec.structs import replace
@@ -27,7 +28,15 @@ from ostraka.errors import (
     SelfConflict,
     TooLarge,
 )
-from ostraka.recipes.base import error_text, is_async, log, seconds_until, time_after, traceback_text
+from ostraka.recipes.base import (
+    error_text,
+    is_async,
+    log,
+    once_more_if_cancelled,
+    seconds_until,
+    time_after,
+    traceback_text,
+)
 from ostraka.recipes.saga_records import DATA, DONE, RECORDS, RUNNING, UNDOING, UNDONE, Progress
 from ostraka.recipes.saga_steps import Impossible, Step, StepDefinition, takes_transaction
 from ostraka.recipes.saga_store import StoredRun
@@ -68,7 +77,6 @@ class Run:
         self._steps: Final = steps
         self._thread: Final = thread
         self._call: UserCall | None = None  # The last call of a step's function.
-        self._attempt_change: str | None = None  # The record's `change` when this process began its last attempt.
         self._is_prepared = False  # True if this process has saved the begin of an attempt that it has not made yet.
         self.cause: Exception | None = None  # The error that has undone the run in this process.
 
@@ -99,7 +107,7 @@ class Run:
                 await work()
             finally:
                 if (calls := self.stored.client._calls).open:  # Otherwise the lock expires.
-                    await asyncio.wait([calls.in_background(self._release())])
+                    await once_more_if_cancelled(partial(asyncio.wait, [calls.in_background(self._release())]))
 
         try:
             await self.stored.client._work.run(hold(), lambda: self._call is not None and self._call.is_in_thread)
@@ -109,10 +117,9 @@ class Run:
             raise Interrupted(f"this client stops, so another process must continue {self.stored.key}") from None
 
     async def _release(self) -> None:
-        if self.progress.change == self._attempt_change:  # A deploy must not use up the attempts that it interrupts.
-            with contextlib.suppress(OstrakaError, TimeoutError):
-                async with asyncio.timeout(REVOKE_TIMEOUT):
-                    await self._save(replace(self.progress, attempts=self.progress.attempts - 1, crashes=0))
+        with contextlib.suppress(OstrakaError, TimeoutError):
+            async with asyncio.timeout(REVOKE_TIMEOUT):
+                await self.stored.return_attempt()
         await self.stored.lock.release()
 
     # The order of the steps.
@@ -152,7 +159,6 @@ class Run:
             is_suspect = progress.crashes and not self._steps[name].limits.allows_attempt(begun)
             async with suspects if suspects and is_suspect else contextlib.nullcontext():
                 if await self._save(begun):  # The attempt may kill the process.
-                    self._attempt_change = self.progress.change
                     await self._attempt(name, act)
 
     def _next_step(self, progress: Progress) -> str:
@@ -235,8 +241,7 @@ class Run:
 
     def _note_saved(self) -> None:
         """Call this after a result of `_prepared` is saved."""
-        if self.progress.attempts:
-            self._is_prepared, self._attempt_change = True, self.progress.change
+        self._is_prepared = self.progress.attempts > 0
 
     async def _attempt(self, name: str, act: Callable[..., Any]) -> None:
         """Make an attempt whose begin is saved."""

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import secrets
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -33,7 +34,14 @@ from ostraka.client.connections.outcomes import after_effect, is_temporary
 from ostraka.client.locks import wait_for_any, wait_for_event
 from ostraka.client.ttl_leases import write_with_ttls
 from ostraka.errors import Interrupted, KeyNotFound, NoSpace, OstrakaError, OutcomeUnknown, Refused
-from ostraka.recipes.base import MAX_FAILURE_BYTES, RESTART_PAUSE, RETRY_PAUSE, commit, seconds_until
+from ostraka.recipes.base import (
+    MAX_FAILURE_BYTES,
+    RESTART_PAUSE,
+    RETRY_PAUSE,
+    commit,
+    once_more_if_cancelled,
+    seconds_until,
+)
 from ostraka.recipes.saga_records import RECORDS, RUNNING, Progress, decode, encode
 
 FAILURE_ROOM: Final = 2 * MAX_FAILURE_BYTES + 200  # Bytes by which a record must be able to grow, for a failure.
@@ -71,6 +79,7 @@ class StoredRun:
         self.lock: Final = lock
         self.progress = Progress()  # As it is in the database.
         self.revision = 0  # The revision of the record; 0: there is none yet.
+        self._own_changes: Final[set[str]] = set()  # The `change` of each record that this process has sent.
         # Only the server knows its limit. A request that reads from `key` up to here leaves room for later saves.
         self._padded_end: Final = key.encode() + bytes(FAILURE_ROOM + 2 * len(lock.name) + 200)
 
@@ -83,7 +92,7 @@ class StoredRun:
 
     async def create(self, progress: Progress) -> None:
         """Write the first record without the lock, unless there is one."""
-        txn = self.client.txn().when(ModRevision(self.key) == 0).then(Put(self.key, _changed(progress)))
+        txn = self.client.txn().when(ModRevision(self.key) == 0).then(Put(self.key, encode(self._changed(progress))))
         await txn.otherwise(Get(self.key, self._padded_end, keys_only=True)).commit()
 
     async def edit(self, change: Callable[[Progress], Progress]) -> Progress:
@@ -129,7 +138,7 @@ class StoredRun:
         found = (await transaction.range(self.key, end, keys_only=True)).kvs
         if next((each.mod_revision for each in found if each.key == self.key.encode()), 0) != self.revision:
             return None
-        await transaction.put(self.key, record := _changed(progress))
+        await transaction.put(self.key, record := encode(self._changed(progress)))
         return decode(record)
 
     async def save(self, progress: Progress, writes: Sequence[Put | Delete] = (), has_grown: bool = False) -> bool:
@@ -138,7 +147,22 @@ class StoredRun:
         Returns False, and loads the record instead, if the run was started, cancelled or retried meanwhile.
         Raises Interrupted if the lock is lost: then another process continues the saga.
         """
-        value = _changed(progress)
+        return await once_more_if_cancelled(partial(self._write, self._changed(progress), writes, has_grown))
+
+    async def return_attempt(self) -> None:
+        """Take back an attempt that this process has begun and not ended: a deploy must not use up attempts.
+
+        A cancelled commit may still be on its way. Then either this write stops it, or this write finds its record.
+        """
+        while (last := self.progress).change in self._own_changes and last.crashes and not last.is_waiting:
+            await self._write(self._changed(replace(last, attempts=last.attempts - 1, crashes=0)), (), False)
+
+    def _changed(self, progress: Progress) -> Progress:
+        self._own_changes.add(change := secrets.token_hex(8))
+        return replace(progress, change=change)
+
+    async def _write(self, progress: Progress, writes: Sequence[Put | Delete], has_grown: bool) -> bool:
+        value = encode(progress)
         txn = self.client.txn().when(
             CreateRevision(self.lock.key) == self.lock.token, ModRevision(self.key) == self.revision
         )
@@ -168,13 +192,10 @@ class StoredRun:
             return True
         if found is not None and found.mod_revision != self.revision:
             stored = decode(found.value)
-            is_saved = stored.change == decode(value).change  # An attempt with an unknown outcome was executed.
-            if is_saved or (stored.change == self.progress.change if self.revision else unknown is None):
+            is_saved = stored.change == progress.change  # An attempt with an unknown outcome was executed.
+            is_edited = stored.change == self.progress.change if self.revision else unknown is None
+            if is_edited or stored.change in self._own_changes:
                 self.revision, self.progress = found.mod_revision, stored
                 return is_saved
         written = "this step may have been written" if unknown else "nothing of this step was written"
         raise Interrupted(f"another process continues {self.key}: {written}")
-
-
-def _changed(progress: Progress) -> bytes:
-    return encode(replace(progress, change=secrets.token_hex(8)))

@@ -51,7 +51,7 @@ def test_locks_have_one_holder_and_leases_last(record_property: Callable[[str, o
     """Run the workload `Locks` with many seeds. Enough notable events must happen."""
     counts: Counter[str] = Counter()
     for seed in until_seen(range(SEEDS), counts, MUST_SEE):
-        world = World(seed, workload="locks")
+        world = World(seed, workload="locks", faults=(Pauses,) if seed % 8 == 2 else None)  # Others rarely end a lease.
         world.run(FAULT_DURATION)
         counts += world.counts
     seen = ", ".join(f"{counts[what]} × {what}" for what in MUST_SEE)

@@ -3,7 +3,8 @@
 A *point read* has the field `key`, optionally `revision` and `serializable`, and no others. It is the most frequent
 request. So its few bytes are parsed by hand, and the point reads of one turn are answered together.
 
-Evidence: tests/server/kv/test_point_reads.py and test_sharded_point_reads.py: the replies are those of other reads.
+Evidence: tests/server/kv/test_point_reads.py and tests/server/sharding/test_sharded_point_reads.py: the
+replies are those of other reads.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Methods that concern the whole cluster, such as those for members and users, ignore them.
 
-Evidence: tests/server/keyspaces/test_sharded_keyspaces.py, tests/server/kv/test_levels.py.
+Evidence: tests/server/sharding/test_sharded_keyspaces.py, tests/server/kv/test_levels.py.
 """
 
 from __future__ import annotations

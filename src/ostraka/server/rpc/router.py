@@ -9,7 +9,7 @@
 6. Its handler runs, and the call is answered with the result: see `steps`.
 
 Evidence: tests/server/services/test_services.py, tests/server/auth/test_access.py,
-tests/server/keyspaces/test_sharded_keyspaces.py.
+tests/server/sharding/test_sharded_keyspaces.py.
 """
 
 from __future__ import annotations

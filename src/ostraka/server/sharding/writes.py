@@ -2,7 +2,7 @@
 
 A write that its batch has skipped continues in a work of its own.
 
-Evidence: tests/server/kv/test_small_writes.py.
+Evidence: tests/server/sharding/test_small_writes.py.
 """
 
 from __future__ import annotations

@@ -38,7 +38,9 @@ Patch = pytest.MonkeyPatch
 def test_permissions_hold_while_they_change(record_property: Callable[[str, object], None]) -> None:
     counts: Counter[str] = Counter()
     for seed in until_seen(range(SEEDS), counts, MUST_SEE):
-        world = World(seed, consensus=ENGINES["multipaxos" if seed % 3 == 0 else "raft"], workload="permissions")
+        engine = ENGINES["multipaxos" if seed % 3 == 0 else "raft"]
+        faults = (Crashes,) if seed % 4 == 1 else None  # Under drawn faults, few runs get as far as enabling auth.
+        world = World(seed, consensus=engine, workload="permissions", faults=faults)
         world.run(FAULT_DURATION)
         counts += world.counts
     seen = ", ".join(f"{counts[what]} × {what}" for what in MUST_SEE)

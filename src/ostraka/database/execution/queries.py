@@ -39,9 +39,7 @@ def answer(context: Context, query: Any) -> Any:
         case CheckSize():
             return _size_error(context, query)
         case Range():
-            state = context.state
-            indexes = _indexes_for(context, query, state.revision)
-            return read_range(context.deletions.table, query, state.revision, state.compact_revision, indexes)
+            return _read_range(context, query)
         case commands.GetIndexes():
             return _indexes_for(context, query.query, query.revision)
         case Txn() if txn.is_read_only(query):
@@ -57,8 +55,7 @@ def answer(context: Context, query: Any) -> Any:
         case KeysDeleted():
             return context.deletions.total(query)
         case TakeWrittenKeys():
-            written, context.tracked.written = context.tracked.written, set()
-            return written
+            return _take_written_keys(context)
         case ReadStatus():
             return _status(context)
         case time_map.ReadTimeMarks():
@@ -80,14 +77,28 @@ def answer(context: Context, query: Any) -> Any:
         case commands.ListLeases():
             return commands.LeaseList(context.state.revision, context.leases.by_deadline())
         case lease.CountLeases():
-            leases = context.leases
-            return lease.LeaseCounts(len(leases), leases.granted, leases.renewed, leases.revoked)
+            return _lease_counts(context.leases)
         case ReadWitnesses():
             return context.witnesses if context.needs_consent() else None
         case commands.ListDueLeases():
             return _due_leases(context, query)
         case _:
             return _read_catalog(query, table)
+
+
+def _read_range(context: Context, query: Range) -> Any:
+    state = context.state
+    indexes = _indexes_for(context, query, state.revision)
+    return read_range(context.deletions.table, query, state.revision, state.compact_revision, indexes)
+
+
+def _take_written_keys(context: Context) -> Any:
+    written, context.tracked.written = context.tracked.written, set()
+    return written
+
+
+def _lease_counts(leases: lease.Leases) -> lease.LeaseCounts:
+    return lease.LeaseCounts(len(leases), leases.granted, leases.renewed, leases.revoked)
 
 
 def _status(context: Context) -> commands.DatabaseStatus:

@@ -82,10 +82,10 @@ def test_hints_over_a_thin_link_are_sent_once():
     cluster.divide([1], [2])
     for number in range(40):
         put(cluster, 1, b"%d" % number, bytes(50_000))
-    cluster.bandwidth = 100_000
+    cluster.bandwidth = 56_000  # A message takes longer than the time after which a small one is sent again.
     cluster.bytes.clear()
     cluster.heal()
-    cluster.run(30)
+    cluster.run(50)
     assert are_equal(cluster) and cluster.bytes.total() < 2_200_000
 
 

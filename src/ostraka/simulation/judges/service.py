@@ -82,7 +82,7 @@ class ServiceJudge:
 
     def check_transfer(self, fault: JudgedFault, revision: int) -> None:
         """Check that the victims have the burst, which ends with this revision. Call this at `transfer_deadline`."""
-        for node in fault.victims:
+        for node in sorted({*fault.victims} & {*self._world.nodes}):  # Data nodes don't store the default keyspace.
             group = self._world.members[node].group
             assert group is None or group.query(ReadStatus()).revision >= revision, f"n{node} lacks the burst"
 

@@ -167,7 +167,7 @@ def grants_a_lock_to_everyone(patch: Patch) -> None:
 
 
 def never_ends_a_lease(patch: Patch) -> None:
-    patch.setattr(LeaseExpiry, "_propose", lambda expiry, now: None)
+    patch.setattr(LeaseExpiry, "_expire", lambda expiry: None)
 
 
 MUTANTS: dict[Callable[[Patch], None], tuple[int, Kinds]] = {

@@ -41,7 +41,7 @@ def test_members_are_upgraded_one_by_one(record_property: Callable[[str, object]
 
 def test_a_command_unknown_to_some_members_is_found(monkeypatch: Patch) -> None:
     """A mutant: the leader uses the version of the newest member, and older members do not notice this."""
-    rewrite(monkeypatch, member_lifecycle, "MemberLifecycle._raise_cluster_version", "common = min(", "common = max(")
+    rewrite(monkeypatch, member_lifecycle, "MemberLifecycle._common_version", "return min(", "return max(")
     monkeypatch.setattr(Context, "require_supported", lambda self, version: None)
     for seed in range(20):
         try:
@@ -52,7 +52,7 @@ def test_a_command_unknown_to_some_members_is_found(monkeypatch: Patch) -> None:
 
 
 def test_an_old_member_ends_if_the_cluster_is_newer(monkeypatch: Patch) -> None:
-    rewrite(monkeypatch, member_lifecycle, "MemberLifecycle._raise_cluster_version", "common = min(", "common = max(")
+    rewrite(monkeypatch, member_lifecycle, "MemberLifecycle._common_version", "return min(", "return max(")
     ended = 0
     for seed in range(4):
         world = World(seed, clients=2, faults=(Upgrades,))

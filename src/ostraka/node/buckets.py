@@ -48,6 +48,8 @@ from ostraka.node.driver import Driver
 from ostraka.node.placement.ring import next_ring
 from ostraka.node.rejections import stopped_error
 from ostraka.node.snapshots.state_location import Descriptor, record_decoder
+from ostraka.node.tasks.runner import Task, spawn
+from ostraka.node.tasks.steps import proposal
 
 if TYPE_CHECKING:
     from ostraka.buckets.engine import BucketStatus
@@ -229,7 +231,6 @@ class Buckets:
         self._keyspaces: Final = keyspaces
         self._wall_clock: Final = wall_clock
         self._configured: Configure | None = None  # The last state that the replica got.
-        self._is_changing = False  # True while a proposed change of the ring has no answer.
         self._by_name: dict[str, Bucket] = {}
         self._make_session_key: Final = make_session_key
         self.session_key: bytes = self.known().session_key  # All members sign sessions with it; b"": none yet.
@@ -239,7 +240,7 @@ class Buckets:
         group.notice_observers.append(self._applied)
         group.on_installed.append(self._follow_default_group)
         if Feature.BUCKETS.works_with(group.byzantine):
-            host.clock.call_at(host.clock.now() + MAINTENANCE_INTERVAL, self._maintain)
+            Task(host, self._maintain, every=MAINTENANCE_INTERVAL).start(MAINTENANCE_INTERVAL)
 
     def known(self) -> KnownBuckets:
         """The buckets and the ring in this node's state of the default group."""
@@ -388,18 +389,10 @@ class Buckets:
         )
 
     def _propose(self, ring: Ring) -> None:
-        if not self._is_changing:
-            self._is_changing = True
-            self._group.propose(Request(encode(ChangeRing(ring))), self._proposed)
-
-    def _proposed(self, reply: bytes | None, error: OstrakaError | None) -> None:
-        self._is_changing = False  # After an error, the next round of maintenance tries again.
+        spawn(self._host, proposal(self._group, ChangeRing(ring)), key=self)
 
     def _maintain(self) -> None:
         """Complete the last change of the ring, or begin the next one."""
-        if self._host.stopped:
-            return
-        self._host.clock.call_at(self._host.clock.now() + MAINTENANCE_INTERVAL, self._maintain)
         ring, members = self.known().ring, self._group.meta.members
         if ring is None or self.driver is None or not self._group.leader or self._host.suspension:
             return
@@ -426,7 +419,7 @@ class Buckets:
         replica = driver.replica
         if replica.needs_compaction and replica.id not in ring.holders and replica.has_dropped_all(ring.epoch):
             replica.needs_compaction = False
-            self._host.attempt(self._keyspaces.compact)
+            self._keyspaces.compact()
 
 
 def _size(record: Any) -> int:

@@ -15,6 +15,8 @@ from ostraka.node.divergence.rollback import OwnLog
 from ostraka.node.driver import Driver
 from ostraka.node.flush_policy import COMMIT_INTERVAL
 from ostraka.node.host_core import HostCore
+from ostraka.node.tasks.runner import spawn
+from ostraka.node.tasks.steps import Wait
 from ostraka.storage.table.table import Compacted
 
 
@@ -26,7 +28,6 @@ class Flusher:
         self._own_log: Final = own_log
         self._to_commit: dict[GroupId, Driver] = {}
         self._flushed_at: Instant = 0
-        self._flushing = False  # True during a flush that `flush_if_due` began.
 
     def start(self, now: Instant) -> None:
         """Begin the first interval between two flushes."""
@@ -75,9 +76,8 @@ class Flusher:
         behind = any(driver.flushed < driver.applied for driver in drivers)
         work = sum(driver.unflushed_time for driver in drivers)
         late = now - self._flushed_at >= policy.flush_interval or work >= policy.flush_time
-        if behind and not self._flushing and (late or self._own_log.loss or unflushed >= policy.flush_bytes):
-            self._flushing = True
-            self._host.attempt(partial(self.flush, self._end_regular_flush))
+        if behind and (late or self._own_log.loss or unflushed >= policy.flush_bytes):
+            spawn(self._host, Wait(self.flush), key=self)
 
     def flush_after_turn(self) -> None:
         """Flush the tables as soon as no replica is in the middle of a change."""
@@ -86,9 +86,6 @@ class Flusher:
     def flush_soon(self) -> None:
         """Let the next round of maintenance flush the tables."""
         self._flushed_at = self._host.clock.now() - self._host.upkeep.flush_interval
-
-    def _end_regular_flush(self) -> None:
-        self._flushing = False
 
     def compact(self, done: Compacted) -> None:
         """Free the disk space of all rows deleted before this call. Raises Overloaded if the disk has no room."""

@@ -38,6 +38,8 @@ from ostraka.node.signing import GroupSigner
 from ostraka.node.snapshots.group_snapshots import GroupSnapshots
 from ostraka.node.snapshots.state_location import APPLIED, decode_meta, record_decoder, stored_descriptor
 from ostraka.node.snapshots.transfer import run_in_steps
+from ostraka.node.tasks.runner import Task
+from ostraka.node.tasks.steps import Wait
 from ostraka.node.turns import Turns
 
 if TYPE_CHECKING:
@@ -177,22 +179,15 @@ class Group(Driver):
     def catch_up(self) -> None:
         """Treat the applied state as outdated, and request read indexes until it is current: see `ReadWaiters`."""
         self.read_waiters.is_behind = True
-        self._keep_catching_up()
+        Task(self._host, self._request_read_index, retry=self.engine.settings.heartbeat).start()
 
     def note_fork(self) -> None:
         """React to a replica with another lineage: see `divergence.forks`."""
         self.catch_up()  # Only the side with a quorum serves local reads again.
         self._flusher.flush_soon()  # `ostraka recover` finds the fork in the tables.
 
-    def _keep_catching_up(self) -> None:
-        clock = self._host.clock
-
-        def answered(error: OstrakaError | None) -> None:
-            if error is not None:
-                clock.call_at(clock.now() + self.engine.settings.heartbeat, self._keep_catching_up)
-
-        if self.read_waiters.is_behind and not self._host.stopped and self._host.runs(self):
-            self.read_index(answered)
+    def _request_read_index(self) -> Wait | None:
+        return Wait(self.read_index) if self.read_waiters.is_behind and self._host.runs(self) else None
 
     def change_members(self, members: Members, done: OperationDone, base: Members | None = None) -> None:
         """Change the configuration. The change is refused if another change has replaced `base` before.

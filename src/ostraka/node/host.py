@@ -28,6 +28,7 @@ from ostraka.node.recovery.rollback_recovery import RollbackRecovery
 from ostraka.node.signing import GroupSigner, NoSigner, Signer
 from ostraka.node.snapshots.state_location import claim_state, group_prefix, record_decoder
 from ostraka.node.snapshots.transfer import UNUSED_TIMEOUT
+from ostraka.node.tasks.runner import Task
 from ostraka.node.turns import Turns
 from ostraka.sharding.read_memory import ReadMemory
 from ostraka.storage.disk import Disk
@@ -173,7 +174,7 @@ class Host(HostCore):
         self.links.connect()
         for driver in self.drivers.values():
             self.turns.schedule(driver)
-        self.clock.call_at(now + self.upkeep.check_interval, self._maintain)
+        Task(self, self._maintain, every=self.upkeep.check_interval).start(self.upkeep.check_interval)
 
     def _follow_members(self) -> None:
         self.links.connect()
@@ -200,13 +201,10 @@ class Host(HostCore):
 
     def _maintain(self) -> None:
         """Regular maintenance: release unused snapshots, keep the log short, and flush applied changes."""
-        if self.stopped:
-            return
         now = self.clock.now()
-        self.clock.call_at(now + self.upkeep.check_interval, self._maintain)
         for group in self.groups.values():
             group.snapshots.release(unused_since=now - UNUSED_TIMEOUT)
-        self.attempt(self.log.mark_durable)
+        self.log.mark_durable()
         if len(self.drivers) > 1:
-            self.attempt(self.log.shorten)
+            self.log.shorten()
         self.flusher.flush_if_due(now)

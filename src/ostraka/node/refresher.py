@@ -5,9 +5,11 @@ Evidence: tests/node/test_indexed_rows.py; see `database.rows.indexed`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from functools import partial
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
+
+from ostraka.node.tasks.runner import Task
+from ostraka.node.tasks.steps import Wait, Waits
 
 if TYPE_CHECKING:
     from ostraka.database.rows.table import MvccTable
@@ -23,29 +25,23 @@ class Refresher:
         self._driver: Final = driver
         self._table: Final = table  # Returns the present table of the group.
         self._waiting: list[Callable[[], None]] = []  # The callers that wait for the next pass.
-        self._is_running = False
+        self._task: Final = Task(host, self._refresh)
 
     def begin(self, done: Callable[[], None]) -> None:
         """Refresh all copies that are outdated now, and then call `done`."""
         self._waiting.append(done)
-        if not self._is_running:
-            self._is_running = True
-            self._host.attempt(partial(self._step, self._passes()))
+        self._task.start()
 
-    def _step(self, steps: Iterator[None]) -> None:
-        self._driver.commit_table()
-        if next(steps, steps) is None:
-            self._host.clock.call_soon(partial(self._host.unless_stalled, partial(self._step, steps)))
-
-    def _passes(self) -> Iterator[None]:
-        while self._waiting:
-            callers, self._waiting = self._waiting, []
+    def _refresh(self) -> Waits[None]:
+        callers, self._waiting = self._waiting, []
+        table = None
+        while table is not self._table():  # If a snapshot replaces the state, the pass begins again.
+            self._driver.commit_table()
             table = self._table()
             for _ in table.refresh_copies():
-                yield
-                if table is not self._table():  # A snapshot has replaced the state, so the pass begins again.
-                    callers, self._waiting = [], callers + self._waiting
+                yield Wait(self._host.unless_stalled)
+                self._driver.commit_table()
+                if table is not self._table():
                     break
-            for done in callers:
-                done()
-        self._is_running = False
+        for done in callers:
+            done()

@@ -412,6 +412,7 @@ def test_a_failed_change_of_the_table_format_is_repeated_and_logged_once(caplog,
     lifecycle.start()
     world.engine.proposed[0][1](None, OutcomeUnknown("?"))
     lifecycle.announce_version()
+    world.clock.turn()
     assert len(attempts) >= 2
     (warning,) = caplog.messages
     assert "no space" in warning and "restart this member" in warning

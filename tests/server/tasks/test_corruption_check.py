@@ -1,7 +1,5 @@
 """Corruption checks of a sharded keyspace on data nodes. Only the members have the flags."""
 
-from functools import partial
-
 import pytest
 from msgspec import msgpack
 
@@ -11,6 +9,7 @@ from ostraka.database.cluster import repairs
 from ostraka.errors import Corruption
 from ostraka.model.engine import Settings
 from ostraka.model.ids import SECOND
+from ostraka.node.tasks.runner import spawn
 from ostraka.server.process.config import CorruptionChecks
 from ostraka.server.tasks import corruption_check
 from ostraka.server.tasks.corruption_check import CorruptionCheck
@@ -21,6 +20,14 @@ from tests.server.placed import HOLDERS, MEMBERS, SPARE, Placed, Port
 def start_checks(cluster, **times):
     for number in MEMBERS:
         CorruptionCheck(cluster.nodes[number].server.member, CorruptionChecks(**times), Corruption).start()
+
+
+def check_first(cluster, number, served):
+    def start():
+        yield from cluster.nodes[number].server.corruption_check.check_first()
+        served.append(number)
+
+    spawn(cluster.nodes[number].host, start())
 
 
 def change_value(cluster, number, place=1):
@@ -63,7 +70,7 @@ def test_a_data_node_checks_its_replicas_before_it_serves():
     cluster, serving = Placed(), []
     change_value(cluster, 5)
     for number in (4, 5, SPARE):
-        cluster.nodes[number].server.corruption_check.check_first(partial(serving.append, number))
+        check_first(cluster, number, serving)
     cluster.wait(2)
     assert serving == [SPARE, 4] and failed(cluster) == [5]
 
@@ -132,7 +139,7 @@ def test_rows_in_the_format_of_an_earlier_release_are_no_corruption():
     for key, row in list(table.scan(b"lg", b"lh")):
         table.put(key, msgpack.encode(msgpack.decode(row)[:2]))
     served = []
-    cluster.nodes[5].server.corruption_check.check_first(lambda: served.append(5))
+    check_first(cluster, 5, served)
     assert cluster.until(lambda: served, 2) and not failed(cluster)
 
 
@@ -156,7 +163,7 @@ def test_a_replica_that_has_missed_a_comparison_does_not_hold_up_the_next():
 
 def test_a_starting_node_that_has_missed_its_comparison_asks_again():
     cluster, served = Placed(), []
-    miss_comparisons(cluster, 6, lambda: cluster.nodes[6].server.corruption_check.check_first(lambda: served.append(6)))
+    miss_comparisons(cluster, 6, lambda: check_first(cluster, 6, served))
     assert cluster.until(lambda: served, 4)
 
 

@@ -10,11 +10,14 @@ from ostraka.backup.whole.schedule import BackupRecord
 from ostraka.database.mirror.actions import MirrorState, Phase
 from ostraka.errors import NotLeader
 from ostraka.model.ids import SECOND
-from ostraka.node.metrics import NodeMetrics
-from ostraka.node.timeline import Timeline
+from ostraka.model.requests import Members
 from ostraka.server.monitoring.records import Report
 from ostraka.server.tasks import backup_schedule
 from ostraka.server.tasks.backup_schedule import BackupSchedule
+from ostraka.storage.identity import Identity
+from ostraka.storage.table.memory_store import MemoryStore
+from tests.node.in_memory import make_node
+from tests.node.scripted import ManualDisk, ManualNetwork
 from tests.server.machines import Machines, ostraka, start, until
 from tests.server.ports import in_loop
 from tests.server.scripted import SteppedClock
@@ -28,10 +31,11 @@ class Scheduled:
     shares_disk = False
 
     def __init__(self, cluster, number):
-        self.id, self.cluster, self.failure, self.problems = number, cluster, "", {}
+        self.id, self.cluster, self.failure = number, cluster, ""
         self.mirror, self.saved, self.request_timeout = MirrorState(), BackupRecord(""), 7 * SECOND
-        self.host = SimpleNamespace(stopped=False, clock=cluster.clock, metrics=NodeMetrics(), timeline=Timeline())
-        self.host.report, self.host.attempt = self.problems.__setitem__, lambda act: act()
+        parts = cluster.clock, ManualDisk(), MemoryStore(cluster.clock.call_soon), ManualNetwork()
+        self.host = make_node(Identity(7, 1, 100), Members((1,)), {1: "http://1"}, *parts).host
+        self.problems = self.host.problems
         self.group = SimpleNamespace(read_index=lambda ready: ready(None), query=self.query, byzantine=False)
         self.group.meta = SimpleNamespace(members=SimpleNamespace(everyone=lambda: cluster.members))
         self.fence, self.records = SimpleNamespace(alarms=()), SimpleNamespace(of={}, backups=None)
@@ -85,16 +89,16 @@ def test_the_next_member_repeats_a_failed_backup_soon():
     first.failure = second.failure = "no room"
     assert cluster.run(30) == [1, 2, 1] and first.problems["backup_failed"]
     second.failure = ""
-    assert cluster.run(150) == [2, 2] and not first.problems["backup_failed"]
+    assert cluster.run(150) == [2, 2] and "backup_failed" not in first.problems
 
 
 def test_a_shared_disk_is_a_finding_until_another_member_saves():
     cluster = Cluster(2)
     first, second = cluster.members
     first.shares_disk = True
-    assert cluster.run(10) == [1] and first.problems["backup_disk"] and not second.problems["backup_disk"]
+    assert cluster.run(10) == [1] and first.problems["backup_disk"] and "backup_disk" not in second.problems
     first.failure = "no room"
-    assert cluster.run(120) == [1, 2] and not first.problems["backup_disk"]
+    assert cluster.run(120) == [1, 2] and "backup_disk" not in first.problems
 
 
 @pytest.mark.parametrize(("saved_at", "expected"), [(EPOCH - 50, []), (EPOCH - 90, [1]), (EPOCH + 999, [1])])

@@ -9,7 +9,6 @@ Evidence: tests/node/test_histories.py, tests/server/process/test_histories.py.
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
 import msgspec
@@ -17,6 +16,8 @@ import msgspec
 from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, Instant, NodeId
 from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
+from ostraka.node.tasks.runner import spawn
+from ostraka.node.tasks.steps import Pause, Waits
 from ostraka.transport.wire import Greeting, Objection, Probe, encode
 
 PROBE_TIMEOUT: Final[Duration] = 2 * SECOND
@@ -106,15 +107,13 @@ class Clones:
             linked.probed_at.clear()
 
     def _report(self, peer: NodeId, name: str) -> None:
-        is_new, self._reported_until[peer] = peer not in self._reported_until, self._host.clock.now() + REPORT_TIME
+        self._reported_until[peer] = self._host.clock.now() + REPORT_TIME
         what = f"a clone of {name} was refused: two processes have run with copies of its data directory"
         self._host.report(f"clone {peer}", Problem(what, _ADVICE))
-        if is_new:
-            self._end_report(peer)
+        spawn(self._host, self._end_report(peer), key=(self, peer))
 
-    def _end_report(self, peer: NodeId) -> None:
-        if self._host.clock.now() < self._reported_until[peer]:
-            self._host.clock.call_at(self._reported_until[peer], partial(self._end_report, peer))
-        else:
-            del self._reported_until[peer]
-            self._host.report(f"clone {peer}", None)
+    def _end_report(self, peer: NodeId) -> Waits[None]:
+        while (left := self._reported_until[peer] - self._host.clock.now()) > 0:
+            yield Pause(left)
+        del self._reported_until[peer]
+        self._host.report(f"clone {peer}", None)

@@ -9,13 +9,13 @@ Evidence: tests/node/test_histories.py. Design: docs/decisions/0040-a-cluster-kn
 
 from __future__ import annotations
 
-from functools import partial
+from contextlib import suppress
 from typing import Final
 
 from ostraka.database.cluster import lineage, nodes
 from ostraka.database.cluster.lineage import Relation
 from ostraka.database.commands import ClusterVersion, Publish
-from ostraka.errors import OstrakaError, StorageError
+from ostraka.errors import NotExecuted, OutcomeUnknown, StorageError
 from ostraka.model.ids import NodeId
 from ostraka.model.lineage import Lineage
 from ostraka.model.machine import Outcome
@@ -24,6 +24,8 @@ from ostraka.node.divergence.clones import Clones
 from ostraka.node.divergence.strangers import Strangers
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.tasks.runner import spawn
+from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.transport.wire import MAX_NAME_LENGTH, Greeting, Objection
 
 
@@ -41,7 +43,6 @@ class PeerGate:
         self._is_registered = self._disk_of(host.identity.member) == host.identity.disk
         self._ahead: Final[dict[NodeId, Greeting]] = {}  # The peers that wait for a read index.
         self._lost: Final[dict[NodeId, Lineage]] = {}  # The peers that were still ahead after it.
-        self._is_reading = False
         catalog.notice_observers.append(self._applied)
         catalog.on_installed.append(self._read_catalog)
 
@@ -87,7 +88,7 @@ class PeerGate:
         else:
             if relation is Relation.AHEAD and not self._catalog.byzantine:
                 self._ahead[peer] = greeting
-                self._read_index()
+                spawn(self._host, self._catch_up(), key=self)
             return Objection.NONE
         self._strangers.add(peer, greeting, objection)
         return objection
@@ -96,24 +97,15 @@ class PeerGate:
         found = nodes.find(self._catalog.table, node)
         return 0 if found is None else found.disk
 
-    def _read_index(self) -> None:
-        if self._ahead and not self._is_reading:
-            self._is_reading = True
-            self._catalog.read_index(partial(self._on_read_index, dict(self._ahead)))
-
-    def _on_read_index(self, asked: dict[NodeId, Greeting], error: OstrakaError | None) -> None:
-        """Judge the peers that were ahead.
-
-        `asked`: their greetings from before the request. A later one may rightly be newer than the answer.
-        """
-        host, self._is_reading = self._host, False
-        if host.stopped:
-            return
-        for peer, greeting in asked.items() if error is None else ():
-            if peer in self._ahead and self._ahead[peer].lineage == greeting.lineage:
-                self._conclude(peer)
-        if self._ahead:
-            host.clock.call_at(host.clock.now() + self._catalog.engine.settings.heartbeat, self._read_index)
+    def _catch_up(self) -> Waits[None]:
+        while asked := dict(self._ahead):  # A greeting from after the request may rightly be newer than the answer.
+            with suppress(NotExecuted, OutcomeUnknown):
+                yield Wait(self._catalog.read_index)
+                for peer, greeting in asked.items():
+                    if peer in self._ahead and self._ahead[peer].lineage == greeting.lineage:
+                        self._conclude(peer)
+            if self._ahead:
+                yield Pause(self._catalog.engine.settings.heartbeat)
 
     def _conclude(self, peer: NodeId) -> None:
         """Cut the link to a peer that was ahead, unless the catalog now has its changes."""

@@ -13,20 +13,20 @@ Evidence: tests/node/test_histories.py, tests/server/process/test_histories.py.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import partial
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from ostraka.database.cluster import lineage, nodes
-from ostraka.database.commands import SetForked, encode
-from ostraka.errors import OstrakaError
+from ostraka.database.commands import SetForked
 from ostraka.model.ids import SECOND, Duration, Instant, NodeId
 from ostraka.model.machine import Outcome
-from ostraka.model.requests import Entry, Request
+from ostraka.model.requests import Entry
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
+from ostraka.node.tasks.runner import spawn
+from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal
 from ostraka.transport.wire import Greeting, Objection
 
 STRANGER_TIMEOUT: Final[Duration] = 10 * SECOND
@@ -58,8 +58,6 @@ class Strangers:
         self._met: dict[NodeId, _Stranger] = {}
         self._callers: dict[str, Instant] = {}  # Distrusted callers, which have no id, and their last calls.
         self._is_orphaned = host.descriptors.get(_ORPHANED_KEY) is not None
-        self._is_busy = False  # True during a request to the default group.
-        self._has_timer = False
         catalog.notice_observers.append(self._applied)
         catalog.on_installed.append(self._update)
         self._update()
@@ -100,10 +98,8 @@ class Strangers:
         total = _ORPHANED if self._is_orphaned else _replaced(rivals) if rivals else None
         host.suspend(total or (_fork(forked.values()) if forked else None), is_total=total is not None)
         host.report("strangers", _refused(others) if others and total is None else None)
-        if (self._met or self._callers or host.suspension) and not self._has_timer:
-            self._has_timer = True
-            when = host.clock.now() + self._catalog.engine.settings.heartbeat
-            host.clock.call_at(when, partial(host.attempt, self._tick))
+        if self._met or self._callers or host.suspension:
+            spawn(host, self._follow(), key=self)
 
     def _forked(self) -> dict[NodeId, str]:
         """The names of the forked nodes that were not removed."""
@@ -129,19 +125,23 @@ class Strangers:
         descriptors.commit()
         self._host.flusher.flush_after_turn()
 
-    def _tick(self) -> None:
-        self._has_timer, oldest = False, self._host.clock.now() - STRANGER_TIMEOUT
-        self._met = {peer: each for peer, each in self._met.items() if each.met_at > oldest}
-        self._callers = {name: met_at for name, met_at in self._callers.items() if met_at > oldest}
-        self._update()
-        if self._is_busy or not self._catalog.leader:
-            return
+    def _follow(self) -> Waits[None]:
+        while self._met or self._callers or self._host.suspension:
+            yield Pause(self._catalog.engine.settings.heartbeat)
+            oldest = self._host.clock.now() - STRANGER_TIMEOUT
+            self._met = {peer: each for peer, each in self._met.items() if each.met_at > oldest}
+            self._callers = {name: met_at for name, met_at in self._callers.items() if met_at > oldest}
+            self._update()
+            if self._catalog.leader:
+                spawn(self._host, self._ask_members(), key=(self, "request"))
+
+    def _ask_members(self) -> Waits[None]:
         if self._is_orphaned:
-            self._is_busy = True
-            self._catalog.read_index(self._on_read_index)
+            yield Wait(self._catalog.read_index)
+            self._set_orphaned(False)
+            self._update()
         elif (command := self._next_command()) is not None:
-            self._is_busy = True
-            self._catalog.propose(Request(encode(command)), self._on_reply)
+            yield proposal(self._catalog, command)
 
     def _next_command(self) -> SetForked | None:
         """Record each fork in the catalog, so that all nodes know it, also after the forked node has stopped."""
@@ -152,15 +152,6 @@ class Strangers:
         if own in recorded:  # This node could get that row only with a disk that fits.
             return SetForked(own, "", False)
         return next((SetForked(*each, True) for each in self._forked().items() if each[0] not in recorded), None)
-
-    def _on_read_index(self, error: OstrakaError | None) -> None:
-        self._is_busy = False
-        if error is None:
-            self._set_orphaned(False)
-            self._update()
-
-    def _on_reply(self, reply: bytes | None, error: OstrakaError | None) -> None:
-        self._is_busy = False  # After an error, the next tick tries again.
 
 
 def _fork(names: Iterable[str]) -> Problem:

@@ -31,9 +31,10 @@ from ostraka.node.host import Host
 from ostraka.node.placement.findings import state_of
 from ostraka.node.placement.overview import Overview, present_nodes
 from ostraka.node.placement.planner import plan
-from ostraka.node.placement.reconfiguration import Reconfiguration
+from ostraka.node.placement.reconfiguration import reconfigure
 from ostraka.node.placement.reports import Reports
 from ostraka.node.placement.shrinking import surplus_groups
+from ostraka.node.tasks.runner import Task
 
 IDLE_ROUNDS: Final = 5
 """While only sizes and loads change, an idle planner runs once in this many rounds."""
@@ -53,8 +54,8 @@ class Placer:
         self._host: Final = host
         self._catalog: Final = catalog
         self._interval: Final = interval
-        self._reconfiguration: Final = Reconfiguration(host, catalog)
-        self._is_needed = self._is_running = False
+        self._task: Final = Task(host, self._round, every=interval)
+        self._is_needed = False
         self._idle_facts: object = None  # The facts for which the planner has last found nothing to do.
         self._proposed = 0  # The number of the planner's unanswered commands.
         catalog.change_checks.append(self._member_change_refusal)
@@ -79,15 +80,17 @@ class Placer:
         nodes = present_nodes(self._catalog.query(ListNodes()))
         self.has_data_nodes = not all(each.is_member for each in nodes)
         self.machines = len({each.machine for each in nodes if each.state is NodeState.ACTIVE})
-        self._is_needed = bool(placements.groups or placements.full_nodes) or self.has_data_nodes
-        if self._is_needed and not self._is_running:
-            self._is_running = True
+        was_needed, self._is_needed = (
+            self._is_needed,
+            bool(placements.groups or placements.full_nodes or self.has_data_nodes),
+        )
+        if self._is_needed and not was_needed:
             self.reports.forget()
-            host.clock.call_soon(partial(host.attempt, self._round))
+            self._task.wake()
 
     def overview(self) -> Overview:
         """All nodes and groups. Only a member knows the reports."""
-        if not self._is_running:
+        if not self._is_needed:
             self.reports.forget()
         return self.reports.overview()
 
@@ -136,13 +139,11 @@ class Placer:
         return [(group, placed[group.id]) for group in self._host.groups.values() if group.id in placed]
 
     def _round(self) -> None:
-        host, self._is_running = self._host, self._is_needed
         if not self._is_needed:
             return
-        host.clock.call_at(host.clock.now() + self._interval, partial(host.attempt, self._round))
         self.reports.send(self.placements)
         self._reconfigure()
-        if self._catalog.role == "leader" and not self._proposed and not host.suspension:
+        if self._catalog.role == "leader" and not self._proposed and not self._host.suspension:
             self._plan(self.overview())
 
     def _plan(self, overview: Overview) -> None:
@@ -156,7 +157,7 @@ class Placer:
 
     def _reconfigure(self) -> None:
         for group, placement in self._local_replicas():
-            self._reconfiguration.attempt(group, placement)
+            reconfigure(self._host, self._catalog, group, placement)
 
     def _answered(self, event: str, reply: bytes | None, error: OstrakaError | None) -> None:
         self._proposed -= 1  # After a failure, the next round plans again.

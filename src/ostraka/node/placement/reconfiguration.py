@@ -15,59 +15,44 @@ Evidence: tests/node/placement/test_model.py, tests/node/placement/test_replicas
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
-from typing import Final
 
-from ostraka.database.commands import EndPlacement, ListPlacements, encode
-from ostraka.errors import OstrakaError
-from ostraka.model.ids import Epoch
+from ostraka.database.commands import EndPlacement, ListPlacements
 from ostraka.model.placement import Placement
-from ostraka.model.requests import Members, Request
-from ostraka.node.group import Group, OperationDone
+from ostraka.model.requests import Members
+from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.tasks.runner import spawn
+from ostraka.node.tasks.steps import Wait, Waits, proposal
 
-Operations = Iterator[Callable[[OperationDone], None]]
-"""Operations that run one after the other, while all succeed and the replica leads in the same epoch."""
+
+def reconfigure(host: Host, catalog: Group, group: Group, placement: Placement) -> None:
+    """Continue a group's change as far as possible, if this node leads it. Call this regularly."""
+    if group.role == "leader" and not _is_complete(group, placement):
+        spawn(host, _while_leading(group, _steps(catalog, group)), key=("reconfigure", group))
 
 
-class Reconfiguration:
-    """Carries out the placements of the groups that this node leads."""
+def _while_leading(group: Group, steps: Iterator[Wait]) -> Waits[None]:
+    """Take the steps, while the replica leads in its present epoch."""
+    leading = "leader", group.epoch
+    while (group.status().role, group.status().epoch) == leading and (step := next(steps, None)) is not None:
+        yield step
 
-    def __init__(self, host: Host, catalog: Group) -> None:
-        self._host: Final = host
-        self._catalog: Final = catalog
-        self._busy: Final[set[Group]] = set()
 
-    def attempt(self, group: Group, placement: Placement) -> None:
-        """Continue the group's change as far as possible, if this node leads it. Call this regularly."""
-        if group.role == "leader" and group not in self._busy and not _is_complete(group, placement):
-            self._busy.add(group)
-            self._continue(group, group.epoch, self._operations(group), None)
-
-    def _continue(self, group: Group, epoch: Epoch, operations: Operations, error: OstrakaError | None) -> None:
-        status = group.status()
-        leads = status.role == "leader" and status.epoch == epoch and not self._host.stopped
-        operation = next(operations, None) if leads and error is None else None
-        if operation is None:
-            self._busy.remove(group)
-        else:
-            operation(partial(self._continue, group, epoch, operations))
-
-    def _operations(self, group: Group) -> Operations:
-        yield self._catalog.read_index
-        placement: Placement | None = self._catalog.query(ListPlacements()).groups.get(group.id)
-        if placement is None or _is_complete(group, placement):
-            return
-        target = tuple([each.id for each in placement.replicas if each.node in placement.target])
-        present = group.engine.status().members
-        learners = tuple([each for each in target if each not in present.voters])
-        if set(learners) != set(present.learners):
-            yield partial(group.change_replicas, Members(present.voters, learners))
-        yield partial(group.change_replicas, Members(target))  # It is refused until the learners have caught up.
-        yield group.read_index
-        request = Request(encode(EndPlacement(group.id, placement.version)))
-        yield lambda done: self._catalog.propose(request, lambda reply, error: done(error))
+def _steps(catalog: Group, group: Group) -> Iterator[Wait]:
+    yield Wait(catalog.read_index)
+    placement: Placement | None = catalog.query(ListPlacements()).groups.get(group.id)
+    if placement is None or _is_complete(group, placement):
+        return
+    target = tuple([each.id for each in placement.replicas if each.node in placement.target])
+    present = group.engine.status().members
+    learners = tuple([each for each in target if each not in present.voters])
+    if set(learners) != set(present.learners):
+        yield Wait(partial(group.change_replicas, Members(present.voters, learners)))
+    yield Wait(partial(group.change_replicas, Members(target)))  # It is refused until the learners have caught up.
+    yield Wait(group.read_index)
+    yield proposal(catalog, EndPlacement(group.id, placement.version))
 
 
 def _is_complete(group: Group, placement: Placement) -> bool:

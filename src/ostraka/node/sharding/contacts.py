@@ -14,6 +14,8 @@ from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
 from ostraka.node.sharding.routes import Done, Routes
+from ostraka.node.tasks.runner import Task
+from ostraka.node.tasks.steps import Wait, Waits
 from ostraka.sharding.commands import ReadSize
 from ostraka.sharding.steps import Ask, ReadIndex, Work
 
@@ -36,7 +38,7 @@ class Contacts:
         now = self._host.clock.now()
         if group not in self._silent_since and now >= self._next_probe.get(group, now):
             self._silent_since[group] = now
-            self._probe(group)
+            Task(self._host, partial(self._probe, group), retry=PROBE_PAUSE).start()
         return now - self._silent_since.get(group, now)
 
     def survey(
@@ -69,17 +71,11 @@ class Contacts:
         size: int = yield Ask(group, ReadSize())
         return size
 
-    def _probe(self, group: GroupId) -> None:
+    def _probe(self, group: GroupId) -> Waits[None]:
         if not (self._routes.has_ended or group in self._routes.checks.deleted):
-            self._run(reach(group), partial(self._answered, group))
-
-    def _answered(self, group: GroupId, result: None, error: OstrakaError | None) -> None:
-        host = self._host
-        self._next_probe[group] = host.clock.now() + PROBE_PAUSE
-        if error is None:
+            yield Wait(partial(self._run, reach(group)))
+            self._next_probe[group] = self._host.clock.now() + PROBE_PAUSE
             del self._silent_since[group]
-        else:
-            host.clock.call_at(self._next_probe[group], partial(host.attempt, partial(self._probe, group)))
 
 
 def reach(group: GroupId) -> Work[None]:

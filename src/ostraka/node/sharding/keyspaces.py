@@ -39,21 +39,21 @@ from ostraka.database.commands import (
     ReadStatus,
     SetNodeState,
     decode_reply,
-    encode,
 )
 from ostraka.database.features import Feature
-from ostraka.errors import OstrakaError, OutcomeUnknown, Overloaded, StorageError
+from ostraka.errors import OstrakaError, OutcomeUnknown
 from ostraka.model.engine import Consensus, Settings
-from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId, Instant, NodeId
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId, NodeId
 from ostraka.model.machine import Machine, Outcome, Table
-from ostraka.model.requests import Entry, Members, Request
-from ostraka.node.clock import Timer
+from ostraka.model.requests import Entry, Members
 from ostraka.node.group import Group, OperationDone
 from ostraka.node.host import Host
 from ostraka.node.placement.placer import Placer
 from ostraka.node.sharding.holdings import NodeHoldings
 from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.node.sharding.removed_replicas import RemovedReplicas
+from ostraka.node.tasks.runner import Task, spawn
+from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal, within
 from ostraka.sharding.commands import (
     KeyRange,
     OwnedRange,
@@ -110,7 +110,7 @@ class Keyspaces:
         self._timeout: Final = timeout
         self._open: Final[dict[str, OpenKeyspace]] = {}
         self.on_opened: Final[list[Callable[[OpenKeyspace, Group], None]]] = []  # Called with each new replica.
-        self._next_compaction: Timer | None = None
+        self._compaction: Final = Task(host, lambda: Wait(host.flusher.compact), retry=COMPACTION_PAUSE)
         self.placer: Final = Placer(host, group, settings.election_timeout)
         self._followed = NodeHoldings(host, group)  # The last durable catalog on which this node has acted.
         self._removed: Final = RemovedReplicas(host, self.nodes_of, self._follow_again)
@@ -122,7 +122,7 @@ class Keyspaces:
         group.notice_observers.append(self._applied)
         group.on_installed.append(self._follow_rows)
         group.change_checks.append(lambda members: self.change_refusal())
-        host.clock.call_at(host.clock.now() + MAINTENANCE_INTERVAL, self._maintain)
+        Task(host, self._maintain, every=MAINTENANCE_INTERVAL).start(MAINTENANCE_INTERVAL)
 
     @property
     def is_member(self) -> bool:
@@ -157,59 +157,50 @@ class Keyspaces:
         If only the first step succeeds, the leader of the keyspace's ledger does the second one later. `force`: go on
         without the first step after half the time limit of a request.
         """
-        known, clock, is_closing = keyspace.keyspace, self._host.clock, True
+        spawn(self._host, self._delete(keyspace, done, force))
 
-        def closed(revision: Timestamp | None, error: OstrakaError | None) -> None:
-            nonlocal is_closing
-            if not is_closing:
-                return
-            is_closing = False
-            if keyspace.is_deleted:
-                done(None)
-            elif revision is None and not force:
+    def _delete(self, keyspace: OpenKeyspace, done: OperationDone, force: bool) -> Waits[None]:
+        known, last, reply = keyspace.keyspace, None, None
+        closing = Wait(partial(keyspace.run_even_if_torn, close(known.ledger)))
+        try:
+            last = yield within(self._host.clock, self._timeout // 2, closing) if force else closing
+        except OstrakaError as error:
+            if not (force or keyspace.is_deleted):
                 done(error)
-            else:
-                last = keyspace.revision if revision is None else revision
-                self._group.propose(Request(encode(DeleteClosedKeyspace(known.name, known.number, last))), deleted)
-
-        def deleted(reply: bytes | None, error: OstrakaError | None) -> None:
-            is_deleted = reply is not None and decode_reply(reply) in (Done(), unknown(known.name))
-            state = "may not be deleted yet: try again" if force else "is closed, and will be deleted later"
-            done(None if is_deleted else OutcomeUnknown(f"the keyspace {state}"))
-
-        if force:
-            clock.call_at(clock.now() + self._timeout // 2, partial(self._host.attempt, partial(closed, None, None)))
-        keyspace.run_even_if_torn(close(known.ledger), closed)
+                return
+        if not keyspace.is_deleted:
+            command = DeleteClosedKeyspace(known.name, known.number, keyspace.revision if last is None else last)
+            try:
+                reply = decode_reply((yield proposal(self._group, command)))
+            except OstrakaError:
+                reply = None
+        state = "may not be deleted yet: try again" if force else "is closed, and will be deleted later"
+        is_deleted = keyspace.is_deleted or reply in (Done(), unknown(known.name))
+        done(None if is_deleted else OutcomeUnknown(f"the keyspace {state}"))
 
     def end_old_permissions(self, done: Callable[[], None]) -> None:
         """Call `done` once no keyspace accepts permissions that are older than this node's users and roles.
 
         It is not called if a ledger does not answer in time. Then the next round of maintenance tries again.
         """
+        spawn(self._host, self._end_old_permissions(done))
+
+    def _end_old_permissions(self, done: Callable[[], None]) -> Waits[None]:
         auth: AuthState = self._group.query(ReadAuth())
-        names = [each.name for each in self.known()] if auth.enabled and auth.version else []
-        self._end_old_permissions(auth.version, names, self._host.clock.now() + self._timeout, done)
-
-    def _end_old_permissions(
-        self, version: int, names: Sequence[str], deadline: Instant, done: Callable[[], None]
-    ) -> None:
-        if not names:
-            done()
-            return
-        keyspace = self._open.get(names[0])
-        now = self._host.clock.now()
-        if names[0] not in {each.name for each in self.known()}:  # It was deleted meanwhile.
-            self._end_old_permissions(version, names[1:], deadline, done)
-        elif keyspace is not None:
-
-            def required(_: None, error: OstrakaError | None) -> None:
-                if error is None or keyspace.is_deleted:
-                    self._end_old_permissions(version, names[1:], deadline, done)
-
-            keyspace.run_even_if_torn(require(keyspace.keyspace.ledger, version), required)
-        elif now < deadline and not self._host.stopped:  # It is about to open.
-            again = partial(self._end_old_permissions, version, names, deadline, done)
-            self._host.clock.call_at(now + OPENING_PAUSE, again)
+        version, deadline = auth.version, self._host.clock.now() + self._timeout
+        for name in [each.name for each in self.known()] if auth.enabled and auth.version else []:
+            while name not in self._open and name in [each.name for each in self.known()]:  # It is about to open.
+                if self._host.clock.now() >= deadline:
+                    return
+                yield Pause(OPENING_PAUSE)
+            keyspace = self._open.get(name)
+            if keyspace is not None:
+                try:
+                    yield Wait(partial(keyspace.run_even_if_torn, require(keyspace.keyspace.ledger, version)))
+                except OstrakaError:
+                    if not keyspace.is_deleted:
+                        return
+        done()
 
     # Opening.
 
@@ -218,7 +209,7 @@ class Keyspaces:
             self._forget_deleted()  # At once: the next call may be meant for a new keyspace with the same name.
             self._host.clock.call_soon(self._follow_rows)
         if outcome.members_changed:
-            self._host.clock.call_soon(self._follow_default_group)
+            self._host.clock.call_soon(partial(self._host.attempt, self._follow_default_group))
 
     def _follow_rows(self) -> None:
         """Use the new routes at once. Open and delete replicas once the rows that say so are durable."""
@@ -265,20 +256,7 @@ class Keyspaces:
 
     def compact(self) -> None:
         """Return the disk space of deleted rows, as soon as the disk has room for that."""
-        try:
-            self._host.flusher.compact(self._compacted)
-        except Overloaded as error:
-            self._compacted(error)
-
-    def _compacted(self, failure: OstrakaError | None) -> None:
-        host = self._host
-        if isinstance(failure, StorageError):
-            host.fail(failure)
-        elif failure is not None:  # The disk has no room for it yet.
-            if self._next_compaction is not None:
-                self._next_compaction.cancel()
-            again = partial(host.attempt, self.compact)
-            self._next_compaction = host.clock.call_at(host.clock.now() + COMPACTION_PAUSE, again)
+        self._compaction.start()
 
     def _open_replicas(self, holdings: NodeHoldings) -> None:
         for keyspace in self.known():  # The state may have changed again during the flush.
@@ -328,9 +306,6 @@ class Keyspaces:
         return int(bool(voters) and voters[group % len(voters)] == self._host.identity.member)
 
     def _maintain(self) -> None:
-        if self._host.stopped:
-            return
-        self._host.clock.call_at(self._host.clock.now() + MAINTENANCE_INTERVAL, self._maintain)
         self._follow_default_group()
         auth = self._group.query(ReadAuth())
         for keyspace in self.open():
@@ -350,8 +325,6 @@ class Keyspaces:
 
     def _follow_default_group(self) -> None:
         """Choose the preferred leaders again, and give the present members to all groups that are not placed."""
-        if self._host.stopped:
-            return
         keyspaces = [each for each in self.open() if each.keyspace.number not in self.placer.placements.keyspaces]
         groups = [group for keyspace in keyspaces for group in keyspace.groups.values()]
         for group in groups:

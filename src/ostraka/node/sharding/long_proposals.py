@@ -7,12 +7,16 @@ its time for themselves.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from ostraka.errors import OstrakaError
-from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
+from ostraka.errors import OstrakaError, TimedOut
+from ostraka.model.ids import MILLISECOND, Duration, GroupId
 from ostraka.node.sharding.routes import Done, Routes
+from ostraka.node.tasks.runner import spawn
+from ostraka.node.tasks.steps import Pause, Wait, Waits, within
 
 MAX_GROUP_WAIT: Final[Duration] = 100 * MILLISECOND
 """The time after which the next group goes on without a reply of the present one, which may have no leader."""
@@ -24,32 +28,28 @@ class LongProposals:
     def __init__(self, routes: Routes) -> None:
         self._routes: Final = routes
         self._waiting: Final[dict[GroupId, list[tuple[bytes, Done]]]] = {}
-        self._round = 0
-        self._is_busy = False
 
     def add(self, group: GroupId, command: bytes, done: Done) -> None:
         self._waiting.setdefault(group, []).append((command, done))
-        if not self._is_busy:
-            self._end_round(self._round)
+        spawn(self._routes.host, self._serve(), key=self)
 
     def clear(self) -> None:
         """Drop the waiting proposals, whose works have ended."""
         self._waiting.clear()
 
-    def _end_round(self, number: int) -> None:
-        host = self._routes.host
-        if number != self._round or host.stopped:
-            return
-        self._round, self._is_busy = number + 1, bool(self._waiting)
-        if self._waiting:
-            group, now = next(iter(self._waiting)), host.clock.now()
-            host.clock.call_at(now + MAX_GROUP_WAIT, partial(self._end_round, number + 1))
-            for command, done in self._waiting.pop(group):
-                self._routes.to(group).propose(command, partial(self._answered, number + 1, now, done))
-
-    def _answered(
-        self, number: int, began: Instant, done: Done, reply: bytes | None, error: OstrakaError | None
-    ) -> None:
+    def _serve(self) -> Waits[None]:
         clock = self._routes.host.clock
-        clock.call_at(clock.now() + (clock.now() - began) // 2, partial(self._end_round, number))
-        done(reply, error)
+        while self._waiting:
+            began = clock.now()
+            with suppress(TimedOut):
+                yield within(clock, MAX_GROUP_WAIT, Wait(self._propose_next))
+                yield Pause(max(min((clock.now() - began) // 2, began + MAX_GROUP_WAIT - clock.now()), 0))
+
+    def _propose_next(self, replied: Callable[[], None]) -> None:
+        def answered(done: Done, reply: bytes | None, error: OstrakaError | None) -> None:
+            replied()
+            done(reply, error)
+
+        group = next(iter(self._waiting))
+        for command, done in self._waiting.pop(group):
+            self._routes.to(group).propose(command, partial(answered, done))

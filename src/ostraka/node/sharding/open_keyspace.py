@@ -25,6 +25,8 @@ from ostraka.node.sharding.range_load import RangeLoad
 from ostraka.node.sharding.read_rounds import ReadRounds
 from ostraka.node.sharding.routes import MUST_WAIT, ROUND_PAUSE, Routes
 from ostraka.node.sharding.step_runner import Abort, StepRunner
+from ostraka.node.tasks.runner import spawn
+from ostraka.node.tasks.steps import Wait
 from ostraka.sharding import mirroring
 from ostraka.sharding.commands import (
     CLOSED,
@@ -76,7 +78,6 @@ class OpenKeyspace:
         self._runner: Final = StepRunner(self.routes)
         self.rounds: Final[dict[bool, ReadRounds]] = {}  # At True, those of the reads that need no fresh snapshot.
         self.contacts: Final = Contacts(self.routes, self.run_even_if_torn)
-        self._is_tidying = False
         self.retired: list[GroupId] = []  # Groups that the ledger has given up, and the catalog may still have.
         self.is_deleted = False
         self.may_be_restoring = True  # A restore creates its keyspaces. So once this is False, it stays so.
@@ -211,12 +212,11 @@ class OpenKeyspace:
             self.load.count_changes(outcome.changes)
 
     def tidy(self, auth: AuthState, has_room: bool, expires_leases: bool, surplus: Sequence[GroupId] = ()) -> None:
-        """Run one round of the clean-up, if this node leads the ledger. `auth`: the node's users and roles."""
-        if self.is_leader and expires_leases:
+        """Run one round of the clean-up, on the leader of the ledger. `auth`: the node's users and roles."""
+        if expires_leases:
             self.run(self.coordinator.leases.expire(), lambda _result, _error: None)
-        if self.is_leader and not self._is_tidying:
-            self._is_tidying = True
-            self.run(self._tidy(auth.version if auth.enabled else 0, has_room, surplus), self._tidied)
+        work = self._tidy(auth.version if auth.enabled else 0, has_room, surplus)
+        spawn(self.routes.host, Wait(partial(self.run, work)), key=self)
 
     def _tidy(self, permissions: int, has_room: bool, surplus: Sequence[GroupId]) -> Work[None]:
         yield from require(self.keyspace.ledger, permissions)  # Usually, the ledger requires this version already.
@@ -227,9 +227,6 @@ class OpenKeyspace:
         replica = self.ledger.local()
         share = max([self.routes.host.backlogs.share(kind, self.keyspace.name) for kind in ("compaction", "removal")])
         yield from self.coordinator.tidy(has_room, surplus, 0 if replica is None else replica.holds.held(), share)
-
-    def _tidied(self, result: None, error: OstrakaError | None) -> None:
-        self._is_tidying = False  # After an error, the next round tries again.
 
 
 def _refuse(error: OstrakaError) -> Work[Any]:

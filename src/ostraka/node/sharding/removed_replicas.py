@@ -22,6 +22,8 @@ from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
 from ostraka.node.sharding.holdings import NodeHoldings
 from ostraka.node.snapshots.state_location import APPLIED, decode_meta, stored_descriptor, stored_since
+from ostraka.node.tasks.runner import Task
+from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.sharding.commands import encode
 from ostraka.sharding.remote_steps import Action, Fate, RemoteStep, decode_result
 from ostraka.transport.wire import Era
@@ -31,13 +33,6 @@ RETRY_PAUSE: Final[Duration] = SECOND // 10
 ATTEMPTS_BEFORE_REPORT: Final = 30
 
 _decode_era: Final = msgspec.msgpack.Decoder(Era | None).decode
-
-
-class _Inquiry(msgspec.Struct):
-    group: GroupId
-    log: GroupId  # The log id of the removed replica.
-    attempts: int = 0
-    has_seen_loss: bool = False
 
 
 class RemovedReplicas:
@@ -62,40 +57,34 @@ class RemovedReplicas:
             if is_removed and self._proven.get(group) != log:
                 self.kept[group] = log
                 if before.get(group) != log:
-                    host.clock.call_soon(partial(host.attempt, partial(self._ask, _Inquiry(group, log))))
+                    Task(host, partial(self._seek_proof, group, log)).wake()
         for group in sorted(before.keys() - self.kept.keys()):
             host.report(f"removed {group}", None)
 
-    def _ask(self, inquiry: _Inquiry) -> None:
-        group = inquiry.group
-        if self.kept.get(group) != inquiry.log:
-            return
-        applied, era = self._last_entry(group)
-        answered = partial(self._answered, inquiry, applied, era)
-        if others := [each for each in self._nodes_of(group) if each != self._host.identity.member]:
-            request = encode(RemoteStep(Action.READ_INDEX, 0, b"", b"", 0, 0, era_at=applied))
-            callee = self._host.links.calls.to(others[inquiry.attempts % len(others)])
-            callee.call(group, request, CALL_TIMEOUT, answered)
-        else:
-            answered(None)
-
-    def _answered(self, inquiry: _Inquiry, applied: Index, era: Era | None, answer: bytes | None) -> None:
-        host, group, result = self._host, inquiry.group, decode_result(answer) if answer else None
-        if self.kept.get(group) != inquiry.log:
-            return
-        if result is not None and result.fate is Fate.DONE:
-            # New entries take the indexes of lost ones. So after one loss, only an equal era is a proof.
-            other = _decode_era(result.body) if result.body else None
-            is_same = not inquiry.has_seen_loss if era is None or other is None else era == other
-            if is_same and result.applied >= applied:
-                self._proven[group] = inquiry.log
-                host.clock.call_soon(partial(host.attempt, self._on_proof))
+    def _seek_proof(self, group: GroupId, log: GroupId) -> Waits[None]:
+        host, attempts, has_seen_loss = self._host, 0, False
+        while self.kept.get(group) == log:
+            (applied, era), answer = self._last_entry(group), None
+            if others := [each for each in self._nodes_of(group) if each != host.identity.member]:
+                request = encode(RemoteStep(Action.READ_INDEX, 0, b"", b"", 0, 0, era_at=applied))
+                callee = host.links.calls.to(others[attempts % len(others)])
+                answer = yield Wait(partial(callee.call, group, request, CALL_TIMEOUT))
+            if self.kept.get(group) != log:
                 return
-            inquiry.has_seen_loss = True
-        inquiry.attempts += 1
-        if inquiry.has_seen_loss or inquiry.attempts > ATTEMPTS_BEFORE_REPORT:
-            self._report(group, "has lost some of its entries" if inquiry.has_seen_loss else "does not answer")
-        host.clock.call_at(host.clock.now() + RETRY_PAUSE, partial(host.attempt, partial(self._ask, inquiry)))
+            if answer and (result := decode_result(answer)) is not None and result.fate is Fate.DONE:
+                # New entries take the indexes of lost ones. So after one loss, only an equal era is a proof.
+                other = _decode_era(result.body) if result.body else None
+                is_same = not has_seen_loss if era is None or other is None else era == other
+                if is_same and result.applied >= applied:
+                    self._proven[group] = log
+                    yield Pause(0)
+                    self._on_proof()
+                    return
+                has_seen_loss = True
+            attempts += 1
+            if has_seen_loss or attempts > ATTEMPTS_BEFORE_REPORT:
+                self._report(group, "has lost some of its entries" if has_seen_loss else "does not answer")
+            yield Pause(RETRY_PAUSE)
 
     def _last_entry(self, group: GroupId) -> tuple[Index, Era | None]:
         """The index and the era of the replica's last applied entry. It no longer runs after a restart."""

@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any, Final
 
-from ostraka.errors import OstrakaError, StorageError
+from ostraka.errors import NotExecuted, OstrakaError, StorageError
 from ostraka.model.ids import MILLISECOND, Duration, Instant
 from ostraka.node.clock import Timer
 from ostraka.node.host_core import HostCore
@@ -21,6 +21,10 @@ from ostraka.node.tasks.steps import Pause, Wait, Waits
 
 MIN_REST: Final[Duration] = 3 * MILLISECOND
 """The time for requests between any two pieces of long work, each of which takes about a millisecond."""
+
+
+Round = Waits[Any] | Wait | None
+"""The steps of a round, or its only one. None: it needs none."""
 
 
 class Resumable:
@@ -67,9 +71,7 @@ class Resumable:
 class Task(Resumable):
     """Runs the rounds of one piece of background work, until it or its host stops."""
 
-    def __init__(
-        self, host: HostCore, work: Callable[[], Waits[Any] | None], every: Duration = 0, retry: Duration = 0
-    ) -> None:
+    def __init__(self, host: HostCore, work: Callable[[], Round], every: Duration = 0, retry: Duration = 0) -> None:
         """`every`: the time from the start of a round to that of the next; 0: only `start` and `wake` begin one.
 
         An `OstrakaError` ends its round, and the next follows after `retry`, by default after `every`. A `StorageError`
@@ -85,6 +87,11 @@ class Task(Resumable):
         self._is_wanted = False  # True if a round must follow the present one at once.
         self._is_beginning_step = False
         self._is_stopped = False
+
+    @property
+    def is_running(self) -> bool:
+        """True during a round."""
+        return self.steps is not None and not self._is_stopped
 
     def start(self, delay: Duration = 0) -> Task:
         """Begin a round in this call, or after a delay. If one is running, the next follows it at once."""
@@ -122,7 +129,9 @@ class Task(Resumable):
 
     def _round(self) -> Waits[None]:
         steps = self._work()
-        if steps is not None:
+        if isinstance(steps, Wait):
+            yield steps
+        elif steps is not None:
             yield from steps
 
     def resume(self, number: int, value: Any = None, error: Exception | None = None) -> None:
@@ -140,6 +149,8 @@ class Task(Resumable):
             self._is_beginning_step = True
             try:
                 step.begin(done)
+            except NotExecuted as refusal:
+                done(refusal)
             finally:
                 self._is_beginning_step = False
         elif step.duration:
@@ -164,6 +175,25 @@ class Task(Resumable):
             self.wake()
         if not isinstance(error, OstrakaError):
             raise error
+
+
+def spawn(host: HostCore, steps: Waits[Any] | Wait, key: object = None) -> None:
+    """Run steps as a task of one round, which an error ends. Do nothing while a task with the same key runs."""
+    if key is None:
+        Task(host, lambda: steps).start()
+    elif key not in host.task_keys:
+        Task(host, partial(_with_key, host, steps, key)).start()
+
+
+def _with_key(host: HostCore, steps: Waits[Any] | Wait, key: object) -> Waits[None]:
+    host.task_keys.add(key)
+    try:
+        if isinstance(steps, Wait):
+            yield steps
+        else:
+            yield from steps
+    finally:
+        host.task_keys.remove(key)
 
 
 def rest(host: HostCore, pause: Duration = 0, share: int = 1) -> Waits[None]:

@@ -39,6 +39,8 @@ from ostraka.node.host import Host
 from ostraka.node.peer_keys import MemberKeys
 from ostraka.node.refusals import SignedRefusals
 from ostraka.node.sharding.keyspaces import Keyspaces
+from ostraka.node.tasks.runner import spawn
+from ostraka.node.tasks.steps import Pause, Waits
 from ostraka.server.assembly.platform import Platform
 from ostraka.server.auth.simple_tokens import SimpleTokens
 from ostraka.server.data_nodes.joining import describe
@@ -315,7 +317,7 @@ class ServerNode:
         disk.start()
         self._tick()
         if self.lifecycle is None:
-            self._registration.start(self._check_replicas)
+            self._registration.start(lambda: spawn(self.host, self._serve_clients()))
         else:
             self.lifecycle.start()
 
@@ -337,25 +339,16 @@ class ServerNode:
         if self.config.requires_users:
             keep_users_enabled(self.member)
         self._registration.start()
-        self._await_vote()
+        spawn(self.host, self._serve_clients())
 
-    def _await_vote(self) -> None:
+    def _serve_clients(self) -> Waits[None]:
         """Serve clients once this member votes, unless it is to stay a learner. Until then, it would refuse calls."""
-        view = None if self.host.stopped else membership_view(self.host, self.group)
+        while (view := membership_view(self.host, self.group)) is not None and view.awaits_vote(self.member.id):
+            yield Pause(VOTE_CHECK_INTERVAL)
         if view is None:
             return
-        if view.awaits_vote(self.member.id):
-            self.host.clock.call_at(self.host.clock.now() + VOTE_CHECK_INTERVAL, self._await_vote)
-        else:
-            self._check_replicas()
-
-    def _check_replicas(self) -> None:
         if self.config.corruption_checks.at_start:
-            self.corruption_check.check_first(self._serve_clients)
-        else:
-            self._serve_clients()
-
-    def _serve_clients(self) -> None:
+            yield from self.corruption_check.check_first()
         self.member.begin_serving()
         publish_keyspace_urls(self.host, self.group, self.config.advertised_keyspace_urls())
         self.monitor.check()  # Every change that a client makes from now on is an event.

@@ -19,6 +19,8 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.tasks.runner import Task
+from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.server.rpc.calls import PendingCall
 
 CHECK_INTERVAL: Final[Duration] = 10 * MILLISECOND  # Time between two checks if the earlier writes have ended.
@@ -47,18 +49,12 @@ class WriteFence:
         if alarms != self.alarms:
             self.alarms, self.confirmed = alarms, ()
             earlier = [each for each in self._pending_calls if each.rpc.writes]
-            self._host.clock.call_soon(partial(self._flush_after, earlier, alarms))
+            Task(self._host, partial(self._confirm, earlier, alarms)).wake()
 
-    def _flush_after(self, earlier: list[PendingCall], alarms: tuple[NodeId, ...]) -> None:
-        host = self._host
-        if host.stopped:
-            return
-        if any(each in self._pending_calls for each in earlier):
-            host.clock.call_at(host.clock.now() + CHECK_INTERVAL, partial(self._flush_after, earlier, alarms))
-        else:
-            host.attempt(partial(host.flusher.flush, partial(self._confirm, alarms)))
-
-    def _confirm(self, alarms: tuple[NodeId, ...]) -> None:
+    def _confirm(self, earlier: list[PendingCall], alarms: tuple[NodeId, ...]) -> Waits[None]:
+        while any(each in self._pending_calls for each in earlier):
+            yield Pause(CHECK_INTERVAL)
+        yield Wait(self._host.flusher.flush)
         if alarms is self.alarms:  # Equal ones may have been cleared, and raised again.
             self.confirmed = alarms
             for tell in self.on_confirmed:

@@ -21,6 +21,7 @@ from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Members
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.tasks.runner import Task
 from ostraka.server.tasks.member_lifecycle import membership_view
 
 
@@ -31,21 +32,17 @@ class AgreedChanges:
         self._host: Final = host
         self._group: Final = group
         self._requested: Members | None = None  # The members that the engine is working on.
-        self._has_timer = False
+        self._task: Final = Task(host, self._check)
 
     def start(self) -> None:
         """Check now, after each change of the state's members, and at each heartbeat while a change is agreed."""
         self._group.notice_observers.append(self._applied)
-        self._group.on_installed.append(self._check)
-        self._host.attempt(self._check)
+        self._group.on_installed.append(self._task.wake)
+        self._task.start()
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         if outcome.members_changed:
-            self._check()
-
-    def _tick(self) -> None:
-        self._has_timer = False
-        self._check()
+            self._task.start()
 
     def _check(self) -> None:
         group, engine = self._group, self._group.engine
@@ -54,9 +51,7 @@ class AgreedChanges:
                 return
             engine.settings = replace(engine.settings, follows_consents=True)
         changes = group.query(ListAgreedChanges())
-        if changes and not self._has_timer:
-            self._has_timer, clock = True, self._host.clock
-            clock.call_at(clock.now() + engine.settings.heartbeat, partial(self._host.attempt, self._tick))
+        self._task.every = engine.settings.heartbeat if changes else 0
         target = self._next_target(changes)
         if target is not None and target != self._requested:
             self._requested = target

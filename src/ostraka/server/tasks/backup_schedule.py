@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from functools import partial
+from contextlib import suppress
 from typing import Final, Protocol
 
 from msgspec.structs import replace
@@ -19,8 +19,10 @@ from msgspec.structs import replace
 from ostraka.backup.whole.schedule import BackupRecord
 from ostraka.database.mirror.actions import Phase, ReadMirror
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId
 from ostraka.node.host_core import Problem
+from ostraka.node.tasks.runner import Task, spawn
+from ostraka.node.tasks.steps import Pause, Wait, Waits, within
 from ostraka.server.monitoring.records import BackupState
 from ostraka.server.rpc.member import Member
 
@@ -61,25 +63,21 @@ class BackupSchedule:
         self._saver: Final = saver
         self._mirror_epoch = 0  # When the last backup began.
         self._states: Final[dict[NodeId, BackupState]] = {}  # The last one of each member, even if it has died.
-        self._confirming: Instant | None = None  # The deadline of the present wait for a read index.
         self._shares_disk = False  # As in the `BackupRecord`.
 
     def start(self) -> None:
         """Take part in the schedule until the host stops."""
-        clock, record = self._member.host.clock, self._saver.record()
+        record = self._saver.record()
         self._shares_disk = record.shares_disk
         self._publish(BackupState(record.newest, record.saved_at))
         is_alone = len(self._member.group.meta.members.everyone()) == 1
-        clock.call_at(clock.now() + (0 if is_alone else START_DELAY), self._check)
+        Task(self._member.host, self._check, every=CHECK_INTERVAL).start(0 if is_alone else START_DELAY)
 
     def _publish(self, state: BackupState) -> None:
         self._member.records.backups = self._states[self._member.id] = state
 
     def _check(self) -> None:
         member, host, now = self._member, self._member.host, self._wall_clock() / SECOND
-        if host.stopped:
-            return
-        host.clock.call_at(host.clock.now() + CHECK_INTERVAL, self._check)
         own, records = self._states[member.id], {} if member.group.byzantine else member.records.of
         running = {
             node: each.details.backups for node, each in records.items() if each.details and each.details.backups
@@ -101,34 +99,23 @@ class BackupSchedule:
             if mirror is not None and not mirror.restores:
                 self._mirror_epoch = mirror.epoch
                 self._publish(replace(own, is_saving=True))
-                self._confirm()
+                spawn(host, self._save())
 
-    def _confirm(self) -> None:
-        """Wait until this member's data is current."""
-        host = self._member.host
-        self._confirming = deadline = host.clock.now() + self._member.request_timeout
+    def _catch_up(self) -> Waits[str]:
+        """Wait until this member's data is current. Returns the reason of a failure, or ""."""
+        clock = self._member.host.clock
+        deadline = clock.now() + self._member.request_timeout
+        while clock.now() < deadline:
+            with suppress(OstrakaError):  # An election may be under way.
+                yield within(clock, deadline - clock.now(), Wait(self._member.group.read_index))
+                return ""
+            yield Pause(READ_RETRY_INTERVAL)
+        return "this member can't reach a majority, so its data may be stale"
 
-        def ask() -> None:
-            if self._confirming == deadline and not host.stopped:
-                self._member.group.read_index(answered)
-
-        def answered(error: OstrakaError | None) -> None:
-            if error is None:
-                end("")
-            else:  # An election may be under way.
-                host.clock.call_at(host.clock.now() + READ_RETRY_INTERVAL, ask)
-
-        def end(failure: str) -> None:
-            if self._confirming == deadline and not host.stopped:
-                self._confirming = None
-                host.clock.call_soon(partial(host.attempt, partial(self._begin, failure)))
-
-        ask()
-        if self._confirming == deadline:
-            host.clock.call_at(deadline, partial(end, "this member can't reach a majority, so its data may be stale"))
-
-    def _begin(self, failure: str) -> None:
+    def _save(self) -> Waits[None]:
         """Begin a backup, unless it could be worse than the one that it would replace."""
+        failure = yield from self._catch_up()
+        yield Pause(0)  # Not while an entry is applied.
         mirror = self._member.group.query(ReadMirror())
         lag = self._wall_clock() - mirror.complete_at * MILLISECOND
         if self._member.fence.alarms:

@@ -14,26 +14,30 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from ostraka.database.cluster import repairs
 from ostraka.database.cluster.alarms import AlarmKind
-from ostraka.database.commands import BeginRepair, CompareStates, Done, EndRepair, ReadStatus, SetAlarm, encode
+from ostraka.database.commands import BeginRepair, CompareStates, Done, EndRepair, SetAlarm, encode
 from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError, StorageError
-from ostraka.model.ids import SECOND, Duration, GroupId, Instant
-from ostraka.model.requests import Request
+from ostraka.model.ids import SECOND, Duration, GroupId
 from ostraka.node.group import Group
 from ostraka.node.host_core import Problem
 from ostraka.node.recovery.log_damage import has_quorum_without
+from ostraka.node.tasks.runner import Task, spawn
+from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal
 from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.process.config import CorruptionChecks
 from ostraka.server.rpc.member import Member
-from ostraka.server.tasks.replica_comparison import ReplicaComparison, Verdict, propose_while
+from ostraka.server.tasks.replica_comparison import ReplicaComparison, Verdict
 
 INITIAL_CHECK_TIMEOUT: Final[Duration] = 60 * SECOND
 """The time after which a node serves clients although its replicas could not be compared."""
+
+INITIAL_CHECK_INTERVAL: Final[Duration] = SECOND // 50
 
 PERMIT_TIMEOUT: Final[Duration] = 600 * SECOND
 """The time for which a node with a wrong replica waits for other nodes' repairs. Then it raises the alarm."""
@@ -53,31 +57,24 @@ class CorruptionCheck:
         self._times: Final = times
         self._repair: Final = repair
         self._comparisons: Final[dict[GroupId, ReplicaComparison]] = {}
-        self._hashing: Final[set[ReplicaComparison]] = set()
-        self._unchecked: Final[set[GroupId]] = set()  # The replicas for which `_on_checked` waits.
-        self._on_checked: Callable[[], None] | None = None
+        self._unchecked: Final[set[GroupId]] = set()  # The replicas for which `check_first` waits.
         self._wrong: Final[set[GroupId]] = set()  # The replicas for which this node wants a repair.
         member.served.observe_replicas(self._add)
 
     def _add(self, keyspace: ServedKeyspace, group: Group) -> None:
         compacted, judged = partial(keyspace.compacted, group), partial(self._judged, keyspace)
-        self._comparisons[group.id] = ReplicaComparison(self._host, group, compacted, self._hashing, judged)
+        self._comparisons[group.id] = ReplicaComparison(self._host, group, compacted, judged)
 
     def start(self) -> None:
         """Start the regular checks. They stop when the host stops."""
-        self._repeat(SECOND, self._forget_ended)
-        self._repeat(SECOND, self._end_repair)
-        if self._times.interval:
-            self._repeat(self._times.interval, partial(self._request, False))
-        if self._times.after_compaction:
-            self._repeat(self._times.after_compaction, partial(self._request, True))
-
-    def _repeat(self, interval: Duration, act: Callable[[], None]) -> None:
-        def due() -> None:
-            self._repeat(interval, act)
-            act()
-
-        self._host.clock.call_at(self._host.clock.now() + max(interval, SECOND), partial(self._host.attempt, due))
+        for interval, work in (
+            (SECOND, self._forget_ended),
+            (SECOND, self._end_repair),
+            (self._times.interval, partial(self._request, False)),
+            (self._times.after_compaction, partial(self._request, True)),
+        ):
+            if interval:
+                Task(self._host, work, every=max(interval, SECOND)).start(max(interval, SECOND))
 
     def _request(self, after_compaction: bool) -> None:
         default = self._member.group
@@ -93,43 +90,28 @@ class CorruptionCheck:
 
     # The check at the start.
 
-    def check_first(self, serve: Callable[[], None]) -> None:
-        """Call `serve` after this node's replicas were compared, or at once if no comparison is possible."""
-        host = self._host
+    def check_first(self) -> Waits[None]:
+        """Wait until this node's replicas were compared, as far as that is possible."""
+        clock, deadline = self._host.clock, self._host.clock.now() + INITIAL_CHECK_TIMEOUT
         for group in [group for each in self._member.served.all() if each.can_compare() for group in each.replicas()]:
             if self._comparisons[group.id].is_possible:
                 self._unchecked.add(group.id)
-                self._ask(self._comparisons[group.id])
-        self._on_checked = serve
-        self._serve_if_checked()
-        host.clock.call_at(host.clock.now() + INITIAL_CHECK_TIMEOUT, partial(host.attempt, self._give_up))
-
-    def _ask(self, comparison: ReplicaComparison) -> None:
-        comparison.group.propose(Request(encode(CompareStates())), lambda _reply, _error: self._await(comparison))
-
-    def _await(self, comparison: ReplicaComparison) -> None:
-        """Ask again whenever a comparison ends with too few hashes for a verdict."""
-
-        def look() -> None:
-            if comparison.group.id not in self._unchecked or not comparison.is_possible:
-                return
-            if comparison.is_under_way:
-                self._await(comparison)
-            elif comparison.is_replayed or comparison.silent_nodes():
-                self._ask(comparison)
-
-        self._host.clock.call_at(self._host.clock.now() + SECOND, partial(self._host.attempt, look))
-
-    def _give_up(self) -> None:
+                spawn(self._host, self._ask(self._comparisons[group.id]))
+        while self._unchecked and clock.now() < deadline:
+            yield Pause(INITIAL_CHECK_INTERVAL)
         if self._unchecked:
             log.warning("the state could not be compared with those of the other replicas: clients are served anyway")
             self._unchecked.clear()
-            self._serve_if_checked()
 
-    def _serve_if_checked(self) -> None:
-        if self._on_checked is not None and not self._unchecked:
-            serve, self._on_checked = self._on_checked, None
-            serve()
+    def _ask(self, comparison: ReplicaComparison) -> Waits[None]:
+        """Ask for a comparison, and again whenever one ends with too few hashes for a verdict."""
+        is_needed = True
+        while comparison.group.id in self._unchecked and comparison.is_possible:
+            if is_needed:
+                with suppress(OstrakaError):
+                    yield proposal(comparison.group, CompareStates())
+            yield Pause(SECOND)
+            is_needed = not comparison.is_under_way and (comparison.is_replayed or bool(comparison.silent_nodes()))
 
     # Results.
 
@@ -137,7 +119,6 @@ class CorruptionCheck:
         self._host.report(f"corruption {group.id}", None)
         self._unchecked.discard(group.id)
         self._wrong.discard(group.id)
-        self._serve_if_checked()
 
     def _judged(self, keyspace: ServedKeyspace, comparison: ReplicaComparison, verdict: Verdict) -> None:
         group = comparison.group
@@ -153,53 +134,43 @@ class CorruptionCheck:
             self._wrong.add(group.id)
             others = f"{comparison.agreeing} other members"
             reason = f"{state} after log entry {comparison.index} differs from that of {others}"
-            self._try_repair(comparison, reason, self._host.clock.now() + PERMIT_TIMEOUT, has_permit=False)
+            spawn(self._host, self._seek_repair(comparison, reason))
 
     # Repairs.
 
-    def _try_repair(self, comparison: ReplicaComparison, reason: str, deadline: Instant, has_permit: bool) -> None:
-        """Take the next step towards a repair: wait for another node's repair, ask for the permit, or stop."""
-        host, default, group = self._host, self._member.group, comparison.group
-        if group.id not in self._wrong:
-            return
+    def _seek_repair(self, comparison: ReplicaComparison, reason: str) -> Waits[None]:
+        """Wait for other nodes' repairs, ask for the permit, and stop this node."""
+        host, default, group, own = self._host, self._member.group, comparison.group, self._member.id
+        deadline, has_permit = host.clock.now() + PERMIT_TIMEOUT, False
+        while group.id in self._wrong:
+            taken, is_late = repairs.permit(default.table), host.clock.now() > deadline
+            if taken is not None and taken.node != own and not (is_late or has_permit):
+                other = host.timeline.name(taken.node)
+                advice = f"this node repairs its table after {other}, which must be started again"
+                host.report(f"corruption {group.id}", Problem(reason, advice))
+            elif not self._can_refill() or (is_late and not has_permit):
+                self._wrong.discard(group.id)
+                self._raise_alarm(comparison, own, f"{reason}, and a repair would endanger other data")
+                return
+            elif has_permit or not default.supports(Feature.REPAIR_PERMITS):
+                yield Pause(0)  # Not while an entry is applied.
+                raise self._repair(reason)
+            else:
+                with suppress(OstrakaError):
+                    has_permit = (yield proposal(default, BeginRepair(own, host.dice.getrandbits(63)))) == encode(
+                        Done()
+                    )
+            yield Pause(0 if has_permit else SECOND)
 
-        def continue_after(delay: Duration, has_permit: bool) -> None:
-            step = partial(self._try_repair, comparison, reason, deadline, has_permit)
-            host.clock.call_at(host.clock.now() + delay, partial(host.attempt, step))
-
-        def answered(reply: bytes | None, error: OstrakaError | None) -> None:
-            is_given = reply == encode(Done())
-            continue_after(0 if is_given else SECOND, is_given)
-
-        taken, is_late = repairs.permit(default.table), host.clock.now() > deadline
-        if taken is not None and taken.node != self._member.id and not (is_late or has_permit):
-            advice = f"this node repairs its table after {host.timeline.name(taken.node)}, which must be started again"
-            host.report(f"corruption {group.id}", Problem(reason, advice))
-            continue_after(SECOND, False)
-        elif not self._can_refill() or (is_late and not has_permit):
-            self._wrong.discard(group.id)
-            self._raise_alarm(comparison, self._member.id, f"{reason}, and a repair would endanger other data")
-        elif has_permit or not default.query(ReadStatus()).knows(Feature.REPAIR_PERMITS):
-            host.clock.call_soon(partial(host.attempt, lambda: host.fail(self._repair(reason))))
-        else:
-            default.propose(Request(encode(BeginRepair(self._member.id, host.dice.getrandbits(63)))), answered)
-
-    def _end_repair(self) -> None:
+    def _end_repair(self) -> Waits[None]:
         """Give this node's permit back once each of its replicas has caught up with its leader."""
         default = self._member.group
         taken = None if default.has_partial_entry else repairs.permit(default.table)
-        if taken is None or taken.node != self._member.id or self._wrong:
-            return
-        behind = set(self._host.groups)
-
-        def caught_up(group: GroupId, error: OstrakaError | None) -> None:
-            if error is None:
-                behind.remove(group)
-            if not behind and not self._wrong and not self._host.stopped:
-                default.propose(Request(encode(EndRepair(taken.node, taken.attempt))), lambda reply, error: None)
-
-        for group in list(self._host.groups.values()):
-            group.read_index(partial(caught_up, group.id))
+        if taken is not None and taken.node == self._member.id and not self._wrong:
+            for group in filter(self._host.runs, list(self._host.groups.values())):
+                yield Wait(group.read_index)
+            if not self._wrong:
+                yield proposal(default, EndRepair(taken.node, taken.attempt))
 
     def _can_refill(self) -> bool:
         """True if the other nodes can do without this node's table, which all of its replicas share."""
@@ -222,4 +193,5 @@ class CorruptionCheck:
         self._host.report(f"corruption {comparison.group.id}", Problem(reason, _ADVICE, outage=True))
         if comparison.group is default or not comparison.is_replayed:
             check = comparison.index if comparison.group is default else 0
-            propose_while(self._host, default, SetAlarm(node, AlarmKind.CORRUPT, True, check), lambda: True)
+            alarm = SetAlarm(node, AlarmKind.CORRUPT, True, check)
+            Task(self._host, partial(proposal, default, alarm), retry=SECOND).start()

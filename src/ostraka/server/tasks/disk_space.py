@@ -23,11 +23,13 @@ from pathlib import Path
 from typing import Final
 
 from ostraka.database.cluster.alarms import AlarmKind
-from ostraka.database.commands import Alarm, DatabaseStatus, ReadStatus, Sweep, encode
+from ostraka.database.commands import Alarm, DatabaseStatus, ReadStatus, Sweep
 from ostraka.errors import OstrakaError, Overloaded, StorageError
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.machine import Outcome
-from ostraka.model.requests import Entry, Request
+from ostraka.model.requests import Entry
+from ostraka.node.tasks.runner import Task, spawn
+from ostraka.node.tasks.steps import Wait, Waits, proposal
 from ostraka.server.rpc.member import Member
 from ostraka.storage.log.wal import NEW_SEGMENT
 
@@ -94,41 +96,31 @@ class DiskSpaceMonitor:
         self.min_free: Final = int(MIN_FREE_BYTES * scale)
         self._recovered_free: Final = int(RECOVERED_FREE_BYTES * scale)
         self._reserve: Final = int(RESERVE_BYTES * scale)
-        self._interval: Final[Duration] = CHECK_INTERVAL if scale == 1 else MIN_CHECK_INTERVAL
+        self._task: Final = Task(member.host, self._check, every=CHECK_INTERVAL if scale == 1 else MIN_CHECK_INTERVAL)
         self._member: Final = member
         self._free: Final = free
         self._reserves: Final = reserves
         self.on_checked: Final[list[Callable[[bool], None]]] = []  # Called with True if this node is full.
         self._applied_bytes = 0  # Bytes of the entries that were applied since the last check.
-        self._alarm_pending = False
         self._must_return_space = False  # True from the time when space was low until the files are compacted.
         self._compacted = 0  # The last compaction of the history that the files' compaction includes.
         self._refused = 0, 0  # The size of the request that did not fit into the quota, and the size of the data then.
         self._held_until: Instant = 0  # Until then, the data counts with at least that size.
         self._was_raised = False  # True if this member's alarm was raised at the last check, or since.
-        self._flushing = False
-        self._sweeping = False  # True while a `Sweep` is proposed.
 
     def start(self) -> None:
         """Start the regular checks. They stop when the host stops."""
         self._member.served.observe_replicas(lambda _, group: group.observers.append(self._applied))
         self._member.on_quota_reached.append(self._check_request)
-        self._check_regularly()
+        self._task.start()
 
     def is_sweeping(self) -> bool:
         """True while any keyspace still has compacted rows."""
-        overview: DatabaseStatus | None = self._member.query(ReadStatus())
-        return overview is not None and self._compaction(overview)[1]
+        return self._compaction(self._member.group.query(ReadStatus()))[1]
 
     def return_space(self) -> None:
         """Free the space of compacted history as fast as possible."""
         self._must_return_space = True
-
-    def _check_regularly(self) -> None:
-        host = self._member.host
-        if not host.stopped:
-            host.clock.call_at(host.clock.now() + self._interval, self._check_regularly)
-            self._check()
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         """Check also after a number of bytes, because a fast client could fill the disk between two regular checks."""
@@ -139,14 +131,14 @@ class DiskSpaceMonitor:
         self._applied_bytes += size
         if self._applied_bytes > limit:
             self._applied_bytes = 0
-            self._member.host.clock.call_soon(self._check)
+            self._task.wake()
 
     def _check_request(self, size: int) -> None:
         """Measure the data, since a request of this size may not fit. If it doesn't, raise the alarm, as etcd does."""
         used = self._member.measure_quota()
         if used + size > self._member.quota:
             self._note_full_quota(size, used)
-            self._check()
+            self._task.start()
 
     def _note_full_quota(self, size: int, used: int) -> None:
         self._refused, self._held_until = (size, used), self._member.host.clock.now() + MIN_QUOTA_ALARM_TIME
@@ -154,9 +146,7 @@ class DiskSpaceMonitor:
     def _check(self) -> None:
         """Update the alarm and the reserve."""
         member = self._member
-        overview: DatabaseStatus | None = None if member.host.stopped else member.query(ReadStatus())
-        if overview is None:
-            return
+        overview: DatabaseStatus = member.group.query(ReadStatus())
         full = tuple([each for kind, each in overview.alarms if kind == AlarmKind.NOSPACE])
         headroom = max(self._free() - self.min_free, 0)
         keyspaces = member.keyspaces
@@ -176,8 +166,8 @@ class DiskSpaceMonitor:
         is_low = self._free() < self._recovered_free + self._reserve
         self._must_return_space = self._must_return_space or reason != "" or is_low
         is_urgent = self._must_return_space or (overview.full_members and member.group.role == "leader")
-        if is_urgent and overview.is_sweeping and not self._sweeping:
-            self._sweep()
+        if is_urgent and overview.is_sweeping:
+            spawn(member.host, self._sweep(), key="sweep for space")
         if self._must_return_space:
             compacted, is_sweeping = self._compaction(overview)
             if compacted != self._compacted and not is_sweeping:
@@ -186,10 +176,13 @@ class DiskSpaceMonitor:
             checked(reason != "")
         if not reason and not is_low:
             self._reserves.keep()
-        if bool(reason) != said and not self._alarm_pending:
-            self._alarm_pending = True
-            log.warning("%s", reason or "there is disk space again: puts are accepted")
-            member.group.propose(Request(encode(Alarm(member.id, bool(reason)))), self._answered)
+        if bool(reason) != said:
+            spawn(member.host, self._change_alarm(reason), key="space alarm")
+
+    def _change_alarm(self, reason: str) -> Waits[None]:
+        log.warning("%s", reason or "there is disk space again: puts are accepted")
+        yield proposal(self._member.group, Alarm(self._member.id, bool(reason)))
+        self._task.wake()
 
     def _space(self, headroom: int) -> tuple[int, int]:
         """The size of this node's data, and its room."""
@@ -197,16 +190,10 @@ class DiskSpaceMonitor:
         size = self._member.capacity_in_use()
         return size, min(headroom, max(quota - size, 0)) if quota else headroom
 
-    def _sweep(self) -> None:
-        """Remove all compacted rows of the history now. Otherwise each write removes some of them."""
-        self._sweeping = True
-        self._member.group.propose(Request(encode(Sweep())), self._swept)
-
-    def _swept(self, reply: bytes | None, error: OstrakaError | None) -> None:
-        self._sweeping = False
-        overview: DatabaseStatus | None = None if self._member.host.stopped else self._member.query(ReadStatus())
-        if overview is not None and overview.is_sweeping and error is None:
-            self._sweep()
+    def _sweep(self) -> Waits[None]:
+        """Remove all compacted rows of the history now, without the pauses of `Sweeper`."""
+        while self._member.group.query(ReadStatus()).is_sweeping:
+            yield proposal(self._member.group, Sweep())
 
     def _compaction(self, overview: DatabaseStatus) -> tuple[int, bool]:
         """A number that changes whenever a history is compacted, and whether compacted rows are still there."""
@@ -271,19 +258,9 @@ class DiskSpaceMonitor:
             used = max(used, self._refused[1])
         elif used < self._refused[1] * _QUOTA_RECOVERY_RATIO:  # Space was freed.
             self._refused = 0, 0
-        if host.store.unflushed_size() > member.quota // _FLUSHES_PER_QUOTA and not self._flushing:
-            self._flushing = True
-            host.attempt(partial(host.flusher.flush, self._flushed))
+        if host.store.unflushed_size() > member.quota // _FLUSHES_PER_QUOTA:
+            spawn(host, Wait(host.flusher.flush), key="flush for quota")
         return used
-
-    def _flushed(self) -> None:
-        self._flushing = False
-
-    def _answered(self, reply: bytes | None, error: OstrakaError | None) -> None:
-        """Allow the next alarm. If this one failed, the next check raises it again."""
-        self._alarm_pending = False
-        if error is None:
-            self._member.host.clock.call_soon(self._check)
 
 
 def free_bytes(directory: Path) -> int:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
 import msgspec
@@ -14,6 +13,7 @@ from ostraka.model.ids import SECOND, Duration, NodeId
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
+from ostraka.node.tasks.runner import Task
 from ostraka.storage.disk import Files
 from ostraka.storage.evidence import read_proofs
 
@@ -42,8 +42,10 @@ class FaultyMembers:
 
     def start(self) -> None:
         """Check now, and then each second."""
+        Task(self._host, self._check, every=SECOND).start()
+
+    def _check(self) -> None:
         host, present = self._host, self._group.meta.members.everyone()
-        host.clock.call_at(host.clock.now() + SECOND, partial(host.attempt, self.start))
         for culprit in sorted(self._group.signer.convicted):
             what = f"{self._name(culprit)} has broken the protocol, by signing contradictory messages"
             advice = "check the proof with `ostraka evidence`, and swap that member with `ostraka member replace`"

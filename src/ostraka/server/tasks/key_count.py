@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import Final
 
 from ostraka.database.mvcc import OPEN_END, present_rows
-from ostraka.errors import StorageError
 from ostraka.model.ids import MILLISECOND
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
+from ostraka.node.tasks.runner import Task, rest
+from ostraka.node.tasks.steps import Waits
 from ostraka.server.rpc.member import Member
 
 KEYS_PER_STEP: Final = 500
@@ -25,7 +26,7 @@ class KeyCount:
         self._member: Final = member
         self._count = 0
         self._next_row = _FIRST_ROW  # The rows before this one are counted.
-        self._is_step_due = False
+        self._task: Final = Task(member.host, self._count_rest)
 
     def value(self) -> int | None:
         """The number of keys; None while they are being counted."""
@@ -33,24 +34,17 @@ class KeyCount:
         if self._applied not in group.observers:
             group.observers.append(self._applied)
             group.on_installed.append(self._forget)
-        if not self._is_step_due:
-            self._count_next(STEPS_AT_ONCE)
+        if not self._task.is_running:
+            self._task.start()
         return self._count if self._next_row == _END else None
 
-    def _count_next(self, steps: int = 1) -> None:
-        host, table = self._member.host, self._member.group.table
-        self._is_step_due = False
-        if self._next_row == _END or host.stopped or self._member.failed:
-            return
-        try:
-            found, self._next_row = table.count(self._next_row, _END, steps * KEYS_PER_STEP)
-        except StorageError as failure:
-            host.fail(failure)
-            return
-        self._count += found
-        if self._next_row != _END:
-            self._is_step_due = True
-            host.clock.call_at(host.clock.now() + STEP_INTERVAL, self._count_next)
+    def _count_rest(self) -> Waits[None]:
+        steps = STEPS_AT_ONCE
+        while self._next_row != _END:
+            found, self._next_row = self._member.group.table.count(self._next_row, _END, steps * KEYS_PER_STEP)
+            self._count, steps = self._count + found, 1
+            if self._next_row != _END:
+                yield from rest(self._member.host, STEP_INTERVAL)
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         for change in outcome.changes:

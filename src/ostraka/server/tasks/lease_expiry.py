@@ -15,14 +15,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import ReadAuth
-from ostraka.database.commands import DueLeaseList, LeaseExpire, ListDueLeases, TokenExpire, encode
-from ostraka.errors import OstrakaError, StorageError
+from ostraka.database.commands import DueLeaseList, LeaseExpire, ListDueLeases, TokenExpire
 from ostraka.model.ids import MILLISECOND, ClusterTime, Duration, Index, Instant
-from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.tasks.runner import Task, rest
+from ostraka.node.tasks.steps import Waits, proposal
 from ostraka.server.tasks.lease_timers import LeaseTimers
 
 MAX_LEASES_PER_ENTRY: Final = 50
@@ -40,58 +39,30 @@ class LeaseExpiry:
         """The leases are checked four times in an election timeout, and an entry is written at least once in one."""
         self._host: Final = host
         self._group: Final = group
-        self._interval: Final[Duration] = election_timeout // 4
         self._max_idle_time: Final = election_timeout
         self._index: Index = -1  # The last applied entry.
         self._stamp: ClusterTime = 0  # Its cluster time.
         self._stamp_seen_at: Instant = 0  # When it was first seen: cluster time has advanced at least as much since.
-        self._under_way = False
+        self._task: Final = Task(host, self._expire, every=election_timeout // 4)
 
     def start(self) -> None:
         """Start the regular checks. They end with the host."""
-        self._check()
+        self._task.start()
         if self._group.byzantine:
             LeaseTimers(self._host, self._group, self._max_idle_time, MAX_LEASES_PER_ENTRY).start()
 
-    def _check(self) -> None:
-        host, group = self._host, self._group
-        if host.stopped:
-            return
-        now = host.clock.now()
-        host.clock.call_at(now + self._interval, self._check)
-        if group.role == "leader" and not self._under_way:
-            self._propose(now)
-
-    def _propose(self, now: Instant) -> None:
+    def _expire(self) -> Waits[None]:
         group = self._group
-        if group.applied != self._index:
-            self._index, self._stamp, self._stamp_seen_at = group.applied, group.applied_stamp, now
-        cluster_time = self._stamp + now - self._stamp_seen_at
-        try:
+        while group.role == "leader":
+            now = self._host.clock.now()
+            if group.applied != self._index:
+                self._index, self._stamp, self._stamp_seen_at = group.applied, group.applied_stamp, now
+            cluster_time = self._stamp + now - self._stamp_seen_at
             due: DueLeaseList = group.query(ListDueLeases(cluster_time, MAX_LEASES_PER_ENTRY))
-            users: AuthState = group.query(ReadAuth())
-        except StorageError as failure:
-            self._host.fail(failure)
-            return
-        if due.ids or (due.total and now - self._stamp_seen_at >= self._max_idle_time):
-            self._under_way = True
-            group.propose(Request(encode(LeaseExpire(due.ids))), self._answered)
-        elif due.more:
-            self._continue_later()
-        elif tokens := users.due_tokens(cluster_time, MAX_TOKENS_PER_ENTRY):
-            self._under_way = True
-            group.propose(Request(encode(TokenExpire(tokens))), self._answered)
-
-    def _answered(self, reply: bytes | None, error: OstrakaError | None) -> None:
-        """Continue with the next leases. If the proposal failed, the next check finds the same ones again."""
-        self._under_way = False
-        if reply is not None:
-            self._continue_later()
-
-    def _continue_later(self) -> None:
-        clock = self._host.clock
-        clock.call_at(clock.now() + PAUSE_BETWEEN_ENTRIES, self._continue)
-
-    def _continue(self) -> None:
-        if not self._host.stopped and self._group.role == "leader" and not self._under_way:
-            self._propose(self._host.clock.now())
+            if due.ids or (due.total and now - self._stamp_seen_at >= self._max_idle_time):
+                yield proposal(group, LeaseExpire(due.ids))
+            elif not due.more:
+                if not (tokens := group.query(ReadAuth()).due_tokens(cluster_time, MAX_TOKENS_PER_ENTRY)):
+                    return
+                yield proposal(group, TokenExpire(tokens))
+            yield from rest(self._host, PAUSE_BETWEEN_ENTRIES, self._host.backlogs.share("expiry"))

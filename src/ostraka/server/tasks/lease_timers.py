@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import heapq
 from bisect import bisect_left
-from functools import partial
 from itertools import pairwise
 from typing import Final
 
@@ -19,11 +18,11 @@ import msgspec
 from ostraka.database.cluster.witnesses import ReadWitnesses, Witnesses
 from ostraka.database.commands import LeaseId, LeasesOver, encode
 from ostraka.database.lease import MAX_HEAP_CHECKS
-from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Duration, Index
-from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.tasks.runner import Task, spawn
+from ostraka.node.tasks.steps import Pause, Waits, proposal
 
 CHECKS_PER_TIMEOUT: Final = 8  # Checks in one election timeout.
 PRECISION: Final = 64  # A timer may be late by its TTL divided by this number.
@@ -80,17 +79,18 @@ class LeaseTimers:
         self._checked_at, self._checks, self._leader = host.clock.now(), 0, group.leader
         self._due: dict[LeaseId, Duration] = {}  # The next look at each lease. A renewal is noticed only then.
         self._heap: list[tuple[Duration, LeaseId]] = []  # The same, with outdated entries.
-        self._is_reporting = False
 
     def start(self) -> None:
         """Check the timers now, and then regularly."""
-        host, interval = self._host, self._timeout // CHECKS_PER_TIMEOUT
-        now = host.clock.now()
-        host.clock.call_at(now + interval, partial(host.attempt, self.start))
+        Task(self._host, self._check, every=self._timeout // CHECKS_PER_TIMEOUT).start()
+
+    def _check(self) -> None:
+        now = self._host.clock.now()
         passed, self._checked_at = now - self._checked_at, now
-        if self._group.query(ReadWitnesses()) is not None:
+        if (witnesses := self._group.query(ReadWitnesses())) is not None:
             self._advance(min(passed, self._timeout))  # After a stall, renewals may wait in the sockets.
-            self._report()
+            self._start_timers(witnesses)
+            spawn(self._host, self._report(), key=self)
 
     def _advance(self, passed: Duration) -> None:
         """Count only time with a primary, since owners can't renew without one. Its failure is noticed late."""
@@ -107,22 +107,14 @@ class LeaseTimers:
                 self._host.descriptors.put(_KEY, clock.encode())
                 self._host.descriptors.commit()
 
-    def _report(self) -> None:
-        host, group = self._host, self._group
-        witnesses: Witnesses = group.query(ReadWitnesses())
-        self._start_timers(witnesses)
-        if self._is_reporting or host.identity.member not in group.meta.members.voters:
-            return
-        if over := self._take_over(witnesses):
-            self._is_reporting = True
-            group.propose(Request(encode(LeasesOver(over, group.applied))), self._answered)
-        elif self._heap and self._heap[0][0] <= self._clock.now:
-            host.clock.call_soon(partial(host.attempt, self._report))
-
-    def _answered(self, reply: bytes | None, error: OstrakaError | None) -> None:
-        self._is_reporting = False
-        if error is None:
-            self._host.clock.call_soon(partial(self._host.attempt, self._report))
+    def _report(self) -> Waits[None]:
+        group = self._group
+        while self._host.identity.member in group.meta.members.voters:
+            if over := self._take_over(group.query(ReadWitnesses())):
+                yield proposal(group, LeasesOver(over, group.applied))
+            elif not self._heap or self._heap[0][0] > self._clock.now:
+                return
+            yield Pause(0)
 
     def _start_timers(self, witnesses: Witnesses) -> None:
         for lease in witnesses.take_granted():

@@ -22,6 +22,7 @@ from ostraka.database.commands import (
     COMMAND_VERSION,
     AwaitsRevision,
     ClusterVersion,
+    Command,
     DatabaseStatus,
     Done,
     Failure,
@@ -39,7 +40,6 @@ from ostraka.database.commands import (
     Reply,
     UpdateMember,
     decode_reply,
-    encode,
 )
 from ostraka.database.commands import KnownMembers as Known
 from ostraka.database.features import Feature
@@ -47,12 +47,14 @@ from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import Duration, NodeId
 from ostraka.model.machine import Outcome
-from ostraka.model.requests import Entry, Members, Request
+from ostraka.model.requests import Entry, Members
 from ostraka.node.catalog.directory import CatalogDirectory
 from ostraka.node.divergence.probation import Probation
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
+from ostraka.node.tasks.runner import Task, spawn
+from ostraka.node.tasks.steps import Wait, Waits, proposal
 from ostraka.storage.birth_record import Birth
 from ostraka.transport.urls import with_tls
 
@@ -245,7 +247,7 @@ class MemberLifecycle:
         self._info: Final = info
         self._is_registered = False  # True once the registration was accepted or refused.
         self._interval: Final[Duration] = settings.election_timeout // 2  # The interval between two checks.
-        self._request_pending = False  # True while a proposal is under way.
+        self._task: Final = Task(host, self._check)
         self._has_warned = False  # True after a failed change of the table's format.
         self.directory: Final = MemberDirectory(host, group, birth, settings)  # For `Host.start`.
         group.notice_observers.append(self._applied)
@@ -261,19 +263,20 @@ class MemberLifecycle:
 
     def start(self) -> None:
         """Check the members now, and then in each interval."""
-        if self.host.stopped:
-            return
+        self._task.start()
+
+    def _check(self) -> None:
         # PBFT's first primary needs no election. With a blank disk, it might propose its first entry a second time.
         waits = self.group.byzantine and self.directory.probation is not None and self.group.status().role == "leader"
-        interval = self.group.engine.settings.heartbeat if waits else self._interval
-        self.host.clock.call_at(self.host.clock.now() + interval, self.start)
+        self._task.every = self.group.engine.settings.heartbeat if waits else self._interval
         self.host.links.ask_to_check_disk()
-        if not waits:
-            self._look()
+        view = None if waits else membership_view(self.host, self.group)
+        if view is not None and not self._leave_if_removed(view):
+            spawn(self.host, self._take_next_step(view), key=self)
 
     def announce_version(self) -> None:
-        """Announce this member's version at once, instead of at the next regular look."""
-        self._look()
+        """Announce this member's version at once, instead of at the next regular check."""
+        self._task.wake()
 
     def _use_newest_format(self) -> None:
         """Change the table's format. If this fails, for example on a full disk, the next check tries again."""
@@ -288,30 +291,33 @@ class MemberLifecycle:
                     error,
                 )
 
-    def _look(self) -> None:
-        view = membership_view(self.host, self.group)
-        if view is None or self._leave_if_removed(view) or self._request_pending:
-            return
-        if self.group.query(ReadStatus()).knows(Feature.NEWEST_TABLE):
+    def _take_next_step(self, view: MembershipView) -> Waits[None]:
+        group, own = self.group, self.host.identity.member
+        if group.supports(Feature.NEWEST_TABLE):
             self._use_newest_format()
         self._report_held_version()
-        speaks_for = (self.host.identity.member,) if self.group.byzantine else self._birth.voters
+        speaks_for = (own,) if group.byzantine else self._birth.voters
         if any(node in self._birth.voters and node not in view.addresses for node in speaks_for):
-            peers = tuple((node, self._birth.peer_urls[node]) for node in speaks_for)
-            self._propose(encode(InitialMembers(peers)), lambda reply: self._look())
-        elif not self._is_registered and self.group.query(AwaitsRevision()):  # Clients are served only afterwards.
-            revision = next_revision(self.group.query(ReadStatus()).revision)
-            self._propose(encode(RaiseRevision(revision)), self._look_if_done)
+            yield from self._advance(InitialMembers(tuple((node, self._birth.peer_urls[node]) for node in speaks_for)))
+        elif not self._is_registered and group.query(AwaitsRevision()):  # Clients are served only afterwards.
+            yield from self._advance(RaiseRevision(next_revision(group.query(ReadStatus()).revision)))
         elif not self._is_registered:
-            self._propose(encode(self._registration()), self._registration_answered)
+            self._registration_answered(decode_reply((yield proposal(group, self._registration()))))
         elif self._may_record_tls(view):
-            self._propose(encode(UpdateMember(self.host.identity.member, self._peer_urls)), lambda reply: None)
-        elif view.versions.get(self.host.identity.member, 1) != self._version:
-            self._announce_version()
-        elif self.group.byzantine:  # A faulty primary could hold the version back. Operators promote members here.
-            self._raise_cluster_version(view)
-        elif self.group.role == "leader" and not self._raise_cluster_version(view):
-            self._promote(view)
+            yield proposal(group, UpdateMember(own, self._peer_urls))
+        elif view.versions.get(own, 1) != self._version:
+            if not group.byzantine or Feature.CONSENT.is_in(self._version):  # PBFT skips the versions between.
+                yield from self._advance(self._registration() if group.byzantine else MemberVersion(own, self._version))
+        elif group.byzantine or group.role == "leader":  # A faulty primary could hold the version back.
+            if (version := self._common_version(view)) > max(1, group.query(ReadStatus()).cluster_version):
+                yield proposal(group, ClusterVersion(version))
+            elif not group.byzantine:  # With PBFT, operators promote members.
+                yield from self._promote(view)
+
+    def _advance(self, command: Command) -> Waits[None]:
+        """Propose a command, and then take the next step at once. After a refusal, the next check repeats it."""
+        if isinstance(decode_reply((yield proposal(self.group, command))), Done):
+            self._task.wake()
 
     def _report_held_version(self) -> None:
         if self._version < self._supported_version:
@@ -324,25 +330,10 @@ class MemberLifecycle:
         info = with_version(self._info, self._version) if self.group.byzantine else self._info
         return Publish(info, self.host.identity.disk)
 
-    def _announce_version(self) -> None:
-        if not self.group.byzantine:
-            self._propose(encode(MemberVersion(self.host.identity.member, self._version)), self._look_if_done)
-        elif Feature.CONSENT.is_in(self._version):  # PBFT skips the versions between.
-            self._propose(encode(self._registration()), self._look_if_done)
-
     def _may_record_tls(self, view: MembershipView) -> bool:
         place = view.addresses.get(self.host.identity.member)
         recorded, advertised = set(() if place is None else place.peer_urls), set(self._peer_urls)
         return recorded != advertised and set(map(with_tls, recorded)) == advertised and self.has_only_tls()
-
-    def _propose(self, command: bytes, executed: Callable[[Reply], None]) -> None:
-        def answer(reply: bytes | None, error: OstrakaError | None) -> None:
-            self._request_pending = False
-            if reply is not None and not self.host.stopped:
-                executed(decode_reply(reply))
-
-        self._request_pending = True
-        self.group.propose(Request(command), answer)
 
     def _registration_answered(self, reply: Reply) -> None:
         self._is_registered = True
@@ -352,39 +343,25 @@ class MemberLifecycle:
         else:
             self.on_registered(reply if isinstance(reply, Failure) else None)
 
-    def _look_if_done(self, reply: Reply) -> None:
-        """Take the next step at once. After a refusal, the next regular look repeats the command."""
-        if isinstance(reply, Done):
-            self._look()
-
-    def _raise_cluster_version(self, view: MembershipView) -> bool:
-        """Raise the cluster's command version to the highest one that all nodes support."""
+    def _common_version(self, view: MembershipView) -> int:
+        """The highest command version that all nodes support."""
         versions = [each.version for each in self.directory.data_nodes.values() if each.state is not NodeState.REMOVED]
         members = view.configuration.voters if view.byzantine else view.configuration.everyone()
-        common = min(versions + [view.versions.get(node, 1) for node in members])
-        overview: DatabaseStatus = self.group.query(ReadStatus())
-        if common <= max(1, overview.cluster_version):
-            return False
-        self._propose(encode(ClusterVersion(common)), lambda reply: None)
-        return True
+        return min(versions + [view.versions.get(node, 1) for node in members])
 
-    def _promote(self, view: MembershipView) -> None:
+    def _promote(self, view: MembershipView) -> Waits[None]:
         for node in view.configuration.learners:
             if view.is_future_voter(node) and node in view.started and may_promote(view, node):
-                self._request_pending = True
-                self.group.change_members(view.with_voter(node), self._answered, view.configuration)
+                yield Wait(partial(self.group.change_members, view.with_voter(node), base=view.configuration))
                 return
-
-    def _answered(self, error: OstrakaError | None) -> None:
-        self._request_pending = False  # The next check sees the result.
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         if outcome.members_changed:
-            self.host.clock.call_soon(self._members_changed)
+            self.host.clock.call_soon(partial(self.host.attempt, self._members_changed))
 
     def _members_changed(self) -> None:
         """Stop if this member was removed by a change that was just applied."""
-        view = None if self.host.stopped else membership_view(self.host, self.group)
+        view = membership_view(self.host, self.group)
         if view is not None:
             self._leave_if_removed(view)
 

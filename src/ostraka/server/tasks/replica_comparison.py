@@ -10,30 +10,28 @@ up its table. A copy is therefore no witness until it has once agreed with all v
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from enum import Enum, auto
 from functools import partial
 from typing import Final
 from zlib import crc32
 
 from ostraka.database.commands import (
-    Command,
     CompareStates,
     ReadStatus,
     ReportHash,
     ReportHashOfCopy,
-    encode,
 )
 from ostraka.database.features import Feature
-from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND, Duration, Index, Instant, NodeId
 from ostraka.model.machine import Outcome
-from ostraka.model.requests import Entry, Request
+from ostraka.model.requests import Entry
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.snapshots.state_location import checked_generation, note_checked
+from ostraka.node.tasks.runner import Task, rest, spawn
+from ostraka.node.tasks.steps import Waits, proposal
 from ostraka.sharding.commands import RequestComparison
-from ostraka.storage.table.backing import Pair, Pinned
 
 SHARDED_ROWS: Final = b"c", b"l"
 """The compared rows of a sharded keyspace: keys, their history and their leases. The rows about transactions have
@@ -42,7 +40,7 @@ ROWS_PER_STEP: Final = 500
 BYTES_PER_STEP: Final = 1 << 20
 """Limits for the rows that are hashed in one step, which takes about a millisecond."""
 PAUSE: Final[Duration] = 3 * MILLISECOND
-"""The time between two steps of a node, in which it serves requests."""
+"""The time between two steps, in which it serves requests."""
 REPORT_TIMEOUT: Final[Duration] = SECOND
 MAX_SLOWDOWN: Final = 10
 """A replica waits for the others' hashes for this timeout, plus this multiple of the time that its own has taken.
@@ -66,17 +64,16 @@ class ReplicaComparison:
         host: Host,
         group: Group,
         compacted: Callable[[], int],
-        hashing: set[ReplicaComparison],
         judged: Callable[[ReplicaComparison, Verdict], None],
     ) -> None:
-        """`compacted`: see `ServedKeyspace`. `hashing`: the node's comparisons that read rows, and share its time."""
+        """`compacted`: see `ServedKeyspace`."""
         self.group: Final = group
         self.index: Index = 0  # The log index after which states are compared.
         self.agreeing = 0  # The number of voters with the most frequent hash.
         self.is_replayed = False  # True if that entry may be from before this node's start.
         self._host: Final = host
         self._compacted: Final = compacted
-        self._hashing: Final = hashing
+        self._hashing = Task(host, self._hash)  # A new one for each comparison.
         self._judged: Final = judged
         self._hashes: dict[NodeId, int] = {}  # By the ids of replicas.
         self._copies: set[NodeId] = set()  # The replicas that are no witnesses.
@@ -96,7 +93,7 @@ class ReplicaComparison:
         """True while hashes are expected. A new comparison would replace this one, which then never ends."""
         host = self._host
         waits = host.clock.now() < self._waits_until and not host.connected.isdisjoint(self.silent_nodes())
-        return waits or self in self._hashing
+        return waits or self._hashing.is_running
 
     def silent_nodes(self) -> list[NodeId]:
         """The nodes whose hashes this replica lacks."""
@@ -107,7 +104,7 @@ class ReplicaComparison:
         """Begin a comparison if this replica leads."""
         is_due = not after_compaction or self._compacted() > self._compact_revision
         if is_due and self.group.role == "leader" and self.is_possible and not self.is_under_way:
-            propose_while(self._host, self.group, CompareStates(), lambda: False)
+            spawn(self._host, proposal(self.group, CompareStates()))
 
     def _observe(self, entry: Entry, outcome: Outcome) -> None:
         for notice in outcome.notices:
@@ -121,43 +118,34 @@ class ReplicaComparison:
                 self._copies = set() if is_checked else {self.group.ids.own}
                 if self.group.id == DEFAULT_GROUP:  # Other groups are not compared before version 13.
                     self._knows_copies = self.group.query(ReadStatus()).knows(Feature.REPAIRS)
-                self._hashing.add(self)
-                pinned = self.group.pin()
-                rows = pinned.scan(b"\x01", None) if self.group.id == DEFAULT_GROUP else pinned.scan(*SHARDED_ROWS)
-                self._hash(entry.index, pinned, rows, 0)
+                self._hashing.stop()
+                self._hashing = Task(self._host, self._hash).start()
             elif isinstance(notice, ReportHash) and notice.index == self.index and notice.member != self.group.ids.own:
                 if isinstance(notice, ReportHashOfCopy):
                     self._copies.add(notice.member)
                 self._note(notice.member, notice.hash)
 
-    def _hash(self, index: Index, pinned: Pinned, rows: Iterator[Pair], crc: int) -> None:
-        """Hash the next rows, and continue later. Report the hash at the end."""
-        host, own, size = self._host, self.group.ids.own, 0
-        if host.stopped or not host.runs(self.group):
-            self._hashing.discard(self)
-        if self not in self._hashing or index != self.index:
-            pinned.release()
-            return
+    def _hash(self) -> Waits[None]:
+        """Hash the rows of the present state, and report the hash."""
+        host, group, index, own = self._host, self.group, self.index, self.group.ids.own
+        pinned, crc, count, size = group.pin(), 0, 0, 0
         try:
-            for _ in range(ROWS_PER_STEP):
-                key, row = next(rows)
-                crc, size = crc32(row, crc32(key, crc)), size + len(row)
-                if size >= BYTES_PER_STEP:
-                    break
-        except StopIteration:
+            for key, row in pinned.scan(b"\x01", None) if group.id == DEFAULT_GROUP else pinned.scan(*SHARDED_ROWS):
+                crc, count, size = crc32(row, crc32(key, crc)), count + 1, size + len(row)
+                if count == ROWS_PER_STEP or size >= BYTES_PER_STEP:
+                    count = size = 0
+                    yield from rest(host, PAUSE)
+                    if not host.runs(group):
+                        return
+        finally:
             pinned.release()
-            self._hashing.remove(self)
-            now = host.clock.now()
-            self._waits_until = now + REPORT_TIMEOUT + MAX_SLOWDOWN * (now - self._began)
-            report = ReportHashOfCopy if own in self._copies and self._knows_copies else ReportHash
-            propose_while(host, self.group, report(own, index, crc), lambda: index == self.index)
-            self._note(own, crc)
-        except StorageError as failure:
-            pinned.release()
-            host.fail(failure)
-        else:
-            pause = PAUSE * len(self._hashing)
-            host.clock.call_at(host.clock.now() + pause, partial(self._hash, index, pinned, rows, crc))
+        now = host.clock.now()
+        self._waits_until = now + REPORT_TIMEOUT + MAX_SLOWDOWN * (now - self._began)
+        report = (ReportHashOfCopy if own in self._copies and self._knows_copies else ReportHash)(own, index, crc)
+        Task(
+            host, lambda: proposal(group, report) if index == self.index and host.runs(group) else None, retry=SECOND
+        ).start()
+        self._note(own, crc)
 
     def _note(self, replica: NodeId, crc: int) -> None:
         """Compare this replica's hash with those that are known so far."""
@@ -177,14 +165,3 @@ class ReplicaComparison:
             if self.agreeing == len(voters) and self.group.ids.own in self._copies:
                 self._host.attempt(partial(note_checked, self._host.descriptors, self.group.id, self._generation))
             self._judged(self, Verdict.RIGHT)
-
-
-def propose_while(host: Host, group: Group, command: Command, is_needed: Callable[[], bool]) -> None:
-    """Propose a command, and repeat it after each error while it is needed."""
-
-    def answered(reply: bytes | None, error: OstrakaError | None) -> None:
-        if error is not None and is_needed():
-            host.clock.call_at(host.clock.now() + SECOND, partial(propose_while, host, group, command, is_needed))
-
-    if not host.stopped and host.runs(group):
-        group.propose(Request(encode(command)), answered)

@@ -6,11 +6,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from ostraka.database.commands import MarkTime, ReadStatus, encode
+from ostraka.database.commands import MarkTime, encode
 from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, Duration
 from ostraka.model.requests import Request
+from ostraka.node.tasks.runner import Task
 from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.member import Member
 
@@ -28,23 +29,19 @@ class TimeMarks:
 
     def start(self) -> None:
         """Mark after each interval, until the host stops."""
-        clock = self._member.host.clock
-        clock.call_at(clock.now() + (PBFT_MARK_INTERVAL if self._member.group.byzantine else MARK_INTERVAL), self._mark)
+        interval = PBFT_MARK_INTERVAL if self._member.group.byzantine else MARK_INTERVAL
+        Task(self._member.host, self._mark, every=interval).start(interval)
 
     def _mark(self) -> None:
-        member = self._member
-        status = None if member.host.stopped else member.query(ReadStatus())
-        if status is None:
-            return
+        """The proposals don't wait for each other, since a keyspace without a quorum must not hold up the others."""
         before, self._marked = self._marked, {}
-        for keyspace in member.served.all() if status.knows(Feature.TIME_MARKS) else ():
+        for keyspace in self._member.served.all() if self._member.group.supports(Feature.TIME_MARKS) else ():
             history = keyspace.history()
             if history is not None and history.led is not None:
                 self._marked[keyspace] = history.revision
                 if history.revision != before.get(keyspace, 1):
                     command = MarkTime(history.revision, self._wall_clock())
                     history.led.propose(Request(encode(command)), partial(self._answered, keyspace))
-        self.start()
 
     def _answered(self, keyspace: ServedKeyspace, reply: bytes | None, error: OstrakaError | None) -> None:
         if error is not None:

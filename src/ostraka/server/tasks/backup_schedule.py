@@ -71,7 +71,7 @@ class BackupSchedule:
         self._shares_disk = record.shares_disk
         self._publish(BackupState(record.newest, record.saved_at))
         is_alone = len(self._member.group.meta.members.everyone()) == 1
-        Task(self._member.host, self._check, every=CHECK_INTERVAL).start(0 if is_alone else START_DELAY)
+        Task(self._member.host, self._check, every=CHECK_INTERVAL).start(MILLISECOND if is_alone else START_DELAY)
 
     def _publish(self, state: BackupState) -> None:
         self._member.records.backups = self._states[self._member.id] = state

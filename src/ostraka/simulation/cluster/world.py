@@ -204,6 +204,7 @@ class World(Simulation):
         while self.now < fault_duration:
             self._process_until(min(fault_duration, self.now + SECOND))
         self._end_faults()
+        self.judge.backlogs.wait_under_load()
         self._settle()
         self.note("the last power cut")
         for node in self.all_nodes:
@@ -261,6 +262,7 @@ class World(Simulation):
         self.wait_until(lambda: not self.workload.under_way(), "requests were answered")
         self.wait_until(self.workload.at_rest, "leases and watches have ended")
         self.judge.placement.wait_until_settled()
+        self.judge.backlogs.wait_until_empty()
         self.wait_until(self._all_up_to_date, "nodes have executed all entries")
         self.judge.compare_tables()
 

@@ -16,6 +16,7 @@ from ostraka.node.group import Group
 from ostraka.simulation.cluster.base import BaseCluster
 from ostraka.simulation.cluster.computer import Process
 from ostraka.simulation.cluster.member_churn import MemberChurn
+from ostraka.simulation.judges.backlogs import BacklogJudge
 from ostraka.simulation.judges.log_recorder import LogRecorder, name_both
 from ostraka.simulation.judges.multipaxos import MultiPaxosJudge
 from ostraka.simulation.judges.pbft import PbftJudge
@@ -98,8 +99,9 @@ class Judge:
         self._generations: Final[dict[NodeId, int]] = {}  # The highest generation of each recovered node's log.
         self._seen: Final[dict[NodeId, tuple[Any, ...]]] = {}
         self._engine_judge: Final = ENGINE_JUDGES.get(world.consensus.name, GenericJudge)(world)
-        # Called with the node after each of its turns.
         self.placement: Final = PlacementJudge(world)
+        self.backlogs: Final = BacklogJudge(world)
+        # Called with the node after each of its turns.
         self.on_turn: Final[list[Callable[[NodeId], None]]] = []
         self._log_recorder: Final = LogRecorder(world.trace) if world.trace.is_kept else None
 

@@ -9,7 +9,7 @@ from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.requests import Members
 from ostraka.node.tasks import backlog
 from ostraka.node.tasks.backlog import MAX_SHARE, MAX_WRITE_GAP, Backlogs, Job, Pending, Pressure
-from ostraka.node.tasks.runner import MIN_REST, Task, rest
+from ostraka.node.tasks.runner import MIN_REST, Task, rest, spawn
 from ostraka.node.tasks.steps import Pause, Wait, within
 from ostraka.storage.identity import Identity
 from ostraka.storage.table.memory_store import MemoryStore
@@ -107,6 +107,15 @@ def test_steps_that_end_at_once_leave_the_event_loop_to_others(host):
     assert not seen
     host.clock.run()
     assert seen == list(range(3000))
+
+
+def test_a_key_allows_one_task_at_a_time_also_after_an_error(host):
+    callbacks = []
+    for error in (NotLeader("nobody"), None):
+        for _ in range(2):
+            spawn(host, Wait(callbacks.append), key="work")
+        callbacks[-1](error)
+    assert len(callbacks) == 2 and not host.task_keys
 
 
 def test_a_step_can_have_a_time_limit(host):

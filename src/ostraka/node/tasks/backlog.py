@@ -10,7 +10,7 @@ large job keeps up, however long it takes. A backlog that is behind gets three a
 Time is counted in samples, one each second. So a pause of the process makes no work overdue.
 
 Follows:  RocksDB's write stalls, whose rate of writes falls as long as the compactions' debt grows.
-Evidence: tests/node/test_tasks.py.
+Evidence: tests/node/test_tasks.py, tests/server/monitoring/test_backlogs.py.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from ostraka.server.assembly.node import ServerNode
 from ostraka.server.monitoring.backlogs import BacklogSampler
 from ostraka.simulation.cluster.base import BaseCluster
 
-CATCHING_UP_TIMEOUT: Final[Duration] = 15 * SECOND  # Ranges move one at a time, each after a round of the clean-up.
+CATCHING_UP_TIMEOUT: Duration = 15 * SECOND  # Ranges move one at a time, each after a round of the clean-up.
 
 Name = tuple[str, GroupId]  # The kind of a backlog, and its group.
 

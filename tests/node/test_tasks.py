@@ -167,7 +167,7 @@ def test_a_growing_backlog_gets_a_larger_share_then_slows_writers_and_then_is_ov
     assert sampled(range(1, 11)) == (MAX_SHARE, 0, False)
     assert sampled(range(1, 31)) == (MAX_SHARE, MAX_WRITE_GAP, False)
     assert sampled(range(1, 71)) == (MAX_SHARE, MAX_WRITE_GAP, True)
-    assert sampled([*range(1, 71), *[3] * 10]) == (MAX_SHARE, 0, False)
+    assert sampled([*range(1, 71), *[3] * 10]) == (MAX_SHARE, MAX_WRITE_GAP, False)
     assert sampled([*range(1, 71), 0]) == (1, 0, False)
 
 

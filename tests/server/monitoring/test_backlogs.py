@@ -156,7 +156,7 @@ def test_a_follower_with_an_old_state_and_a_paused_leader_report_nothing(monkeyp
 
 @pytest.mark.parametrize("may_slow", [True, False])
 def test_a_move_that_cannot_keep_up_ends_because_writers_at_other_nodes_are_slowed(may_slow, monkeypatch):
-    """The copy takes 60 versions a second, and the client writes 100."""
+    """The copy takes 30 versions a second, and the client writes 50."""
     copy_page = Moves._copy_page
 
     def slowly(moves, copy):
@@ -164,25 +164,26 @@ def test_a_move_that_cannot_keep_up_ends_because_writers_at_other_nodes_are_slow
         yield from copy_page(moves, copy)
 
     monkeypatch.setattr(Moves, "_copy_page", slowly)
-    monkeypatch.setattr(range_copy, "ROWS_PER_PAGE", 6)
+    monkeypatch.setattr(range_copy, "ROWS_PER_PAGE", 3)
     monkeypatch.setattr(backlog, "SLOWING_SAMPLES", 2 if may_slow else 1000)
-    monkeypatch.setattr(backlog, "MIN_WRITE_GAP", 5 * MILLISECOND)
+    monkeypatch.setattr(backlog, "MIN_WRITE_GAP", 50 * MILLISECOND)
+    monkeypatch.setattr(backlog, "MAX_WRITE_GAP", SECOND)
     cluster = Monitored()
     ledger = cluster.create(data_groups=2).ledger
     cluster.wait(3)
     port = Port(cluster, cluster.leader(ledger).number % 3 + 1)
-    cluster.run(1, cluster.coordinator.execute(puts(50)))
+    cluster.run(1, cluster.coordinator.execute(puts(10)))
     cluster.move_first_range()
-    end, calls = cluster.loop.time + 20 * SECOND, []
+    end, calls = cluster.loop.time + 25 * SECOND, []
     while cluster.is_moving() and cluster.loop.time < end:
         if all(calls[-1:]):
             calls.append(port.call(PUT, etcd.PutRequest(key=b"k")))
-        cluster.loop.call_at(cluster.loop.time + 10 * MILLISECOND, lambda: None)
-        cluster.wait(0.01)
+        cluster.loop.call_at(cluster.loop.time + 20 * MILLISECOND, lambda: None)
+        cluster.wait(0.02)
         port.deliver()
     assert not any(each.status for call in calls for each in call)
     assert cluster.is_moving() != may_slow
-    cluster.wait(10)
+    cluster.wait(0 if cluster.is_moving() else 3)
     assert not port.member.host.backlogs.write_gaps
 
 

@@ -7,6 +7,8 @@ large job keeps up, however long it takes. A backlog that is behind gets three a
 2. If it still grows, the writers of its keyspace are slowed.
 3. It is reported as overdue.
 
+The first two last until the backlog is empty. Otherwise it would grow again, and a move might never end.
+
 Time is counted in samples, one each second. So a pause of the process makes no work overdue.
 
 Follows:  RocksDB's write stalls, whose rate of writes falls as long as the compactions' debt grows.
@@ -81,7 +83,7 @@ class Backlog:
         self.behind = 0 if sample.size == self._lowest and not self.idle else self.behind + 1
         if self.behind:
             self.share = min(2 * self.share, MAX_SHARE)
-        if not self.behind or self.idle >= GATHERING_SAMPLES:  # Slower writers would not help work that is stuck.
+        if self.idle >= GATHERING_SAMPLES:  # Slower writers would not help work that is stuck.
             self.write_gap = self.write_gap // 2 if self.write_gap > MIN_WRITE_GAP else 0
         elif self.behind >= SLOWING_SAMPLES and sample.size > before.size:
             self.write_gap = min(max(2 * self.write_gap, MIN_WRITE_GAP), MAX_WRITE_GAP)

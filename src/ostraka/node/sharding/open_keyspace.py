@@ -147,7 +147,10 @@ class OpenKeyspace:
         """True if a local replica could show an older state than this node has shown before its start."""
         for group in self.groups.values():
             if group.read_waiters.is_behind and self.routes.to(group.id).local() is not None:
-                return True
+                # A new group has no keys before the ledger knows it, and may need long for its first election.
+                is_new = not group.applied and group.id not in self.ledger.last_snapshot().needed
+                if not is_new or group.id == self.keyspace.ledger:
+                    return True
         return False
 
     def holds(self, snapshot: Snapshot) -> bool:

@@ -15,29 +15,26 @@ from ostraka.database.commands import (
     RoleDelete,
     UserAdd,
     UserGrantRole,
-    encode,
 )
 from ostraka.database.mirror.actions import CLOSED, ReadMirror
-from ostraka.model.requests import Request
+from ostraka.node.tasks.runner import Task
+from ostraka.node.tasks.steps import Waits, proposal
 from ostraka.server.rpc.member import Member
 
 
 def keep_users_enabled(member: Member) -> None:
     """Check now and then regularly, since a restore or a member without the flag can disable users."""
-    if member.host.stopped:
-        return
-    clock, state = member.host.clock, member.access.state
+    settings = member.group.engine.settings
 
-    def check_again(*outcome: object) -> None:
-        settings = member.group.engine.settings
-        pause = settings.election_timeout if state.enabled else settings.heartbeat
-        clock.call_at(clock.now() + pause, lambda: keep_users_enabled(member))
+    def check() -> Waits[None]:
+        state = member.access.state
+        task.every = settings.election_timeout if state.enabled else settings.heartbeat
+        step = None if state.unavailable is not None else _revocation(member) if state.enabled else _next_step(state)
+        if step is not None:
+            yield proposal(member.group, member.access.for_server(step))
 
-    step = None if state.unavailable is not None else _revocation(member) if state.enabled else _next_step(state)
-    if step is None:
-        check_again()
-    else:
-        member.group.propose(Request(encode(member.access.for_server(step))), check_again)
+    task = Task(member.host, check)
+    task.start()
 
 
 def _revocation(member: Member) -> AuthCommand | None:

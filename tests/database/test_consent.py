@@ -60,7 +60,7 @@ def test_an_alarm_needs_two_voters_at_about_the_same_time():
     assert not four.status.alarms, "the late consent of member 4 is not kept"
 
 
-def test_a_full_learner_is_no_witness_and_a_former_members_alarm_stays_cleared():
+def test_a_full_learner_does_not_count_and_a_former_members_alarm_stays_cleared():
     four = Four()
     for node, refused in (1, False), (LEARNER, False), (2, True):
         four.do(node, c.Alarm(node, True))
@@ -71,7 +71,7 @@ def test_a_full_learner_is_no_witness_and_a_former_members_alarm_stays_cleared()
     assert four.status.full_members == (1,)
 
 
-def test_a_lease_ends_by_two_witnesses_of_its_last_renewal_and_never_by_the_primarys_time():
+def test_a_lease_ends_by_two_reports_of_its_last_renewal_and_never_by_the_primarys_time():
     four = Four()
     four.do(2, c.LeaseGrant(7, 10))
     granted, four.now = four.index, 11 * SECOND

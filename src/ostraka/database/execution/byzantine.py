@@ -53,7 +53,7 @@ def restrict(context: Context) -> None:
         if context.auth.enabled:
             context.handlers |= dict.fromkeys(_OF_CLIENTS, _refuse_unsigned)
         context.handlers |= {
-            commands.LeasesOver: leases.testify,
+            commands.LeasesOver: leases.count_reports,
             commands.SetAlarm: partial(_set_alarm, trusting[commands.SetAlarm]),
             commands.RaiseRevision: partial(_raise_revision, trusting[commands.RaiseRevision]),
             commands.ForServer: _compact,

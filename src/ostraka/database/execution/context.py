@@ -11,7 +11,7 @@ from ostraka.database.access.auth import AuthState
 from ostraka.database.cluster import keyspaces, members
 from ostraka.database.cluster.alarms import AlarmKind, Alarms
 from ostraka.database.cluster.consent import Consent
-from ostraka.database.cluster.witnesses import Witnesses
+from ostraka.database.cluster.expiry_reports import ExpiryReports
 from ostraka.database.commands import (
     COMMAND_VERSION,
     RELEASED_VERSIONS,
@@ -54,7 +54,7 @@ class Context:
         self.leases, self.auth = lease.Leases(self.tracked), AuthState(self.tracked)
         self.alarms, self.deletions = Alarms(self.tracked), Deletions(self.tracked)
         self.consent = Consent(self.tracked)
-        self.witnesses = Witnesses(self.tracked, self.leases, self.consent)
+        self.expiry_reports = ExpiryReports(self.tracked, self.leases, self.consent)
         self.auth.visible_rows = partial(getattr, self.deletions, "table")
         self.mirror = DefaultMirror(self.tracked, self.state, self.leases, self.auth, self.deletions)
         self.application = None if make_application is None else make_application(self.tracked, byzantine)
@@ -82,7 +82,7 @@ class Context:
         return feature.is_on(self.state.cluster_version, self.byzantine)
 
     def needs_consent(self) -> bool:
-        """True if members may lie, and all of them know the rules of `cluster.consent` and `cluster.witnesses`."""
+        """True if members may lie, and all of them know the rules of `cluster.consent` and `cluster.expiry_reports`."""
         return self.supports(Feature.CONSENT)
 
     def lists_consents(self) -> bool:

@@ -17,7 +17,7 @@ def grant(context: Context, command: commands.LeaseGrant) -> Reply:
     if isinstance(granted, Failure):
         return granted
     if context.needs_consent():
-        context.witnesses.note_grant(command.id, context.index)
+        context.expiry_reports.note_grant(command.id, context.index)
     return commands.LeaseGranted(context.state.revision, granted.ttl)
 
 
@@ -52,21 +52,22 @@ def expire(context: Context, command: commands.LeaseExpire) -> Reply:
     return commands.LeaseExpired(context.state.revision, tuple(expired))
 
 
-def testify(context: Context, command: commands.LeasesOver) -> Reply:
-    """Count the submitter as a witness, and end the leases that have enough of them."""
+def count_reports(context: Context, command: commands.LeasesOver) -> Reply:
+    """Count the submitter's reports, and end the leases that have enough of them."""
     for each in command.ids if context.submitter in context.consent.members.voters else ():
-        context.witnesses.testify(each, context.submitter, command.applied)
+        context.expiry_reports.add(each, context.submitter, command.applied)
     return expire(context, commands.LeaseExpire(command.ids))
 
 
 def _is_due(context: Context, asked: LeaseId) -> bool:
-    return context.witnesses.is_over(asked) if context.needs_consent() else context.leases.is_due(asked, context.now)
+    reports = context.expiry_reports
+    return reports.is_over(asked) if context.needs_consent() else context.leases.is_due(asked, context.now)
 
 
 def _remove(context: Context, ended: LeaseId) -> None:
     context.leases.remove(ended)
     if context.needs_consent():
-        context.witnesses.forget(ended)
+        context.expiry_reports.forget(ended)
 
 
 def _first_keys_of(context: Context, ended: LeaseId) -> tuple[list[bytes], bytes, Cost]:
@@ -103,7 +104,7 @@ def _delete_keys(context: Context, ended: LeaseId, keys: list[bytes], rest: byte
 def renew(context: Context, command: commands.LeaseRenew) -> Reply:
     for each in command.ids if context.needs_consent() else ():
         if context.leases.get(each) is not None:
-            context.witnesses.note_renewal(each, context.index)
+            context.expiry_reports.note_renewal(each, context.index)
     if FINISHED_FENCE in context.mirror.fences and context.state.knows(Feature.FINISHED_SOURCES):
         return commands.LeaseRenewed(context.state.revision, (0,) * len(command.ids))
     renew, now = context.leases.renew, context.now

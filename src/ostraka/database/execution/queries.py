@@ -9,7 +9,7 @@ from ostraka.database.access.users import ReadAuth
 from ostraka.database.cluster import buckets, keyspaces, member_changes, members, nodes, placement
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.cluster.catalog import TakeWrittenKeys
-from ostraka.database.cluster.witnesses import ReadWitnesses
+from ostraka.database.cluster.expiry_reports import ReadExpiryReports
 from ostraka.database.commands import CheckSize, Failure, Range, ReadCurrent, ReadHistory, ReadStatus, Txn
 from ostraka.database.deletions.events import KeysDeleted
 from ostraka.database.execution import keys, revisions
@@ -78,8 +78,8 @@ def answer(context: Context, query: Any) -> Any:
             return commands.LeaseList(context.state.revision, context.leases.by_deadline())
         case lease.CountLeases():
             return _lease_counts(context.leases)
-        case ReadWitnesses():
-            return context.witnesses if context.needs_consent() else None
+        case ReadExpiryReports():
+            return context.expiry_reports if context.needs_consent() else None
         case commands.ListDueLeases():
             return _due_leases(context, query)
         case _:

@@ -127,7 +127,7 @@ class CorruptionCheck:
             self._passed(group)
         elif verdict is Verdict.NO_MAJORITY:
             self._raise_alarm(comparison, 0, f"{state} differs between its replicas, and no majority agrees")
-        elif verdict is Verdict.NO_WITNESSES:
+        elif verdict is Verdict.UNCONFIRMED:
             reason = f"{state} differs from that of a majority, which may be copies of one damaged replica"
             self._raise_alarm(comparison, 0, reason)
         elif group.id not in self._wrong:

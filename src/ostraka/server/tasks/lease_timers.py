@@ -1,7 +1,7 @@
 """Lease timers with PBFT: each voter measures all TTLs with its own clock, and reports the leases that are over.
 
 A timer begins when this member has applied the renewal, which is after the owner has sent it. So a correct member never
-reports a lease early, whatever the primary does. `database.cluster.witnesses` counts the reports.
+reports a lease early, whatever the primary does. `database.cluster.expiry_reports` counts the reports.
 
 Evidence: tests/server/tasks/test_lease_timers.py, tests/simulation/test_faulty_nodes.py.
 """
@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from ostraka.database.cluster.witnesses import ReadWitnesses, Witnesses
+from ostraka.database.cluster.expiry_reports import ExpiryReports, ReadExpiryReports
 from ostraka.database.commands import LeaseId, LeasesOver, encode
 from ostraka.database.lease import MAX_HEAP_CHECKS
 from ostraka.model.ids import SECOND, Duration, Index
@@ -87,9 +87,9 @@ class LeaseTimers:
     def _check(self) -> None:
         now = self._host.clock.now()
         passed, self._checked_at = now - self._checked_at, now
-        if (witnesses := self._group.query(ReadWitnesses())) is not None:
+        if (reports := self._group.query(ReadExpiryReports())) is not None:
             self._advance(min(passed, self._timeout))  # After a stall, renewals may wait in the sockets.
-            self._start_timers(witnesses)
+            self._start_timers(reports)
             spawn(self._host, self._report(), key=self)
 
     def _advance(self, passed: Duration) -> None:
@@ -110,24 +110,24 @@ class LeaseTimers:
     def _report(self) -> Waits[None]:
         group = self._group
         while self._host.identity.member in group.meta.members.voters:
-            if over := self._take_over(group.query(ReadWitnesses())):
+            if over := self._take_over(group.query(ReadExpiryReports())):
                 yield proposal(group, LeasesOver(over, group.applied))
             elif not self._heap or self._heap[0][0] > self._clock.now:
                 return
             yield Pause(0)
 
-    def _start_timers(self, witnesses: Witnesses) -> None:
-        for lease in witnesses.take_granted():
+    def _start_timers(self, reports: ExpiryReports) -> None:
+        for lease in reports.take_granted():
             self._look_again(lease, self._clock.now)
-        if len(self._heap) > 2 * len(witnesses.leases) + MAX_HEAP_CHECKS:  # Most of these leases were revoked.
-            self._due = {lease: due for lease, due in self._due.items() if witnesses.leases.get(lease) is not None}
+        if len(self._heap) > 2 * len(reports.leases) + MAX_HEAP_CHECKS:  # Most of these leases were revoked.
+            self._due = {lease: due for lease, due in self._due.items() if reports.leases.get(lease) is not None}
             self._heap = sorted([(due, lease) for lease, due in self._due.items()])
 
     def _look_again(self, lease: LeaseId, when: Duration) -> None:
         self._due[lease] = when
         heapq.heappush(self._heap, (when, lease))
 
-    def _take_over(self, witnesses: Witnesses) -> tuple[LeaseId, ...]:
+    def _take_over(self, reports: ExpiryReports) -> tuple[LeaseId, ...]:
         """The next leases whose time is over, and that need a report of this member."""
         over: list[LeaseId] = []
         now = self._clock.now
@@ -138,12 +138,12 @@ class LeaseTimers:
             if self._due.get(lease) != due:
                 continue
             del self._due[lease]
-            if (known := witnesses.leases.get(lease)) is None:
+            if (known := reports.leases.get(lease)) is None:
                 continue
-            renewal = witnesses.renewal_of(lease)
+            renewal = reports.renewal_of(lease)
             end = self._clock.time_of(renewal.index) + known.ttl * SECOND
             self._look_again(lease, end if end > now else now + self._timeout)
-            # A lease with enough witnesses remains if its keys need several entries.
-            if end <= now and (self._host.identity.member not in renewal.witnesses or witnesses.is_over(lease)):
+            # A lease with enough reports remains if its keys need several entries.
+            if end <= now and (self._host.identity.member not in renewal.reporters or reports.is_over(lease)):
                 over.append(lease)
         return tuple(over)

@@ -4,7 +4,7 @@ The command `CompareStates` makes each replica hash its rows, in their state aft
 hash in the log, so all replicas see all hashes. A state whose hash differs from that of a majority is wrong.
 
 A snapshot copies damage, too. So a wrong replica and its copy could outvote the only right one, which would then give
-up its table. A copy is therefore no witness until it has once agreed with all voters, and a repair needs two witnesses.
+up its table. A copy therefore counts only once it has agreed with all voters, and a repair needs two that count.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Verdict(Enum):
     RIGHT = auto()
     WRONG = auto()
     NO_MAJORITY = auto()
-    NO_WITNESSES = auto()  # It differs from a majority, which may be copies of one replica.
+    UNCONFIRMED = auto()  # It differs from a majority, which may be copies of one replica.
 
 
 class ReplicaComparison:
@@ -76,7 +76,7 @@ class ReplicaComparison:
         self._hashing = Task(host, self._hash)  # A new one for each comparison.
         self._judged: Final = judged
         self._hashes: dict[NodeId, int] = {}  # By the ids of replicas.
-        self._copies: set[NodeId] = set()  # The replicas that are no witnesses.
+        self._copies: set[NodeId] = set()  # The replicas whose hashes don't count yet.
         self._knows_copies = True  # False below version 13, where any replica may be one.
         self._generation = 0  # That of the hashed state. A snapshot may replace it meanwhile.
         self._began: Instant = 0
@@ -159,8 +159,8 @@ class ReplicaComparison:
             if votes.total() == len(voters):
                 self._judged(self, Verdict.NO_MAJORITY)
         elif own != right:
-            witnesses = [each for each in voters if self._hashes.get(each) == right and each not in self._copies]
-            self._judged(self, Verdict.WRONG if self._knows_copies and len(witnesses) > 1 else Verdict.NO_WITNESSES)
+            agreeing = [each for each in voters if self._hashes.get(each) == right and each not in self._copies]
+            self._judged(self, Verdict.WRONG if self._knows_copies and len(agreeing) > 1 else Verdict.UNCONFIRMED)
         else:
             if self.agreeing == len(voters) and self.group.ids.own in self._copies:
                 self._host.attempt(partial(note_checked, self._host.descriptors, self.group.id, self._generation))

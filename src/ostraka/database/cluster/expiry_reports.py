@@ -1,4 +1,4 @@
-"""Witnesses of lease expiry: with PBFT, a lease ends when f + 1 voters say that its time is over.
+"""Reports of lease expiry: with PBFT, a lease ends when f + 1 voters say that its time is over.
 
 The primary writes the time into the entries, so that time proves nothing. Each voter measures the TTL with its own
 clock instead (`server.tasks.lease_timers`). A row `zx` and a lease's id hold its last `Renewal`.
@@ -19,23 +19,23 @@ from ostraka.database.lease import Leases
 from ostraka.model.ids import Index, NodeId
 
 
-class ReadWitnesses(msgspec.Struct, frozen=True, gc=False):
-    """Get the `Witnesses`, to read them. Answer: None if leases end by cluster time."""
+class ReadExpiryReports(msgspec.Struct, frozen=True, gc=False):
+    """Get the `ExpiryReports`, to read them. Answer: None if leases end by cluster time."""
 
 
 class Renewal(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The last grant or renewal of a lease."""
 
     index: Index = 0  # Its entry. 0: it was before command version 13, or before a restore.
-    witnesses: tuple[NodeId, ...] = ()  # The members that have seen a whole TTL pass since.
+    reporters: tuple[NodeId, ...] = ()  # The members that have seen a whole TTL pass since.
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Renewal).decode
 
 
-class Witnesses:
-    """The witnesses of the leases of one table."""
+class ExpiryReports:
+    """The reports on the leases of one table."""
 
     def __init__(self, table: TrackedTable, leases: Leases, consent: Consent) -> None:
         self.leases: Final = leases
@@ -55,16 +55,16 @@ class Witnesses:
     def note_renewal(self, lease: LeaseId, index: Index) -> None:
         self._table.put(_row_key(lease), _encode(Renewal(index)))
 
-    def testify(self, lease: LeaseId, witness: NodeId, applied: Index) -> None:
-        """Count a witness, unless the lease was renewed after the last entry that the witness had `applied`."""
+    def add(self, lease: LeaseId, reporter: NodeId, applied: Index) -> None:
+        """Count a report, unless the lease was renewed after the last entry that its reporter had `applied`."""
         renewal = self.renewal_of(lease)
-        if self.leases.get(lease) is not None and renewal.index <= applied and witness not in renewal.witnesses:
-            self._table.put(_row_key(lease), _encode(Renewal(renewal.index, (*renewal.witnesses, witness))))
+        if self.leases.get(lease) is not None and renewal.index <= applied and reporter not in renewal.reporters:
+            self._table.put(_row_key(lease), _encode(Renewal(renewal.index, (*renewal.reporters, reporter))))
 
     def is_over(self, lease: LeaseId) -> bool:
-        """True if the lease exists, and has enough witnesses, or has begun to expire."""
+        """True if the lease exists, and has enough reports, or has begun to expire."""
         known = self.leases.get(lease)
-        return known is not None and (not known.ttl or self._consent.is_enough(self.renewal_of(lease).witnesses))
+        return known is not None and (not known.ttl or self._consent.is_enough(self.renewal_of(lease).reporters))
 
     def forget(self, lease: LeaseId) -> None:
         self._table.delete(_row_key(lease))

@@ -180,9 +180,8 @@ class Coordinator:
         The node that leads the ledger calls this every second. Without `has_room` on all nodes, no move begins.
         `surplus`: the groups to retire. Balancing waits until they are gone. `kept`, `share`: see `Cleanup.run`.
         """
-        yield from self._cleanup.run(
-            kept if has_room else 0, share
-        )  # On a full disk, writes matter more than a backup.
+        # On a full disk, writes matter more than a backup.
+        yield from self._cleanup.run(kept if has_room else 0, share)
         if has_room:
             yield from retire(self.ledger, surplus) if surplus else self._balancer.run()
         yield from self.moves.run()

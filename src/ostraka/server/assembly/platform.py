@@ -51,7 +51,7 @@ class Platform:
         self.vitals = Vitals()
         self.event_file: EventFile | None = None
         self.start_backup: StartBackup | None = None
-        self.revoked_keys: Mapping[str, int] = {}  # Those that the node's folder had at the start.
+        self.revoked_keys: Mapping[str, int] = {}  # The revocations in the node's folder at the start.
         self.backup_saver: BackupSaver | None = None  # None: no regular backups.
 
     def make_machine(self, byzantine: bool, table: Table) -> Machine:

@@ -17,6 +17,7 @@ PRESENT = [
     ("/etcdserverpb.KV/Txn", {"compare": [{"key": b"a"}]}),
     ("/v3electionpb.Election/Leader", {"name": b"e"}),
 ]
+WAITING = [("/v3lockpb.Lock/Lock", etcd.LockRequest), ("/v3electionpb.Election/Campaign", etcd.CampaignRequest)]
 
 
 @pytest.mark.parametrize(("keyspace", "numbers"), [("", (1, 2, 3)), ("orders", (4, 1, SPARE))])
@@ -31,9 +32,18 @@ def test_reads_of_the_present_and_watches_end_until_the_fence_is_lifted(keyspace
     revision = first.ask(PUT, key=b"a", value=b"old").header.revision
     observer = watching.stream("/v3electionpb.Election/Observe", etcd.LeaderRequest(name=b"e"))
     streams = [watching.watch_keys(hasleader="false"), observer]
+    waiters = []
+    for path, request in WAITING:
+        leases = [first.ask("/etcdserverpb.Lease/LeaseGrant", TTL=600).ID for _ in range(2)]
+        first.ask(path, name=path.encode(), lease=leases[0])
+        waiters.append(watching.call(path, request(name=path.encode(), lease=leases[1])))
+    cluster.wait(1)
+    assert not any(waiters)
     fence(True)
     assert idle.ask(RANGE, key=b"a") == FINISHED.message, "even the first read of a node"
     watching.until(lambda: all(each.outcome for each in streams))
+    watching.until(lambda: all(waiters))
+    assert {outcome.message for [outcome] in waiters} == {FINISHED.message}
     for port in ports:
         streams.append(port.watch_keys())
         for path, fields in PRESENT:

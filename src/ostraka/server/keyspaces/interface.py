@@ -82,6 +82,7 @@ class ServedKeyspace(ABC):
         self.kv: Final = kv
         self.renewals: Final = renewals
         self.streams: Final[dict[Call, Callable[[Refusal], None]]] = {}  # Each with the function that ends it.
+        self.lock_calls: Final[dict[Call, Callable[[Refusal], None]]] = {}  # The same for waiting locks.
 
     @property
     def sharded(self) -> OpenKeyspace:
@@ -239,10 +240,11 @@ class ServedKeyspace(ABC):
         )
         if refusal is not None:
             self.end_streams(refusal)
-        elif self.streams:
-            for call in list(self.streams) if self.is_finished() else []:
-                if call in self.streams and awaits_changes(call.head):
-                    call.attempt(self.streams[call], (FINISHED.code, FINISHED.message))
+        elif self.streams or self.lock_calls:
+            for calls in (self.streams, self.lock_calls) if self.is_finished() else ():
+                for call in list(calls):
+                    if call in calls and awaits_changes(call.head):
+                        call.attempt(calls[call], (FINISHED.code, FINISHED.message))
             for call in self.stalled_streams():
                 if call in self.streams and call.head.path in _STREAMS and requires_leader(call.head):
                     call.attempt(self.streams[call], NO_LEADER)

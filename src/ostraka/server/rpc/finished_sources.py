@@ -14,7 +14,12 @@ from ostraka.database.commands import Range, Txn
 from ostraka.transport.http2.headers import RequestHead
 
 _PROBES: Final = (b"health", b"\0")  # `etcdctl endpoint health` and `ostraka backup save` ignore what they read there.
-_WATCHES: Final = ("/etcdserverpb.Watch/Watch", "/v3electionpb.Election/Observe")
+_WAITING: Final = (
+    "/etcdserverpb.Watch/Watch",
+    "/v3electionpb.Election/Observe",
+    "/v3electionpb.Election/Campaign",
+    "/v3lockpb.Lock/Lock",
+)
 
 
 def reads_present(head: RequestHead, query: Range | Txn) -> bool:
@@ -24,5 +29,5 @@ def reads_present(head: RequestHead, query: Range | Txn) -> bool:
 
 
 def awaits_changes(head: RequestHead) -> bool:
-    """True for a stream whose caller would take its silence for the absence of changes."""
-    return head.path in _WATCHES and COPIER not in head.metadata
+    """True for a call whose caller would take its silence for the absence of changes."""
+    return head.path in _WAITING and COPIER not in head.metadata

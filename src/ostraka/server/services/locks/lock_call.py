@@ -18,7 +18,7 @@ from ostraka.server.services.locks.lock_queue import LockQueue, LockWaiter
 from ostraka.translation.locks import (
     FENCING_TOKEN,
 )
-from ostraka.translation.refusals import ENDED_BY_STALL, SERVER_STOPPED, TIMED_OUT, TOO_MANY_REQUESTS
+from ostraka.translation.refusals import ENDED_BY_STALL, SERVER_STOPPED, TIMED_OUT, TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.errors import Status
 
 RELEASE_BYTES: Final = 64
@@ -46,6 +46,7 @@ class LockCall:
         if not self._queue.reserve(self.call, len(name) + len(value)):
             raise CallRefused(TOO_MANY_REQUESTS)
         self._queue.calls[self] = None
+        self._rpc.keyspace.lock_calls[self.call] = self.abandon
         self.call.on_cancel = self._cancelled
         self.waiter.begin()
         if self.call.inbox is not None:
@@ -53,27 +54,29 @@ class LockCall:
 
     def stop(self) -> None:
         """Refuse the call, since this member is about to stop."""
-        del self._queue.calls[self]
+        self._forget()
         self.waiter.cancel()
         self._rpc.refuse(SERVER_STOPPED)
 
-    def abandon(self) -> None:
-        """End the call, since this node has stalled."""
-        del self._queue.calls[self]
-        self._queue.release(self.call)
+    def abandon(self, refusal: Refusal = ENDED_BY_STALL) -> None:
+        """End the call, since this node would never see its turn."""
+        self._forget()
         self.waiter.abandon()
-        self._rpc.refuse(ENDED_BY_STALL, "the caller's key stays in the queue until its lease ends")
+        self._rpc.refuse(refusal, "the caller's key stays in the queue until its lease ends")
+
+    def _forget(self) -> None:
+        del self._queue.calls[self], self._rpc.keyspace.lock_calls[self.call]
+        self._queue.release(self.call)
 
     def _cancelled(self) -> None:
         """Give up: the client has cancelled the call, or its deadline has passed."""
-        if self._queue.calls.pop(self, self) is None:
-            self._queue.release(self.call)
+        if self in self._queue.calls:
+            self._forget()
             self._rpc.tally.handled[Status.CANCELLED] += 1
             self.waiter.cancel()
 
     def _settled(self, result: Failure | OstrakaError | None) -> None:
-        del self._queue.calls[self]
-        self._queue.release(self.call)
+        self._forget()
         if result is None and self.waiter.keyspace and self._rpc.member.fence.alarms:
             # The fence can't wait for these calls, since they have no timeout.
             self._rpc.refuse(TIMED_OUT, "the alarm CORRUPT was raised meanwhile: the key stays until its lease ends")

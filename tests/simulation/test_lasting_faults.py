@@ -6,8 +6,11 @@ The part `lasting-faults` of `make soak` tries all faults with all engines.
 from __future__ import annotations
 
 from ostraka.consensus.engines import ENGINES
+from ostraka.model.ids import MILLISECOND
+from ostraka.node.health import Condition
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.fault_plan import parse_fault
+from ostraka.simulation.faults.lasting import SickDisk
 
 
 def run(fault, engine="raft", data_nodes=0):
@@ -18,6 +21,21 @@ def run(fault, engine="raft", data_nodes=0):
 
 def test_a_follower_with_a_hung_disk_refuses_calls_and_is_reported():
     run("hung-disk:2")
+
+
+def test_a_node_stays_stalled_while_each_of_its_syncs_takes_long():
+    conditions = []
+
+    class SteadyDisk(SickDisk):
+        stalls = True
+
+        def afflict(self, world, node):
+            health = world.members[node].host.health
+            world.members[node].disk.faults.latency = 2500 * MILLISECOND
+            health.on_changed.append(lambda: conditions.append(health.condition))
+
+    World(0, nodes=3, workload="service", faults=[SteadyDisk]).run()
+    assert conditions.count(Condition.STALLED) == 1, conditions
 
 
 def test_a_node_that_pauses_again_and_again_gets_no_leadership_back():

@@ -28,8 +28,10 @@ from ostraka.server.monitoring.status import own_health
 from ostraka.server.rpc.member import Member
 
 # These times are in election timeouts, but at least in seconds.
-STALL_TIME: Final = 2  # A sick node is stalled once a write to its log has taken this long.
+STALL_TIME: Final = 2.0  # A sick node is stalled once a write to its log has taken this long.
+RECOVERED_TIME: Final = 0.5  # A write that takes less ends the stall.
 SYNC_MEMORY: Final = 0.5  # A finished sync stands for the disk for this time, unless another one follows.
+STALL_MEMORY: Final = 10  # The same in a stalled node. Without any sync, it becomes healthy before that.
 QUESTION_INTERVAL: Final = 0.25
 TRANSFER_RETRY: Final = 3  # The pause after a failed leadership transfer. Requests wait during each transfer.
 
@@ -141,7 +143,10 @@ class HealthCheck:
             return Condition.HEALTHY
         if not is_disk:
             return Condition.SLOW_PROCESS
-        return Condition.STALLED if self._host.log.delay(now) >= STALL_TIME * self.unit else Condition.SLOW_DISK
+        # Only a quick write ends a stall. If any write did, a steadily slow disk would flap at each sync.
+        limit, memory = (RECOVERED_TIME, STALL_MEMORY) if self._health.is_stalled else (STALL_TIME, 0)
+        is_stalled = self._host.log.delay(now, memory * self.unit) >= limit * self.unit
+        return Condition.STALLED if is_stalled else Condition.SLOW_DISK
 
     # Actions.
 

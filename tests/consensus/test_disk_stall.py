@@ -6,9 +6,9 @@ import pytest
 
 from ostraka.consensus.raft.messages import Appended
 from ostraka.consensus.shared.disk_stall import UNDECIDED_BYTES_PER_TIMEOUT
-from ostraka.model.events import Propose, Saved
+from ostraka.model.events import Propose, Saved, Wake
 from ostraka.model.ids import SECOND
-from ostraka.model.requests import Request
+from ostraka.model.requests import Members, Request
 
 from .multipaxos.lone import Lone as LonePaxos
 from .raft.lone import Lone as LoneRaft
@@ -17,8 +17,8 @@ from .raft.lone import Lone as LoneRaft
 class Leader:
     """A leader with an election timeout of one second. Its followers answer all heartbeats."""
 
-    def __init__(self, engine):
-        self.lone = LoneRaft() if engine == "raft" else LonePaxos()
+    def __init__(self, engine, **options):
+        self.lone = LoneRaft(**options) if engine == "raft" else LonePaxos(**options)
         self.lone.lead()
         self.lone.save()
         self.acknowledge_all()
@@ -103,3 +103,38 @@ def test_a_sync_of_other_data_restarts_the_timeout(leader):
     leader.lone.do(Saved(save - 1))
     assert leader.leads_after(1.8)
     assert not leader.leads_after(0.4)
+
+
+def alone(engine, learners=()):
+    """The only voter, which has just begun its election."""
+    lone = (LoneRaft if engine == "raft" else LonePaxos)(members=Members((1,), learners=learners))
+    while not lone.replica.saves:
+        lone.wake()
+    return lone
+
+
+def wait(lone, seconds):
+    for _ in range(10 * seconds):
+        lone.now += SECOND // 10
+        lone.do(Wake())
+
+
+@pytest.mark.parametrize("engine", ["raft", "multipaxos"])
+@pytest.mark.parametrize("learners", [(), (2, 3)])
+def test_the_only_voter_waits_for_its_disk_as_candidate_and_as_leader(engine, learners):
+    lone = alone(engine, learners)
+    vote = lone.replica.last_save
+    wait(lone, 5)
+    lone.do(Saved(vote))
+    assert lone.replica.status().role == "leader"
+    lone.do(Propose(((1, Request(b"x")),)))
+    wait(lone, 5)
+    assert lone.replica.saves and lone.replica.status().role == "leader"
+
+
+@pytest.mark.parametrize("engine", ["raft", "multipaxos"])
+def test_a_leader_of_two_voters_waits_for_its_disk(engine):
+    """The other voter can't be elected without this disk."""
+    leader = Leader(engine, members=Members((1, 2)))
+    leader.propose()
+    assert leader.leads_after(5)

@@ -64,13 +64,21 @@ def check_timeouts(replica: Replica) -> None:
         timeout = replica.settings.election_timeout
         if replica.now >= role.quorum_deadline:
             role.quorum_deadline = quorum_contact(replica, role) + timeout
-        if replica.now >= role.quorum_deadline or (replica.saves and replica.now >= replica.saves[0].deadline):
+        if replica.now >= role.quorum_deadline or must_make_way(replica):
             give_up(replica)
     elif replica.campaign_at is not None and replica.now >= replica.campaign_at:
         replica.reset_election_timer()
         canvass(replica)
     elif failover.take_attempt(replica):
         canvass(replica)
+
+
+def must_make_way(replica: Replica) -> bool:
+    """Return whether this leader's disk has stalled, and the other voters can elect a leader without it."""
+    if replica.saves and replica.now >= replica.saves[0].deadline:
+        replica.restart_wait_for_disk()
+        return membership.promised_by_enough(replica, replica.peers)
+    return False
 
 
 def quorum_contact(replica: Replica, role: Leader) -> Instant:
@@ -105,6 +113,9 @@ def next_ballot(replica: Replica) -> Ballot:
 
 def canvass(replica: Replica) -> None:
     """Ask the other voters whether phase 1 could succeed, before a new ballot disturbs them."""
+    role = replica.role
+    if isinstance(role, Candidate) and role.prepared > replica.now_saved and not membership.electorate(replica):
+        return  # The only voter waits for its disk. A new ballot would need another save.
     ballot = next_ballot(replica)
     replica.become(Canvasser(ballot, {replica.id}), 0)
     if membership.promised_by_enough(replica, {replica.id}):

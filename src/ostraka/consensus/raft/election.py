@@ -52,7 +52,7 @@ def check_timeouts(replica: Replica) -> None:
         timeout = replica.settings.election_timeout
         if replica.now >= role.quorum_deadline:
             role.quorum_deadline = quorum_contact(replica, role) + timeout
-        if replica.now >= role.quorum_deadline or (replica.saves and replica.now >= replica.saves[0].deadline):
+        if replica.now >= role.quorum_deadline or must_make_way(replica):
             replica.become(Follower(), 0)
             replica.reset_election_timer()
     elif replica.campaign_at is not None and replica.now >= replica.campaign_at:
@@ -60,6 +60,14 @@ def check_timeouts(replica: Replica) -> None:
         start_pre_vote(replica)
     elif failover.take_attempt(replica):
         start_pre_vote(replica)
+
+
+def must_make_way(replica: Replica) -> bool:
+    """Return whether this leader's disk has stalled, and the other voters can elect a leader without it."""
+    if replica.saves and replica.now >= replica.saves[0].deadline:
+        replica.restart_wait_for_disk()
+        return replica.quorum(replica.peers)
+    return False
 
 
 def quorum_contact(replica: Replica, role: Leader) -> Instant:
@@ -90,6 +98,9 @@ def electorate(replica: Replica) -> tuple[NodeId, ...]:
 
 def start_pre_vote(replica: Replica) -> None:
     """Ask the others whether this replica could win an election, before a new term disturbs them. (Thesis §9.6)"""
+    role = replica.role
+    if isinstance(role, Candidate) and replica.id not in role.votes and replica.quorum({replica.id}):
+        return  # The only voter waits for its disk. A new term would need another save.
     replica.become(PreCandidate({replica.id}), 0)
     if replica.quorum({replica.id}):
         campaign(replica)

@@ -1,4 +1,4 @@
-"""Stalled disks: a leader steps down if its disk finishes no sync for too long.
+"""Stalled disks: a leader steps down if its disk finishes no sync for too long, unless each quorum needs it.
 
 Follows:  Ongaro's thesis §10.2.1: a leader may commit entries that are not on its own disk.
 Departs:  in the thesis, a leader with a stalled disk continues to lead, so its own clients wait for ever. A busy disk

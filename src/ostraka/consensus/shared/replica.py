@@ -103,11 +103,14 @@ class BaseReplica:
         durable = 0
         while self.saves and self.saves[0].token <= token:
             durable = max(durable, self.saves.popleft().index)
-        if self.saves:
-            self.saves[0].deadline = max(self.saves[0].deadline, self._stall_deadline())
+        self.restart_wait_for_disk()
         if token >= self.hard_state_save:
             self.hard_state_save = 0
         return durable
+
+    def restart_wait_for_disk(self) -> None:
+        if self.saves:
+            self.saves[0].deadline = max(self.saves[0].deadline, self._stall_deadline())
 
     def has_slow_disk(self) -> bool:
         """Return whether answers that wait for the disk could come too late for the leader's check of its quorum."""

@@ -6,7 +6,10 @@ The part `lasting-faults` of `make soak` tries all faults with all engines.
 from __future__ import annotations
 
 from ostraka.consensus.engines import ENGINES
-from ostraka.model.ids import MILLISECOND
+from ostraka.database.commands import Put, encode
+from ostraka.model.engine import Settings
+from ostraka.model.ids import MILLISECOND, SECOND
+from ostraka.model.requests import Request
 from ostraka.node.health import Condition
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.fault_plan import parse_fault
@@ -36,6 +39,26 @@ def test_a_node_stays_stalled_while_each_of_its_syncs_takes_long():
 
     World(0, nodes=3, workload="service", faults=[SteadyDisk]).run()
     assert conditions.count(Condition.STALLED) == 1, conditions
+
+
+def test_a_leader_whose_syncs_take_long_stays_after_the_loss_of_another_member(request):
+    world = World(0, nodes=3, workload="service", faults=[], settings=Settings())
+    request.addfinalizer(world.workload.abandon)
+    world.start()
+    world.run_for(4 * SECOND)
+    [leader] = filter(world.leads, world.nodes)
+    group = world.members[leader].group
+    epoch = group.epoch
+    world.boot = lambda node: None
+    world.crash(next(each for each in world.nodes if each != leader))
+    world.members[leader].disk.faults.added_latency = 2500 * MILLISECOND
+    for _ in range(8):
+        group.propose(Request(encode(Put(b"k"))), lambda reply, error: None)
+        world.run_for(SECOND)
+    assert (group.role, group.epoch) == ("leader", epoch)
+    world.members[leader].disk.stall()  # The lost member may only be cut off from this one, so the wait has an end.
+    world.run_for(10 * SECOND)
+    assert group.role != "leader"
 
 
 def test_a_node_that_pauses_again_and_again_gets_no_leadership_back():

@@ -32,6 +32,7 @@ STALL_TIME: Final = 2.0  # A sick node is stalled once a write to its log has ta
 RECOVERED_TIME: Final = 0.5  # A write that takes less ends the stall.
 SYNC_MEMORY: Final = 0.5  # A finished sync stands for the disk for this time, unless another one follows.
 STALL_MEMORY: Final = 10  # The same in a stalled node. Without any sync, it becomes healthy before that.
+NEEDED_DISK_TIME: Final = 5  # The longest write that a leader waits for because too few voters are connected.
 QUESTION_INTERVAL: Final = 0.25
 TRANSFER_RETRY: Final = 3  # The pause after a failed leadership transfer. Requests wait during each transfer.
 
@@ -179,11 +180,16 @@ class HealthCheck:
             self._transfer_at.pop(group, None)
 
     def _wait_for_disk(self) -> None:
-        """Keep a leader from stepping down for its disk (`disk_stall`) while no other voter's disk is better."""
+        """Keep a leader from stepping down for its disk (`disk_stall`) while no other voter could do better.
+
+        Voters without a connection may still reach each other. So their absence keeps no leader whose disk hangs.
+        """
+        is_working = self._host.log.delay(self._host.clock.now()) < NEEDED_DISK_TIME * self.unit
         for group in self._host.groups.values():
             if group.role == "leader" and not group.byzantine:
                 answers = [self._answers[each] for each in group.status().members.voters if each in self._answers]
-                if answers and not any(each.is_faster for each in answers):
+                is_needed = is_working and not _quorum_among(group, self._host.connected)
+                if is_needed or (answers and not any(each.is_faster for each in answers)):
                     group.add_event(events.Saved(group.saved))
 
     def _tell_groups(self) -> None:

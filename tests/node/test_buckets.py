@@ -13,7 +13,7 @@ from ostraka.database import commands as c
 from ostraka.errors import NotExecuted, Overloaded, Refused, TooFewReplicas
 from ostraka.model.buckets import RingMember, ValueType
 from ostraka.model.engine import Settings
-from ostraka.model.ids import DEFAULT_GROUP, SECOND
+from ostraka.model.ids import BUCKETS, DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members
 from ostraka.node import buckets
 from ostraka.node.durable_log import MAX_SEGMENTS
@@ -78,6 +78,22 @@ def test_a_node_with_an_older_disk_loses_no_write_and_leaves_the_reads_until_it_
     assert add(cluster, 1, b"k") == 3
     cluster.wait(5)
     assert add(cluster, 1, b"k") == ask(cluster, 2, Get(1, b"k", read=3)).value == 4
+
+
+def test_a_node_forwards_a_change_to_a_sick_owner_last(cluster):
+    cluster.join(4)
+    cluster.until(lambda: len(ring(cluster).members) == 4 and not ring(cluster).before)
+    cluster.wait(2)
+    node = cluster.nodes[1]
+    replica, hits = node.buckets.driver.replica, node.buckets.get("hits")
+    owners = {key: replica.owners(hits, partition_of(key)).now for key in (b"%d" % each for each in range(100))}
+    key = next(key for key in owners if 1 not in owners[key])
+    sick = owners[key][0]
+    node.host.health.avoid(sick, cluster.loop.time)
+    cluster.networks[sick].deaf_groups.add(BUCKETS)
+    began = cluster.loop.time
+    assert add(cluster, 1, key) == 1
+    assert cluster.loop.time - began < SECOND // 4
 
 
 def test_the_ring_follows_the_members(cluster):

@@ -156,6 +156,7 @@ class BucketDriver(Driver):
         if self._host.log.own.was_told and not self._knows_loss:
             self._knows_loss = True
             arrived.insert(0 if self.replica.buckets else len(arrived), DataLost())  # After the first `Configure`.
+        self.replica.peers.avoided = self._host.health.avoided
         wanted = self.replica.step(arrived, now)
         self.deadline = self.replica.deadline
         for effect in wanted:

@@ -177,7 +177,8 @@ class _Forwarding(Task):
         self._age: Final = request.age if isinstance(request, Change) else 0
         owners = replica.owners(bucket, partition).coordinators
         candidates = [each for each in owners if each != replica.id]
-        self._candidates = sorted(candidates, key=lambda each: not replica.is_reachable(each))
+        avoided = replica.peers.avoided
+        self._candidates = sorted(candidates, key=lambda each: (not replica.is_reachable(each), each in avoided))
         self._sent = 0
         self._asked: NodeId = 0
         self._life: Count = 0  # `Forward.life` in the last message.

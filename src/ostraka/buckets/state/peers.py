@@ -27,6 +27,7 @@ class Peers:
         self._started: Instant = now
         self._heard: Final[dict[NodeId, Instant]] = {}
         self._down: Final[set[NodeId]] = set()
+        self.avoided: frozenset[NodeId] = frozenset()  # Sick nodes. The driver sets it.
         self.missed_since: Final[dict[NodeId, Instant]] = {}  # For each peer that may lack recent writes: since when.
         self.handed_over: Final[dict[NodeId, Count]] = {}  # The last epoch in which the member had all its data.
         self.lives: Final[dict[NodeId, Count]] = {}  # The last `Beat.life` of each peer.

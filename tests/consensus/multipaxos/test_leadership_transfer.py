@@ -15,8 +15,8 @@ from ostraka.consensus.multipaxos.messages import (
     TakeOver,
 )
 from ostraka.model.effects import Discarded, Done, Lost, Rejected, Why
-from ostraka.model.events import SaveFailed, TransferLeadership
-from ostraka.model.requests import Members
+from ostraka.model.events import Propose, SaveFailed, TransferLeadership
+from ostraka.model.requests import Members, Request
 
 from .lone import Lone, value
 
@@ -144,3 +144,13 @@ def test_a_follower_claims_now_and_then_and_only_with_a_priority() -> None:
     lone = Lone()
     lone.receive(2, Accept(TWO, (), 0, 0))
     assert not lone.sends(PriorityClaim)
+
+
+def test_a_leader_that_has_abandoned_a_transfer_reports_its_requests_as_lost_if_the_target_campaigns_late() -> None:
+    lone = handing_over()
+    while lone.replica.transfer is not None:
+        lone.wake()
+        heartbeat(lone, 2, 3)
+    lone.do(Propose(((8, Request(b"x")),)))
+    lone.receive(2, Prepare(Ballot(9, 2), 1, handed_over=True))
+    assert lone.all(Lost) == [Lost((8,))]

@@ -262,3 +262,14 @@ def test_a_follower_claims_now_and_then_and_only_with_a_priority() -> None:
     learner = Lone(priority=3, members=Members((2, 3), learners=(1,)))
     learner.receive(2, Append(1, ORIGIN, entries(1), 0, 0))
     assert not learner.sends(PriorityClaim)
+
+
+def test_a_leader_that_has_abandoned_a_transfer_reports_its_requests_as_lost_if_the_target_campaigns_late() -> None:
+    """The target lacks these requests, so nobody will commit or refuse them."""
+    lone = handing_over()
+    while lone.replica.transfer is not None:
+        lone.wake()
+        lone.acknowledge(2, 3)
+    lone.do(Propose(((8, Request(b"x")),)))
+    lone.receive(2, RequestVote(lone.replica.term + 1, LATE, handed_over=True))
+    assert lone.all(Lost) == [Lost((8,))]

@@ -34,7 +34,7 @@ from ostraka.consensus.multipaxos.roles import Candidate, Canvasser, Follower, L
 from ostraka.consensus.quorum import reached
 from ostraka.consensus.shared import failover
 from ostraka.consensus.shared.clock_drift import with_slower_members
-from ostraka.consensus.shared.leadership_transfer import abandon_if_expired
+from ostraka.consensus.shared.leadership_transfer import abandon_if_expired, expect_successor
 from ostraka.model.effects import Send
 from ostraka.model.events import ForgetLeader, StoodStill
 from ostraka.model.ids import Instant, NodeId, SaveToken
@@ -185,7 +185,7 @@ def on_prepare(replica: Replica, sender: NodeId, message: Prepare) -> None:
     else:
         if ballot != replica.promised:
             if message.handed_over:
-                replica.pending.expect_transfer(replica.now)
+                expect_successor(replica)
             replica.promise(ballot)
             replica.become(Follower(), 0)
             replica.reset_election_timer()

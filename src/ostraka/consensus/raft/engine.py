@@ -27,7 +27,7 @@ from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import NAMES, Leader, Stopped
 from ostraka.consensus.shared import forwarding, membership_change
 from ostraka.consensus.shared.handlers import SHARED_EVENTS
-from ostraka.consensus.shared.leadership_transfer import on_priority_claim, yield_to_priority
+from ostraka.consensus.shared.leadership_transfer import expect_successor, on_priority_claim, yield_to_priority
 from ostraka.consensus.shared.log_recovery import end_recovery, on_announce_log_recovery
 from ostraka.consensus.shared.messages import Forward, ForwardChange
 from ostraka.consensus.shared.state import (
@@ -164,7 +164,7 @@ def on_higher_term(replica: Replica, sender: NodeId, message: Message, term: Ter
             replica.discard(sender, "a leader lives")
             return False
         case messages.RequestVote(handed_over=True):
-            replica.pending.expect_transfer(replica.now)
+            expect_successor(replica)
             replica.adopt_term(term)
             return True
         case messages.ForwardRefused():

@@ -74,6 +74,15 @@ def abandon(replica: BaseReplica) -> None:
         replica.transfer = None
 
 
+def expect_successor(replica: BaseReplica) -> None:
+    """Let submitted requests outlive the leader, since the target of its transfer has begun to campaign.
+
+    A leader that has abandoned the transfer has accepted requests again, which nobody may ever commit or refuse.
+    """
+    if replica.leading is None or replica.transfer is not None:
+        replica.pending.expect_transfer(replica.now)
+
+
 def yield_to_priority(replica: BaseReplica, leader: Leadership, ready: Collection[NodeId]) -> None:
     """Transfer leadership to the voter of the highest priority among those that have caught up, and are not sick."""
     if replica.transfer is not None or leader.change is not None or replica.now < leader.yield_retry_at:

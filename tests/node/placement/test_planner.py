@@ -350,6 +350,12 @@ def test_a_group_that_depends_on_one_zone_is_a_problem_while_it_could_use_anothe
     catalog.contact = dict.fromkeys((1, 4), Contact.DEAD)
     catalog.settle()
     assert [each.what for each in problems(catalog.overview())] == ["these data nodes are dead: n1, n4"]
+    catalog.sick = frozenset({4})
+    assert [each.what for each in problems(catalog.overview())] == [
+        "these data nodes are dead: n1",
+        "these data nodes have stalled: n4",
+    ]
+    catalog.sick = frozenset()
     catalog.contact.clear()
     catalog.plan()
     assert [each.what for each in problems(catalog.overview())] == [

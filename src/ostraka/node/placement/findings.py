@@ -79,18 +79,21 @@ def problems(overview: Overview) -> Iterator[Finding]:
     for node in dead_owners(overview) if overview.buckets else ():
         name = overview.name(node)
         advice = f"{_CHECK} {name}; if its disk is lost, `ostraka bucket ring --drop {node:x}` restores them"
-        yield Finding("replicas", f"copies of buckets are missing, since {name} is dead", advice)
+        state = "has stalled" if node in overview.sick else "is dead"
+        yield Finding("replicas", f"copies of buckets are missing, since {name} {state}", advice)
     for node, reason in stuck_nodes(overview).items():
         what = f"{overview.name(node)} is {state_of(overview.nodes[node])}, and {reason}"
         yield Finding("placement", what, "start or add a node, or delete data or a keyspace")
     for node in sorted({node for _, node in overview.stalled if node in overview.nodes}):
         what = f"a move to {overview.name(node)} has made no progress, and is tried again later"
         yield Finding("placement", what, "check its disk, and that it reaches the peer URLs of all other nodes")
-    if dead := [
-        node for node, view in overview.nodes.items() if view.contact is Contact.DEAD and not view.node.is_member
-    ]:
+    gone = [node for node, view in overview.nodes.items() if view.contact is Contact.DEAD and not view.node.is_member]
+    if dead := [node for node in gone if node not in overview.sick]:
         advice = "start them, or run `ostraka node remove` for each; until then, an upgrade can't end"
         yield Finding("down", f"these data nodes are dead: {overview.names(dead)}", advice)
+    if stalled := [node for node in gone if node in overview.sick]:
+        advice = "check their disks and processes; until they recover, an upgrade can't end"
+        yield Finding("down", f"these data nodes have stalled: {overview.names(stalled)}", advice)
 
 
 def _lacks_quorum(overview: Overview, placement: Placement) -> bool:

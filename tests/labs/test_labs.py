@@ -73,7 +73,7 @@ def test_a_check_notices_the_missing_rule(name: str) -> None:
 
 def test_a_group_stays_locked_when_its_leader_crashes():
     steps = LABS["transactions"].play(lambda event: None)
-    assert [sum(actor.role == "locked" for actor in step.actors) for step in steps] == [0, 2, 2, 0, 0]
+    assert [sum(actor.role == "locked" for actor in step.actors) for step in steps] == [0, 2, 2, 2, 0]
 
 
 def test_the_picture_shows_that_a_reader_gets_the_outcome_from_the_ledger():

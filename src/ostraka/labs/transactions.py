@@ -93,7 +93,7 @@ def _crash(cluster: SimulatedCluster, accounts: Accounts, coordinator: NodeId) -
         node=reader,
     )
     again = accounts.repeat(reader, transfer)
-    cluster.until(lambda: again.is_over)
+    cluster.until(lambda: again.is_over and not any(map(accounts.is_locked, ACCOUNTS)))
     yield cluster.explain(
         "Alice got no answer, so she does not know if the transfer was executed. She repeats the request with the same "
         "request id at another member. The groups refuse it, since the balances have changed. The ledger remembers "
@@ -140,7 +140,7 @@ def _play_write_skew(sink: Sink) -> Iterator[Step]:
         function=shard.Shard,
         paper="Berenson et al., A Critique of ANSI SQL Isolation Levels, §4.2",
     )
-    cluster.until(lambda: all(each.is_over for each in withdrawals))
+    cluster.until(lambda: all(each.is_over for each in withdrawals) and not any(map(accounts.is_locked, ACCOUNTS)))
     read = accounts.read(third, "bank")
     cluster.until(lambda: read.is_over)
     cluster.check_answers()

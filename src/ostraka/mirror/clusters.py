@@ -43,6 +43,9 @@ MAX_FIRST_RANGES: Final = 100  # Ranges with which the mirror of a sharded keysp
 OBJECTS: Final = "the replicated objects"
 TXN: Final = "/etcdserverpb.KV/Txn"
 
+VERSION_CHECKS: Final = 15  # A cluster that has just started needs a moment to raise its command version.
+VERSION_CHECK_INTERVAL: Final = 0.2  # Seconds.
+
 _GRPC_OVERHEAD_BYTES: Final = 512 << 10  # A server receives messages that exceed its --max-request-bytes by this much.
 _AS_COPIER: Final = ((COPIER, "1"),)
 _KEYSPACES: Final = "/ostraka.v1.Keyspaces"
@@ -154,9 +157,13 @@ class Source(Side):
     async def has_fences(self) -> bool:
         """True if a switch can stop one keyspace. False: there are no others, so it can stop the cluster."""
         await self.keyspaces()
-        if not self._is_etcd and not Feature.MIRROR_FENCES.is_in((await self.read_status()).command_version):
-            raise Refused("the source is too old for a mirror in a sharded keyspace: upgrade all its nodes")
-        return not self._is_etcd
+        if self._is_etcd:
+            return False
+        for _ in range(VERSION_CHECKS):
+            if Feature.MIRROR_FENCES.is_in((await self.read_status()).command_version):
+                return True
+            await asyncio.sleep(VERSION_CHECK_INTERVAL)
+        raise Refused("the source is too old for a mirror in a sharded keyspace: upgrade all its nodes")
 
     async def is_etcd_3_5(self) -> bool:
         request = etcd.StatusRequest()

@@ -26,9 +26,8 @@ from ostraka.database.mvcc import OPEN_END
 from ostraka.errors import Compacted, NotExecuted, NotSupported, OstrakaError, OutcomeUnknown, Refused, TooLarge
 
 FIRST_KEY: Final = b"\0"
-PART_BYTES: Final = (
-    1500 << 10
-)  # Maximum size of one step, unless the mirror accepts less. The default limit is 1536 KiB.
+PART_BYTES: Final = 1500 << 10
+"""Maximum size of one step, unless the mirror accepts less. The default limit is 1536 KiB."""
 FIRST_PART_BYTES: Final = 320 << 10  # Size of the first steps, and of all on a thin link.
 QUICK_STEP: Final = (
     1.0  # Seconds. After a quicker step the size doubles, and after one that is twice as slow it halves.

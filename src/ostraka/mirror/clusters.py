@@ -29,9 +29,8 @@ FIRST_KEY: Final = b"\0"
 PART_BYTES: Final = 1500 << 10
 """Maximum size of one step, unless the mirror accepts less. The default limit is 1536 KiB."""
 FIRST_PART_BYTES: Final = 320 << 10  # Size of the first steps, and of all on a thin link.
-QUICK_STEP: Final = (
-    1.0  # Seconds. After a quicker step the size doubles, and after one that is twice as slow it halves.
-)
+QUICK_STEP: Final = 1.0
+"""Seconds. After a quicker step the size doubles, and after one that is twice as slow it halves."""
 TIMEOUT_BYTES: Final = 512 << 10  # Size of an action for which its last step gets a further timeout.
 MIN_PART_BYTES: Final = 256
 MAX_PAGE_KEYS: Final = 2000

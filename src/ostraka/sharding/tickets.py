@@ -27,6 +27,7 @@ from ostraka.database.commands import (
 from ostraka.database.etcd_enums import CompareTarget
 from ostraka.database.mvcc import is_point_read
 from ostraka.database.txn import holds, is_read_only, txn_error
+from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import (
     MAX_PART_KEYS,
     KeyRange,
@@ -38,7 +39,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.groups.execution import PROVISIONAL
 from ostraka.sharding.groups.locks import is_one_key
-from ostraka.sharding.writes.busy_keys import BusyKey
+from ostraka.sharding.steps import Signal
 
 MAX_TICKET_BYTES: Final = 64 << 10
 """Maximum size of the keys and values of a ticket. A larger transaction gains little from a batch."""
@@ -51,6 +52,16 @@ _VALUE: Final = int(CompareTarget.VALUE)
 
 Pairs = dict[bytes, KeyValue | None]
 """The keys that the tickets of a batch want. None: the key does not exist."""
+
+
+class BusyKey:
+    """One wait of this node for a key."""
+
+    def __init__(self, key: bytes, group: GroupId) -> None:
+        self.key: Final = key
+        self.group: Final = group
+        self.unlocked: Final = Signal()
+        self.has_rivals = False  # True if another transaction had the key during the wait.
 
 
 class Ticket:

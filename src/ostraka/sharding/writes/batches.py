@@ -51,8 +51,8 @@ from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose
 from ostraka.sharding.returning_callers import MAX_CALLER_WAIT, ReturningCallers
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Ask, Pause, Propose, Signal, Start, Wait, Work
-from ostraka.sharding.tickets import Execution, Pairs, Ticket
-from ostraka.sharding.writes.busy_keys import BusyKey, BusyKeys
+from ostraka.sharding.tickets import BusyKey, Execution, Pairs, Ticket
+from ostraka.sharding.writes.busy_keys import BusyKeys
 from ostraka.sharding.writes.key_queues import BURST_PAUSE, MAX_BURST
 
 MAX_BATCH_TICKETS: Final = 256

@@ -12,21 +12,12 @@ from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.ids import MILLISECOND, Duration, GroupId
 from ostraka.sharding.commands import Busy, Prepare, Timestamp, TxnId, Write
 from ostraka.sharding.recovery import wait_for_holder
-from ostraka.sharding.steps import Ask, Pause, Signal, Start, Work
+from ostraka.sharding.steps import Ask, Pause, Start, Work
+from ostraka.sharding.tickets import BusyKey
 from ostraka.sharding.writes.key_queues import BURST_PAUSE, MAX_BURST
 
 MAX_TURN_PAUSE: Final[Duration] = 50 * MILLISECOND
 """The maximum pause after a turn. It is as long as this node's last turn took, and at least `BURST_PAUSE`."""
-
-
-class BusyKey:
-    """One wait of this node for a key."""
-
-    def __init__(self, key: bytes, group: GroupId) -> None:
-        self.key: Final = key
-        self.group: Final = group
-        self.unlocked: Final = Signal()
-        self.has_rivals = False  # True if another transaction had the key during the wait.
 
 
 class BusyKeys:

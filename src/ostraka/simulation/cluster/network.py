@@ -163,8 +163,9 @@ class SimulatedNetwork:
     def dial_again(self, node: NodeId) -> None:
         """Let a process try its lost connections again, as after each pause. A peer may now know of its removal."""
         for peer in sorted(self.peers_of(node)):
-            if peer in self._endpoints and node in self._endpoints[peer].peers and peer in self._endpoints[node].linked:
-                continue
+            other = self._endpoints.get(peer)
+            if other and node in other.peers and node in other.linked and peer in self._endpoints[node].linked:
+                continue  # Both ends know that the link is open. A lost notification may have reached only one.
             self._connect((node, peer))
             if peer in DATA_NODE_IDS:  # It may know no present member that it could call.
                 self._connect((peer, node))

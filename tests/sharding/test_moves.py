@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from ostraka.database.commands import Put, Range
-from ostraka.errors import Conflict, Refused
+from ostraka.errors import Conflict, Overloaded, Refused
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.sharding.commands import (
     Adopt,
@@ -36,9 +36,9 @@ from ostraka.sharding.commands import (
     Write,
 )
 from ostraka.sharding.groups import range_copy
-from ostraka.sharding.moves import Moves, _missing_commands
+from ostraka.sharding.moves import Moves, _Copy, _missing_commands
 from ostraka.sharding.recovery import propose
-from ostraka.sharding.steps import Propose, Start, ask
+from ostraka.sharding.steps import Pause, Propose, Start, ask
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
 
 ACCOUNTS = [b"a", b"f", b"k", b"p", b"u"]
@@ -267,3 +267,11 @@ def test_an_idle_source_removes_a_moved_range(keyspace):
     tidy(keyspace, 8, 60 * SECOND)
     assert holdings(keyspace, LEFT)[1] == (b"c", Holding.NOTHING)
     assert not any(keyspace.groups[LEFT].table.scan(b"c", b"i"))
+
+
+def test_a_copy_repeats_the_page_that_a_busy_target_refuses(keyspace):
+    keyspace.run(keyspace.coordinator.execute(Put(b"a", b"1")))
+    work = Moves(LEDGER, lambda feature: True)._copy_page(_Copy(KeyRange(b"", b"b"), 1, LEFT, RIGHT))
+    load = work.send(keyspace.run(ask(LEFT, next(work).query)))
+    assert isinstance(load.command, Load) and isinstance(work.throw(Overloaded("too many uncommitted bytes")), Pause)
+    assert next(work) == load

@@ -156,7 +156,8 @@ class Moves:
         page: VersionPage = yield Ask(copy.source, query)
         if page.versions or not copy.loaded:
             load = Load(copy.keys, copy.epoch, page.versions, page.subs)
-            while (reply := (yield from propose(copy.target, load))) == EARLIER_COPY:
+            # If the refusal of a busy target ended the copy, each round would begin it again.
+            while (reply := (yield from propose(copy.target, load, persistent=True))) == EARLIER_COPY:
                 yield Pause(MOVE_PAUSE)
             copy.loaded = _require(Loaded, reply).index
         copy.position, copy.more = page.position, page.more

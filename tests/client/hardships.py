@@ -1,4 +1,4 @@
-"""What recipes must survive: a full database, an outage, and other names beside theirs."""
+"""Hard conditions for recipes: a full database, an outage, and other names beside theirs."""
 
 from __future__ import annotations
 

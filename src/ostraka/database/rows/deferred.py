@@ -7,7 +7,7 @@ The history is always committed immediately. While rows are deferred, the row `F
 changes. So a reopened table finds the missing rows by reading the history from that change onward. This relies on a
 compaction to keep a key's deletion as long as it keeps an earlier change of that key.
 
-Evidence: tests/database/test_deferred.py; docs/decisions/0019-present-rows-are-written-later.md.
+Evidence: tests/database/test_deferred.py; docs/decisions/0020-large-tables-have-an-index.md.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ The members with `--backup-dir` tell each other their `BackupState` in their rep
 and after a failure it goes to the end of the line. This needs no agreement: at worst, two members save a backup each.
 With PBFT each member saves its own, since a faulty one could claim backups that don't exist.
 
-Evidence: tests/server/tasks/test_regular_backups.py. Design: docs/decisions/0054-the-schedule-is-a-client.md.
+Evidence: tests/server/tasks/test_regular_backups.py. Design: docs/decisions/0038.
 """
 
 from __future__ import annotations

@@ -45,7 +45,7 @@ def test_a_data_node_finds_a_learner_that_has_replaced_all_voters():
 
     def change(asked, kind, *arguments, until):
         for _ in range(5):  # A new member needs a moment to catch up.
-            churn._request(asked, lambda host, group, answer: kind(host, group, *arguments, answer))
+            churn._request(asked, kind, *arguments)
             if world.run_until(until, 2 * SECOND):
                 return
         raise AssertionError(f"{kind.__name__} has failed")

@@ -11,6 +11,7 @@ import pytest
 
 from ostraka.consensus.engines import ENGINES
 from ostraka.model.ids import MILLISECOND
+from ostraka.server.services.cluster.member_changes import MemberAddWithKey, MemberPromote, MemberRemove
 from ostraka.simulation.cluster import member_churn
 from ostraka.simulation.cluster.keys import key_of
 from ostraka.simulation.cluster.member import peer_url
@@ -49,13 +50,13 @@ class LateInitialMember(Fault):
         new = member_churn.signer_id(urls, key_of(10 + old))
         world.config.keys_of[new] = 10 + old
         if now.learners:
-            create = partial(member_churn._promote, new)
+            change = MemberPromote, new
         elif new in now.voters:
-            create = partial(member_churn._remove, old)
+            change = MemberRemove, old
         else:
-            create = partial(member_churn._add, urls, key_of(10 + old))
+            change = MemberAddWithKey, urls, key_of(10 + old)
         for node in world.nodes:
-            world.member_churn._request(node, create)
+            world.member_churn._request(node, *change)
 
     def end(self, world: World) -> None:
         assert not REPLACED.intersection(world.member_churn.members.everyone()), "not all members were replaced"

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from ostraka.consensus.pbft import PBFT
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members
-from ostraka.simulation.cluster.member_churn import _remove
+from ostraka.server.services.cluster.member_changes import MemberRemove
 from ostraka.testing.engine_cluster import EngineCluster
 from tests.simulation.thin_links import ThinLinks
 
@@ -18,7 +16,7 @@ def test_a_member_that_is_removed_far_behind_stops_although_its_links_stay_open(
     others = [node for node in world.nodes if node != behind]
     world.miss(0)
     for node in others:
-        world.member_churn._request(node, partial(_remove, behind))
+        world.member_churn._request(node, MemberRemove, behind)
     world.wait_until(lambda: behind in world.member_churn.removed, "members have agreed")
     world.run_for(SECOND)
     world.leader = others[0]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from ostraka.consensus.quorum import weak
 from ostraka.database.cluster.members import signer_id
@@ -16,11 +16,10 @@ from ostraka.database.commands import AddMember, ListBuckets, ListKeyspaces, enc
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
 from ostraka.model.requests import Members, Request
-from ostraka.node.group import Group
-from ostraka.node.host import Host
+from ostraka.node.tasks.runner import Task
+from ostraka.node.tasks.steps import Waits
 from ostraka.server.services.cluster.member_changes import (
     HANDOVER_TIMEOUT,
-    Answer,
     MemberAdd,
     MemberAddWithKey,
     MemberChange,
@@ -110,30 +109,28 @@ class MemberChurn:
         size = len(self.members.everyone())
         choice = roll(dice, 8)
         if size >= MAX_MEMBERS or (size > MIN_MEMBERS and choice < 3):
-            self._request(asked, lambda host, group, answer: MemberRemove(host, group, node, answer))
+            self._request(asked, MemberRemove, node)
         elif choice < 5:
             new, learner = self._new_id(), dice.getrandbits(2) == 0
             new_urls = (peer_url(new),)
-            self._request(asked, lambda host, group, answer: MemberAdd(host, group, new, new_urls, learner, answer))
+            self._request(asked, MemberAdd, new, new_urls, learner)
         elif choice == 5:
             self._replace(asked, node)
         elif choice == 6:
-            self._request(asked, lambda host, group, answer: MemberPromote(host, group, node, answer))
+            self._request(asked, MemberPromote, node)
         else:
             urls = (peer_url(node), f"{peer_url(node)}{dice.getrandbits(3)}")
-            self._request(asked, lambda host, group, answer: MemberUpdate(host, group, node, urls, answer))
+            self._request(asked, MemberUpdate, node, urls)
 
     def replace(self, node: NodeId) -> None:
         """Request the removal of a member whose disk is lost, and then another member."""
         others = [each for each in self._world.nodes if each != node]
         asked = others[roll(self._dice, len(others))]
         if node in self.members.everyone():
-            self._request(asked, lambda host, group, answer: MemberRemove(host, group, node, answer))
+            self._request(asked, MemberRemove, node)
         else:
             new = self._new_id()
-            self._request(
-                asked, lambda host, group, answer: MemberAdd(host, group, new, (peer_url(new),), False, answer)
-            )
+            self._request(asked, MemberAdd, new, (peer_url(new),), False)
 
     def _request_change_of_all(self) -> None:
         """Request a random membership change from all nodes.
@@ -144,24 +141,24 @@ class MemberChurn:
         members = self.members
         node = members.everyone()[roll(dice, len(members.everyone()))]
         min_voters = max(MIN_MEMBERS, 3 * len({abs(traitor) for traitor in world.traitors}) + 1)
-        create: Callable[..., MemberChange]
+        change: tuple[Any, ...]  # Its class and arguments.
         match choice := roll(dice, 5):
             case 0 if members.learners:
-                create = partial(_promote, members.learners[0])
+                change = MemberPromote, members.learners[0]
             case 1 if len({*members.voters} - (self._leaving - {node})) > min_voters:
                 self._leaving.add(node)
-                create = partial(_remove, node)
+                change = MemberRemove, node
             case 2:
-                create = partial(_update, node, (peer_url(node), f"{peer_url(node)}{dice.getrandbits(3)}"))
+                change = MemberUpdate, node, (peer_url(node), f"{peer_url(node)}{dice.getrandbits(3)}")
             case _ if len(members.everyone()) < MAX_MEMBERS:
                 new = self._new_id()
-                urls = (peer_url(new),)
-                world.config.keys_of[signer_id(urls, key_of(new))] = new
-                create = partial(_swap, node, urls, key_of(new)) if choice == 4 else partial(_add, urls, key_of(new))
+                urls, key = (peer_url(new),), key_of(new)
+                world.config.keys_of[signer_id(urls, key)] = new
+                change = (MemberReplace, f"{node:x}", urls, key) if choice == 4 else (MemberAddWithKey, urls, key)
             case _:
                 return
         for asked in world.nodes:
-            self._request(asked, create)
+            self._request(asked, *change)
 
     def _choose_member(self, asked: NodeId) -> NodeId:
         """Choose a random member. The leader, and the node that receives the request, are chosen more often."""
@@ -183,20 +180,18 @@ class MemberChurn:
         self._ids_created += 1
         return 100 * self._ids_created + roll(self._dice, 100) if self._dice.getrandbits(1) else 10 + self._ids_created
 
-    def _request(self, asked: NodeId, create: Callable[..., MemberChange]) -> None:
+    def _request(self, asked: NodeId, kind: type[MemberChange], *arguments: Any) -> None:
         """Request a membership change through the same code that serves etcd's clients."""
-        world, member = self._world, self._world.members[asked]
+        member = self._world.members[asked]
 
         def start() -> None:
             host, group = member.host, member.group
             assert host is not None and group is not None, "called in a turn of its process"
-            change = create(host, group, partial(self._answered, asked))
-            deadline = world.now + CHANGE_TIMEOUT
+            change, timeout = kind(host, group, *arguments), CHANGE_TIMEOUT
             if member.buckets is not None and member.buckets.known().ring and isinstance(change, MemberRemove):
                 change.obstacle = partial(member.buckets.removal_refusal, change.node)
-                deadline += HANDOVER_TIMEOUT
-            change.abandoned = lambda: world.now > deadline or member.host is not host
-            change.begin(20 * MILLISECOND)
+                timeout += HANDOVER_TIMEOUT
+            start_change(change, 20 * MILLISECOND, timeout, partial(self._answered, asked))
 
         if member.group is not None:
             member.post(start)
@@ -238,21 +233,10 @@ class MemberChurn:
         self._world.counts["a member replaced in one change" if error is None else "a replacement given up"] += 1
 
 
-def _add(urls: tuple[str, ...], key: bytes, host: Host, group: Group, answer: Answer) -> MemberChange:
-    return MemberAddWithKey(host, group, urls, key, answer)
+def start_change(change: MemberChange, retry: Duration, timeout: Duration, answer: Callable[[Any], None]) -> None:
+    """Run a change for a caller that leaves after the timeout. `answer` gets the result of `MemberChange.run`."""
 
+    def run() -> Waits[None]:
+        answer((yield from change.run(retry)))
 
-def _swap(old: NodeId, urls: tuple[str, ...], key: bytes, host: Host, group: Group, answer: Answer) -> MemberChange:
-    return MemberReplace(host, group, f"{old:x}", urls, key, answer)
-
-
-def _remove(node: NodeId, host: Host, group: Group, answer: Answer) -> MemberChange:
-    return MemberRemove(host, group, node, answer)
-
-
-def _promote(node: NodeId, host: Host, group: Group, answer: Answer) -> MemberChange:
-    return MemberPromote(host, group, node, answer)
-
-
-def _update(node: NodeId, urls: tuple[str, ...], host: Host, group: Group, answer: Answer) -> MemberChange:
-    return MemberUpdate(host, group, node, urls, answer)
+    change.host.clock.call_at(change.host.clock.now() + timeout, Task(change.host, run).start().stop)

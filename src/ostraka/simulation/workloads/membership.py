@@ -29,6 +29,7 @@ from ostraka.server.process.join_answers import JoinAnswers, JoinInfo
 from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, CONSENT_IS_LOGGED, MemberReplace
 from ostraka.simulation.cluster.keys import is_valid, key_of
 from ostraka.simulation.cluster.member import CLUSTER, peer_url
+from ostraka.simulation.cluster.member_churn import start_change
 from ostraka.simulation.cluster.network import Link
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import PlannedFault
@@ -136,11 +137,10 @@ class SlowOrganisations(Verifying):
         answers: list[Refusal | None] = []
 
         def begin() -> None:
-            host, group, deadline = member.host, member.group, world.now + ATTEMPT_TIME
+            host, group = member.host, member.group
             assert host is not None and group is not None, "called in a turn of its process"
-            change = MemberReplace(host, group, f"{old:x}", urls, key_of(key), answers.append)
-            change.abandoned = lambda: world.now > deadline or member.host is not host
-            change.begin(RETRY_INTERVAL)
+            change = MemberReplace(host, group, f"{old:x}", urls, key_of(key))
+            start_change(change, RETRY_INTERVAL, ATTEMPT_TIME, answers.append)
 
         def is_answered() -> bool:
             return any(each in (None, ASK_ANOTHER_MEMBER, CONSENT_IS_LOGGED) for each in answers)

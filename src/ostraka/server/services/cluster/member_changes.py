@@ -14,7 +14,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
-from typing import Any, Final
+from functools import partial
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -31,14 +32,14 @@ from ostraka.database.commands import (
     UpdateMember,
     UpdateNode,
     decode_reply,
-    encode,
 )
 from ostraka.database.features import Feature
 from ostraka.errors import NotCaughtUp, OstrakaError, Refused, Removed
-from ostraka.model.ids import SECOND, Duration, NodeId
-from ostraka.model.requests import KEY_BYTES, Members, Request
+from ostraka.model.ids import SECOND, Duration, Instant, NodeId
+from ostraka.model.requests import KEY_BYTES, Members
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal, within
 from ostraka.server.rpc.calls import refusal_for_error
 from ostraka.server.tasks.member_lifecycle import MembershipView, may_promote, membership_view
 from ostraka.translation.refusals import SERVER_STOPPED, Refusal
@@ -110,30 +111,21 @@ HANDOVER_TIMEOUT: Final[Duration] = 4 * SECOND
 MATCH_RETRIES: Final = 10
 """With PBFT: the time in which other members must get the same request, in retry intervals."""
 
-Answer = Callable[[Refusal | None], None]
-"""Called at most once: with None when the change is done, or with the refusal."""
-
 
 class MemberChange:
     """One membership change under way."""
 
-    def __init__(self, host: Host, group: Group, node: NodeId, answer: Answer) -> None:
+    def __init__(self, host: Host, group: Group, node: NodeId) -> None:
         """`node`: the member that is changed."""
         self.host: Final = host
         self.group: Final = group
         self.node: Final = node
-        self.abandoned: Callable[[], bool] = lambda: False  # Returns True once the caller has stopped waiting.
         self.refusal: Callable[[], Refusal | None] = lambda: None  # Returns the reason why the caller may not do this.
-        self.guarded: Callable[[Any], Any] = lambda callback: callback  # See `ServerCall.guarded`.
-        self.retry_interval: Duration = 0  # The time before the members are read again. `begin` sets it.
-        self._answer: Final = answer
-        # The reason why the change must wait; "": there is none.
-        self.obstacle: Callable[[], str] = lambda: ""
-        self._began: Final = host.clock.now()
+        self.obstacle: Callable[[], str] = lambda: ""  # Returns the reason why the change must wait, or "".
         self._attempted = False
-        self._base = Members(())
         self._is_anonymous = False  # True if users were disabled when the caller was checked.
         self._has_consented = False
+        self._deadline: Instant = 0  # The end of the wait for other members' requests. 0: it has not begun.
 
     # Methods that each kind of change overrides.
 
@@ -157,49 +149,78 @@ class MemberChange:
         """With PBFT, the change that f + 1 voters must consent to; None if it needs no consent."""
         return None
 
+    def is_done_by_own_removal(self) -> bool:
+        """True if the removal of this node completes the change."""
+        return False
+
     # The steps of every change.
 
-    def begin(self, retry_interval: Duration) -> None:
-        """Start the change. `retry_interval`: the time before the members are read again if the outcome is unknown."""
-        self.retry_interval = retry_interval
-        self._read_members()
+    def run(self, retry: Duration) -> Waits[Refusal | None]:
+        """Make the change, or return the refusal. `retry`: the time before the members are read again.
 
-    def _read_members(self) -> None:
-        if not self.abandoned():
-            self.group.read_index(self.guarded(self._members_read))
+        It tries for ever, so the caller must have a timeout.
+        """
+        began = self.host.clock.now()
+        while not self._is_late():
+            try:
+                yield self._until_deadline(Wait(self.group.read_index))
+                if (view := membership_view(self.host, self.group)) is None:
+                    return SERVER_STOPPED
+                if not self._attempted and (refused := self.refusal()):
+                    return refused
+                if (self._attempted or (view.byzantine and self.node in view.addresses)) and self.is_done(view):
+                    return None
+                if refused := self.objection(view):
+                    return refused
+                if view.configuration.outgoing or self._has_consented:
+                    yield Pause(retry)  # The leader ends a joint configuration, and the voters an agreed change.
+                elif reason := self.obstacle() or self._lag() or self.group.change_refusal(self.target(view)):
+                    if not self._attempted and self.host.clock.now() >= began + HANDOVER_TIMEOUT:
+                        return Status.FAILED_PRECONDITION, f"ostraka: {reason}"
+                    yield Pause(retry)
+                elif refused := (yield from self._attempt(view, retry)):
+                    return refused
+            except OstrakaError as error:
+                assert not isinstance(error, Refused), f"{self.node:x}: no configuration: {error}"
+                if (failed := self.host.failed) is not None:
+                    return None if isinstance(failed, Removed) and self.is_done_by_own_removal() else SERVER_STOPPED
+                if not self._attempted:
+                    return refusal_for_error(error, None)
+                if not self._is_late():
+                    yield Pause(retry)
+        return CONSENT_IS_LOGGED if self._has_consented else ASK_ANOTHER_MEMBER
 
-    def _members_read(self, error: OstrakaError | None) -> None:
-        if self.abandoned():
-            return
-        if error is not None:
-            self._outcome_unknown(error)
-            return
-        view = membership_view(self.host, self.group)
-        if view is not None and view.byzantine and not self._attempted:
-            self._is_anonymous = not self.group.query(ReadAuth()).enabled
-        if view is None:
-            self._answer(SERVER_STOPPED)
-        elif not self._attempted and (refused := self.refusal()) is not None:
-            self._answer(refused)
-        elif (self._attempted or (view.byzantine and self.node in view.addresses)) and self.is_done(view):
-            self._answer(None)
-        elif (refused := self.objection(view)) is not None:
-            self._answer(refused)
-        elif view.configuration.outgoing or self._has_consented:
-            self._retry_later()  # The leader ends a joint configuration by itself, and the voters an agreed change.
-        elif reason := self.obstacle() or self._lag() or self.group.change_refusal(self.target(view)):
-            if self._attempted or self.host.clock.now() < self._began + HANDOVER_TIMEOUT:
-                self._retry_later()
-            else:
-                self._answer((Status.FAILED_PRECONDITION, f"ostraka: {reason}"))
-        else:
-            self._attempted = True
-            self._base = view.configuration
-            if (consent := self._logged_consent()) is None:
-                self._prepare(view)
-            else:
-                command = replace(consent, is_anonymous=self._is_anonymous)
-                self.group.propose(Request(encode(command)), self.guarded(self._consented))
+    def _attempt(self, view: MembershipView, retry: Duration) -> Waits[Refusal | None]:
+        """Propose the change. None: the next read of the members shows the result."""
+        if not self._attempted:
+            self._attempted, self._is_anonymous = True, not self.group.query(ReadAuth()).enabled
+        if (consent := self._logged_consent()) is not None:
+            return (yield from self._give_consent(replace(consent, is_anonymous=self._is_anonymous), retry))
+        command, target = self.preparation(), self.target(view)
+        if command is not None:
+            done = decode_reply((yield self._until_deadline(proposal(self.group, command))))
+            if done == error_messages.MEMBER_EXISTS or self._logged_consent() is not None:
+                return None  # Another member got the same request, and was faster. Or the version has risen.
+            if isinstance(done, Failure):
+                return done.code, done.message
+        if self.group.byzantine:
+            self._wait_for_others(retry)
+        try:
+            yield self._until_deadline(Wait(partial(self.group.change_members, target, base=view.configuration)))
+        except NotCaughtUp:
+            return LEARNER_NOT_READY
+        return None
+
+    def _give_consent(self, consent: ChangeMembership, retry: Duration) -> Waits[Refusal | None]:
+        done = decode_reply((yield self._until_deadline(proposal(self.group, consent))))
+        if isinstance(done, Failure) and done != error_messages.NEEDS_CONSENT:
+            view = membership_view(self.host, self.group)  # Others may have made the change meanwhile.
+            return None if view is not None and self.is_done(view) else (done.code, done.message)
+        self._has_consented = True
+        if isinstance(done, Failure):
+            self._wait_for_others(retry)
+        yield Pause(retry)
+        return None
 
     def _logged_consent(self) -> ChangeMembership | None:
         return self.consent() if self.group.supports(Feature.LOGGED_CONSENT) else None
@@ -211,87 +232,21 @@ class MemberChange:
             return ""
         return "the learner is down, or has not caught up: see `ostraka status`, and try again; nothing was done"
 
-    def _consented(self, reply: bytes | None, error: OstrakaError | None) -> None:
-        done = None if reply is None else decode_reply(reply)
-        if error is not None:
-            self._outcome_unknown(error)
-        elif isinstance(done, Failure) and done != error_messages.NEEDS_CONSENT:
-            view = membership_view(self.host, self.group)  # Others may have made the change meanwhile.
-            self._answer(None if view is not None and self.is_done(view) else (done.code, done.message))
-        else:
-            self._has_consented = True
-            if isinstance(done, Failure):
-                self._wait_for_others()
-            self._retry_later()
+    def _wait_for_others(self, retry: Duration) -> None:
+        self._deadline = self._deadline or self.host.clock.now() + MATCH_RETRIES * retry
 
-    def _prepare(self, view: MembershipView) -> None:
-        command, target = self.preparation(), self.target(view)
+    def _is_late(self) -> bool:
+        return 0 < self._deadline <= self.host.clock.now()
 
-        def prepared(reply: bytes | None, error: OstrakaError | None) -> None:
-            done = None if reply is None else decode_reply(reply)
-            if done == error_messages.MEMBER_EXISTS or self._logged_consent() is not None:
-                self._read_members()  # Another member got the same request, and was faster. Or the version has risen.
-            elif isinstance(done, Failure):
-                self._answer((done.code, done.message))
-            elif error is not None:
-                self._outcome_unknown(error)
-            else:
-                self._change(target)
-
-        if command is None:
-            self._change(target)
-        else:
-            self.group.propose(Request(encode(command)), self.guarded(prepared))
-
-    def _change(self, target: Members) -> None:
-        if self.group.byzantine:
-            self._wait_for_others()
-        self.group.change_members(target, self.guarded(self._changed), self._base)
-
-    def _wait_for_others(self) -> None:
-        clock = self.host.clock
-        clock.call_at(clock.now() + MATCH_RETRIES * self.retry_interval, self.guarded(self._ask_another_member))
-
-    def _ask_another_member(self) -> None:
-        if not self.abandoned():
-            self._answer(CONSENT_IS_LOGGED if self._has_consented else ASK_ANOTHER_MEMBER)
-
-    def _changed(self, error: OstrakaError | None) -> None:
-        if error is None:
-            self._read_members()
-        elif isinstance(error, NotCaughtUp):
-            self._answer(LEARNER_NOT_READY)
-        else:
-            self._outcome_unknown(error)
-
-    def _outcome_unknown(self, error: OstrakaError) -> None:
-        """Retry after an error, unless nothing was proposed yet or this node has failed."""
-        assert not isinstance(error, Refused), f"{self.node:x}: no configuration: {error}"
-        if self.abandoned():
-            return
-        failed = self.host.failed
-        if failed is not None:
-            self._answer(None if isinstance(failed, Removed) and self.is_done_by_own_removal() else SERVER_STOPPED)
-        elif self._attempted:
-            self._retry_later()
-        else:
-            self._answer(refusal_for_error(error, failed))
-
-    def is_done_by_own_removal(self) -> bool:
-        """True if the removal of this node completes the change."""
-        return False
-
-    def _retry_later(self) -> None:
-        self.host.clock.call_at(self.host.clock.now() + self.retry_interval, self.guarded(self._read_members))
+    def _until_deadline(self, step: Wait) -> Wait:
+        return within(self.host.clock, self._deadline - self.host.clock.now(), step) if self._deadline else step
 
 
 class MemberAdd(MemberChange):
     """Add a member. A future voter begins as a learner, and is promoted automatically: see `member_lifecycle`."""
 
-    def __init__(
-        self, host: Host, group: Group, node: NodeId, peer_urls: tuple[str, ...], learner: bool, answer: Answer
-    ) -> None:
-        super().__init__(host, group, node, answer)
+    def __init__(self, host: Host, group: Group, node: NodeId, peer_urls: tuple[str, ...], learner: bool) -> None:
+        super().__init__(host, group, node)
         self.peer_urls: Final = peer_urls
         self.learner: Final = learner
         self.max_learners = 1  # Members that will vote once they have caught up don't count.
@@ -326,9 +281,9 @@ class MemberAdd(MemberChange):
 class MemberAddWithKey(MemberAdd):
     """Add a member with its public key to a PBFT cluster. It is a learner until an operator promotes it."""
 
-    def __init__(self, host: Host, group: Group, peer_urls: tuple[str, ...], key: bytes, answer: Answer) -> None:
+    def __init__(self, host: Host, group: Group, peer_urls: tuple[str, ...], key: bytes) -> None:
         """`key`: the new member's public key."""
-        super().__init__(host, group, signer_id(peer_urls, key), peer_urls, True, answer)
+        super().__init__(host, group, signer_id(peer_urls, key), peer_urls, True)
         self.key: Final = key
 
     def objection(self, view: MembershipView) -> Refusal | None:
@@ -354,11 +309,9 @@ class MemberReplace(MemberAddWithKey):
     The new member votes at once. Until it has started, it counts as a member that is down.
     """
 
-    def __init__(
-        self, host: Host, group: Group, old: str, peer_urls: tuple[str, ...], key: bytes, answer: Answer
-    ) -> None:
+    def __init__(self, host: Host, group: Group, old: str, peer_urls: tuple[str, ...], key: bytes) -> None:
         """`old`: a name, or an id in hexadecimal digits. Each member looks it up itself, and trusts no other."""
-        super().__init__(host, group, peer_urls, key, answer)
+        super().__init__(host, group, peer_urls, key)
         self._wanted: Final = old
         self._old: NodeId = 0
 
@@ -459,8 +412,8 @@ class MemberPromote(MemberChange):
 class MemberUpdate(MemberChange):
     """Change a member's peer URLs. The configuration stays the same."""
 
-    def __init__(self, host: Host, group: Group, node: NodeId, peer_urls: tuple[str, ...], answer: Answer) -> None:
-        super().__init__(host, group, node, answer)
+    def __init__(self, host: Host, group: Group, node: NodeId, peer_urls: tuple[str, ...]) -> None:
+        super().__init__(host, group, node)
         self.peer_urls: Final = peer_urls
 
     def objection(self, view: MembershipView) -> Refusal | None:

@@ -16,10 +16,9 @@ from ostraka.server.process.config import parse_urls
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
-from ostraka.server.rpc.steps import CallRefused, Result, Steps, Wait
+from ostraka.server.rpc.steps import CallRefused, Result, Steps
 from ostraka.server.services.cluster.member_changes import (
     BAD_URLS,
-    Answer,
     DataNodeUpdate,
     MemberAdd,
     MemberAddWithKey,
@@ -36,7 +35,7 @@ from ostraka.transport.http2.server import ServerCall
 
 _SERVICE: Final = "/etcdserverpb.Cluster"
 
-MakeChange = Callable[[ServerCall, Any, Answer], MemberChange]
+MakeChange = Callable[[ServerCall, Any], MemberChange]
 """Makes the requested change. Raises ConfigurationError for invalid URLs."""
 
 KEY: Final = "ostraka-key"
@@ -66,24 +65,15 @@ class Cluster:
     def _change(self, make: MakeChange, rpc: Rpc, ask: Any) -> Steps[Result]:
         """Change the members."""
         member, call = self.member, rpc.call
-        waiting: list[Answer] = []  # Empty once the call has stopped waiting.
         try:
-            change = make(call, ask, lambda refusal: waiting.pop()(refusal) if waiting else None)
+            change = make(call, ask)
         except ConfigurationError as error:
             raise CallRefused(BAD_URLS, str(error)) from None
-        change.guarded, change.abandoned = call.guarded, lambda: not waiting
         # This member may have learned only now that authentication is enabled.
         change.refusal = lambda: member.access.root_refusal(call) if member.access.enabled else None
-
-        def begin(done: Answer) -> None:
-            waiting.append(done)
-            change.begin(member.request_timeout // 50)
-
         rpc.writes = True
-        try:
-            return (yield Wait(begin)) or self._response(rpc, known_members(member), change)
-        finally:
-            waiting.clear()
+        refusal = yield from change.run(member.request_timeout // 50)
+        return refusal or self._response(rpc, known_members(member), change)
 
     def _response(self, rpc: Rpc, members: list[MemberInfo] | None, change: MemberChange | None = None) -> Result:
         """The response with the present members."""
@@ -98,32 +88,32 @@ class Cluster:
             response.member.CopyFrom(added)
         return rpc.keyspace.packer.header(0) + bytes(response.SerializeToString())
 
-    def _add(self, call: ServerCall, ask: Any, answer: Answer) -> MemberChange:
+    def _add(self, call: ServerCall, ask: Any) -> MemberChange:
         host = self.member.host
         urls = _urls(ask.peerURLs)
         change: MemberAdd
         key, old = _key(call.head.metadata.get(KEY, "")), call.head.metadata.get(REPLACES)
         if old is not None:
-            change = MemberReplace(host, self.member.group, unquote(old), urls, key, answer)
+            change = MemberReplace(host, self.member.group, unquote(old), urls, key)
         elif self.member.group.byzantine:
-            change = MemberAddWithKey(host, self.member.group, urls, key, answer)
+            change = MemberAddWithKey(host, self.member.group, urls, key)
         else:
             node = identity.added_member_id(urls, host.dice.getrandbits(64))
-            change = MemberAdd(host, self.member.group, node, urls, ask.isLearner, answer)
+            change = MemberAdd(host, self.member.group, node, urls, ask.isLearner)
         change.max_learners, change.is_strict = self.member.max_learners, self.member.checks_additions
         return change
 
-    def _remove(self, call: ServerCall, ask: Any, answer: Answer) -> MemberChange:
-        change = MemberRemove(self.member.host, self.member.group, ask.ID, answer)
+    def _remove(self, call: ServerCall, ask: Any) -> MemberChange:
+        change = MemberRemove(self.member.host, self.member.group, ask.ID)
         change.obstacle = partial(self.member.buckets.removal_refusal, ask.ID)
         return change
 
-    def _update(self, call: ServerCall, ask: Any, answer: Answer) -> MemberChange:
+    def _update(self, call: ServerCall, ask: Any) -> MemberChange:
         kind = DataNodeUpdate if ask.ID in self.member.host.links.directory.data_nodes else MemberUpdate
-        return kind(self.member.host, self.member.group, ask.ID, _urls(ask.peerURLs), answer)
+        return kind(self.member.host, self.member.group, ask.ID, _urls(ask.peerURLs))
 
-    def _promote(self, call: ServerCall, ask: Any, answer: Answer) -> MemberChange:
-        return MemberPromote(self.member.host, self.member.group, ask.ID, answer)
+    def _promote(self, call: ServerCall, ask: Any) -> MemberChange:
+        return MemberPromote(self.member.host, self.member.group, ask.ID)
 
 
 def _urls(given: Any) -> tuple[str, ...]:

@@ -10,7 +10,7 @@ from ostraka.database import results
 from ostraka.database.error_messages import RESULTS_TOO_LARGE
 from ostraka.model.ids import SECOND
 from ostraka.server.monitoring.changes import Changes
-from ostraka.server.tasks.sweeper import Sweeper
+from ostraka.server.tasks.sweeper import start_sweeper
 from ostraka.sharding.recovery import RESOLVE_TIMEOUT
 from ostraka.storage.table.backing import Pinned
 from tests.database.large_deletions import use_small_steps
@@ -39,7 +39,7 @@ def world(where, monkeypatch):
         puts = [{"request_put": {"key": key, "value": key}} for key in KEYS[first : first + 100]]
         world.decided(KV + "Txn", etcd.TxnRequest(success=puts), **where)
     world.settle()
-    Sweeper(world.host, world.group).start()
+    start_sweeper(world.host, world.group)
     world.sizes = []
     for group in (world.group, *world.local.groups.values()):
         group.observers.append(lambda _, outcome: world.sizes.append(len(outcome.changes)))

@@ -12,7 +12,7 @@ from ostraka.model.requests import Request
 from ostraka.server.kv.deletions import DELETION_CHECK_INTERVAL
 from ostraka.server.services.locks import election
 from ostraka.server.tasks.key_count import KeyCount
-from ostraka.server.tasks.sweeper import Sweeper
+from ostraka.server.tasks.sweeper import start_sweeper
 from ostraka.translation.elections import OBSERVE
 from ostraka.translation.refusals import TIMED_OUT
 from tests.database.large_deletions import use_small_steps
@@ -37,7 +37,7 @@ def world(monkeypatch):
 
 
 def finish(world):
-    Sweeper(world.host, world.group).start()
+    start_sweeper(world.host, world.group)
     world.settle()
     world.clock.pass_time(DELETION_CHECK_INTERVAL)
     world.settle()
@@ -225,7 +225,7 @@ def test_overlapping_watches_share_the_limits_of_a_turn_and_of_memory(world, mon
     )
     heard = [watch(world, key=b"k", range_end=b"l%d" % number) for number in range(5)]
     do(world, c.DeleteRange(**ALL))
-    Sweeper(world.host, world.group).start()
+    start_sweeper(world.host, world.group)
     while world.engine.proposed or world.clock.soon:
         before = len(packed)
         world.engine.decide()

@@ -231,7 +231,7 @@ def physical(monkeypatch: pytest.MonkeyPatch) -> tuple[World, list[Any]]:
     """A compaction whose caller waits until the rows are removed, which takes several steps."""
     monkeypatch.setattr(revisions, "SWEEP_CHANGES_PER_ENTRY", 2)
     monkeypatch.setattr(revisions, "SWEEP_CHANGES_PER_COMMAND", 3)
-    monkeypatch.setattr("ostraka.server.tasks.sweeps.IDLE_SWEEPS", 1)
+    monkeypatch.setattr("ostraka.server.tasks.sweeper.IDLE_SWEEPS", 1)
     world = filled(*[b"k"] * 20)
     return world, world.call(COMPACT, etcd.CompactionRequest(revision=21, physical=True))
 

@@ -15,7 +15,7 @@ from ostraka.server.monitoring.status import node_statuses
 from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.metrics import metrics_registry
 from ostraka.server.tasks.lease_expiry import LeaseExpiry
-from ostraka.server.tasks.sweeper import Sweeper
+from ostraka.server.tasks.sweeper import start_sweeper
 from ostraka.sharding.cleanup import Cleanup
 from ostraka.sharding.commands import BeginMove, CompactHistory, ListPrepared
 from ostraka.sharding.groups import range_copy
@@ -43,7 +43,7 @@ class Monitored(Cluster):
 
     def start_tasks(self):
         for node in self.nodes.values():
-            Sweeper(node.host, node.default).start()
+            start_sweeper(node.host, node.default)
             LeaseExpiry(node.host, node.default, SECOND).start()
 
     @property

@@ -10,7 +10,7 @@ from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from ostraka.server.process.config import Retention
 from ostraka.server.tasks.auto_compaction import REVISION_MODE_INTERVAL, AutoCompaction
-from ostraka.server.tasks.sweeper import Sweeper
+from ostraka.server.tasks.sweeper import start_sweeper
 from tests.server.scripted import World
 from tests.server.sharded import ShardedWorld
 
@@ -90,7 +90,7 @@ def test_the_removal_pauses_while_clients_write() -> None:
     scene.clock.pass_time(REVISION_MODE_INTERVAL)
     scene.engine.decide()
     scene.group.propose(Request(c.encode(c.Put(b"k", b"v"))), lambda reply, error: None)
-    Sweeper(scene.host, scene.group).start()
+    start_sweeper(scene.host, scene.group)
     scene.engine.decide()
     assert scene.status.is_sweeping and not scene.engine.proposed
     scene.wait(SECOND)
@@ -99,7 +99,7 @@ def test_the_removal_pauses_while_clients_write() -> None:
 
 def test_compacted_rows_are_removed_without_further_writes() -> None:
     scene = Scene(Retention(revisions=1))
-    Sweeper(scene.host, scene.group).start()
+    start_sweeper(scene.host, scene.group)
     scene.put(5000)
     scene.wait(REVISION_MODE_INTERVAL)
     scene.wait(SECOND)

@@ -58,7 +58,7 @@ from ostraka.server.tasks.backup_schedule import BackupSchedule
 from ostraka.server.tasks.corruption_check import CorruptionCheck
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor
 from ostraka.server.tasks.early_compaction import EarlyCompaction
-from ostraka.server.tasks.faulty_members import FaultyMembers, stored_culprits
+from ostraka.server.tasks.faulty_members import report_faulty_members, stored_culprits
 from ostraka.server.tasks.lease_expiry import LeaseExpiry
 from ostraka.server.tasks.member_lifecycle import (
     MemberLifecycle,
@@ -68,8 +68,8 @@ from ostraka.server.tasks.member_lifecycle import (
     was_removed,
 )
 from ostraka.server.tasks.required_users import keep_users_enabled
-from ostraka.server.tasks.sweeper import Sweeper
-from ostraka.server.tasks.time_marks import TimeMarks
+from ostraka.server.tasks.sweeper import start_sweeper
+from ostraka.server.tasks.time_marks import mark_times
 from ostraka.storage.birth_record import Birth
 from ostraka.storage.disk import Disk
 from ostraka.storage.identity import Identity
@@ -303,13 +303,13 @@ class ServerNode:
         config, member, platform = self.config, self.member, self._platform
         self.host.start(self._directory)
         self.monitor.start(config.name)
-        TimeMarks(member, platform.wall_clock).start()
+        spawn(self.host, mark_times(member, platform.wall_clock))
         LeaseExpiry(self.host, self.group, config.settings.election_timeout).start()
-        Sweeper(self.host, self.group).start()
+        start_sweeper(self.host, self.group)
         compaction = AutoCompaction(member, config.retention, config.inherits_retention)
         compaction.start()
         if self.group.byzantine:
-            FaultyMembers(self.host, self.group, self._culprits).start()
+            spawn(self.host, report_faulty_members(self.host, self.group, self._culprits))
             AgreedChanges(self.host, self.group).start()
         self.corruption_check.start()
         disk = DiskSpaceMonitor(member, platform.free_bytes, platform.reserves, platform.scale)

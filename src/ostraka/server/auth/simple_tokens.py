@@ -5,7 +5,7 @@ Departs:  tokens are replicated, and survive restarts. A use of a token on one m
 Evidence: tests/server/auth/test_auth.py.
 
 A member renews a token by a log entry when the token is used, but at most `RENEWALS_PER_TTL` times in its lifetime. The
-leader removes expired tokens (`process.lease_expiry`).
+leader removes expired tokens (`tasks.lease_expiry`).
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from typing import Final
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.tokens import token_digest
 from ostraka.database.access.users import Caller
-from ostraka.database.commands import TokenRenew, encode
-from ostraka.errors import OstrakaError
+from ostraka.database.commands import TokenRenew
 from ostraka.model.ids import SECOND, Duration, Instant
-from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.tasks.runner import Task
+from ostraka.node.tasks.steps import Wait, proposal
 
 LETTERS: Final = 16
 """The number of random letters in a token, as in etcd: 91 bits."""
@@ -46,7 +46,7 @@ class SimpleTokens:
         self._group: Final = group
         self._renewed: dict[bytes, Instant] = {}  # Time of this member's last renewal, by the token's digest.
         self._to_renew: list[bytes] = []  # The digests of tokens for the next command.
-        self._is_proposing = False
+        self._renewal: Final = Task(host, self._renew)
 
     def caller(self, text: str, state: AuthState) -> Caller | None:
         """The user of this token; None if the token is unknown or has expired. The call renews the token."""
@@ -57,9 +57,7 @@ class SimpleTokens:
         if now - self._renewed.get(digest, -self.ttl) >= self.ttl // RENEWALS_PER_TTL:
             self._renewed[digest] = now
             self._to_renew.append(digest)
-            if not self._is_proposing:
-                self._is_proposing = True
-                self._host.clock.call_soon(self._propose)
+            self._renewal.wake()
         return Caller(token.user, state.revision)
 
     def new_letters(self) -> str:
@@ -70,15 +68,9 @@ class SimpleTokens:
         """Record the creation time of a token, so that its first use needs no renewal."""
         self._renewed[token_digest(text)] = self._host.clock.now()
 
-    def _propose(self) -> None:
+    def _renew(self) -> Wait:
+        """Renew the tokens that were used since the last time. If this fails, a later use of a token repeats it."""
         digests, self._to_renew = self._to_renew, []
         now, interval = self._host.clock.now(), self.ttl // RENEWALS_PER_TTL
         self._renewed = {digest: when for digest, when in self._renewed.items() if now - when < interval}
-        self._group.propose(Request(encode(TokenRenew(tuple(digests)))), self._answered)
-
-    def _answered(self, reply: bytes | None, error: OstrakaError | None) -> None:
-        """Renew the tokens that were used meanwhile. If this renewal failed, a later use of the token repeats it."""
-        self._is_proposing = False
-        if self._to_renew:
-            self._is_proposing = True
-            self._host.clock.call_soon(self._propose)
+        return proposal(self._group, TokenRenew(tuple(digests)))

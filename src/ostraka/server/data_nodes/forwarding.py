@@ -17,6 +17,7 @@ from typing import Final
 from ostraka.api.services import DATA_NODE, METHODS
 from ostraka.model.consistency import CONSISTENCY, Consistency
 from ostraka.model.ids import SECOND, Duration, NodeId
+from ostraka.node.tasks.runner import Task
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.options import SHARDED_METHODS, describes_keyspace, keyspace_named_by
@@ -130,7 +131,7 @@ class _Upstream(asyncio.Protocol):
         self._cancel_opening: Final = network.open_tunnel(
             target, first.client_name, first.client_address, self, self._opened
         )
-        self._timer = self._clock.call_at(self._heard + CHECK_INTERVAL, self._check)
+        self._checks: Final = Task(member.host, self._check, every=CHECK_INTERVAL).start(CHECK_INTERVAL)
 
     def _opened(self, result: asyncio.Transport | OSError) -> None:
         if isinstance(result, OSError):
@@ -152,7 +153,6 @@ class _Upstream(asyncio.Protocol):
         if self._client.closed or now - self._heard > (silence if waits else IDLE_TIMEOUT):
             self.close("it does not answer")
             return
-        self._timer = self._clock.call_at(now + CHECK_INTERVAL, self._check)
         self.connection.expire(now)
         if waits and now - self._heard > CHECK_INTERVAL:  # A watch is as silent as a member that is frozen.
             self.connection.ping(lambda: None)
@@ -184,7 +184,7 @@ class _Upstream(asyncio.Protocol):
         on_closed, self._on_closed = self._on_closed, None
         if on_closed is not None:
             on_closed()
-            self._timer.cancel()
+            self._checks.stop()
             self._cancel_opening()
             self.connection.lost(reason)
             if self.transport is not None:

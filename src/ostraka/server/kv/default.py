@@ -53,7 +53,7 @@ from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.options import level_of
 from ostraka.server.rpc.runner import answer
 from ostraka.server.rpc.steps import CallRefused, Pause, Propose, Result, Steps, StopTimeout, Wait
-from ostraka.server.tasks.sweeps import add_sweeps
+from ostraka.server.tasks.sweeper import add_sweeps
 from ostraka.sharding.writes.executor import RESULT_LOST
 from ostraka.translation.refusals import SERVER_STOPPED, TIMED_OUT, Refusal
 from ostraka.transport.http2.batches import BatchReply

@@ -99,7 +99,7 @@ class Changes:
     def _check_groups(self) -> None:
         member, own = self._member, self._timeline.name(self._member.id)
         before, self._led = self._led, {}
-        for keyspace in member.keyspaces.open() if member.keyspaces is not None else ():
+        for keyspace in member.keyspaces.open():
             for group in keyspace.groups.values():
                 if group.role == "leader":
                     self._led[group.id] = group.epoch
@@ -141,7 +141,7 @@ class Changes:
         for kind, node in status.alarms:
             alarm = f"the alarm {AlarmKind(kind).name}" + (f" of {self._timeline.name(node)}" if node else "")
             yield Fact("alarm", f"{alarm} is active", f"{alarm} has ended", warning=True)
-        keyspaces = member.keyspaces.known() if member.keyspaces is not None else ()
-        buckets = member.buckets.known().buckets if member.buckets is not None else ()
+        keyspaces = member.keyspaces.known()
+        buckets = member.buckets.known().buckets
         for what in [f"keyspace {each.name}" for each in keyspaces] + [f"bucket {each.name}" for each in buckets]:
             yield Fact("keyspace", f"the {what} was created", f"the {what} was deleted")

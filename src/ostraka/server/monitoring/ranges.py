@@ -11,7 +11,6 @@ from typing import Final
 
 from ostraka.api.monitoring import Load
 from ostraka.model.ids import GroupId
-from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.node.sharding.range_load import RangeLoad
 from ostraka.server.monitoring.records import MAX_LOADS
 from ostraka.server.rpc.member import Member
@@ -27,13 +26,10 @@ class Ranges:
         self._member: Final = member
         self._seen: dict[GroupId, tuple[Sequence[OwnedRange], int]] = {}  # Ranges and compaction, by local ledger.
 
-    def _open(self) -> list[OpenKeyspace]:
-        return self._member.keyspaces.open()
-
     def check(self) -> None:
         """Record the changes since the last call, in the keyspaces whose ledger has a replica here."""
         before, self._seen, record = self._seen, {}, self._member.host.timeline.record
-        for keyspace in self._open():
+        for keyspace in self._member.keyspaces.open():
             name, ledger = keyspace.keyspace.name, keyspace.groups.get(keyspace.keyspace.ledger)
             if ledger is None or ledger.read_waiters.is_behind:
                 continue
@@ -48,7 +44,7 @@ class Ranges:
     def take_loads(self, seconds: float) -> list[Load]:
         """The loads since the last call, which was so many seconds ago."""
         loads = []
-        for keyspace in self._open():
+        for keyspace in self._member.keyspaces.open():
             starts = [each.start for each in keyspace.ledger.last_snapshot().ranges]
             counted, keyspace.load = keyspace.load, RangeLoad(starts)
             loads += [

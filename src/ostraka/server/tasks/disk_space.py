@@ -24,7 +24,7 @@ from typing import Final
 
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import Alarm, DatabaseStatus, ReadStatus, Sweep
-from ostraka.errors import OstrakaError, Overloaded, StorageError
+from ostraka.errors import Overloaded
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
@@ -171,7 +171,7 @@ class DiskSpaceMonitor:
         if self._must_return_space:
             compacted, is_sweeping = self._compaction(overview)
             if compacted != self._compacted and not is_sweeping:
-                self._return_space(compacted)
+                spawn(member.host, self._return_space(compacted))
         for checked in self.on_checked:
             checked(reason != "")
         if not reason and not is_low:
@@ -191,7 +191,7 @@ class DiskSpaceMonitor:
         return size, min(headroom, max(quota - size, 0)) if quota else headroom
 
     def _sweep(self) -> Waits[None]:
-        """Remove all compacted rows of the history now, without the pauses of `Sweeper`."""
+        """Remove all compacted rows of the history now, without the pauses of `sweeper`."""
         while self._member.group.query(ReadStatus()).is_sweeping:
             yield proposal(self._member.group, Sweep())
 
@@ -204,30 +204,18 @@ class DiskSpaceMonitor:
             overview.is_sweeping or any(is_sweeping for _, is_sweeping in others),
         )
 
-    def _return_space(self, compacted: int) -> None:
+    def _return_space(self, compacted: int) -> Waits[None]:
         """Compact the table's files after the history was compacted. RocksDB alone would do it much later.
 
         If there is too little room, the reserve is released, and the next check tries again.
         """
-        host, before = self._member.host, self._compacted
-
-        def done(failure: OstrakaError | None) -> None:
-            if isinstance(failure, StorageError):
-                host.fail(failure)
-            elif failure is not None:
-                self._compacted, self._must_return_space = before, True
-                self._make_room()
-
+        before, self._compacted, self._must_return_space = self._compacted, compacted, False
         try:
-            host.flusher.compact(done)
-            self._compacted, self._must_return_space = compacted, False
+            yield Wait(self._member.host.flusher.compact)
         except Overloaded:
-            self._make_room()
-
-    def _make_room(self) -> None:
-        """Release the reserve for a compaction if the disk is full."""
-        if self._free() < self._recovered_free:
-            self._reserves.release()
+            self._compacted, self._must_return_space = before, True
+            if self._free() < self._recovered_free:
+                self._reserves.release()
 
     def _why_full(self, was_full: bool) -> str:
         """The reason why there is no space, or "". `was_full`: there was none before."""

@@ -13,6 +13,9 @@ from ostraka.database.mvcc import encode_change_id
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import SECOND, GroupId
 from ostraka.node.sharding.open_keyspace import OpenKeyspace
+from ostraka.node.tasks import steps
+from ostraka.node.tasks.runner import spawn
+from ostraka.node.tasks.steps import Wait, Waits
 from ostraka.server.tasks.backup_process import BackupProcess
 from ostraka.sharding.cleanup import saved_compaction
 from ostraka.sharding.commands import (
@@ -103,36 +106,34 @@ class KeyspaceBackup(BackupProcess):
         self._keyspace: Final = keyspace
         self._pages: Final = BackupPages(keyspace.keyspace.ledger, timestamp)
         self._has_sent_all = False
-        self._hold(HoldHistory(keyspace.routes.host.dice.getrandbits(62), timestamp))
+        spawn(keyspace.routes.host, self._hold_history(keyspace.routes.host.dice.getrandbits(62), timestamp))
 
-    def _hold(self, command: HoldHistory) -> None:
-        """Keep the history until all pages are read."""
-        keyspace, host = self._keyspace, self._keyspace.routes.host
-        if host.stopped or not Feature.HISTORY_HOLDS.is_in(keyspace.version()):
-            return
-        if self._stopped or self._has_sent_all:
-            command = HoldHistory(command.id, 0)
-        else:
-            host.clock.call_at(host.clock.now() + HOLD_INTERVAL * SECOND, partial(self._hold, command))
-        keyspace.run(propose(keyspace.keyspace.ledger, command), lambda _reply, _error: None)
+    def _hold_history(self, hold: int, timestamp: Timestamp) -> Waits[None]:
+        """Keep the history until all pages are read. A slow renewal must not delay the next one."""
+        keyspace = self._keyspace
+        while Feature.HISTORY_HOLDS.is_in(keyspace.version()):
+            held = 0 if self._stopped or self._has_sent_all else timestamp
+            keyspace.run(propose(keyspace.keyspace.ledger, HoldHistory(hold, held)), lambda _reply, _error: None)
+            if not held:
+                return
+            yield steps.Pause(HOLD_INTERVAL * SECOND)
 
     def _received(self, on_data: Callable[[bytes], None], output: bytes) -> None:
         if self._has_sent_all or output != REQUEST:
             on_data(output)
         else:
-            self._read(1)
+            spawn(self._keyspace.routes.host, self._send_page())
 
-    def _read(self, attempt: int) -> None:
-        def answered(page: bytes | None, error: OstrakaError | None) -> None:
-            if self._stopped:
-                return
-            if page is not None:
+    def _send_page(self) -> Waits[None]:
+        for _ in range(PAGE_ATTEMPTS):
+            try:
+                page = yield Wait(partial(self._keyspace.run, self._pages.next()))
+            except OstrakaError as error:
+                failure = f"{error}: try again"
+            else:
                 self._has_sent_all = not page
                 self.write(framed(page))
-            elif attempt < PAGE_ATTEMPTS:
-                self._read(attempt + 1)
-            else:
-                self.stop()
-                self._on_end(f"{error}: try again")
-
-        self._keyspace.run(self._pages.next(), answered)
+                return
+        if not self._stopped:
+            self.stop()
+            self._on_end(failure)

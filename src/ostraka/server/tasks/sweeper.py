@@ -2,48 +2,48 @@
 
 from __future__ import annotations
 
-from typing import Final
+from functools import partial
 
-from ostraka.database.commands import ListDeletions, ReadStatus, Sweep, SweepDone, decode_reply
+from ostraka.database.commands import ListDeletions, ReadStatus, Sweep, SweepDone, decode_reply, encode
 from ostraka.database.compaction import BUSY_SWEEP_INTERVAL, IDLE_SWEEPS
 from ostraka.model.ids import SECOND
-from ostraka.model.machine import Outcome
-from ostraka.model.requests import Entry
+from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.tasks.runner import Task, rest
 from ostraka.node.tasks.steps import Pause, Waits, proposal
-from ostraka.server.tasks.sweeps import add_sweeps
 
 
-class Sweeper:
-    """Runs on each member, since each may become the leader. See `database.deletions` and `database.compaction`."""
+def start_sweeper(host: Host, group: Group) -> None:
+    """Each member runs it, since each may become the leader. See `database.deletions` and `database.compaction`."""
+    task = Task(host, partial(_sweep, host, group), every=SECOND, retry=group.engine.settings.heartbeat)
+    # A client waits for the count of the keys that it has deleted.
+    group.observers.append(lambda _, outcome: task.wake() if outcome.deletions else None)
+    task.start()
 
-    def __init__(self, host: Host, group: Group) -> None:
-        self._host: Final = host
-        self._group: Final = group
-        self._task: Final = Task(host, self._sweep, every=SECOND, retry=group.engine.settings.heartbeat)
 
-    def start(self) -> None:
-        self._group.observers.append(self._applied)
-        self._task.start()
+def _sweep(host: Host, group: Group) -> Waits[None]:
+    is_idle = False
+    while (status := group.query(ReadStatus())).is_sweeping:
+        is_deleting = bool(group.query(ListDeletions()))
+        if group.role != "leader" and not (group.byzantine and is_deleting):  # A faulty primary may take no step.
+            yield Pause(group.engine.settings.heartbeat)
+            continue
+        share = host.backlogs.share("deletion" if is_deleting else "compaction")
+        add_sweeps(group, IDLE_SWEEPS if is_idle and not is_deleting else min(share, IDLE_SWEEPS))
+        done = decode_reply((yield proposal(group, Sweep())))
+        if not isinstance(done, SweepDone):
+            return
+        is_idle = done.revision == status.revision
+        if not (is_idle or group.query(ListDeletions())):
+            yield from rest(host, BUSY_SWEEP_INTERVAL, share)
 
-    def _applied(self, entry: Entry, outcome: Outcome) -> None:
-        if outcome.deletions:  # A client waits for the count of its keys.
-            self._task.wake()
 
-    def _sweep(self) -> Waits[None]:
-        group, backlogs, is_idle = self._group, self._host.backlogs, False
-        while (status := group.query(ReadStatus())).is_sweeping:
-            is_deleting = bool(group.query(ListDeletions()))
-            if group.role != "leader" and not (group.byzantine and is_deleting):  # A faulty primary may take no step.
-                yield Pause(group.engine.settings.heartbeat)
-                continue
-            share = backlogs.share("deletion" if is_deleting else "compaction")
-            add_sweeps(group, IDLE_SWEEPS if is_idle and not is_deleting else min(share, IDLE_SWEEPS))
-            done = decode_reply((yield proposal(group, Sweep())))
-            if not isinstance(done, SweepDone):
-                return
-            is_idle = done.revision == status.revision
-            if not (is_idle or group.query(ListDeletions())):
-                yield from rest(self._host, BUSY_SWEEP_INTERVAL, share)
+def add_sweeps(group: Group, total: int = 0) -> None:
+    """Propose sweeps that share an entry with the caller's next one. Its reply tells if more are needed.
+
+    `total`: the number of sweeps with that one; 0: as many as while no client writes.
+    """
+    # Each sweep also takes a step of the deletions, which is much longer.
+    for _ in range((total or (1 if group.query(ListDeletions()) else IDLE_SWEEPS)) - 1):
+        group.propose(Request(encode(Sweep())), lambda reply, error: None)

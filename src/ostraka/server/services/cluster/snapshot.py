@@ -21,7 +21,7 @@ from ostraka.model.ids import SECOND, Duration
 from ostraka.server.rpc.calls import CANCELLED, Rpc, Tally, refuse
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
-from ostraka.server.rpc.steps import Result, Steps
+from ostraka.server.rpc.steps import Pause, Result, Steps, Wait
 from ostraka.server.services.cluster.moment import MomentFinder
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
 from ostraka.transport.http2.errors import Status
@@ -40,6 +40,7 @@ IDLE_TIMEOUT: Final[Duration] = 60 * SECOND
 """Time after which a call is ended if the client reads no data."""
 
 _SNAPSHOT: Final = "/etcdserverpb.Maintenance/Snapshot"
+_UNREAD: Final = (Status.DEADLINE_EXCEEDED, "ostraka: backup aborted: the client has read no data for a minute")
 _NOT_HERE: Final = (Status.UNIMPLEMENTED, "ostraka: this member has its data only in memory, so it can't save a backup")
 
 
@@ -99,7 +100,7 @@ class Snapshots:
             and self.member.read(ReadStatus()).knows(Feature.BACKUP_MOMENTS)
         ):
             begin = partial(_start_with_moment, rpc, begin)
-        _Stream(self, rpc.call, begin, () if rpc.keyspace.name else left_out(self.member)).begin()
+        yield from _Stream(self, rpc.call, () if rpc.keyspace.name else left_out(self.member)).run(begin)
         return None
 
     def _stop(self) -> None:
@@ -137,31 +138,37 @@ def left_out(member: Member) -> tuple[tuple[str, str], ...]:
 class _Stream:
     """One Snapshot call."""
 
-    def __init__(
-        self,
-        snapshots: Snapshots,
-        call: ServerCall,
-        start: Callable[[Callable[[bytes], None], Callable[[str], None]], Source],
-        left_out: tuple[tuple[str, str], ...],
-    ) -> None:
+    def __init__(self, snapshots: Snapshots, call: ServerCall, left_out: tuple[tuple[str, str], ...]) -> None:
         """`left_out`: the metadata with what the backup does not contain."""
         self._left_out: Final = left_out
         self._snapshots: Final = snapshots
         self._clock: Final = snapshots.member.host.clock
         self._call: Final = call
-        self._start: Final = start
         self._source: Source | None = None
         self._unsent: list[bytes] = []  # Data of the next message.
         self._remaining: int | None = None  # Bytes of the file that were not sent yet. None: its size is not known yet.
         self._paused = False
         self._moved_at = self._clock.now()  # The last time when the client took data, or none was waiting.
 
-    def begin(self) -> None:
+    def run(self, start: Callable[..., Source]) -> Steps[None]:
+        """Start the backup, and end the call if the client takes no more data."""
+        running, call = self._snapshots.running, self._call
+        running.add(self)
+        call.on_cancel = partial(self.end, CANCELLED)
+        yield Wait(self._flush, has_timeout=False)
+        if self in running:
+            self._source = start(call.guarded(self._received), call.guarded(self._ended))
+        while self in running:
+            if not self._paused:
+                self._moved_at = self._clock.now()
+            elif self._clock.now() - self._moved_at >= IDLE_TIMEOUT:
+                self.end(_UNREAD)
+            yield Pause(IDLE_TIMEOUT // 10)
+
+    def _flush(self, done: Callable[[], None]) -> None:
         """Flush the table, since the other process reads its files."""
-        self._snapshots.running.add(self)
-        self._call.on_cancel = self._cancelled
         try:
-            self._snapshots.member.host.flusher.flush(self._call.guarded(self._flushed))
+            self._snapshots.member.host.flusher.flush(done)
         except StorageError as failure:
             self._snapshots.member.host.fail(failure)
             self.end(SERVER_STOPPED)
@@ -178,14 +185,6 @@ class _Stream:
             self._call.finish(trailers=self._left_out)
         else:
             refuse(self._call, self._snapshots.tally, refusal)
-
-    def _cancelled(self) -> None:
-        self.end(CANCELLED)
-
-    def _flushed(self) -> None:
-        if self in self._snapshots.running:
-            self._source = self._start(self._call.guarded(self._received), self._call.guarded(self._ended))
-            self._check_progress()
 
     def _received(self, data: bytes) -> None:
         self._unsent.append(data)
@@ -223,15 +222,3 @@ class _Stream:
             self._send()
         status = Status.UNAVAILABLE if failure.endswith("try again") else Status.INTERNAL  # A copier then goes on.
         self.end((status, f"ostraka: the backup failed: {failure}") if failure else None)
-
-    def _check_progress(self) -> None:
-        """End the call if the client takes no more data."""
-        if self not in self._snapshots.running:
-            return
-        now = self._clock.now()
-        if not self._paused:
-            self._moved_at = now
-        if now - self._moved_at >= IDLE_TIMEOUT:
-            self.end((Status.DEADLINE_EXCEEDED, "ostraka: backup aborted: the client has read no data for a minute"))
-        else:
-            self._clock.call_at(now + IDLE_TIMEOUT // 10, self._call.guarded(self._check_progress))

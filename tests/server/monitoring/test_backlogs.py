@@ -10,14 +10,14 @@ from ostraka.database import commands as c
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND
 from ostraka.node.tasks import backlog
 from ostraka.node.tasks.backlog import Pressure
-from ostraka.server.monitoring.backlogs import WORK
+from ostraka.server.monitoring.backlogs import SWEEP_GRACE, WORK
 from ostraka.server.monitoring.status import node_statuses
 from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.metrics import metrics_registry
 from ostraka.server.tasks.lease_expiry import LeaseExpiry
 from ostraka.server.tasks.sweeper import start_sweeper
 from ostraka.sharding.cleanup import Cleanup
-from ostraka.sharding.commands import BeginMove, CompactHistory, ListPrepared
+from ostraka.sharding.commands import BeginMove, CloseHistory, CompactHistory, HoldHistory, ListPrepared
 from ostraka.sharding.groups import range_copy
 from ostraka.sharding.leases import Leases
 from ostraka.sharding.moves import Moves
@@ -81,6 +81,12 @@ def sharded_compaction(cluster):
     cluster.run(1, propose(cluster.coordinator.ledger, CompactHistory(revision)))
 
 
+def unswept_compaction(cluster):
+    """A client's compaction only refuses old reads. The clean-up begins its sweep later."""
+    revision = [cluster.run(1, cluster.coordinator.execute(puts(10))).revision for _ in range(3)][-1]
+    cluster.run(1, propose(cluster.coordinator.ledger, CloseHistory(revision)))
+
+
 def move(cluster):
     cluster.run(1, cluster.coordinator.execute(puts(3000)))
     cluster.move_first_range()
@@ -109,6 +115,7 @@ def nothing(*arguments):
         ("compaction", compaction, None),
         ("expiry", lease, None),
         ("compaction", sharded_compaction, (Cleanup, "_remove_compacted")),
+        ("compaction", unswept_compaction, (Cleanup, "_remove_compacted")),
         ("move", move, (Moves, "run")),
         ("removal", move, (Cleanup, "_remove_compacted")),
         ("expiry", sharded_lease, (Leases, "expire")),
@@ -135,6 +142,18 @@ def test_work_that_has_stopped_is_a_finding_until_it_goes_on(kind, cause, stoppe
     cluster.start_tasks()
     cluster.wait(10)
     assert not cluster.overdue() and not any(each.host.backlogs.of for each in cluster.nodes.values())
+
+
+@pytest.mark.parametrize("has_backup", [False, True])
+def test_compacted_history_that_stays_for_watches_or_a_backup_is_no_backlog(has_backup):
+    cluster = Monitored()
+    ledger = cluster.create(data_groups=2).ledger
+    cluster.run(1, propose(ledger, HoldHistory(1, int(has_backup))))
+    unswept_compaction(cluster)
+    for _ in range(SWEEP_GRACE + 4):
+        cluster.wait(1)
+        assert not any(each.host.backlogs.of for each in cluster.nodes.values())
+    assert cluster.nodes[1].keyspaces.get("orders").compaction()[1] == has_backup
 
 
 def test_a_follower_with_an_old_state_and_a_paused_leader_report_nothing(monkeypatch):

@@ -6,7 +6,7 @@ The leader of each group reads them from its state. A follower's state may be ol
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from ostraka.database.commands import DueLeaseList, ListDeletions, ListDueLeases, ReadStatus, ReadSweep
 from ostraka.database.lease import MAX_HEAP_CHECKS
@@ -19,12 +19,14 @@ from ostraka.node.tasks.backlog import Job, Pending
 from ostraka.server.rpc.member import Member
 from ostraka.sharding.commands import (
     DueLeases,
+    HeldRanges,
     Holding,
     ListHeldRanges,
     ListPrepared,
     ReadDueLeases,
     ReadMirrorProgress,
     ReadRemoval,
+    Timestamp,
 )
 from ostraka.sharding.reads import READ_CLOCK
 
@@ -42,6 +44,7 @@ WORK: Final = {
 """The kinds of backlogs."""
 
 EXPIRY_GRACE: Final[Duration] = 2 * SECOND  # A lease counts if it has been due for this time.
+SWEEP_GRACE: Final = 10  # Samples after a sharded compaction in which its sweep must begin: see `RETAINING_ROUNDS`.
 _ADVICE: Final = (
     "first solve the other findings; if there are none, write less to this keyspace, or give its nodes faster disks "
     "and more CPU time (docs/operate/background-work.md)"
@@ -54,8 +57,8 @@ class BacklogSampler:
     def __init__(self, member: Member) -> None:
         self._member: Final = member
         self._entries: dict[GroupId, tuple[Index, Instant]] = {}  # Each group's last entry, and when it was first seen.
-        self._items: dict[Job, Collection[object]] = {}  # See `_lasting`.
-        self._earlier_items: dict[Job, Collection[object]] = {}
+        self._items: dict[Job, Collection[Any]] = {}  # What the next sample needs to know of this one.
+        self._earlier_items: dict[Job, Collection[Any]] = {}
         self._problems: dict[str, Problem] = {}
 
     def sample(self) -> None:
@@ -83,7 +86,7 @@ class BacklogSampler:
             found += self._of_default_keyspace(member.group)
         for keyspace in [each for each in member.keyspaces.open() if not each.checks.tears]:
             for group in [each for each in keyspace.groups.values() if each.role == "leader"]:
-                found += self._of_data_group(keyspace.keyspace.name, group)
+                found += self._of_data_group(keyspace, group)
                 if group.id == keyspace.keyspace.ledger and not keyspace.is_closed:
                     found += self._of_ledger(keyspace, group)
         return found
@@ -96,13 +99,24 @@ class BacklogSampler:
         yield Pending(Job("expiry", "", group.id), due.total if due.more else len(due.ids), due.ids[:1])
         yield _uncopied("", group, group.query(ReadMirror()), group.query(ReadStatus()).revision)
 
-    def _of_data_group(self, name: str, group: Group) -> Iterator[Pending]:
-        yield Pending(Job("compaction", name, group.id), *group.query(ReadSweep()))
-        dropped = sum(each.holding == Holding.DROPPED for each in group.query(ListHeldRanges()).ranges)
+    def _of_data_group(self, keyspace: OpenKeyspace, group: Group) -> Iterator[Pending]:
+        name, held = keyspace.keyspace.name, group.query(ListHeldRanges())
+        unswept, position = group.query(ReadSweep())
+        job, removable = Job("compaction", name, group.id), held.compacted - held.retained
+        yield Pending(job, unswept + max(self._due_sweep(job, keyspace, held) - removable, 0), (position, removable))
+        dropped = sum(each.holding == Holding.DROPPED for each in held.ranges)
         yield Pending(Job("removal", name, group.id), dropped, group.applied)  # Each entry removes some versions.
         job = Job("resolution", name, group.id)
         holders = self._lasting(job, group.query(ListPrepared()))
         yield Pending(job, len(holders), (holders[:1], [group.query(ReadRemoval(each)) for each in holders]))
+
+    def _due_sweep(self, job: Job, keyspace: OpenKeyspace, held: HeldRanges) -> Timestamp:
+        """The revision up to which a sweep should have begun. Compacted history first stays for watches and backups."""
+        self._items[job] = recent = [*self._earlier_items.get(job, [0] * SWEEP_GRACE), held.compacted][1:]
+        ledger = keyspace.ledger.local()
+        if ledger is None or not ledger.group.leader:  # Only its replicas know of backups.
+            return 0
+        return int(min(recent[0], ledger.holds.held() or recent[0]))
 
     def _of_ledger(self, keyspace: OpenKeyspace, group: Group) -> Iterator[Pending]:
         name = keyspace.keyspace.name

@@ -91,7 +91,7 @@ def write_directory(
 
 
 def _remove_written(directory: Path) -> None:
-    """Remove the files that `write_directory` writes. The mark of an interruption is removed last."""
+    """Remove the files that `write_directory` writes. The marker file of an interruption is removed last."""
     for entry in sorted(directory.iterdir(), key=lambda each: each.name == _UNFINISHED):
         if _WRITTEN.fullmatch(entry.name):
             shutil.rmtree(entry) if entry.is_dir() else entry.unlink()

@@ -675,7 +675,7 @@ class SetNodeState(Command, frozen=True, tag=92):
 
 
 class MarkTime(Command, frozen=True, tag=160):
-    """Add a mark to a keyspace's `time_map`. `time`: nanoseconds since 1970. Since version 13."""
+    """Add a time mark to a keyspace's `time_map`. `time`: nanoseconds since 1970. Since version 13."""
 
     revision: int
     time: int
@@ -1037,7 +1037,7 @@ class CommitDone(Reply, frozen=True, tag=81):
 
 
 class TimeFound(Reply, frozen=True, tag=160):
-    """A mark of a `time_map`. Revision 0: all marks are later, and `time` is that of the first one."""
+    """A time mark of a `time_map`. Revision 0: all marks are later, and `time` is that of the first one."""
 
     revision: int
     time: int

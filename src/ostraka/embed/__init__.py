@@ -2,7 +2,7 @@
 
 - `node`        the member, and the objects as the program sees them;
 - `blocking`    the same for threads;
-- `marks`       `read`, `write` and `Replicable`, which give types to calls;
+- `marks`       the decorators `read` and `write`, and `Replicable`, which give types to calls;
 - `definition`  the methods of a replicated class, with their results and exceptions;
 - `state`       the stored attributes of an object;
 - `order`       the same order of sets on all members;

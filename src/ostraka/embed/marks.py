@@ -1,4 +1,4 @@
-"""The marks of a replicated class and its methods. They also give types to its calls: see docs/decisions/0029.
+"""The base class and the decorators of replicated classes. They give types to calls: see docs/decisions/0029.
 
 Python has no type for "the methods of this class, but awaitable". A descriptor can have two types, though: one on the
 class, and one on its objects. So type checkers see the object for asyncio as `type[Hall]`, whose marked methods return
@@ -45,7 +45,7 @@ class Replicable:
 
 
 def write(method: Callable[Concatenate[Any, Arguments], Result]) -> _Marked[Arguments, Result]:
-    """Mark a method that may change the object. Only type checkers need this mark."""
+    """Mark a method that may change the object. Only type checkers need this decorator."""
     return cast("_Marked[Arguments, Result]", method)
 
 

@@ -299,7 +299,7 @@ class Group(Driver):
 
     def certified_states(self) -> tuple[Any, ...]:
         """With PBFT, the first state of each configuration: see `pbft.messages.Certified`."""
-        return getattr(self.engine, "history", ())
+        return getattr(self.engine, "first_states", ())
 
     def is_certainly_removed(self) -> bool:
         """With PBFT, True if this replica has a certificate of its removal. Its state may be too old to show it."""

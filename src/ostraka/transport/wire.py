@@ -73,8 +73,8 @@ class Objection(IntEnum):
 
 
 OBJECTIONS: Final = {
-    Objection.FOREIGN: ("node {member:x} comes with disk {disk:x} of another lineage: see docs/operate/histories.md"),
-    Objection.FORKED: "the lineages of the two nodes have forked: see docs/operate/histories.md",
+    Objection.FOREIGN: ("node {member:x} comes with disk {disk:x} of another lineage: see docs/operate/lineages.md"),
+    Objection.FORKED: "the lineages of the two nodes have forked: see docs/operate/lineages.md",
     Objection.PROBING: "another process of this node is still connected, and is asked if it runs",
     Objection.CLONE: "another process runs with a copy of the same data directory",
 }

@@ -294,11 +294,11 @@ def test_a_state_that_was_asked_for_before_changes_brings_them_only_once() -> No
         lone.save()
         for node in voters:
             lone.receive(node, checkpoint(meta, node, view))
-    assert [each.meta.index for each in lone.replica.history] == [0, 1, 2]
+    assert [each.meta.index for each in lone.replica.first_states] == [0, 1, 2]
     lone.do(SnapshotFetched(later, True))
     lone.save()
     lone.do(SnapshotInstalled(later))
-    assert lone.replica.executed == 8 and [each.meta.index for each in lone.replica.history] == [0, 1, 2]
+    assert lone.replica.executed == 8 and [each.meta.index for each in lone.replica.first_states] == [0, 1, 2]
 
 
 def test_with_consents_a_replica_prepares_only_the_change_that_it_has_requested() -> None:

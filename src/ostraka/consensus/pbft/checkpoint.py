@@ -191,7 +191,7 @@ def forget(replica: Replica) -> None:
 
 def offer(replica: Replica, peer: NodeId, number: int, executed: Index) -> None:
     """Send a member the certificates of later configurations and checkpoints, and offer this replica's snapshot."""
-    states, held = replica.history[number + 1 :], replica.states.held
+    states, held = replica.first_states[number + 1 :], replica.states.held
     latest = replica.states.own.get(replica.low)
     if (
         latest is not None
@@ -232,7 +232,7 @@ def on_offer(replica: Replica, sender: NodeId, message: SnapshotOffer) -> None:
         if state.meta.index <= replica.executed:
             on_stable(replica, state.proof)
     ahead = tuple([state for state in message.states if state.meta.index > replica.executed])
-    if has_left(replica.id, (*replica.history, *ahead)):  # No member would answer its pull.
+    if has_left(replica.id, (*replica.first_states, *ahead)):  # No member would answer its pull.
         if replica.awaited_checkpoint == 0 and replica.states.installing is None:
             replica.states.fetching = ()
             adopt_states(replica, ahead)
@@ -244,7 +244,7 @@ def on_offer(replica: Replica, sender: NodeId, message: SnapshotOffer) -> None:
             adopt_states(replica, ahead)
         return
     if not ahead and replica.executed < replica.configuration.since == message.held:
-        ahead = replica.history[-1:]
+        ahead = replica.first_states[-1:]
     certain = bool(ahead)
     if not ahead and message.latest is not None and message.latest.meta.index > replica.executed:
         ahead = (message.latest,)

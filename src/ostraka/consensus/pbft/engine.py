@@ -88,7 +88,7 @@ class PbftEngine(Replica):
 
     def was_removed(self) -> bool:
         """True if a certified configuration has removed this replica, whose state may not show it."""
-        return not self.is_member and has_left(self.id, self.history)
+        return not self.is_member and has_left(self.id, self.first_states)
 
     def status(self) -> Status:
         return Status(

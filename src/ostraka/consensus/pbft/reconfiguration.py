@@ -161,7 +161,7 @@ def enter_configuration(replica: Replica, states: tuple[Certified, ...]) -> None
     """Enter the configuration that begins with the last of these states, in its first view and with an empty log."""
     before = replica.configuration
     for state in states:
-        replica.history = (*replica.history, state)
+        replica.first_states = (*replica.first_states, state)
         replica.configuration = replica.configuration.after(state.meta)
     members, since = replica.configuration.members, replica.configuration.since
     replica.log.void(since)

@@ -1,7 +1,7 @@
 """The lineage of the catalog as a chain of hashes, and the nodes whose lineage has forked from it.
 
 The row `zi` holds the present `Lineage`, and a row `zi` and a number the hash after that change. A row `zd` and an id
-holds a forked `Node`. (docs/decisions/0040-a-cluster-knows-its-history.md)
+holds a forked `Node`. (docs/decisions/0040-a-cluster-knows-its-lineage.md)
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ The node with more changes can check the other one's hash at once. The node with
 admits the peer, and asks for a read index. After that it has all changes that were ever committed in its own lineage.
 If it still lacks the peer's, the members have lost them. No timeout takes part, so no delay raises a false alarm.
 
-Evidence: tests/node/test_histories.py. Design: docs/decisions/0040-a-cluster-knows-its-history.md.
+Evidence: tests/node/test_lineages.py. Design: docs/decisions/0040-a-cluster-knows-its-lineage.md.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ The catalog only says that the group had them at the end of the move. The node m
 is the last one. The proof is a read index, which needs a quorum of the present replicas, and the era of the
 copy's last entry (`node.divergence.forks`).
 
-Evidence: tests/node/test_histories.py.
+Evidence: tests/node/test_lineages.py.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Damaged stores: a store with damaged or unreadable blocks is marked, and replaced at the next start.
 
-RocksDB detects damage when it reads a block. Then a mark is written into its directory, and the process ends. The next
+RocksDB detects damage when it reads a block. Then the store gets a marker file, and the process ends. The next
 process renames the directory, and begins an empty store, which is filled from the write-ahead log or from the other
 members. An unreadable file is first read once more, because the connection to the disk may have failed only for a
 moment, and perhaps on all members at once.
@@ -47,7 +47,7 @@ def storage_error(path: Path, error: Exception) -> Exception:
         )
     damaged = text.startswith("Corruption")
     if damaged or any(os.strerror(code) in text for code in _UNREADABLE):
-        with contextlib.suppress(OSError):  # If the mark can't be written, the next start finds the damage again.
+        with contextlib.suppress(OSError):  # Without the marker file, the next start finds the damage again.
             (path / _MARK).write_text(text)
     if damaged:
         return Corruption(f"the table in {path} is damaged: {text}")

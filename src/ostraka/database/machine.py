@@ -102,8 +102,7 @@ class Database:
         if context.notices or context.members_changed:
             lineage.extend(context.tracked, entry, context.notices)
         if context.application is not None:
-            # With PBFT, the stored objects are part of the certified state, and keep their first format.
-            context.application.end_entry(entry.index, 1 if self._byzantine else context.state.cluster_version)
+            context.application.end_entry(entry.index, context.state.cluster_version)
         if context.state.sweep_from is not None:
             revisions.sweep(context, revisions.SWEEP_CHANGES_PER_ENTRY)
         if (after := encode(context.state)) != before:

@@ -116,6 +116,7 @@ class ReplicatedObjects:
     ) -> None:
         """Restore the objects. Raises NewerFormat if a newer version of a class has written them."""
         self._checkpoint_bytes: Final = checkpoint_bytes
+        self._byzantine: Final = byzantine
         self._may_be_exact: Final = Feature.EXACT_OBJECTS.works_with(byzantine)
         self._journal_ratio: Final = 1 if byzantine else 2  # The size of a full journal, relative to the checkpoint.
         self._compared: Final = table
@@ -249,14 +250,15 @@ class ReplicatedObjects:
         self._journal_keys.append(key)
         self._compared.put(_CHECKSUM, self.checksum.to_bytes(4, "big"))
         self._journal_size += len(row)
+        is_exact = Feature.EXACT_OBJECTS.is_on(version, self._byzantine)
         if self._is_checkpoint_due(version):
-            self._write_checkpoint(Feature.EXACT_OBJECTS.is_in(version))
+            self._write_checkpoint(is_exact)
             self._limit_journal()
         elif self.refusal:  # A call that was on its way may have removed the cause.
             self._limit_journal()
         elif self._trial_bytes < TRIAL_BYTES:  # Small programs write no checkpoint, and must see their mistakes, too.
             for each in self.objects.values():
-                stored = each.stored(Feature.EXACT_OBJECTS.is_in(version))
+                stored = each.stored(is_exact)
                 self._trial_bytes += max(len(row), len(stored[0].state) if stored else 0, MIN_TRIAL_BYTES)
 
     def _limit_journal(self) -> None:
@@ -271,7 +273,7 @@ class ReplicatedObjects:
 
     def _is_checkpoint_due(self, version: int) -> bool:
         full = max(self._checkpoint_bytes, self._journal_ratio * self._checkpoint_size)
-        if Feature.LONG_JOURNALS.is_in(version) and len(self._journal_keys) < LONG_JOURNAL_ENTRIES:
+        if Feature.LONG_JOURNALS.is_on(version, self._byzantine) and len(self._journal_keys) < LONG_JOURNAL_ENTRIES:
             full = max(full, min(LONG_JOURNAL_RATIO * self._checkpoint_size, LONG_JOURNAL_BYTES))
         return self._journal_size >= max(full, self._postponed)
 

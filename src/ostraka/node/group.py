@@ -7,13 +7,13 @@ answers every request exactly once.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from ostraka.consensus.quorum import faulty
+from ostraka.consensus.quorum import Quorum, at_least, faulty
 from ostraka.database.commands import ReadStatus
 from ostraka.database.features import Feature
 from ostraka.database.rows.table import MvccTable
@@ -287,6 +287,15 @@ class Group(Driver):
     def max_liars(self, voters: int) -> int:
         """The number of lying members that the engine tolerates among this many voters."""
         return faulty(voters) if self.byzantine else 0
+
+    def quorum(self, voters: Collection[NodeId]) -> Quorum:
+        """The quorums of these voters. Any two share a member that does not lie."""
+        return at_least((len(voters) + self.max_liars(len(voters))) // 2 + 1, voters)
+
+    @property
+    def does_leader_work(self) -> bool:
+        """True for the leader, and with PBFT for every member, since a faulty primary may never do its work."""
+        return self.role == "leader" or self.byzantine
 
     def pin(self) -> Pinned:
         """A snapshot of the applied state, for longer reads. The caller releases it. Raises StorageError."""

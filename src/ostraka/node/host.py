@@ -111,6 +111,7 @@ class Host(HostCore):
         )
         self.turns.wakeup.max_interval = min(self.turns.wakeup.max_interval, settings.heartbeat)
         self.groups[group_id] = group
+        self.peers_may_lie = self.peers_may_lie or consensus.signs
         try:
             group.begin(restore, members, damage)
         except MissingEntries as missing:

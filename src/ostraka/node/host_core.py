@@ -68,6 +68,7 @@ class HostCore:
         self.problems: Final[dict[str, Problem]] = {}  # By the keys of `report`.
         self.suspension = ""  # The reason why sharded keyspaces and buckets are not served: see `divergence.strangers`.
         self.suspends_all = False  # True if that also holds for the default keyspace.
+        self.peers_may_lie = False  # True once a group with PBFT is open.
         self.started = self.stopped = False
         self.failed: StorageError | None = None
         self._on_failure: Final = on_failure
@@ -92,7 +93,7 @@ class HostCore:
         self.suspends_all = is_total
         self.report("suspension", problem)
 
-    def attempt(self, act: Callable[[], None]) -> None:
+    def attempt(self, act: Callable[[], object]) -> None:
         """Call `act` unless the host has stopped. A failure of the disk stops this node."""
         if self.stopped:
             return

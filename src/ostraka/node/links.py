@@ -56,12 +56,10 @@ class Links:
         self._needed: Final[set[NodeId]] = set()
         self._is_leaving = self._is_expelled = False
         self._grace_ends: Final[dict[NodeId, Instant]] = {}  # See `REMOVAL_GRACE`.
-        self._distrusts = False  # True if members may lie.
 
     def start(self, directory: Directory | None) -> None:
         """Start the network. Without a directory, only the initial addresses are known."""
         self.directory = directory or self.directory
-        self._distrusts = any(group.byzantine for group in self._groups.values())
         self._host.network.start(self)
 
     def need(self, node: NodeId) -> None:
@@ -133,7 +131,7 @@ class Links:
             return
         try:
             said = wire.decode_frame(frame)
-            if self._distrusts and not self._may_use(sender, said):
+            if self._host.peers_may_lie and not self._may_use(sender, said):
                 self._host.metrics.messages_discarded += 1
                 return
             if isinstance(said, (wire.Calls, wire.Answers)):

@@ -42,12 +42,11 @@ class _Linked(msgspec.Struct):
 class Clones:
     """Admits one process of each node."""
 
-    def __init__(self, host: Host, life: int, byzantine: bool) -> None:
+    def __init__(self, host: Host, life: int) -> None:
         self.life: Final = life
         self.is_at_url: bool | None = None  # See `Greeting`.
         self._has_called_itself = False
         self._host: Final = host
-        self._byzantine: Final = byzantine
         self._started_at: Final = host.clock.now()
         self._linked: Final[dict[NodeId, _Linked]] = {}
         self._reported_until: Final[dict[NodeId, Instant]] = {}
@@ -67,7 +66,7 @@ class Clones:
         if linked.rival == greeting.life and None not in (linked.is_at_url, greeting.is_at_url):
             if (not greeting.is_at_url, now - greeting.age) < (not linked.is_at_url, linked.started_at):
                 return Objection.NONE  # The clone was here first. It loses its link, and is told when it calls again.
-            self._report(peer, f"{peer:x}" if self._byzantine else greeting.name)
+            self._report(peer, f"{peer:x}" if host.peers_may_lie else greeting.name)
             return Objection.CLONE
         if now >= linked.probed_at.setdefault(greeting.life, now) + PROBE_TIMEOUT:
             return Objection.NONE
@@ -89,7 +88,7 @@ class Clones:
 
     def give_way(self, peer: str) -> None:
         """Stop, since a peer has chosen another process of this node. Don't if that peer may lie."""
-        if not self._byzantine:
+        if not self._host.peers_may_lie:
             reason = "is older" if self.is_at_url else "stays, since the peer URL does not lead to this one"
             self._host.links.disowned(
                 f"this process is a clone: {peer} is connected to another one with a copy of the same data "

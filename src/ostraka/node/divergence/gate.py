@@ -38,7 +38,7 @@ class PeerGate:
         self._catalog: Final = catalog
         self._name: Final = name[:MAX_NAME_LENGTH]
         self._strangers: Final = Strangers(host, catalog)
-        self._clones: Final = Clones(host, life, catalog.byzantine)
+        self._clones: Final = Clones(host, life)
         self._lineage = lineage.present(catalog.table)
         self._is_registered = self._disk_of(host.identity.member) == host.identity.disk
         self._ahead: Final[dict[NodeId, Greeting]] = {}  # The peers that wait for a read index.

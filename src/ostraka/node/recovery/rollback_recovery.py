@@ -30,10 +30,7 @@ class RollbackRecovery:
     def tolerates(self, sender: NodeId) -> bool:
         """Tell a member that its log was longer. Returns True if its message is used anyway, as members may lie."""
         self.testify(sender)
-        return self._members_may_lie()
-
-    def _members_may_lie(self) -> bool:
-        return any(group.byzantine for group in self._groups.values())
+        return self._host.peers_may_lie
 
     def testify(self, peer: NodeId) -> None:
         """Send a member the longest log that it has shown."""
@@ -47,7 +44,7 @@ class RollbackRecovery:
         if not own.lacks(report) or copy.generation != own.generation:
             return
         self._accusers.add(witness)
-        if self._members_may_lie():
+        if self._host.peers_may_lie:
             voters = self._groups[DEFAULT_GROUP].status().members.voters
             if own.was_told or not weak(voters)(self._accusers):
                 return  # Once is enough, and a liar could send many reports.

@@ -16,6 +16,7 @@ from ostraka.node.group import Group
 from ostraka.node.host_core import Problem
 from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.node.tasks.backlog import Job, Pending
+from ostraka.server.monitoring.records import trusted_details
 from ostraka.server.rpc.member import Member
 from ostraka.sharding.commands import (
     DueLeases,
@@ -64,8 +65,7 @@ class BacklogSampler:
     def sample(self) -> None:
         """Call this once a second."""
         member, host = self._member, self._member.host
-        records = {} if member.group.byzantine else member.records.of  # A faulty member could slow all writes.
-        others = [each.details for node, each in records.items() if node != member.id and each.details]
+        others = [each for node, each in trusted_details(member.records.of, member.group).items() if node != member.id]
         host.backlogs.update(self.read(), [each for details in others for each in details.pressures])
         before, self._problems = self._problems, {}
         for job in [job for job, each in host.backlogs.of.items() if each.is_overdue]:
@@ -82,7 +82,7 @@ class BacklogSampler:
         self._entries = {group: each for group, each in self._entries.items() if group in member.host.groups}
         if member.fence.alarms or member.host.suspension or member.group.has_partial_entry:
             return []
-        if member.group.role == "leader" or member.group.byzantine:
+        if member.group.does_leader_work:
             found += self._of_default_keyspace(member.group)
         for keyspace in [each for each in member.keyspaces.open() if not each.checks.tears]:
             for group in [each for each in keyspace.groups.values() if each.role == "leader"]:

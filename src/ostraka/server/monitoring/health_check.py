@@ -201,4 +201,4 @@ def _quorum_among(group: Group, peers: Collection[NodeId]) -> list[NodeId]:
     """The group's voters among these peers, if they are a quorum; otherwise none."""
     voters = group.status().members.voters
     found = [each for each in voters if each in peers]
-    return found if 2 * len(found) > len(voters) + group.max_liars(len(voters)) else []
+    return found if group.quorum(voters)({*found}) else []

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice
 from math import ceil
 from typing import Annotated, Final, TypeVar
@@ -13,6 +13,7 @@ from msgspec.structs import astuple, replace
 
 from ostraka.api.monitoring import ClusterEvent, Event, Finding, Health, Load, Sample, Time
 from ostraka.model.ids import Duration, Instant, NodeId
+from ostraka.node.group import Group
 from ostraka.node.tasks.backlog import Pressure
 from ostraka.server.process.config import Retention
 
@@ -145,6 +146,11 @@ class Records:
         for load in sums.values():
             totals[load.keyspace] += load.reads + load.writes
         return [replace(load, is_hot=_is_hot(load, totals[load.keyspace])) for load in sums.values()]
+
+
+def trusted_details(records: Mapping[NodeId, NodeRecord], group: Group) -> dict[NodeId, Details]:
+    """The reports on which a node may act. With PBFT there are none: a liar could slow all writes, or stop backups."""
+    return {} if group.byzantine else {node: each.details for node, each in records.items() if each.details}
 
 
 def _is_hot(load: Load, total: float) -> bool:

@@ -23,7 +23,7 @@ from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits, within
-from ostraka.server.monitoring.records import BackupState
+from ostraka.server.monitoring.records import BackupState, trusted_details
 from ostraka.server.rpc.member import Member
 
 CHECK_INTERVAL: Final[Duration] = 500 * MILLISECOND
@@ -78,11 +78,9 @@ class BackupSchedule:
 
     def _check(self) -> None:
         member, host, now = self._member, self._member.host, self._wall_clock() / SECOND
-        own, records = self._states[member.id], {} if member.group.byzantine else member.records.of
-        running = {
-            node: each.details.backups for node, each in records.items() if each.details and each.details.backups
-        }
-        running[member.id] = own
+        reports = trusted_details(member.records.of, member.group)
+        running = {node: each.backups for node, each in reports.items() if each.backups}
+        own = running[member.id] = self._states[member.id]
         self._states.update(running)
         # A time in the future comes from a wrong clock, and must not delay backups.
         saved_at = max([each.saved_at for each in self._states.values() if each.saved_at <= now], default=0)

@@ -8,14 +8,14 @@ runs it, too.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final
 
 import msgspec
 
 from ostraka.backup.revisions import next_revision
-from ostraka.consensus.quorum import Quorum, byzantine, faulty, majority, phases
+from ostraka.consensus.quorum import Quorum, phases
 from ostraka.database import error_messages
 from ostraka.database.cluster.members import MemberAddress, MembershipStatus, with_version
 from ostraka.database.commands import (
@@ -70,7 +70,7 @@ class MembershipView(msgspec.Struct, frozen=True):
     addresses: dict[NodeId, MemberAddress]
     registrations: dict[NodeId, Registration]
     versions: dict[NodeId, int]  # Command versions; members with version 1 are missing.
-    byzantine: bool = False  # True if members may lie.
+    quorum: Callable[[Collection[NodeId]], Quorum]  # See `Group.quorum`.
 
     @property
     def started(self) -> frozenset[NodeId]:
@@ -90,10 +90,6 @@ class MembershipView(msgspec.Struct, frozen=True):
         """True if the member was added to vote once it has caught up."""
         place = self.addresses.get(node)
         return place is not None and place.promote
-
-    def quorum(self, voters: Iterable[NodeId]) -> Quorum:
-        """The quorums of these voters."""
-        return byzantine(voters) if self.byzantine else majority(voters)
 
     def with_voter(self, node: NodeId) -> Members:
         """The configuration with this member as a voter."""
@@ -116,9 +112,7 @@ def membership_view(host: Host, group: Group) -> MembershipView | None:
         host.fail(failure)
         return None
     registrations = {each.member.id: each for each in known.registrations}
-    return MembershipView(
-        group.meta.members, dict(known.addresses), registrations, dict(known.versions), group.byzantine
-    )
+    return MembershipView(group.meta.members, dict(known.addresses), registrations, dict(known.versions), group.quorum)
 
 
 def may_promote(view: MembershipView, node: NodeId) -> bool:
@@ -202,11 +196,8 @@ class MemberDirectory(CatalogDirectory):
         status, first = self._group.status(), birth.voters
         blank = status.epoch == 0 and status.last == birth.index and not status.recovering_log
         if blank and own_id in first and len(first) > 1:
-            proven, _ = phases(first, settings.phase2_quorum)
-            if self._group.byzantine:
-                self.probation = Probation(own_id, byzantine(first), checks=faulty(len(first)) + 1)
-            else:
-                self.probation = Probation(own_id, proven)
+            enough = self._group.quorum(first) if self._group.byzantine else phases(first, settings.phase2_quorum)[0]
+            self.probation = Probation(own_id, enough, checks=self._group.max_liars(len(first)) + 1)
 
     def check_disk(self, member: NodeId, disk: int, answer: Callable[[str], None]) -> None:
         """Compare a member's disk with the registered one, by a linearizable read."""
@@ -243,7 +234,6 @@ class MemberLifecycle:
         # Returns True once this member's recorded http:// URLs may be replaced by its advertised https:// URLs.
         self.has_only_tls: Callable[[], bool] = lambda: False
         self._birth: Final = birth
-        self._peer_urls: Final = info.peer_urls
         self._info: Final = info
         self._is_registered = False  # True once the registration was accepted or refused.
         self._interval: Final[Duration] = settings.election_timeout // 2  # The interval between two checks.
@@ -270,8 +260,7 @@ class MemberLifecycle:
         waits = self.group.byzantine and self.directory.probation is not None and self.group.status().role == "leader"
         self._task.every = self.group.engine.settings.heartbeat if waits else self._interval
         self.host.links.ask_to_check_disk()
-        view = None if waits else membership_view(self.host, self.group)
-        if view is not None and not self._leave_if_removed(view):
+        if not waits and (view := self._view_unless_removed()) is not None:
             spawn(self.host, self._take_next_step(view), key=self)
 
     def announce_version(self) -> None:
@@ -296,19 +285,21 @@ class MemberLifecycle:
         if group.supports(Feature.NEWEST_TABLE):
             self._use_newest_format()
         self._report_held_version()
-        speaks_for = (own,) if group.byzantine else self._birth.voters
-        if any(node in self._birth.voters and node not in view.addresses for node in speaks_for):
-            yield from self._advance(InitialMembers(tuple((node, self._birth.peer_urls[node]) for node in speaks_for)))
+        initial = [node for node in self._birth.voters if node == own or not group.byzantine]
+        if any(node not in view.addresses for node in initial):
+            yield from self._advance(InitialMembers(tuple((node, self._birth.peer_urls[node]) for node in initial)))
         elif not self._is_registered and group.query(AwaitsRevision()):  # Clients are served only afterwards.
             yield from self._advance(RaiseRevision(next_revision(group.query(ReadStatus()).revision)))
         elif not self._is_registered:
             self._registration_answered(decode_reply((yield proposal(group, self._registration()))))
         elif self._may_record_tls(view):
-            yield proposal(group, UpdateMember(own, self._peer_urls))
+            yield proposal(group, UpdateMember(own, self._info.peer_urls))
         elif view.versions.get(own, 1) != self._version:
-            if not group.byzantine or Feature.CONSENT.is_in(self._version):  # PBFT skips the versions between.
-                yield from self._advance(self._registration() if group.byzantine else MemberVersion(own, self._version))
-        elif group.byzantine or group.role == "leader":  # A faulty primary could hold the version back.
+            if not group.byzantine:
+                yield from self._advance(MemberVersion(own, self._version))
+            elif Feature.CONSENT.is_in(self._version):  # PBFT skips the versions between.
+                yield from self._advance(self._registration())
+        elif group.does_leader_work:
             if (version := self._common_version(view)) > max(1, group.query(ReadStatus()).cluster_version):
                 yield proposal(group, ClusterVersion(version))
             elif not group.byzantine:  # With PBFT, operators promote members.
@@ -332,7 +323,7 @@ class MemberLifecycle:
 
     def _may_record_tls(self, view: MembershipView) -> bool:
         place = view.addresses.get(self.host.identity.member)
-        recorded, advertised = set(() if place is None else place.peer_urls), set(self._peer_urls)
+        recorded, advertised = set(() if place is None else place.peer_urls), set(self._info.peer_urls)
         return recorded != advertised and set(map(with_tls, recorded)) == advertised and self.has_only_tls()
 
     def _registration_answered(self, reply: Reply) -> None:
@@ -346,7 +337,7 @@ class MemberLifecycle:
     def _common_version(self, view: MembershipView) -> int:
         """The highest command version that all nodes support."""
         versions = [each.version for each in self.directory.data_nodes.values() if each.state is not NodeState.REMOVED]
-        members = view.configuration.voters if view.byzantine else view.configuration.everyone()
+        members = view.configuration.voters if self.group.byzantine else view.configuration.everyone()
         return min(versions + [view.versions.get(node, 1) for node in members])
 
     def _promote(self, view: MembershipView) -> Waits[None]:
@@ -357,23 +348,20 @@ class MemberLifecycle:
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
         if outcome.members_changed:
-            self.host.clock.call_soon(partial(self.host.attempt, self._members_changed))
+            self.host.clock.call_soon(partial(self.host.attempt, self._view_unless_removed))
 
-    def _members_changed(self) -> None:
-        """Stop if this member was removed by a change that was just applied."""
-        view = membership_view(self.host, self.group)
-        if view is not None:
-            self._leave_if_removed(view)
-
-    def _leave_if_removed(self, view: MembershipView) -> bool:
-        """Stop if this member was removed. A leader first transfers its leadership."""
+    def _view_unless_removed(self) -> MembershipView | None:
+        """The members, or None if this one was removed. Then it stops, but a leader first transfers its leadership."""
+        own, view = self.host.identity.member, membership_view(self.host, self.group)
+        if view is None:
+            return None
         if self.group.is_certainly_removed():
             self.host.links.expelled()
-            return True
-        place = view.addresses.get(self.host.identity.member)
+            return None
+        place = view.addresses.get(own)
         if place is not None and place.status is not MembershipStatus.REMOVED:
-            return False
-        removed = was_removed(self.host, self.group, self.host.identity.member)
+            return view
+        removed = was_removed(self.host, self.group, own)
         if removed and self.group.role != "leader":
             self.host.links.expelled()
-        return removed or place is not None
+        return None if removed or place is not None else view

@@ -26,7 +26,7 @@ def _sweep(host: Host, group: Group) -> Waits[None]:
     is_idle = False
     while (status := group.query(ReadStatus())).is_sweeping:
         is_deleting = bool(group.query(ListDeletions()))
-        if group.role != "leader" and not (group.byzantine and is_deleting):  # A faulty primary may take no step.
+        if not (group.does_leader_work if is_deleting else group.role == "leader"):
             yield Pause(group.engine.settings.heartbeat)
             continue
         share = host.backlogs.share("deletion" if is_deleting else "compaction")

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from ostraka.database import error_messages
 from ostraka.database.access.users import ReadAuth
-from ostraka.database.cluster.member_changes import MIN_BYZANTINE_VOTERS as MIN_BYZANTINE_VOTERS
+from ostraka.database.cluster.member_changes import MIN_BYZANTINE_VOTERS
 from ostraka.database.cluster.members import MembershipStatus, signer_id
 from ostraka.database.commands import (
     AddMember,
@@ -168,7 +168,7 @@ class MemberChange:
                     return SERVER_STOPPED
                 if not self._attempted and (refused := self.refusal()):
                     return refused
-                if (self._attempted or (view.byzantine and self.node in view.addresses)) and self.is_done(view):
+                if (self._attempted or (self.group.byzantine and self.node in view.addresses)) and self.is_done(view):
                     return None
                 if refused := self.objection(view):
                     return refused
@@ -255,7 +255,7 @@ class MemberAdd(MemberChange):
     def objection(self, view: MembershipView) -> Refusal | None:
         if self.node in view.configuration.everyone():
             return MEMBER_EXISTS
-        if not view.byzantine and any(node not in view.addresses for node in view.configuration.everyone()):
+        if not self.group.byzantine and any(node not in view.addresses for node in view.configuration.everyone()):
             return UNHEALTHY  # A new cluster has not recorded all addresses yet.
         if _is_taken(self.host, view, self.peer_urls):
             return PEER_URLS_EXIST
@@ -367,12 +367,13 @@ class MemberRemove(MemberChange):
             return MEMBER_NOT_FOUND
         if self.node in view.configuration.learners:
             return None
-        if view.byzantine and len(view.configuration.voters) == MIN_BYZANTINE_VOTERS:
+        if self.group.byzantine and len(view.configuration.voters) == MIN_BYZANTINE_VOTERS:
             return TOO_FEW_VOTERS
-        if not may_remove_voter(view, self.node):
+        is_quorum = view.quorum(self.target(view).voters)  # As in etcd, the remaining voters need a quorum.
+        if not is_quorum(view.started):
             return NOT_ENOUGH_STARTED
         there = self.host.connected | {self.host.identity.member}
-        return None if self.node not in there or leaves_a_quorum(view, self.node, there) else UNHEALTHY
+        return None if self.node not in there or is_quorum(there) else UNHEALTHY
 
     def is_done(self, view: MembershipView) -> bool:
         return self.node not in view.configuration.everyone()
@@ -469,13 +470,3 @@ def may_add_voter(voters: tuple[NodeId, ...], running: AbstractSet[NodeId]) -> b
     """True if the running voters would still be a majority. A single member may always get a second one. (etcd)"""
     count = len(set(voters) & running)
     return (len(voters), count) == (1, 1) or count >= (len(voters) + 1) // 2 + 1
-
-
-def may_remove_voter(view: MembershipView, node: NodeId) -> bool:
-    """True if voters remain, and a quorum of them has been started. (etcd)"""
-    return view.quorum({*view.configuration.voters} - {node})(view.started)
-
-
-def leaves_a_quorum(view: MembershipView, node: NodeId, reachable: AbstractSet[NodeId]) -> bool:
-    """True if the reachable members are still a quorum without this voter. (etcd)"""
-    return view.quorum({*view.configuration.voters} - {node})(reachable)

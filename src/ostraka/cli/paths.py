@@ -10,7 +10,7 @@ from ostraka.model.paths import require_local
 
 
 def path_argument(text: str) -> Path:
-    """A path that is no URL."""
+    """Parse an argument as a local path, and refuse URLs."""
     try:
         return Path(require_local(text))
     except ConfigurationError as error:

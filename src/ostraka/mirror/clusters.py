@@ -137,7 +137,7 @@ class Source(Side):
     _is_etcd = False  # True once it has refused one of Ostraka's own methods.
 
     async def read_status(self) -> Any:
-        """etcd and the first releases have an empty status."""
+        """Read the source's status. It is empty for etcd and the first releases."""
         try:
             return self.status if self._is_etcd else await super().read_status()
         except NotSupported:
@@ -386,9 +386,9 @@ class Target(Side):
             self._is_interrupted = False
 
     def _resize(self, sent: int, seconds: float) -> None:
-        """Steps follow each other, while a source takes the writes of many clients at once.
+        """Adapt the size of the next step to the duration of the last one.
 
-        So a mirror keeps up only if each step carries all that has arrived during the last one.
+        Steps follow each other, so a mirror keeps up only if each carries all that has arrived during the last one.
         """
         if seconds > 2 * QUICK_STEP:
             self.part_bytes = max(self.part_bytes // 2, FIRST_PART_BYTES)

@@ -21,7 +21,7 @@ _TIME_TO_LIVE: Final = "/etcdserverpb.Lease/LeaseTimeToLive"
 
 
 class Comparison:
-    """Call `of_all`, `of_recent` and `of_stopped` in this order. They raise OstrakaError if the switch must fail."""
+    """Compares a mirror with its source: `of_all`, then `of_recent`, then `of_stopped`. All raise OstrakaError."""
 
     def __init__(self, copier: Copier, force: bool) -> None:
         """`force`: see `Losses`."""
@@ -77,7 +77,7 @@ class Comparison:
                 )
 
     async def _require_no_other_alarm(self) -> bool:
-        """Returns True if this switch's own alarm is raised."""
+        """Raise Refused if another alarm or fence stops the source. Returns True if this switch's own does."""
         alarms = await self._copier.stops()
         if alarms - {self._copier.alarm}:
             if self._copier.parent is not None:

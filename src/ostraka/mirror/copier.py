@@ -118,7 +118,7 @@ class Copier:
         return True
 
     async def _check_users(self) -> None:
-        """Users belong to a cluster, so the copier of a sharded keyspace does not copy them."""
+        """Check the logins for a sharded keyspace's copy. Users belong to a cluster, so this copier omits them."""
         if self.parent is not None:
             if not self.target.status.epoch and self.parent.epoch:
                 await self.parent.copy_users(needs_whole_roles=True)
@@ -367,7 +367,7 @@ class Copier:
             self._is_appending = False
 
     async def _append_from_snapshot(self) -> None:
-        """Unlike a load, this keeps the mirror complete, so it can fail over meanwhile."""
+        """Copy the next changes from a snapshot. Unlike a load, this keeps the mirror ready for a failover."""
         self.report("the next changes are too large for a watch: reading them from a snapshot")
         snapshot = await snapshots.download(self.source)
         if snapshot.compact_revision > self._copied:
@@ -388,7 +388,7 @@ class Copier:
         self._has_copied.set()
 
     async def _request_progress(self) -> None:
-        """A sharded source has revisions without changes. Only its watch can tell them from missing ones."""
+        """Ask a sharded source's watch for its revision. Only it can tell empty revisions from missing ones."""
         if self.source.keyspace and self._stream is not None and not self._is_appending:
             self._stream.call.send(_PROGRESS)
 

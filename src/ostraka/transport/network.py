@@ -49,10 +49,10 @@ class Gate(Protocol):
         """The peer has refused this node, or belongs to another cluster."""
 
     def distrusted(self, peer: NodeId, address: str) -> None:
-        """A certificate at this address is of an unknown authority. `peer`: the node that was called; 0: a caller."""
+        """Note a certificate of an unknown authority at this address. `peer`: the called node; 0: a caller."""
 
     def linked(self, peer: NodeId, greeting: Greeting) -> None:
-        """Both nodes have accepted each other."""
+        """Note a new link, after both nodes have accepted each other."""
 
 
 class Network(Protocol):

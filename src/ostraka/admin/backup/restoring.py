@@ -76,7 +76,7 @@ class Restore:
         self._confirmed_at = 0.0  # When the last accepted step was sent.
 
     def run(self) -> None:
-        """Raises NotExecuted if the cluster is unchanged, ConfigurationError, or OutcomeUnknown."""
+        """Restore the backup. Raises NotExecuted if nothing has changed, ConfigurationError, or OutcomeUnknown."""
         login, users, source = arguments_of(self._client), self._contents.users, self._source
         if login["cluster_keys"] or (users.enabled and any(is_stored_key(each.password) for each in users.users)):
             raise Refused(
@@ -132,7 +132,7 @@ class Restore:
                 self._call("/ostraka.v1.Buckets/Delete", etcd.BucketDeleteRequest(name=each.name))
 
     def _load_parts(self) -> None:
-        """Users come first, since they protect the keys. They get access to sharded keyspaces when those are whole."""
+        """Load the users first, since they protect the keys. They get access to sharded keyspaces at the end."""
         users, whole_users = map(self._with_revocations, (self._contents.users, self._contents.whole_users))
         revision, has_root = wait_for(self._client, self._target.auth_version())
         if has_root and not users.enabled:

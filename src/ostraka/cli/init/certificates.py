@@ -64,7 +64,7 @@ class Authority(NamedTuple):
 
     @property
     def name(self) -> str:
-        """Its CommonName."""
+        """The CommonName of the certificate's subject."""
         names = self.certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
         return str(names[-1].value) if names else ""
 

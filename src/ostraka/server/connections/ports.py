@@ -21,7 +21,7 @@ class Ports:
     """The sockets of one process."""
 
     def __init__(self, config: ServerConfig, are_shared: bool, closers: list[Callable[[], object]]) -> None:
-        """Bind them. `are_shared`: several processes share the ports for clients. Raises ConfigurationError."""
+        """Bind the ports. `are_shared`: several processes share those for clients. Raises ConfigurationError."""
         self._are_shared: Final = are_shared
         self._is_first: Final = config.process == 1
         self._closers: Final = closers

@@ -219,7 +219,7 @@ class ServedKeyspace(ABC):
 
     @abstractmethod
     def lag(self) -> str:
-        """Names a voting replica on this node that has not caught up since its start; "" if there is none."""
+        """The name of a local voting replica that has not caught up since its start; "" if there is none."""
 
     @abstractmethod
     def confirm(self, done: Callable[[str], None], whole: bool = False) -> None:

@@ -469,7 +469,7 @@ def test_a_table_error_during_a_snapshot_stops_the_node(frame: wire.AskChunk | s
 
     if isinstance(frame, wire.AskChunk):
         scene = source
-        source.group.snapshots._held.states[-1]._pinned.scan = broken  # type: ignore[method-assign]
+        source.group.snapshots._held[-1]._pinned.scan = broken  # type: ignore[method-assign]
         data = wire.encode(wire.AskChunk(1, 3, meta.index, meta.epoch, None))
     else:
         scene = follower = Scene()

@@ -15,7 +15,7 @@ from ostraka.model.ids import SECOND
 from ostraka.model.pieces import digest_of_pieces
 from ostraka.model.requests import SnapshotMeta
 from ostraka.node.snapshots.state_location import APPLIED
-from ostraka.node.snapshots.transfer import MAX_CHUNK_ROWS, HeldSnapshot, HeldSnapshots
+from ostraka.node.snapshots.transfer import MAX_CHUNK_ROWS, HeldSnapshot
 from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.transport import wire
 from tests.database.local_database import LocalDatabase
@@ -200,13 +200,14 @@ def test_a_piece_is_bounded_in_bytes_and_in_rows() -> None:
 
 def test_only_two_unused_snapshots_are_held() -> None:
     """Checkpoints may be taken many times a second."""
-    store, shelf = MemoryStore(lambda callback: None), HeldSnapshots(500)
+    source = Scene()
+    snapshots, source.group.flushed = source.group.snapshots, 9
     for index in range(1, 6):
-        shelf.hold(SnapshotMeta(1, index, 1, MEMBERS), store.pin(b"p"), index * SECOND // 10, b"")
+        snapshots.hold(SnapshotMeta(1, index, 1, MEMBERS), b"")
         if index == 2:
-            shelf.chunk(wire.AskChunk(1, 1, 2, 1, None), SECOND)
-    assert [held.meta.index for held in shelf.states] == [2, 4, 5]
-    assert shelf.in_use(SECOND) == [2]
+            answers(source, wire.AskChunk(1, 1, 2, 1, None))
+    assert [index for index in range(1, 6) if snapshots.held_at(index)] == [2, 4, 5]
+    assert snapshots.compactable_index() == 2
 
 
 def certified(monkeypatch: pytest.MonkeyPatch) -> tuple[HeldSnapshot, SnapshotMeta, dict[bytes, bytes]]:

@@ -7,7 +7,7 @@ answers every request exactly once.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -37,9 +37,8 @@ from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE, rejection_error, st
 from ostraka.node.signing import GroupSigner
 from ostraka.node.snapshots.group_snapshots import GroupSnapshots
 from ostraka.node.snapshots.state_location import APPLIED, decode_meta, record_decoder, stored_descriptor
-from ostraka.node.snapshots.transfer import run_in_steps
-from ostraka.node.tasks.runner import Task
-from ostraka.node.tasks.steps import Wait
+from ostraka.node.tasks.runner import Task, spawn
+from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.node.turns import Turns
 
 if TYPE_CHECKING:
@@ -543,13 +542,16 @@ class Group(Driver):
         in_time = effect.index == self.applied if effect.exactly else effect.index <= self.applied
         assert in_time, f"a snapshot of {effect.index} was asked for at {self.applied}"
         if effect.exactly:
-            run_in_steps(self._host, self._take_exactly())
+            spawn(self._host, self._take_exactly())
+            if self._host.failed is not None:  # The turn's other effects belong to requests that have ended.
+                raise self._host.failed
         else:
             self.snapshots.hold(self.meta)
 
-    def _take_exactly(self) -> Iterator[None]:
+    def _take_exactly(self) -> Waits[None]:
         """Take a snapshot with a digest, in steps. The engine commits no entry before it gets `SnapshotTaken`."""
-        yield from self.machine.update_pieces(self.table)
+        for _ in self.machine.update_pieces(self.table):
+            yield Pause(0)
         pieces = self.machine.pieces(self.table)
         self.meta = msgspec.structs.replace(self.meta, digest=digest_of_pieces(pieces))
         self._uncommitted += 1  # The row with the state's position has changed, too.

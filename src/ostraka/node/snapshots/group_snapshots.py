@@ -18,7 +18,9 @@ from ostraka.node.driver import Driver
 from ostraka.node.flushing import Flusher
 from ostraka.node.host_core import HostCore
 from ostraka.node.snapshots.state_location import APPLIED, decode_meta, store_descriptor, stored_descriptor
-from ostraka.node.snapshots.transfer import CertifiedPull, HeldSnapshot, HeldSnapshots, SnapshotPull
+from ostraka.node.snapshots.transfer import PULL_TIMEOUT, CertifiedPull, HeldSnapshot, SnapshotPull
+from ostraka.node.tasks.runner import Task, spawn
+from ostraka.node.tasks.steps import Pause, Waits
 from ostraka.transport import wire
 from ostraka.transport.network import Channel
 
@@ -41,9 +43,10 @@ class GroupSnapshots:
         self._group: Final = group
         self._certified: Final = certified
         self._descriptor = stored_descriptor(host.descriptors, group.id)
-        self._held: Final = HeldSnapshots(host.upkeep.chunk_bytes)
-        self._asked: Final[dict[NodeId, wire.AskChunk]] = {}  # The pieces that each member still waits for.
+        self._held: Final[list[HeldSnapshot]] = []  # The latest one is the last.
+        self._asked: Final[dict[NodeId, wire.AskChunk]] = {}  # The last request of each member.
         self._pull: SnapshotPull | None = None
+        self._pulling: Task | None = None
 
     @property
     def prefix(self) -> bytes:
@@ -69,8 +72,8 @@ class GroupSnapshots:
         match frame:
             case wire.AskChunk():
                 self._asked[sender] = frame
-                self._answer(sender, frame)
-                if not self._held.states and not self._certified:
+                spawn(self._host, self._answer(sender, frame))
+                if not self._held and not self._certified:
                     self.hold(meta)  # The old one was released; the engine can offer a newer one now.
             case wire.Chunk() | wire.NoChunk():
                 if self._pull is not None:
@@ -79,33 +82,49 @@ class GroupSnapshots:
 
     # Snapshots for other members.
 
-    def _answer(self, sender: NodeId, ask: wire.AskChunk) -> None:
+    def _answer(self, sender: NodeId, ask: wire.AskChunk) -> Waits[None]:
         """Send the requested pieces, one in each turn of the event loop, until their receiver makes another request."""
-        if self._asked.get(sender) is not ask or not self._host.runs(self._group):
-            return
-        answer, rest = self._held.chunk(ask, self._host.clock.now())
-        self._host.network.send(sender, wire.encode(answer), Channel.BULK)
-        del self._asked[sender]
-        if rest is not None:
-            self._asked[sender] = rest
-            self._host.clock.call_soon(partial(self._host.attempt, partial(self._answer, sender, rest)))
+        host, rest = self._host, ask
+        while self._asked[sender] is ask and host.runs(self._group):
+            held = self.held_at(ask.index)
+            if held is None or held.meta.epoch != ask.epoch:
+                host.network.send(sender, wire.encode(wire.NoChunk(ask.group, ask.pull)), Channel.BULK)
+                return
+            chunk, following = held.chunk_and_rest(rest, host.clock.now())
+            host.network.send(sender, wire.encode(chunk), Channel.BULK)
+            if following is None:
+                return
+            rest = following
+            yield Pause(0)
 
     def hold(self, meta: SnapshotMeta, pieces: bytes | None = None) -> None:
-        """Take a snapshot of the applied state, which `meta` describes. `pieces`: see `HeldSnapshot`."""
+        """Take a snapshot of the applied state, which `meta` describes, and release the earlier ones.
+
+        `pieces`: see `HeldSnapshot`. With them, the previous snapshot and those that are being pulled stay.
+        """
         self._group.commit_all()
         stored = self._host.store.pin(self.prefix)  # The rows as they are stored, unlike those of `Group.pin`.
-        self._held.hold(meta, stored, self._host.clock.now(), pieces)
+        now = self._host.clock.now()
+        self._let_go(list(self._held) if pieces is None else [each for each in self._held[:-1] if not each.in_use(now)])
+        asked = now if pieces is None else now - PULL_TIMEOUT  # A checkpoint's snapshot has had no request yet.
+        self._held.append(HeldSnapshot(meta, stored, self._host.upkeep.chunk_bytes, asked, pieces))
         self.applied_bytes = 0
         self._host.metrics.snapshots_taken += 1
         self._group.add_event(events.SnapshotTaken(meta))
 
     def held_at(self, index: Index) -> HeldSnapshot | None:
-        return next((each for each in self._held.states if each.meta.index == index), None)
+        return next((each for each in self._held if each.meta.index == index), None)
 
     def release(self, unused_since: Instant | None = None) -> None:
         """Release all snapshots held for other members, or only those without a request since this instant."""
-        gone = self._held.let_go(unused_since)
-        self._group.inbox.extend([events.SnapshotReleased(index) for index in gone if self._certified])
+        gone = [each for each in self._held if unused_since is None or each.used <= unused_since]
+        self._let_go(gone)
+        self._group.inbox.extend([events.SnapshotReleased(each.meta.index) for each in gone if self._certified])
+
+    def _let_go(self, snapshots: list[HeldSnapshot]) -> None:
+        for each in snapshots:
+            each.release()
+            self._held.remove(each)
 
     def compactable_index(self) -> Index:
         """The index up to which the log may be compacted: flushed entries, except those after a snapshot being pulled.
@@ -113,9 +132,10 @@ class GroupSnapshots:
         Otherwise a slow pull would end with a snapshot that the log no longer continues, and would start again for
         ever.
         """
-        if not self._held.states or self.applied_bytes > MAX_LOG_FOR_PULL_BYTES:
+        if not self._held or self.applied_bytes > MAX_LOG_FOR_PULL_BYTES:
             return self._group.flushed
-        return min([self._group.flushed, *self._held.in_use(self._host.clock.now())])
+        now = self._host.clock.now()
+        return min([self._group.flushed, *[each.meta.index for each in self._held if each.in_use(now)]])
 
     # A snapshot from another member.
 
@@ -125,25 +145,26 @@ class GroupSnapshots:
         prefix = self._descriptor.next().prefix(self._group.id)
         self._host.store.drop(prefix)
         table = self._host.store.table(prefix)  # Stores the rows exactly as they arrive.
-        wanted = self._host, self._group.id, effect, table, partial(self._fetched, effect.sources)
+        wanted = self._host, self._group.id, effect, table
         self._pull = CertifiedPull(*wanted, make_machine) if effect.meta.digest else SnapshotPull(*wanted)
-        # Only the first pull is slow. If the log has outrun it, the next one must be faster.
-        is_move = self._group.ids.since and not self._group.applied
-        self._pull.start(self._host.upkeep.chunk_bytes * SECOND // MOVE_BYTES_PER_SECOND if is_move else 0)
+        self._pulling = Task(self._host, partial(self._run_pull, self._pull, effect.sources)).start()
 
     def stop_pull(self) -> None:
         """Stop a running pull, without a report to the engine."""
-        if self._pull is not None:
-            self._pull.stop()
+        if self._pulling is not None:
+            self._pulling.stop()
 
-    def _fetched(self, sources: tuple[NodeId, ...], meta: SnapshotMeta) -> None:
-        """Report the end of a pull to the engine. It has succeeded if the new table has the requested log position."""
-        assert self._pull is not None
-        applied = self._pull.table.get(APPLIED)
-        ok = self._pull.complete and applied is not None and decode_meta(applied).position == meta.position
+    def _run_pull(self, pull: SnapshotPull, sources: tuple[NodeId, ...]) -> Waits[None]:
+        """Pull, and tell the engine. The pull has succeeded if the new table has the requested log position."""
+        group, meta = self._group, pull.meta
+        # Only the first pull is slow. If the log has outrun it, the next one must be faster.
+        is_move = group.ids.since > 0 and not group.applied
+        yield from pull.run(self._host.upkeep.chunk_bytes * SECOND // MOVE_BYTES_PER_SECOND if is_move else 0)
+        applied = pull.table.get(APPLIED)
+        ok = pull.complete and applied is not None and decode_meta(applied).position == meta.position
         # A leader may offer its snapshot before it has heard this replica, whose state may be the last of its lineage.
-        ok = ok and self._group.eras.admits_snapshot(sources[0], self._pull.table, meta.index, self._group.applied)
-        self._group.add_event(events.SnapshotFetched(meta, ok))
+        ok = ok and group.eras.admits_snapshot(sources[0], pull.table, meta.index, group.applied)
+        group.add_event(events.SnapshotFetched(meta, ok))
 
     def install(self, effect: effects.InstallSnapshot, use: Callable[[bytes], None]) -> None:
         """Make the pulled snapshot the group's state. `use` gets its prefix once this is durable."""
@@ -160,5 +181,5 @@ class GroupSnapshots:
             return  # The group was deleted during the flush.
         assert pull.meta.index > self._group.applied, "an engine installs only what is ahead of it"
         self._host.store.drop(self.prefix)
-        self._descriptor, self._pull = self._descriptor.next(), None
+        self._descriptor, self._pull, self._pulling = self._descriptor.next(), None, None
         use(self.prefix)

@@ -100,16 +100,3 @@ def parts_of(command: Operation) -> Iterator[Compare | Put | Range | DeleteRange
 def keys_of(part: Compare | Put | Range | DeleteRange) -> KeyRange:
     """The keys that a comparison or an operation may read or write."""
     return range_of(part.key, b"" if isinstance(part, Put) else part.range_end)
-
-
-def owner_of_all(ranges: Sequence[OwnedRange], command: Put | DeleteRange | Txn) -> GroupId | None:
-    """The group that owns all keys that a command may read or write; None if they belong to several groups."""
-    if isinstance(command, Put):
-        return owner_of(ranges, command.key)
-    owner: GroupId | None = None
-    for keys in merged(map(keys_of, parts_of(command))):
-        for group, _ in pieces_of(ranges, keys):
-            if owner is not None and group != owner:
-                return None
-            owner = group
-    return ranges[0].owners[-1][1] if owner is None else owner  # If all ranges are empty, any group can answer.

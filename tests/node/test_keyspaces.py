@@ -11,7 +11,6 @@ from ostraka.model.engine import Settings
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members
 from ostraka.node.durable_log import MAX_SEGMENTS, MAX_SEGMENTS_FOR_SHORT_LOGS
-from ostraka.node.links import LEAVE_DELAY
 from ostraka.server.tasks.member_lifecycle import was_removed
 
 from .interventions import change_default_group
@@ -320,5 +319,5 @@ def test_removed_members_that_only_reach_each_other_end():
     for group in node.host.groups.values():  # Like a learner, which never forgets its last leader.
         group.role, group.leader = "follower", 9
     node.host.links.expelled()
-    node.host.links._leave_unless_needed(node.host.clock.now() - LEAVE_DELAY)
+    cluster.until(lambda: node.failures)
     assert "was removed" in str(node.failures[0])

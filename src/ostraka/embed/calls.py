@@ -58,6 +58,8 @@ from ostraka.model.requests import Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.reads.levels import LeveledReads
+from ostraka.node.tasks.runner import Task, spawn
+from ostraka.node.tasks.steps import Pause, Waits, proposal
 from ostraka.transport.wire import MAX_FRAME
 
 MAX_WAITING_CALLS: Final = 100_000  # Above this, calls are refused.
@@ -122,11 +124,10 @@ class CallQueue:
         self._new_reads: list[Call] = []
         self._is_due = False  # True if `_send` will be called.
         self._session = 0
-        self._is_registering = False  # True while a session is requested.
         self._number = 0  # The number of the last request.
         self._requests: Final[dict[int, _Request]] = {}  # Unanswered requests by number, the oldest first.
         self._reads: Final[dict[_Request, None]] = {}  # Unanswered reads, the oldest first.
-        self._alarm_is_set = False
+        self._alarm: Final = Task(host, self._watch_deadlines)
         self._version = 1  # The command version of the cluster, as far as calls depend on it.
         self._may_have_types: Final = Feature.TYPED_CALLS.works_with(group.byzantine)
         self._is_plain = False  # True if values without annotation are plain data, as before `Feature.TYPED_CALLS`.
@@ -162,8 +163,8 @@ class CallQueue:
         read = _Request([call], self._host.clock.now() + self._timeout, level)
         self._reads[read] = None
         self._ask_read_index(read)
-        if not self._alarm_is_set:
-            self._set_alarm()
+        if not self._alarm.is_running:
+            self._alarm.start()
 
     @property
     def is_supported(self) -> bool:
@@ -261,8 +262,8 @@ class CallQueue:
             self._propose(self._number)
             if self._new_calls:  # Requests of the same turn would share a log entry, and be answered together.
                 self._schedule()
-        if not self._alarm_is_set:
-            self._set_alarm()
+        if not self._alarm.is_running:
+            self._alarm.start()
 
     def _propose(self, number: int) -> None:
         """Propose a request, for the first time or again."""
@@ -271,7 +272,7 @@ class CallQueue:
             return
         request.session = request.session or self._session
         if not request.session:
-            self._register()
+            spawn(self._host, self._register(), key=self)
             return
         self._read_version()
         if CorrectedCall in map(type, map(_ENCODED, request.calls)):
@@ -329,16 +330,12 @@ class CallQueue:
         if not self._host.stopped:
             self._host.clock.call_at(self._host.clock.now() + RETRY_PAUSE, attempt)
 
-    def _set_alarm(self) -> None:
-        """Set an alarm for the earliest deadline. It ends the late requests."""
-        deadlines = [each.deadline for each in (*self._requests.values(), *self._reads)]
-        self._alarm_is_set = bool(deadlines)
-        if deadlines:
-            self._host.clock.call_at(min(deadlines), self._end_late_requests)
+    def _watch_deadlines(self) -> Waits[None]:
+        while deadlines := [each.deadline for each in (*self._requests.values(), *self._reads)]:
+            yield Pause(min(deadlines) - self._host.clock.now())
+            self._end_late_requests()
 
     def _end_late_requests(self) -> None:
-        if self._host.stopped:
-            return
         now, limit = self._host.clock.now(), self._timeout / SECOND
         reason = "this member could not reach a quorum"
         if not self.is_supported:
@@ -352,36 +349,24 @@ class CallQueue:
             if reads.deadline <= now:
                 del self._reads[reads]
                 reads.fail(error)
-        self._set_alarm()
         if self._new_calls:
             self._schedule()
 
     # The session.
 
-    def _register(self) -> None:
+    def _register(self) -> Waits[None]:
         """Begin a session, once all members know the command `Calls`."""
-        if self._is_registering:
-            return
-        self._is_registering = True
-        if not self.is_supported:
-            self._retry(self._register_again)
-        else:
-            self._group.propose(Request(encode(RegisterSession(self._host.dice.getrandbits(62)))), self._registered)
-
-    def _registered(self, reply: bytes | None, error: OstrakaError | None) -> None:
-        done = None if reply is None else decode_reply(reply)
-        if not isinstance(done, SessionBegun):
-            self._retry(self._register_again)
-            return
-        self._session, self._is_registering = done.client, False
+        while self._requests:
+            with contextlib.suppress(OstrakaError):
+                if self.is_supported:
+                    done = decode_reply((yield proposal(self._group, RegisterSession(self._host.dice.getrandbits(62)))))
+                    if isinstance(done, SessionBegun):
+                        self._session = done.client
+                        break
+            yield Pause(RETRY_PAUSE)
         for number, request in list(self._requests.items()):
             if not request.session:
                 self._propose(number)
-
-    def _register_again(self) -> None:
-        self._is_registering = False
-        if self._requests:
-            self._register()
 
     # Reads.
 

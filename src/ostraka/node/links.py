@@ -20,6 +20,8 @@ from ostraka.node.group import Group
 from ostraka.node.host_core import HostCore, Problem
 from ostraka.node.recovery.rollback_recovery import RollbackRecovery
 from ostraka.node.sharding.calls import PeerCalls
+from ostraka.node.tasks.runner import spawn
+from ostraka.node.tasks.steps import Pause, Waits
 from ostraka.storage.identity import Identity
 from ostraka.transport import wire
 
@@ -239,32 +241,33 @@ class Links:
 
     def leave_when_unneeded(self) -> None:
         """Stop this removed node. Groups of keyspaces may still need its vote. Then it stops later."""
-        if self._host.stopped or self._is_leaving:
-            return
-        self._is_leaving = True
-        self._leave_unless_needed(self._host.clock.now())
+        if not self._is_leaving:
+            self._is_leaving = True
+            spawn(self._host, self._leave_later())
 
-    def _leave_unless_needed(self, last_needed: Instant) -> None:
-        """Stop if no group of a keyspace has needed this member for `LEAVE_DELAY`; else check again later.
+    def _leave_later(self) -> Waits[None]:
+        clock = self._host.clock
+        last_needed = clock.now()
+        while self._keyspace_groups():
+            if self._is_needed():
+                last_needed = clock.now()
+            elif clock.now() >= last_needed + LEAVE_DELAY:
+                break
+            yield Pause(LEAVE_CHECK_INTERVAL)
+        (self.finish_calls or self.leave)()
+
+    def _is_needed(self) -> bool:
+        """True if a group of a keyspace needs this member's vote.
 
         A group without a reachable leader does not need it: removed members may be connected only to each other.
         No group needs a learner, which remembers its last leader even after its replica was removed.
         """
-        if self._host.stopped:
-            return
-        groups, peers, now = self._keyspace_groups(), self._host.connected, self._host.clock.now()
-        voting = [group for group in groups if self._identity.member not in group.status().members.learners]
+        own, peers = self._identity.member, self._host.connected
+        voting = [group for group in self._keyspace_groups() if own not in group.status().members.learners]
         if voting and self._is_expelled:  # Its own placements may be outdated, even those of a deleted keyspace.
             placed = self.directory.placed_groups()
             voting = [group for group in voting if group.id not in placed]
-        if peers and any(group.leader in peers or group.role == "leader" for group in voting):
-            last_needed = now
-        if groups and now < last_needed + LEAVE_DELAY:
-            self._host.clock.call_at(now + LEAVE_CHECK_INTERVAL, partial(self._leave_unless_needed, last_needed))
-        elif self.finish_calls is not None:
-            self.finish_calls()
-        else:
-            self.leave()
+        return bool(peers) and any(group.leader in peers or group.role == "leader" for group in voting)
 
     def _keyspace_groups(self) -> list[Group]:
         """The groups of keyspaces that still have this member."""

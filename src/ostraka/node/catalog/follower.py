@@ -25,6 +25,8 @@ from ostraka.model.ids import DEFAULT_GROUP, Dice, Epoch, Index, Instant, NodeId
 from ostraka.model.machine import Machine, Table
 from ostraka.model.requests import Members, Request, SnapshotMeta
 from ostraka.node.host import Host
+from ostraka.node.tasks.runner import spawn
+from ostraka.node.tasks.steps import Wait, Waits
 from ostraka.transport.wire import AskCatalog, CatalogRows, RequestEnded, encode
 
 ROLE: Final = "data node"
@@ -62,7 +64,7 @@ class CatalogFollower:
         self._checked: Final[dict[NodeId, int]] = {}  # For each member, the life whose lineage fits the copy.
         self._effects: list[Effect] = []
         self._saves = 0
-        self._is_recovering = self._is_catching_up = False
+        self._is_recovering = False
         self._meta: SnapshotMeta  # The version of the copy. The group's own `meta` is that of the last change.
         consensus = Consensus("catalog", events.Message, _Recovered, self._restore, can_recover_log=True)
         voters = Members(tuple(sorted(host.initial_addresses.keys() - {host.identity.member})))
@@ -145,9 +147,8 @@ class CatalogFollower:
                 pending.is_sent = False  # A read can be repeated.
             if now >= pending.deadline:
                 self._end(RequestEnded(token, None, is_refused=not pending.is_sent))
-        if self._is_recovering and not self._is_catching_up:
-            self._is_catching_up = True
-            self.group.read_index(self._caught_up)
+        if self._is_recovering:
+            spawn(self._host, self._recover(), key=self)
 
     def _next_source(self) -> NodeId:
         """The next voter. Nodes begin with different ones, so that the members share the work."""
@@ -241,15 +242,11 @@ class CatalogFollower:
         else:
             self._effects.append(effects.Lost(tokens))
 
-    def _caught_up(self, error: Exception | None) -> None:
+    def _recover(self) -> Waits[None]:
         """End the recovery once a current catalog is durable. It names all groups whose records this node has lost."""
-        if error is None:
-            self._host.flusher.flush(self._recovered)
-        else:
-            self._is_catching_up = False
-
-    def _recovered(self) -> None:
-        self._is_recovering = self._is_catching_up = False
+        yield Wait(self.group.read_index)
+        yield Wait(self._host.flusher.flush)
+        self._is_recovering = False
         self._saves += 1
         self._effects += [effects.Save(self._saves, (_Recovered(),)), effects.LogRecovered(self._meta.index)]
         self._host.turns.schedule(self.group)

@@ -21,6 +21,8 @@ from ostraka.model.ids import MILLISECOND, Duration, GroupId, NodeId
 from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
 from ostraka.node.reads.waiting import Ready
+from ostraka.node.tasks.runner import Task
+from ostraka.node.tasks.steps import Wait, Waits
 from ostraka.sharding.steps import Work
 from ostraka.sharding.tears import Tear, find_tear
 
@@ -48,9 +50,9 @@ class GroupChecks:
         self._keyspace: Final = keyspace
         self._version: Final = version
         self._run: Final = run
-        self._waiting: Final[dict[GroupId, list[Ready]]] = {}  # For each running check.
+        self._tasks: Final[dict[GroupId, Task]] = {}  # Each repeats the check of its group until that passes.
+        self._waiting: Final[dict[GroupId, list[Ready]]] = {}
         self._outdated: Final[set[GroupId]] = set()  # Their running checks may have asked an earlier process.
-        self._paused: Final[set[GroupId]] = set()
         self._skipped: Final[set[GroupId]] = set()  # They have passed because some nodes don't know the queries.
         self._lives: Final[dict[NodeId, int]] = {}  # The last process of each of the ledger's nodes.
 
@@ -79,17 +81,17 @@ class GroupChecks:
         """Call `ready` when a group that has not passed was checked. It gets NotExecuted unless it has passed then."""
         if group in self.tears:
             ready(self.refusal())
-        elif group in self._waiting:
-            self._waiting[group].append(ready)
-        else:
-            self._waiting[group] = [ready]
-            self._check(group)
+            return
+        self._waiting.setdefault(group, []).append(ready)
+        self.begin(group)
+        if not self._tasks[group].is_running:
+            self._tasks[group].start()
 
     def begin(self, group: GroupId) -> None:
         """Check a group in the background, until it has passed."""
-        if group not in self.passed and group not in self._waiting and group not in self._paused:
-            self._waiting[group] = []
-            self._host.clock.call_soon(partial(self._host.attempt, partial(self._check, group)))
+        if group not in self.passed and group not in self._tasks:
+            self._tasks[group] = Task(self._host, partial(self._check, group), retry=RETRY_PAUSE)
+            self._tasks[group].wake()
 
     def doubt(self, group: GroupId) -> None:
         """Check a data group again before its next step."""
@@ -101,7 +103,7 @@ class GroupChecks:
         """Note the process that answers for the ledger. A new one may have an older disk."""
         if self._lives.get(node) != life:
             self._lives[node] = life
-            self._outdated.update(self._waiting)
+            self._outdated.update(self._tasks)
             for group in sorted(self.passed):
                 self.doubt(group)
 
@@ -112,28 +114,28 @@ class GroupChecks:
                 self.doubt(group)
             self._skipped.clear()
 
-    def _check(self, group: GroupId) -> None:
-        self._outdated.discard(group)
-        if not Feature.TEAR_CHECKS.is_in(self._version()):
-            self._skipped.add(group)
-            self._checked(group, None, None)
-        else:
-            self._run(find_tear(self._keyspace.ledger, group), partial(self._checked, group))
+    def _check(self, group: GroupId) -> Waits[None]:
+        refusal: OstrakaError | None
+        try:
+            self._record(group, (yield from self._find_tear(group)))
+            refusal = self.refusal() if group in self.tears else None
+        except OstrakaError as error:
+            refusal = NotLeader(f"the group {group} could not be compared with its ledger: {error}")
+        if refusal is None or self._has_ended or group in self.deleted:
+            self._tasks.pop(group).stop()
+        for ready in self._waiting.pop(group, []):
+            ready(refusal)
+        if refusal is not None:
+            raise refusal
 
-    def _checked(self, group: GroupId, tear: Tear | None, error: OstrakaError | None) -> None:
-        if error is not None:
-            error = NotLeader(f"the group {group} could not be compared with its ledger: {error}")
-        elif group in self._outdated:
-            self._check(group)
-            return
-        else:
-            self._record(group, tear)
-            error = None if tear is None else self.refusal()
-        if error is not None and group not in self._paused:
-            self._paused.add(group)
-            self._host.clock.call_at(self._host.clock.now() + RETRY_PAUSE, partial(self._repeat, group))
-        for ready in self._waiting.pop(group):
-            ready(error)
+    def _find_tear(self, group: GroupId) -> Waits[Tear | None]:
+        while Feature.TEAR_CHECKS.is_in(self._version()):
+            self._outdated.discard(group)
+            tear: Tear | None = yield Wait(partial(self._run, find_tear(self._keyspace.ledger, group)))
+            if group not in self._outdated:
+                return tear
+        self._skipped.add(group)
+        return None
 
     def _record(self, group: GroupId, tear: Tear | None) -> None:
         was_torn = bool(self.tears)
@@ -145,8 +147,3 @@ class GroupChecks:
         self._report()
         if was_torn and not self.tears:
             self._host.say(f"the groups of the keyspace {self._keyspace.name} agree again, so it is served")
-
-    def _repeat(self, group: GroupId) -> None:
-        self._paused.discard(group)
-        if not (self._has_ended or self._host.stopped or group in self.deleted):
-            self.begin(group)

@@ -19,6 +19,8 @@ from typing import Final
 
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant, NodeId
 from ostraka.node.host_core import HostCore
+from ostraka.node.tasks.runner import Task
+from ostraka.node.tasks.steps import Pause, Waits
 from ostraka.transport import wire
 
 WINDOW_BYTES: Final = 4 << 20
@@ -117,7 +119,8 @@ class Callee:
         self._sent_bytes = 0
         self._received = self._confirmed = 0  # Bytes of answers in this session.
         self._heard_at = self._asked_at = host.clock.now() - CHECK_INTERVAL
-        self._flush_is_due = self._check_is_due = False
+        self._flush_is_due = False
+        self._alarm: Final = Task(host, self._watch_deadlines)
 
     def is_ready(self) -> bool:
         """True if calls can be sent at once. Otherwise, it asks for a nonce."""
@@ -139,7 +142,8 @@ class Callee:
         call = PeerCall(group, request, now, now + timeout, answered)
         self._queued.append(call)
         self._flush_soon()
-        self._check_later()
+        if not self._alarm.is_running:
+            self._alarm.start()
         return call
 
     def received(self, frame: wire.Answers) -> None:
@@ -205,24 +209,20 @@ class Callee:
         frame = wire.Calls(self._session, self._nonce, self._frames, self._received, calls)
         self._host.network.send(self._node, wire.encode(frame))
 
-    def _check_later(self) -> None:
-        if not self._check_is_due:
-            self._check_is_due = True
-            self._host.clock.call_at(self._host.clock.now() + CHECK_INTERVAL, partial(self._host.attempt, self._check))
+    def _watch_deadlines(self) -> Waits[None]:
+        while self._queued or self._sent:
+            self._flush_soon()
+            yield Pause(CHECK_INTERVAL)
+            self._end_late_calls(self._host.clock.now())
 
-    def _check(self) -> None:
+    def _end_late_calls(self, now: Instant) -> None:
         """End the calls that have timed out. One slow group must not end the others, but a silent node does."""
-        self._check_is_due = False
-        now = self._host.clock.now()
         late = [number for number, call in self._sent.items() if call.deadline <= now]
         if late and self._heard_at <= self._sent[late[-1]].began:
             self.end_session()
         for number in late:
             self._end(number, None)
         self._end_queued(lambda call: call.deadline <= now)
-        if self._queued or self._sent:
-            self._flush_soon()
-            self._check_later()
 
 
 class _Caller:

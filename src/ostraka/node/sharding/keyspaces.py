@@ -333,12 +333,8 @@ class Keyspaces:
         # last change, and the default group's leader may not belong to the group yet.
         own = self._host.identity.member
         mine = [group for group in groups if own in group.status().everyone]
-        if not any(self._next_members(group) for group in mine):
-            return
-        if own in self._group.meta.members.everyone():
-            self._group.read_index(partial(self._change_members, mine))  # An old state must not undo a later change.
-        else:
-            self._change_members(mine, None)
+        if any(self._next_members(group) for group in mine):
+            spawn(self._host, self._change_members(mine))
 
     def change_refusal(self) -> str:
         """The reason why the default group's members can't be changed now; "": they can.
@@ -366,8 +362,10 @@ class Keyspaces:
             return None
         return wanted
 
-    def _change_members(self, groups: Sequence[Group], error: OstrakaError | None) -> None:
-        for group in groups if error is None else ():
+    def _change_members(self, groups: Sequence[Group]) -> Waits[None]:
+        if self._host.identity.member in self._group.meta.members.everyone():
+            yield Wait(self._group.read_index)  # An old state must not undo a later change.
+        for group in groups:
             is_placed = group.id in self._group.query(ListPlacements()).groups  # It may have been placed meanwhile.
             if not is_placed and (members := self._next_members(group)) is not None:
                 group.change_members(members, _ignore, group.status().members)

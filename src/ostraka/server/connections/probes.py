@@ -95,7 +95,7 @@ class Probes:
         """The reason why this member serves no clients now, although its process goes on; "" if it serves them."""
         group = self.member.group
         if self.member.host.suspends_all:
-            return f"ANOTHER LINEAGE: {self.member.host.suspension}"
+            return f"ANOTHER HISTORY: {self.member.host.suspension}"  # Monitors may match this name of 0.4.0.
         if self.member.host.health.is_stalled:
             return f"STALLED: {STALL_REASON}"
         if not group.log_damage:

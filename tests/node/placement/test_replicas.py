@@ -383,6 +383,21 @@ def test_a_group_that_lost_its_quorum_in_a_move_needs_any_one_replica_back(
     cluster.put(1, b"k", b"2")
 
 
+@pytest.mark.parametrize(
+    ("nodes", "is_removed", "detail"),
+    [((1, 5), True, " without the removed nodes"), ((5, 1), True, " without the removed nodes"), ((5, 1), False, "")],
+)
+def test_an_empty_replacement_does_not_hide_the_loss_of_a_quorum(by_hand, nodes, is_removed, detail):
+    cluster = Five().place(*nodes)
+    cluster.kill(5)
+    cluster.wait(6)
+    if is_removed:
+        change_default_group(cluster, Members((1, 2, 3, 4)))
+    cluster.begin(1, 2)
+    cluster.wait(3)
+    assert findings(cluster)[0] == f"there is no quorum in the keyspace orders{detail}"
+
+
 def test_a_replica_that_fills_a_node_unexpectedly_does_not_move_back():
     cluster = Five()
     cluster.do(c.CreatePlacedKeyspace("orders", (), 1, ((1,), (2,), (2,), (3,), (4,), (5,))))

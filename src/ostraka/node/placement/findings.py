@@ -100,10 +100,13 @@ def _lacks_quorum(overview: Overview, placement: Placement) -> bool:
     """True if too few replicas are alive. A new one may seem to complete the quorum, but gets no data without it."""
     group, joining = placement.group, placement.nodes_in(ReplicaState.JOINING)
     has_stalled = any((group, node) in overview.stalled for node in joining)
-    has_leader = overview.alive([overview.usage_of(group).leader])
+    leader = overview.usage_of(group).leader
+    has_leader = overview.alive([leader])
+    empty = {node for node in overview.alive(joining) if overview.nodes[node].progress.get(group) == 0}
     sides = placement.source, placement.target
-    needs_removed = all(2 * len(overview.intact(group, each)) <= len(each) for each in sides)
-    if needs_removed and not overview.usage_of(group).leader:  # If removed nodes still ran, there would be a leader.
+    has_too_few = all(2 * len({*overview.intact(group, each)} - empty) <= len(each) for each in sides)
+    # If removed nodes still ran, there would be a leader. It may be one of them.
+    if has_too_few and not has_leader and (not leader or leader in overview.nodes):
         return True
     return not overview.may_have_quorum(placement) or (has_stalled and not has_leader)
 

@@ -42,9 +42,9 @@ class NodeView(msgspec.Struct, frozen=True):
     damaged: tuple[GroupId, ...] = ()
     bucket_size: int = 0
     was_full: bool = False  # True if it was full a short time ago.
-    sharing: dict[
-        NodeId, int
-    ] = {}  # The sizes of the processes that share `room`, with this one. Empty: it is its own.
+    # The sizes of the processes that share `room`, with this one. Empty: it is its own.
+    sharing: dict[NodeId, int] = {}
+    progress: dict[GroupId, int] = {}
 
     @property
     def name(self) -> str:

@@ -145,7 +145,7 @@ class Reports:
             contact = Contact.DEAD if now - max(heard, self._cut_off_at) >= self.repair_after else Contact.SILENT
         is_learner = node.id in self._catalog.meta.members.learners
         details = usage.damaged, usage.bucket_size, now < self._full_until.get(node.id, now), sharing
-        view = NodeView(node, contact, now - heard, usage.size, usage.room, is_learner, *details)
+        view = NodeView(node, contact, now - heard, usage.size, usage.room, is_learner, *details, usage.progress)
         if sharing and view.free_share() < FULL_SHARE:
             self._full_until[node.id] = heard + AVOIDED_REPORTS * self._interval
         return view

@@ -214,7 +214,8 @@ def test_a_removed_member_does_not_stay_for_a_replica_that_never_became_a_voter(
     monkeypatch.setattr(leader, "change_replicas", lambda members, done: members.learners and change(members, done))
     cluster.begin(1, 2, 4)
     cluster.until(lambda: 4 in cluster.holders() and node.host.groups[GROUP].status().members.learners)
-    node.host.links._leave_unless_needed(node.host.clock.now() - LEAVE_DELAY)
+    node.host.links.leave_when_unneeded()
+    cluster.wait(LEAVE_DELAY / SECOND + 1)
     assert "was removed" in str(node.failures[0])
 
 
@@ -229,7 +230,8 @@ def test_members_that_missed_the_end_of_their_group_do_not_keep_each_other_runni
     for node in nodes:
         assert not node.failures
         node.host.links.expelled()
-        node.host.links._leave_unless_needed(node.host.clock.now() - LEAVE_DELAY)
+    cluster.wait(LEAVE_DELAY / SECOND + 1)
+    for node in nodes:
         assert "was removed" in str(node.failures[0])
 
 

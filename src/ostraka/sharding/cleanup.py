@@ -134,7 +134,7 @@ def compact(ledger: GroupId, revision: int, may_delay: bool) -> Work[CompactDone
     owners = sorted({owned.owners[-1][1] for owned in snapshot.ranges})  # A new group may never have been compacted.
     held: list[HeldRanges] = yield from all_of([ask(group, ListHeldRanges()) for group in owners])
     compacted = min([each.compacted for each in held])  # An earlier call may have reached only some of them.
-    if refused := revision_error(revision, snapshot.timestamp, compacted + 1):
+    if refused := revision_error(revision, snapshot.timestamp, compacted + 1 if compacted else 0):
         return refused
     command = CloseHistory(revision) if may_delay else CompactHistory(revision)
     try:

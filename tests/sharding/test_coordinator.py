@@ -45,6 +45,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.groups import intents, shard
+from ostraka.sharding.recovery import recover
 from ostraka.sharding.steps import Ask, Propose
 from ostraka.sharding.writes.interactive import Committed
 from ostraka.sharding.writes.key_queues import MAX_BURST
@@ -436,7 +437,7 @@ def test_recovery_completes_a_transaction_that_has_committed(keyspace):
     dead = TxnId(1, 0, 0, 0)
     place = prepare(keyspace, dead, b"a")
     keyspace.run(propose(LEDGER, Decide(dead, (place,))))
-    keyspace.run(keyspace.coordinator.recover(LEFT, dead))
+    keyspace.run(recover(LEDGER, LEFT, (dead,)))
     assert keyspace.locks()[LEFT] == () and values(keyspace) == {"a": "from a"}
 
 
@@ -464,7 +465,8 @@ def test_a_compaction_refuses_old_reads_and_old_transactions(keyspace):
     for number in range(5):
         keyspace.run(coordinator.execute(Put(b"a", b"%d" % number)))
     prepare(keyspace, dead, b"z")
-    assert keyspace.run(coordinator.compact(5)) == CompactDone(6)
+    assert keyspace.run(coordinator.compact(-1)) == COMPACTED and keyspace.run(coordinator.compact(0)) == CompactDone(6)
+    assert keyspace.run(coordinator.compact(5)) == CompactDone(6) and keyspace.run(coordinator.compact(0)) == COMPACTED
     assert keyspace.run(coordinator.compact(5)) == COMPACTED and keyspace.run(coordinator.compact(7)) == FUTURE_REVISION
     assert keyspace.run(coordinator.read(ALL, 4)) == COMPACTED
     assert values(keyspace, at=5) == {"a": "3"} and values(keyspace) == {"a": "4"}

@@ -42,7 +42,6 @@ from ostraka.sharding.commands import (
     Snapshot,
     Split,
     Timestamp,
-    TxnId,
     Write,
 )
 from ostraka.sharding.groups.ledger import GROUP_RETIRED
@@ -52,7 +51,7 @@ from ostraka.sharding.read_memory import ReadMemory
 from ostraka.sharding.reads import (
     fresh_snapshot,
 )
-from ostraka.sharding.recovery import propose, recover
+from ostraka.sharding.recovery import propose
 from ostraka.sharding.retirement import retire
 from ostraka.sharding.steps import Work
 from ostraka.sharding.tickets import Ticket
@@ -160,10 +159,6 @@ class Coordinator:
         return self._committer.commit(start, reads, writes, request, first_start, is_reserved)
 
     # ---- Upkeep ------------------------------------------------------------------------------------------------------
-
-    def recover(self, group: GroupId, holder: TxnId) -> Work[None]:
-        """Release a transaction's locks in a group. If it has no outcome yet, it is aborted."""
-        return recover(self.ledger, group, (holder,))
 
     def compact(self, revision: int) -> Work[CompactDone | Failure]:
         """Refuse reads below a revision, and remove the versions that only such reads need.

@@ -9,7 +9,7 @@ coordinator executes the tickets on top of each other. So the replicas execute n
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from ostraka.database.commands import (
     DeleteDone,
@@ -54,6 +54,14 @@ Pairs = dict[bytes, KeyValue | None]
 """The keys that the tickets of a batch want. None: the key does not exist."""
 
 
+class CommitId(NamedTuple):
+    """The identity of an interactive transaction's commit: see `Coordinator.commit`."""
+
+    id: bytes
+    start: Timestamp
+    first_start: Timestamp
+
+
 class BusyKey:
     """One wait of this node for a key."""
 
@@ -77,7 +85,7 @@ class Ticket:
         self.needs_values = False
         self.size = 0
         self.reads: list[bytes] = []  # An interactive transaction has read these keys at its start.
-        self.request: tuple[bytes, Timestamp, Timestamp] = (b"", 0, 0)  # Its id, start and first start.
+        self.request: CommitId | None = None  # Only such a transaction has one.
         self.permissions = 0  # The version of users and roles: see `permissions.permitted`.
         self.result: Response | None = None  # None: it was not executed, unless it `is_in_doubt`.
         self.is_in_doubt = False  # True if the ledger was asked to commit it, and has not answered.

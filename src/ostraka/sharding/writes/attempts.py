@@ -7,7 +7,7 @@ keys, it does these steps for them at once. Small transactions that run at the s
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, TypeVar
 
 from msgspec.structs import replace
@@ -21,7 +21,7 @@ from ostraka.errors import (
     OutcomeUnknown,
     TimedOut,
 )
-from ostraka.model.ids import GroupId, Index, Instant, NodeId
+from ostraka.model.ids import GroupId, Instant, NodeId
 from ostraka.sharding.commands import (
     ABORTED,
     RESERVER,
@@ -54,7 +54,7 @@ from ostraka.sharding.groups import overlay
 from ostraka.sharding.read_memory import Share
 from ostraka.sharding.reads import MAX_MOVE_PAUSE, MOVE_PAUSE
 from ostraka.sharding.recovery import propose, resolve, wait_for_holder
-from ostraka.sharding.steps import Applied, Ask, Pause, Propose, Start, Together, Work
+from ostraka.sharding.steps import Applied, Ask, Pause, Propose, Start, Work, all_of
 from ostraka.sharding.tickets import Ticket
 from ostraka.sharding.writes.batches import UNDECIDED, Batches
 from ostraka.sharding.writes.key_queues import KeyQueues
@@ -68,7 +68,7 @@ CAUTIOUS_ATTEMPTS: Final = 16
 """After a refused attempt, this number of attempts first ask the local replicas if they would be refused, too."""
 
 
-_Commands = Sequence[tuple[GroupId, Prepare]]
+_Commands = dict[GroupId, Prepare]
 
 Reevaluate = Callable[[], Work[Terms | None]]
 """Evaluates a transaction again while it has its locks. Returns its new terms; None if it needs other locks now."""
@@ -99,17 +99,12 @@ class Attempts:
         self.batches: Final = Batches(ledger, self.new_txn, now)
         self._cautious = 0  # The number of the next attempts that ask first: see `CAUTIOUS_ATTEMPTS`.
         self.ending_reservations: Final[dict[bytes, Resolve]] = {}  # The ledger's, by the request that commits.
-        self._ended: Final[dict[GroupId, list[tuple[TxnId, Timestamp]]]] = {}  # Outcomes to be sent after this turn.
 
     def knows(self, feature: Feature) -> bool:
         """True if all nodes know the feature."""
         if not feature.is_in(self._known_version):
             self._known_version = self._version()
         return feature.is_in(self._known_version)
-
-    def _note_refusal(self) -> None:
-        """Let the next attempts ask before they lock."""
-        self._cautious = CAUTIOUS_ATTEMPTS
 
     def end_reservation(self, request: bytes) -> Work[None]:
         """Release the locks of a request's reservation in the ledger, unless that was done: see `reservations`."""
@@ -127,7 +122,7 @@ class Attempts:
             if ticket is not None and ticket.attempts_left > 0 and self.knows(Feature.SHARDED_COMMITS):
                 if (done := (yield from self.batches.commit(ticket))) is not None:
                     return done
-                self._note_refusal()
+                self._cautious = CAUTIOUS_ATTEMPTS
                 continue
             reply = retries.refusal = yield from attempt(retries)
             if isinstance(reply, Changed):
@@ -157,123 +152,44 @@ class Attempts:
 
         Returns the commit's `Outcome`, or the reply that is the reason why it was not executed.
         """
-        commands = lock_commands(footprint, snapshot, txn, first_start)
-        if commands and isinstance(commands[0][1], LockFirst):
-            return self._lock_first(txn, first_start, commands, terms, request, reevaluate)
-        return self._prepare(txn, first_start, commands, terms, request)
-
-    def _prepare(
-        self, txn: TxnId, first_start: Timestamp, commands: _Commands, terms: Terms, request: bytes
-    ) -> Work[Reply]:
-        """Commit a transaction whose reads the groups check."""
-        if self._cautious:
-            expected = yield from self._expected_refusal(commands)
-            if expected is not None:
-                return expected
-        # The ledger gets its `Prepare` together with the `Decide`, after all other groups.
-        own = next((command for group, command in commands if group == self._ledger), None)
-        locked = yield from self._lock_all(txn, first_start, [each for each in commands if each[0] != self._ledger])
-        if isinstance(locked, Reply):
-            return locked
-        if self.knows(Feature.SHARDED_COMMITS) and not any(_has_puts(command) for _, command in commands):
-            terms = replace(terms, is_change=not (yield from self._changes_nothing(txn, locked)))
-        decide = _decision(txn, _entries(locked), request, first_start, terms)
-        if own is None:
-            return (yield from self._decide(decide))
-        yield from self.end_reservation(request)
-        decided = yield from self._decide(decide, own=own)
-        if isinstance(decided, Busy):
-            yield from wait_for_holder(self._ledger, self._ledger, decided, (first_start, txn))
-        return decided
-
-    def _changes_nothing(self, txn: TxnId, locked: dict[GroupId, Prepared]) -> Work[bool]:
-        """True if none of the keys exists that a transaction deletes in these groups. Its locks keep this so."""
+        commands = dict(lock_commands(footprint, snapshot, txn, first_start))
+        locks_first = any(isinstance(each, LockFirst) for each in commands.values())
+        has_puts = any(map(_has_puts, commands.values()))
+        if self._cautious and not locks_first and (expected := (yield from self._expected_refusal(commands))):
+            return expected
+        # The ledger gets a `Prepare` together with the `Decide`, after all other groups.
+        own = None if locks_first else commands.pop(self._ledger, None)
+        attempt = _Attempt(self._ledger, txn, first_start, request, terms)
         try:
-            for group, reply in locked.items():
-                yield Applied(group, reply.index)
-                if not (yield Ask(group, ChangesNothing(txn))):
-                    return False
-            return True
+            if locks_first:
+                yield from self.end_reservation(request)
+            refusal = yield from attempt.lock(commands)
+            if refusal is None and locks_first:
+                refusal = yield from attempt.confirm_reads(commands, reevaluate)
+            elif refusal is None and not has_puts and self.knows(Feature.SHARDED_COMMITS):
+                yield from attempt.note_change()
+            if refusal is None and own is not None:
+                yield from self.end_reservation(request)
+            if refusal is not None:
+                self._cautious = CAUTIOUS_ATTEMPTS
+            reply = refusal or (yield from attempt.decide(own))
         except NotExecuted as error:
             failure = error
-        yield from self._end(txn, ABORTED, _entries(locked))
-        raise failure
-
-    def _lock_first(
-        self,
-        txn: TxnId,
-        first_start: Timestamp,
-        commands: _Commands,
-        terms: Terms,
-        request: bytes,
-        reevaluate: Reevaluate | None,
-    ) -> Work[Reply]:
-        """Lock the keys, wait for earlier holders, and commit. If the reads are outdated by then, repeat them first."""
-        yield from self.end_reservation(request)
-        locked = yield from self._lock_all(txn, first_start, commands)
-        if isinstance(locked, Reply):
-            return locked
-        replies = {group: reply for group, reply in locked.items() if isinstance(reply, LockedFirst)}
-        changed = [reply.changed for reply in replies.values() if reply.changed is not None]
-        confirmed: Terms | None = terms
-        failure: NotExecuted | None = None
-        try:
-            for group, reply in replies.items():
-                yield from self._wait_for_rivals(group, reply, (first_start, txn))
-            if changed or any(command.reads and replies[group].rivals for group, command in commands):
-                confirmed = None if reevaluate is None else (yield from reevaluate())
-        except NotExecuted as error:
-            confirmed, failure = None, error
-        if confirmed is None:
-            yield from self._end(txn, ABORTED, _entries(locked))
-            if failure is not None:
-                raise failure
-            return Changed(changed[0]) if changed else Outcome(ABORTED)
-        return (yield from self._decide(_decision(txn, _entries(locked), request, first_start, confirmed)))
-
-    def _wait_for_rivals(self, group: GroupId, reply: LockedFirst, age: tuple[Timestamp, TxnId]) -> Work[None]:
-        for holder, first_start in reply.rivals:
-            yield Applied(group, reply.index)  # A replica that lags may not have the rival's locks yet.
-            yield from wait_for_holder(self._ledger, group, Busy(holder, first_start), age)
-
-    def _lock_all(
-        self, txn: TxnId, first_start: Timestamp, commands: _Commands
-    ) -> Work[dict[GroupId, Prepared] | Reply]:
-        """Lock keys in all these groups, or in none. Returns their replies, or one refusal."""
-        refusals: list[Reply] = []
-        replies: list[Reply | Exception]
-        if len(commands) == 1:  # Without locks in other groups, waiting for a lock can't cause a deadlock.
-            replies = [(yield from self._lock(txn, first_start, *commands[0]))]
-        elif commands:
-            replies = yield Together(tuple([self._lock(txn, first_start, *each, refusals) for each in commands]))
         else:
-            replies = []
-        locked = {
-            group: reply for (group, _), reply in zip(commands, replies, strict=True) if isinstance(reply, Prepared)
-        }
-        if len(locked) == len(commands):
-            return locked
-        self._note_refusal()
-        yield from self._end(txn, ABORTED, _entries(locked))
-        blocked: tuple[GroupId, Busy] | None = None
-        for (group, _), reply in zip(commands, replies, strict=True):
-            if isinstance(reply, Exception):
-                raise reply
+            yield from attempt.release(reply.timestamp if isinstance(reply, Outcome) else ABORTED)
             if isinstance(reply, Busy):
-                blocked = group, reply
-            elif not isinstance(reply, Prepared):
-                return reply
-        assert blocked is not None, f"{txn} was refused without a reason"
-        yield from wait_for_holder(self._ledger, *blocked, (first_start, txn))
-        return blocked[1]
+                yield from attempt.wait_for(attempt.busy_group, reply)
+            return reply
+        yield from attempt.release(ABORTED)
+        raise failure
 
     def _expected_refusal(self, commands: _Commands) -> Work[Reply | None]:
         """Ask the groups without locks if they would refuse an attempt, so that it blocks no other one."""
         self._cautious -= 1
-        for group, command in commands:
+        for group, command in commands.items():
             reply = yield Ask(group, command)
             if isinstance(reply, Changed | Busy):
-                self._note_refusal()
+                self._cautious = CAUTIOUS_ATTEMPTS
             if isinstance(reply, Changed):
                 return reply
             if isinstance(reply, Busy) and reply.holder.node != RESERVER:  # Its own reservation is about to end.
@@ -281,122 +197,140 @@ class Attempts:
                 return reply
         return None
 
-    def _lock(
-        self,
-        txn: TxnId,
-        first_start: Timestamp,
-        group: GroupId,
-        command: Prepare,
-        refusals: list[Reply] | None = None,
-    ) -> Work[Reply]:
-        """Execute a command that locks keys. While another transaction has a conflicting lock, wait.
 
-        `refusals`: the refusals by all groups of the transaction, if it has several. It may have locks in the other
-        groups. So it returns `Busy` instead of waiting if the holder is older, or if another group has refused it.
-        """
+class _Attempt:
+    """The steps of one attempt. If one raises NotExecuted, nothing can commit the attempt any more.
+
+    With locks in other groups, it does not wait for an older transaction, which could be waiting for these locks.
+    """
+
+    def __init__(self, ledger: GroupId, txn: TxnId, first_start: Timestamp, request: bytes, terms: Terms) -> None:
+        self.busy_group = ledger  # The group of the refusal `Busy`.
+        self._ledger: Final = ledger
+        self._txn: Final = txn
+        self._first_start: Final = first_start
+        self._request: Final = request
+        self._terms = terms
+        self._locked: Final[dict[GroupId, Prepared]] = {}
+        self._unanswered: Final[list[GroupId]] = []  # These groups may have locks, too.
+        self._doubt: OutcomeUnknown | None = None  # The error of a decision without a reply, which may still arrive.
+
+    def lock(self, commands: _Commands) -> Work[Reply | None]:
+        """Lock keys in all these groups. Returns the refusal that ends the attempt, or None."""
+        while missing := [group for group in commands if group not in self._locked]:
+            works = [self._propose_lock(group, commands[group]) for group in missing]
+            replies: list[Reply] = (yield from all_of(works)) if len(works) > 1 else [(yield from works[0])]
+            for reply in replies:
+                if not isinstance(reply, Prepared | Busy):
+                    return reply
+            blocked = [(group, each) for group, each in zip(missing, replies, strict=True) if isinstance(each, Busy)]
+            for group, busy in blocked:
+                if len(commands) > 1 and self._is_younger(busy):
+                    self.busy_group = group
+                    return busy
+            for group, busy in blocked:
+                yield from self.wait_for(group, busy)
+                outcomes: tuple[Reply | None, ...] = yield Ask(self._ledger, ReadOutcomes((self._txn,)))
+                if outcomes[0] is not None:  # An older transaction has aborted this one meanwhile.
+                    return outcomes[0]
+        return None
+
+    def _propose_lock(self, group: GroupId, command: Prepare) -> Work[Reply]:
         try:
-            while True:
-                reply = yield from propose(group, command)
-                if not isinstance(reply, Busy):
-                    break
-                if refusals is not None and (refusals or (first_start, txn) > (reply.first_start, reply.holder)):
-                    break
-                yield from wait_for_holder(self._ledger, group, reply, (first_start, txn))
-                [outcome] = yield Ask(self._ledger, ReadOutcomes((txn,)))
-                if outcome is not None:  # An older transaction has aborted this one meanwhile.
-                    reply = outcome
-                    break
+            reply = yield from propose(group, command)
         except TimedOut as error:
-            failure = error
-        else:
-            if refusals is not None and not isinstance(reply, Prepared):
-                refusals.append(reply)
-            return reply
-        yield from self._end(txn, ABORTED, ((group, 0),))
-        raise failure
-
-    def _decide(self, command: Decide, own: Prepare | None = None) -> Work[Reply]:
-        """Let the ledger commit a transaction, and release its locks. Returns the ledger's reply.
-
-        `own`: the transaction's part in the ledger's own ranges, which can be refused. Raises OutcomeUnknown if the
-        transaction may have been committed.
-        """
-        proposal = command if own is None else PrepareAndDecide(own, command)
-        doubt: OutcomeUnknown | None = None  # The error of an attempt without a reply.
-        try:
-            try:
-                reply: Reply = yield Propose(self._ledger, proposal)
-            except OutcomeUnknown as error:
-                doubt = error
-            if doubt is not None:
-                reply = yield from propose(self._ledger, proposal, persistent=True)
-                if isinstance(reply, Forgotten) and not command.request:
-                    raise doubt
-            if isinstance(proposal, PrepareAndDecide) and isinstance(reply, Busy | NotMine):
-                reply = yield from self._retry_or_abort(proposal, reply, doubt is None)
-        except NotExecuted as error:
-            failure = error
-        else:
-            timestamp = reply.timestamp if isinstance(reply, Outcome) else ABORTED
-            yield from self._end(command.txn, timestamp, command.prepared)
-            return reply
-        if isinstance(failure, TimedOut):
-            yield Start(self._settle(command))
-            raise OutcomeUnknown(UNDECIDED)
-        yield from self._end(command.txn, ABORTED, command.prepared)
-        raise failure
-
-    def _retry_or_abort(self, command: PrepareAndDecide, reply: Reply, is_sure: bool) -> Work[Reply]:
-        """Repeat a command that met locks in the ledger's own ranges. If it can't succeed, abort the transaction.
-
-        A transaction with locks in other groups does not wait for an older transaction: see `_lock`. `is_sure`: each
-        attempt had a reply, so none can still commit the transaction.
-        """
-        txn, age = command.decide.txn, (command.prepare.first_start, command.decide.txn)
-        while isinstance(reply, Busy) and not (command.decide.prepared and age > (reply.first_start, reply.holder)):
-            try:
-                yield from wait_for_holder(self._ledger, self._ledger, reply, age)
-            except NotExecuted as error:
-                raise (NotExecuted if is_sure else TimedOut)(str(error)) from None
-            try:
-                if is_sure:
-                    reply = yield Propose(self._ledger, command)
-            except OutcomeUnknown:
-                is_sure = False
-            if not is_sure:  # A refusal of this proposal says nothing about the earlier one.
-                reply = yield from propose(self._ledger, command, persistent=True)
-        if isinstance(reply, Busy | NotMine):  # A late repetition of the command must not commit it.
-            outcome = yield from propose(self._ledger, Abort(txn), persistent=True)
-            if isinstance(outcome, Outcome) and outcome.timestamp != ABORTED:
-                return outcome
+            self._unanswered.append(group)
+            raise error
+        if isinstance(reply, Prepared):
+            self._locked[group] = reply
         return reply
 
-    def _settle(self, command: Decide) -> Work[None]:
-        """Abort a transaction, unless it has committed, and release its locks."""
-        outcome = yield from propose(self._ledger, Abort(command.txn), persistent=True)
-        if isinstance(outcome, Outcome):
-            yield from self._end(command.txn, outcome.timestamp, command.prepared)
+    def wait_for(self, group: GroupId, busy: Busy) -> Work[None]:
+        return wait_for_holder(self._ledger, group, busy, (self._first_start, self._txn))
 
-    def _end(self, txn: TxnId, timestamp: Timestamp, prepared: Iterable[tuple[GroupId, Index]]) -> Work[None]:
-        """Tell the groups a transaction's outcome, without waiting for them.
+    def _is_younger(self, busy: Busy) -> bool:
+        return (self._first_start, self._txn) > (busy.first_start, busy.holder)
+
+    def confirm_reads(self, commands: _Commands, reevaluate: Reevaluate | None) -> Work[Reply | None]:
+        """After `LockFirst`, wait for earlier holders, and repeat outdated reads. Returns a refusal, or None."""
+        replies = {group: reply for group, reply in sorted(self._locked.items()) if isinstance(reply, LockedFirst)}
+        for group, reply in replies.items():
+            for holder, first_start in reply.rivals:
+                yield Applied(group, reply.index)  # A replica that lags may not have the rival's locks yet.
+                yield from self.wait_for(group, Busy(holder, first_start))
+        changed = [reply.changed for reply in replies.values() if reply.changed is not None]
+        if changed or any(commands[group].reads and reply.rivals for group, reply in replies.items()):
+            terms = None if reevaluate is None else (yield from reevaluate())
+            if terms is None:
+                return Changed(changed[0]) if changed else Outcome(ABORTED)
+            self._terms = terms
+        return None
+
+    def note_change(self) -> Work[None]:
+        """Take no revision if none of the deleted keys exists in the locked groups. The locks keep this so."""
+        is_change = False
+        for group, reply in self._locked.items():
+            if not is_change:
+                yield Applied(group, reply.index)
+                is_change = not (yield Ask(group, ChangesNothing(self._txn)))
+        self._terms = replace(self._terms, is_change=is_change)
+
+    def decide(self, own: Prepare | None) -> Work[Reply]:
+        """Let the ledger commit the transaction, and return its reply. Raises OutcomeUnknown if it may have committed.
+
+        `own`: the transaction's part in the ledger's own ranges, which can be refused.
+        """
+        entries = tuple([(group, self._locked[group].index) for group in sorted(self._locked)])
+        decide = Decide(self._txn, entries, self._request, self._first_start)
+        if self._terms != Terms():  # Without terms, members of all releases know the command.
+            decide = DecideOnTerms(self._txn, entries, self._request, self._first_start, self._terms)
+        command = decide if own is None else PrepareAndDecide(own, decide)
+        try:
+            while True:
+                reply = yield from self._propose_decision(command)
+                if not isinstance(reply, Busy) or (self._locked and self._is_younger(reply)):
+                    break
+                try:
+                    yield from self.wait_for(self._ledger, reply)
+                except NotExecuted as error:
+                    raise (NotExecuted if self._doubt is None else TimedOut)(str(error)) from None
+            if isinstance(reply, Busy | NotMine):  # A late repetition of the command must not commit it.
+                outcome = yield from propose(self._ledger, Abort(self._txn), persistent=True)
+                if isinstance(outcome, Outcome) and outcome.timestamp != ABORTED:
+                    return outcome
+            return reply
+        except TimedOut:
+            pass
+        yield Start(self._settle())
+        raise OutcomeUnknown(UNDECIDED)
+
+    def _propose_decision(self, command: Decide | PrepareAndDecide) -> Work[Reply]:
+        if self._doubt is None:
+            try:
+                reply: Reply = yield Propose(self._ledger, command)
+                return reply
+            except OutcomeUnknown as error:
+                self._doubt = error
+        # A refusal of this proposal says nothing about the earlier one.
+        reply = yield from propose(self._ledger, command, persistent=True)
+        if isinstance(reply, Forgotten) and not self._request:
+            raise self._doubt
+        return reply
+
+    def _settle(self) -> Work[None]:
+        """Abort the transaction, unless it has committed, and release its locks."""
+        outcome = yield from propose(self._ledger, Abort(self._txn), persistent=True)
+        if isinstance(outcome, Outcome):
+            yield from self.release(outcome.timestamp)
+
+    def release(self, timestamp: Timestamp) -> Work[None]:
+        """Tell the groups the outcome, without waiting for them.
 
         An attempt that was never proposed to the ledger can end as `ABORTED` without asking it. No other node can
         commit this attempt.
         """
-        for group, _ in prepared:
-            if group in self._ended:
-                self._ended[group].append((txn, timestamp))
-            else:
-                self._ended[group] = [(txn, timestamp)]
-                yield Start(self._resolve(group))
-
-    def _resolve(self, group: GroupId) -> Work[None]:
-        """Tell a group the outcomes of all transactions that end in this turn, in one command."""
-        try:
-            yield Pause(0)
-        finally:
-            outcomes = self._ended.pop(group)
-        yield from resolve(group, Resolve(tuple(outcomes)), persistent=True)
+        for group in sorted([*self._locked, *self._unanswered]):
+            yield Start(resolve(group, Resolve(((self._txn, timestamp),)), persistent=True))
 
 
 def with_room_for(writes: Sequence[Write], work: Work[T], share: Share) -> Work[T]:
@@ -407,16 +341,3 @@ def with_room_for(writes: Sequence[Write], work: Work[T], share: Share) -> Work[
 
 def _has_puts(command: Prepare) -> bool:
     return any((value.value if isinstance(value, Leased) else value) is not None for _, value, _ in command.writes)
-
-
-def _entries(locked: dict[GroupId, Prepared]) -> tuple[tuple[GroupId, Index], ...]:
-    return tuple([(group, reply.index) for group, reply in locked.items()])
-
-
-def _decision(
-    txn: TxnId, locked: tuple[tuple[GroupId, Index], ...], request: bytes, first_start: Timestamp, terms: Terms
-) -> Decide:
-    """The command that commits a transaction. Without terms, members of all releases know it."""
-    if terms == Terms():
-        return Decide(txn, locked, request, first_start)
-    return DecideOnTerms(txn, locked, request, first_start, terms)

@@ -291,7 +291,7 @@ class Batches:
         """Let the commands that have met a lock wait for its key. All others take the general way."""
         for place in reply.refused:
             ticket = batch.tickets[place]
-            if place not in reply.blocked or ticket.request[0]:
+            if place not in reply.blocked or ticket.request:
                 ticket.attempts_left = 0
                 continue
             key, busy = reply.blocked[place]
@@ -299,7 +299,7 @@ class Batches:
             ticket.wait_for((yield from self._busy_keys.wait(key, group, busy, age, is_newcomer)))
 
     def _awaited_key(self, ticket: Ticket) -> BusyKey | None:
-        for key, _ in () if ticket.request[0] else ticket.writes:
+        for key, _ in () if ticket.request else ticket.writes:
             if key in self._busy_keys.awaited:
                 return self._busy_keys.awaited[key]
         return None
@@ -317,7 +317,7 @@ class Batches:
             tuple(execution.dependent),
             tuple(execution.unused),
             tuple([part for part in batch.own if part.place in results]),
-            {place: each.request for place, each in tickets.items() if each.request[0]},
+            {place: each.request for place, each in tickets.items() if each.request and each.request.id},
             {
                 place: in_session(Terms(), each.session, results[place])
                 for place, each in tickets.items()
@@ -385,7 +385,7 @@ def _add_parts(parts: dict[GroupId, list[BatchPart]], ranges: Sequence[OwnedRang
 def _part_in(parts: dict[GroupId, list[BatchPart]], group: GroupId, place: int, ticket: Ticket) -> BatchPart:
     found = parts.setdefault(group, [])
     if not found or found[-1].place != place:
-        found.append(BatchPart(place, [], [], ticket.needs_values, [], ticket.request[1]))
+        found.append(BatchPart(place, [], [], ticket.needs_values, [], ticket.request.start if ticket.request else 0))
     return found[-1]
 
 

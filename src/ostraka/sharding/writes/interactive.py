@@ -64,7 +64,7 @@ from ostraka.sharding.reads import (
 )
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.steps import Ask, ReadIndex, Work
-from ostraka.sharding.tickets import Ticket, ticket_of
+from ostraka.sharding.tickets import CommitId, Ticket, ticket_of
 from ostraka.sharding.writes.attempts import Attempts, Retries, with_room_for
 
 
@@ -107,8 +107,11 @@ class Committer:
             raise FutureRevision(f"no transaction can have begun at revision {start}: it does not exist yet")
         listed = tuple(writes)
         while True:
+            at = start or snapshot.timestamp
+            # The ledger would never forget a request from the future.
+            call = CommitId(request, at, min(first_start or at, at))
             try:
-                return (yield from self._commit_at(snapshot, start, reads, listed, request, first_start, is_reserved))
+                return (yield from self._commit_at(snapshot, call, reads, listed, bool(start), is_reserved))
             except Conflict as conflict:
                 # Without reads, each call chooses its own start. So an earlier call may still commit at another one.
                 if start:
@@ -118,31 +121,26 @@ class Committer:
                     raise missing
                 break  # An earlier call could still commit, once a lease with this id is granted.
             snapshot = yield from fresh_snapshot(self._ledger)
-        return (yield from self._earlier_result(request, start, min(first_start or start, start), LEASE_NOT_FOUND))
+        return (yield from self._earlier_result(call, LEASE_NOT_FOUND))
 
     def _commit_at(
         self,
         snapshot: Snapshot,
-        read_at: Timestamp,
+        request: CommitId,
         reads: Iterable[KeyRange],
         writes: Sequence[Write | DeleteRange],
-        request: bytes,
-        first_start: Timestamp,
+        has_read: bool,
         is_reserved: bool,
     ) -> Work[Committed]:
-        """Commit a transaction that began at `read_at`; 0: at the snapshot's timestamp. See `commit`."""
-        start = read_at or snapshot.timestamp
-        first_start = min(first_start or start, start)  # The ledger would never forget a request from the future.
-        locked = dict.fromkeys(reads)
+        start, locked = request.start, dict.fromkeys(reads)
         found = yield from self._last_writes(snapshot, start, writes, locked)
         if found == COMPACTED:
-            return (yield from self._earlier_result(request, start, first_start, TooLate()))
+            return (yield from self._earlier_result(request, TooLate()))
         if isinstance(found, Failure):
             raise Refused(found.message)
         values, deletions = found.values, found.deletions
-        if not (values or deletions) and (
-            read_at or not writes
-        ):  # A range that is empty in an old snapshot may have keys by now.
+        # Without reads, the snapshot may be old, and a range that is empty in it may have keys by now.
+        if not (values or deletions) and (has_read or not writes):
             return Committed(start)  # All that it has read is from one snapshot.
         entered: list[bytes] = []
         timestamp: Timestamp = 0
@@ -153,11 +151,11 @@ class Committer:
                 entered.append(key)
                 if written > start and range_of(key) in locked:
                     yield ReadIndex(self._ledger)
-                    return (yield from self._earlier_result(request, start, first_start, Changed(range_of(key))))
+                    return (yield from self._earlier_result(request, Changed(range_of(key))))
             changes = [Write(key, value, sub) for sub, (key, value) in enumerate(values.items())]
             footprint = Footprint(list(locked), changes, deletions)
-            ticket = None if is_reserved else _ticket(footprint, (request, start, first_start))
-            attempt = partial(self._attempt, snapshot, start, footprint, request, first_start)
+            ticket = None if is_reserved else _ticket(footprint, request)
+            attempt = partial(self._attempt, snapshot, footprint, request)
             commit = self._attempts.repeat(ticket, attempt)
             if DeleteRange in map(type, writes):  # Other commits are limited by the size of their request.
                 commit = self._memory.run(partial(with_room_for, changes, commit))
@@ -166,27 +164,18 @@ class Committer:
             timestamp = done.revision if isinstance(done, TxnDone) else done.timestamp
             return Committed(timestamp, found.omitted + list(values.values()).count(None))
         finally:
-            for key in entered:
-                self._attempts.queues.leave(
-                    key, 0 if values[key] is None else timestamp
-                )  # A deletion may change nothing.
+            for key in entered:  # A deletion may change nothing.
+                self._attempts.queues.leave(key, 0 if values[key] is None else timestamp)
 
-    def _attempt(
-        self,
-        snapshot: Snapshot,
-        start: Timestamp,
-        footprint: Footprint,
-        request: bytes,
-        first_start: Timestamp,
-        retries: Retries,
-    ) -> Work[Reply]:
+    def _attempt(self, snapshot: Snapshot, footprint: Footprint, request: CommitId, retries: Retries) -> Work[Reply]:
         """Returns the commit's `Outcome`, or the reason to try again. Raises if no attempt can succeed."""
+        start = request.start
         if retries.refusal is not None:
             is_moving = isinstance(retries.refusal, NotMine)
             snapshot = yield from (fresh_snapshot(self._ledger) if is_moving else snapshot_since(self._ledger, start))
         leases = tuple(sorted({each.value.lease for each in footprint.writes if isinstance(each.value, Leased)}))
         txn, terms = self._attempts.new_txn(start), self._leases.terms(leases, footprint.writes)
-        reply = yield from self._attempts.run(txn, first_start, snapshot, footprint, terms, request)
+        reply = yield from self._attempts.run(txn, request.first_start, snapshot, footprint, terms, request.id)
         if isinstance(reply, Busy | NotMine) or (isinstance(reply, Outcome) and reply.timestamp):
             return reply
         if reply == LEASE_FULL and (yield from self._leases.find_room(terms)):
@@ -201,7 +190,7 @@ class Committer:
             raise Refused(f"{reply.message}: the transaction was not executed")
         if isinstance(reply, Outcome):
             return Outcome(ABORTED)
-        return Outcome((yield from self._earlier_result(request, start, first_start, reply)).timestamp)
+        return Outcome((yield from self._earlier_result(request, reply)).timestamp)
 
     def _last_writes(
         self,
@@ -247,14 +236,13 @@ class Committer:
         size = sum(map(len, keys)) + overlay.DELETED_KEY_BYTES * len(keys)
         return overlay.DELETION_TOO_LARGE if size > overlay.MAX_DELETED_BYTES else keys
 
-    def _earlier_result(
-        self, request: bytes, start: Timestamp, first_start: Timestamp, reply: Reply | None
-    ) -> Work[Committed]:
+    def _earlier_result(self, call: CommitId, reply: Reply | None) -> Work[Committed]:
         """The result of a request that this call can't execute: an earlier call may have executed it.
 
         After the change of a single key, no earlier call can execute it later. Other refusals may not hold for an
         attempt that has its locks already, or that goes to a key's next owner. So the ledger aborts these attempts.
         """
+        request, start, first_start = call
         is_final = isinstance(reply, Changed) and is_one_key(reply.range)
         if request and not is_final and self._attempts.knows(Feature.REQUEST_ABORTS):
             yield from propose(self._ledger, AbortRequest(request, start))
@@ -280,7 +268,7 @@ class Committer:
         raise Conflict("the transaction took too long, and was not executed: run it again")
 
 
-def _ticket(footprint: Footprint, request: tuple[bytes, Timestamp, Timestamp]) -> Ticket | None:
+def _ticket(footprint: Footprint, request: CommitId) -> Ticket | None:
     """A transaction tries one batch, since the usual reason for a refusal is a conflict."""
     if footprint.deletions or len(footprint.writes) > MAX_PART_KEYS:
         return None

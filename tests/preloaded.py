@@ -21,6 +21,7 @@ import subprocess
 import sys
 import threading
 from importlib import import_module
+from typing import ClassVar
 
 MODULES = (
     "ostraka.cli.serve.command",
@@ -29,6 +30,8 @@ MODULES = (
     "ostraka.dashboard.application",
     "uvloop",
 )
+CLIENT_MODULES = ("ostraka.cli.commands.admin.member", "ostraka.cli.commands.data.kv")
+"""A second template also loads these, and runs all commands but `serve`: a server must work without them."""
 PREFIX = (sys.executable, "-P")  # The template runs only commands that begin like this.
 FIXED = ("PYTHON", "LD_")  # Variables with these prefixes have an effect only when Python starts.
 MAX_REQUEST_BYTES = 1 << 17
@@ -38,7 +41,7 @@ PR_SET_CHILD_SUBREAPER = 36  # See prctl(2).
 class Template:
     """The connection to a template."""
 
-    def __init__(self) -> None:
+    def __init__(self, modules) -> None:
         self.variables = fixed_variables(os.environ)
         self.owner = os.getpid()
         self.lock = threading.Lock()
@@ -46,7 +49,7 @@ class Template:
         self.control, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
             self.process = subprocess.Popen(
-                [sys.executable, "-P", __file__, str(theirs.fileno())],
+                [sys.executable, "-P", __file__, str(theirs.fileno()), *modules],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 env={**os.environ, "PYTHONDONTWRITEBYTECODE": ""},  # The next template loads compiled modules.
@@ -82,14 +85,17 @@ class PreloadedProcess(subprocess.Popen):
     The three standard files must be given: the process doesn't inherit them.
     """
 
-    template = None
+    templates: ClassVar[dict[tuple[str, ...], Template]] = {}
 
     def _execute_child(self, args, *rest):
         environment = dict(rest[5] or os.environ)
-        template = PreloadedProcess.template
+        modules = MODULES if "serve" in args else MODULES + CLIENT_MODULES
+        template = self.templates.get(modules)
+        if tuple(args[: len(PREFIX)]) != PREFIX:
+            return super()._execute_child(args, *rest)
         if template is None or template.owner != os.getpid():
-            template = PreloadedProcess.template = Template()
-        if tuple(args[: len(PREFIX)]) != PREFIX or fixed_variables(environment) != template.variables:
+            template = self.templates[modules] = Template(modules)
+        if fixed_variables(environment) != template.variables:
             return super()._execute_child(args, *rest)
         stdin, _, _, stdout, _, stderr = files = rest[9:15]
         self.pid = template.fork(args, environment, [stdin, stdout, stderr])
@@ -105,9 +111,11 @@ def run(command, timeout=60, **options):
     return subprocess.CompletedProcess(command, process.returncode, output, errors)
 
 
-def run_template(control: socket.socket) -> None:
+def run_template(control: socket.socket, modules) -> None:
     """Fork this process for each request, until the connection is closed. A fork returns when its program ends."""
-    for module in MODULES:
+    has_succeeded = threading.Event()
+    atexit.register(end_quickly, has_succeeded)  # The first handler runs last.
+    for module in modules:
         import_module(module)
     gc.freeze()
     while True:
@@ -122,12 +130,25 @@ def run_template(control: socket.socket) -> None:
             control.close()
             os.close(reader)
             os.close(writer)
-            run_program(request, files)
+            try:
+                run_program(request, files)
+            except SystemExit as end:
+                if end.code != 0:
+                    raise
+                has_succeeded.set()
             return
         os.waitpid(parent, 0)
         control.send(os.read(reader, 20))
         for each in (reader, writer, *files):
             os.close(each)
+
+
+def end_quickly(has_succeeded: threading.Event) -> None:
+    """After a success, end without freeing each object. That would copy all the memory that the forks share."""
+    if has_succeeded.is_set():
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os._exit(0)
 
 
 def run_program(request: bytes, files) -> None:
@@ -152,4 +173,4 @@ def run_program(request: bytes, files) -> None:
 
 
 if __name__ == "__main__":
-    run_template(socket.socket(fileno=int(sys.argv[1])))
+    run_template(socket.socket(fileno=int(sys.argv[1])), sys.argv[2:])

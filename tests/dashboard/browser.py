@@ -17,6 +17,9 @@ FLAGS = [
     "--disable-background-networking",
     "--disable-component-update",
     "--disable-sync",
+    # Otherwise it starts new processes for each page, and for its own menus, which triples the CPU time.
+    "--disable-features=BackForwardCache,SpareRendererForSitePerProcess,RenderDocument,"
+    "InitialWebUI,PreloadTopChromeWebUI,WebUIOmniboxPopup,WebUIOmniboxAimPopup",
     "--remote-debugging-pipe",
     "about:blank",  # The browser's own start page would need much CPU time beside the tested one.
 ]

@@ -18,7 +18,7 @@ from ostraka.harness.cluster import Cluster, MemberProcess
 
 REQUEST_TIMEOUT = 1.0  # Seconds for a request of a `Recorder`, which may fail.
 CALL_TIMEOUT = 30.0  # Seconds for other calls, which should succeed.
-PAUSE = 0.01  # Seconds between the requests of a thread, so that the load leaves most of the CPU time to others.
+PAUSE = 0.03  # Seconds between the requests of a thread, so that the load leaves most of the CPU time to others.
 MAX_WAIT = 60.0  # Seconds. Any awaited condition must hold by then.
 
 

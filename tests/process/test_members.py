@@ -16,7 +16,7 @@ from ostraka.harness.cluster import MemberProcess
 from tests.conftest import CONSENSUS
 from tests.process.conftest import Start
 from tests.process.member_changes import Members
-from tests.process.recorder import Recorder, fetch, leader, until, verify
+from tests.process.recorder import PAUSE, Recorder, fetch, leader, until, verify
 
 
 class EtcdWriter(threading.Thread):
@@ -48,9 +48,10 @@ class EtcdWriter(threading.Thread):
                 try:
                     await client.put(b"aetcd/%d" % number, b"%d" % number)
                 except aetcd.ClientError:
-                    await asyncio.sleep(0.02)  # The outcome is unknown, so this key is not checked.
+                    pass  # The outcome is unknown, so this key is not checked.
                 else:
                     self.acknowledged.append(number)
+                await asyncio.sleep(PAUSE)
 
     def verify(self, node: MemberProcess) -> None:
         """Check that the node has all acknowledged keys."""

@@ -9,6 +9,7 @@ import shlex
 import subprocess
 import sys
 import textwrap
+from functools import partial
 
 import pytest
 
@@ -17,7 +18,7 @@ from ostraka.client import Client
 from ostraka.harness.cluster import SERVE, Cluster
 from tests.client.guide_pages import PAGES
 from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, check_out, git, needs_history, read, released_path, since
-from tests.seeds import IS_SOAK
+from tests.seeds import IS_SOAK, with_long_searches
 
 pytestmark = [pytest.mark.process, needs_history]
 PAGES_HERE = ("docs/use/buckets.md", "docs/use/embedding.md", "docs/use/testing.md")
@@ -25,11 +26,24 @@ EXIT_CODES = {"sequencer": 0, "tickets": 0, "forgetful": 1}
 LONG_TESTS = "a_deploy_and_its_rollback or during_restarts"  # Of the shop. `make soak` runs them, too.
 
 
-def distinct(*paths):
-    """The releases, except those whose files are the same as in a later one."""
+def distinct(path):
+    """The releases, except those in which this file is the same as in a later one."""
+    return [*{read(release, path): release for release in RELEASES}.values()] if HAS_HISTORY else RELEASES
+
+
+def with_other_embedded_programs():
+    """One release for each version of the programs that `example_runs` runs. tests/embed has the present version."""
+
+    def programs(text_of):
+        counter = [block for block in BLOCK.findall(text_of("README.md")) if "ostraka.Node" in block]
+        files = [text_of(f"examples/{name}.py") for name in ("key_value_store", "replicated_list", "locks", "counter")]
+        return *counter, *files, *BLOCK.findall(text_of("docs/use/embedding.md"))
+
     if not HAS_HISTORY:
-        return RELEASES
-    return [*{tuple(read(release, path) for path in paths): release for release in RELEASES}.values()]
+        return since("76601742")
+    versions = {programs(partial(read, release)): release for release in since("76601742")}
+    versions.pop(programs(lambda path: (ROOT / path).read_text()), None)
+    return [*versions.values()]
 
 
 def python(directory, *arguments):
@@ -44,7 +58,7 @@ def test_no_page_with_a_program_is_forgotten(release):
     assert pages and set(pages) <= {released_path(release, page) for page in (*PAGES, *PAGES_HERE)}
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", with_long_searches(RELEASES, RELEASES[-1]))  # It is nearest to `examples`.
 def test_the_tests_among_the_examples_and_in_the_manual_pass(release, tmp_path):
     examples = check_out(release, tmp_path, "examples") / "examples"
     for number, block in enumerate(BLOCK.findall(read(release, "docs/use/testing.md"))):
@@ -54,9 +68,11 @@ def test_the_tests_among_the_examples_and_in_the_manual_pass(release, tmp_path):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize("release", distinct(*[f"examples/{name}.py" for name in EXIT_CODES]))
-@pytest.mark.parametrize(("example", "exit_code"), EXIT_CODES.items())
-def test_the_command_of_an_example_runs(release, example, exit_code, tmp_path):
+@pytest.mark.parametrize(
+    ("example", "release"), [(name, each) for name in EXIT_CODES for each in distinct(f"examples/{name}.py")]
+)
+def test_the_command_of_an_example_runs(release, example, tmp_path):
+    exit_code = EXIT_CODES[example]
     examples = check_out(release, tmp_path, "examples") / "examples"
     [command] = re.findall(r"^ostraka simulate .*", (examples / f"{example}.py").read_text(), re.MULTILINE)
     fewer_seeds = [] if exit_code else ["--seeds", "2"]
@@ -71,7 +87,7 @@ def test_the_program_that_explores_a_small_world_runs(release, tmp_path):
     assert done.returncode == 0 and "states" in done.stdout, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize("release", since("76601742"))
+@pytest.mark.parametrize("release", with_other_embedded_programs())
 def test_the_programs_with_embedded_members_run(release, tmp_path):
     done = python(ROOT, "-m", "tests.embed.example_runs", check_out(release, tmp_path, "README.md", "docs", "examples"))
     assert done.returncode == 0, done.stdout + done.stderr

@@ -10,7 +10,7 @@ import pytest
 
 IS_SOAK = "OSTRAKA_SEEDS" in os.environ
 
-long_search = pytest.mark.skipif(not IS_SOAK, reason="part of `make soak`: it searches many seeds")
+long_search = pytest.mark.skipif(not IS_SOAK, reason="part of `make soak`: it takes long")
 
 
 def with_long_searches(cases: Iterable[object], *long: object) -> list[object]:
@@ -19,10 +19,15 @@ def with_long_searches(cases: Iterable[object], *long: object) -> list[object]:
     return [pytest.param(each, marks=long_search) if each in long else each for each in cases]
 
 
+def share(count: int) -> int:
+    """The number of seeds or random examples to run: all in `make soak`, otherwise a third."""
+    return count if IS_SOAK else -(-count // 3)
+
+
 def until_enough(seeds: range, is_enough: Callable[[], bool] = lambda: True) -> Iterator[int]:
-    """The seeds to run. CI runs the first sixth, and further ones until enough has happened."""
+    """The seeds to run. CI runs the first twelfth, and further ones until enough has happened."""
     for done, seed in enumerate(seeds):
-        if not IS_SOAK and 6 * done >= len(seeds) and is_enough():
+        if not IS_SOAK and 12 * done >= len(seeds) and is_enough():
             return
         yield seed
 

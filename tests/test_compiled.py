@@ -21,6 +21,7 @@ import ostraka
 from ostraka.consensus.engines import ENGINES
 from ostraka.model.ids import SECOND
 from ostraka.simulation.cluster.world import WORKLOADS, World
+from tests.seeds import share
 
 ROOT = Path(__file__).parent.parent
 SOURCE = ROOT / ".venv" / "bin" / "python"
@@ -36,7 +37,7 @@ from ostraka.simulation.cluster.world import World
 
 print("compiled" if ostraka.is_compiled() else "source")
 for consensus in ENGINES.values():
-    for seed in range(4):
+    for seed in range({seeds}):
         trace = Digest()
         world = World(seed, consensus=consensus, sink=trace)
         world.run(SECOND)
@@ -162,11 +163,13 @@ def test_the_stand_ins_of_each_workload_fit_the_compiled_code(workload: str) -> 
 @pytest.mark.skipif(not ostraka.is_compiled(), reason="compares the compiled build with the source")
 def test_a_seed_leaves_the_same_trace_and_the_same_bytes_on_disk() -> None:
     """The trace has the checksums of all messages."""
+    seeds = share(4)
+    program = TRACES.format(seeds=seeds)
     ours, theirs = (
-        subprocess.run([python, "-c", TRACES], capture_output=True, text=True, check=True, timeout=200).stdout.split(
+        subprocess.run([python, "-c", program], capture_output=True, text=True, check=True, timeout=200).stdout.split(
             "\n"
         )
         for python in (sys.executable, SOURCE)
     )
     assert (ours[0], theirs[0]) == ("compiled", "source")
-    assert ours[1:] == theirs[1:] and len(ours) > 4 * len(ENGINES)
+    assert ours[1:] == theirs[1:] and len(ours) > seeds * len(ENGINES)

@@ -10,6 +10,7 @@ import pytest
 
 from ostraka.backup import bbolt
 from ostraka.errors import Corruption
+from tests.seeds import share
 
 SIZES = (0, 1, 30, 300, 4000, 5000, 70_000)
 
@@ -35,7 +36,7 @@ def contents(path: Path) -> list[tuple[bytes, list[bbolt.Row]]]:
     return [(name, list(rows)) for name, rows in bbolt.BboltFile(path).buckets()]
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(share(20)))
 def test_a_file_has_the_written_rows(seed, tmp_path, monkeypatch):
     """Half of the files exceed `MAX_HELD_BYTES`, so their pages are counted first."""
     monkeypatch.setattr(bbolt, "MAX_HELD_BYTES", 10_000 if seed % 2 else 1 << 30)
@@ -96,7 +97,7 @@ def test_a_file_has_little_padding(size, tmp_path):
     assert len(data) < 1.2 * 500 * size
 
 
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", range(share(100)))
 def test_a_damaged_file_is_refused_or_read_to_its_end(seed, tmp_path, monkeypatch):
     """Damage of values is detected only by the SHA-256. All other damage raises Corruption, and nothing hangs."""
     monkeypatch.setattr(bbolt, "LEAF_BYTES", bbolt.PAGE_BYTES * (1 + seed % 2))

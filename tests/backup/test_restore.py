@@ -39,9 +39,10 @@ from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles, choose_log_directory, log_directory
 from tests.backup.random_databases import EVERYTHING, answers, random_database, restored, saved
 from tests.database.local_database import LocalDatabase
+from tests.seeds import share
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", range(share(60)))
 def test_a_restored_database_gives_the_same_answers(seed, tmp_path):
     database = random_database(Random(seed))
     database.do(Put(b"last", b""))
@@ -77,7 +78,7 @@ def test_users_and_roles_are_restored(tmp_path):
     assert (after.enabled, after.revision) == (True, before.revision)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(share(20)))
 def test_by_default_only_the_last_state_remains_under_a_higher_revision(seed, tmp_path):
     database = random_database(Random(seed))
     last = database.do(Put(b"last", b"")).revision

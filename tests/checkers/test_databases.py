@@ -28,7 +28,7 @@ from .databases import (
 )
 
 SOAK = "OSTRAKA_EVERY" in os.environ
-HISTORIES = {"append": 2000 if SOAK else 100, "w": 1000 if SOAK else 25}
+HISTORIES = {"append": 2000 if SOAK else 40, "w": 1000 if SOAK else 15}
 TRANSACTIONS = 16
 
 MakeHistory = Callable[[random.Random, str], History]
@@ -106,7 +106,7 @@ READ_WRITE_DATABASES: dict[str, tuple[Callable[[random.Random], History], set[st
 def test_histories_of_reads_and_writes_pass(name: str, record_property: pytest.RecordProperty) -> None:
     make_history, may_violate = READ_WRITE_DATABASES[name]
     dice = random.Random(name)
-    count = 2000 if SOAK else 150
+    count = 2000 if SOAK else 50
     broken: Counter[str] = Counter()
     for _ in range(count):
         history = make_history(dice)

@@ -11,6 +11,7 @@ import lzma
 import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
+from tests.seeds import share
 
 from ostraka.checkers.formats.values import freeze, show
 from ostraka.checkers.history import Event, FrozenMap, HistoryError, Operation, Type, operations, parse, to_edn, to_json
@@ -251,7 +252,7 @@ def test_any_value_is_written_and_read_unchanged(found: list[object]) -> None:
 
 
 @seed(13)
-@settings(max_examples=200)
+@settings(max_examples=share(200))
 @given(st.sampled_from(sorted(FILES)), st.integers(0), st.integers(0), st.binary(max_size=3))
 def test_a_damaged_file_is_read_or_refused_with_a_history_error(name: str, at: int, length: int, put: bytes) -> None:
     data = FILES[name]

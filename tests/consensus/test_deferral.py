@@ -43,7 +43,7 @@ class Watched:
         return effects
 
 
-@pytest.mark.parametrize("seed", range(12 if IS_SOAK else 6))  # Six seeds have each size, with and without spares.
+@pytest.mark.parametrize("seed", range(12 if IS_SOAK else 3))  # Three seeds have each size, and one has spares.
 @pytest.mark.parametrize("engine", [RAFT, MULTIPAXOS], ids=lambda engine: engine.name)
 def test_an_event_that_can_wait_has_no_effect(engine: Consensus, seed: int) -> None:
     seen: Counter[str] = Counter()

@@ -17,6 +17,7 @@ from ostraka.database.machine import Database
 from ostraka.model.ids import SECOND
 from ostraka.simulation.judges import reference as plain_words
 from ostraka.simulation.judges.reference import Reference, plain
+from tests.seeds import share
 
 from .dict_table import DictTable
 from .local_database import LocalDatabase
@@ -91,13 +92,13 @@ def check_history(reference: Reference, store: LocalDatabase) -> None:
     assert store.database.digest(store.table) == digest_of(store.table)
 
 
-@settings(max_examples=400, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
+@settings(max_examples=share(400), suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 @given(st.lists(commands, min_size=1, max_size=40))
 def test_random_commands_give_the_same_results_as_the_reference(sequence: list[Any]) -> None:
     compare(sequence)
 
 
-@settings(max_examples=200, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
+@settings(max_examples=share(200), suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 @given(st.lists(about_leases, min_size=1, max_size=40))
 def test_random_lease_commands_give_the_same_results_as_the_reference(sequence: list[Any]) -> None:
     compare(sequence)

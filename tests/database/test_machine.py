@@ -23,13 +23,14 @@ from ostraka.database.state import STATE_KEY, DatabaseState
 from ostraka.errors import NewerFormat
 from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType
 from ostraka.model.requests import Batch, Entry, Kind, Members, Request, unpack
+from tests.seeds import share
 
 from .dict_table import DictTable
 from .local_database import LocalDatabase, entry
 from .random_entries import ALICE, BOB, random_entries, run
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(share(20)))
 def test_restarts_between_entries_change_no_byte(seed: int) -> None:
     entries = random_entries(seed, 40)
     once = run(entries, set())
@@ -57,7 +58,7 @@ def test_hash_seeds_change_no_byte() -> None:
         assert done.stdout.strip() == expected, f"PYTHONHASHSEED={seed} gives another state"
 
 
-@settings(max_examples=300)
+@settings(max_examples=share(300))
 @given(st.lists(st.binary(max_size=20), max_size=4), st.binary(max_size=20))
 def test_invalid_commands_are_refused_and_change_nothing(payloads: list[bytes], batch: bytes) -> None:
     table = DictTable()
@@ -70,7 +71,7 @@ def test_invalid_commands_are_refused_and_change_nothing(payloads: list[bytes], 
     assert not table.rows
 
 
-@settings(max_examples=300)
+@settings(max_examples=share(300))
 @given(st.binary(max_size=30), st.binary(max_size=40))
 def test_any_payload_gets_a_reply(payload: bytes, batch: bytes) -> None:
     """The machine doesn't raise, and the reply can be decoded."""

@@ -12,6 +12,7 @@ from ostraka.database import commands as c
 from ostraka.database.watches import watch_index
 from ostraka.database.watches.watch_index import EmptyRangeError, Interval, WatchIndex, interval_of
 from ostraka.model import requests
+from tests.seeds import share
 
 from .watched_database import RecordedWatcher, RecordingSink, WatchedDatabase, events_of
 
@@ -373,6 +374,6 @@ class Storm:
 
 
 @pytest.mark.parametrize("held", [300, 3000, 64 << 20])
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(share(40)))
 def test_random_operations_miss_and_repeat_no_event(seed, held):
     Storm(seed, held).run(400)

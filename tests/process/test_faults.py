@@ -14,6 +14,7 @@ from ostraka.harness.cluster import Cluster
 from tests.process.conftest import Start
 from tests.process.faults import cut_the_power, kill_a_follower, kill_the_leader, stop_the_leader_for_a_while
 from tests.process.recorder import Recorder, verify
+from tests.seeds import share
 
 Fault = Callable[[Cluster, Recorder], None]
 FAULTS: list[Fault] = [kill_the_leader, kill_a_follower, stop_the_leader_for_a_while, cut_the_power]
@@ -29,7 +30,7 @@ FAULTS: list[Fault] = [kill_the_leader, kill_a_follower, stop_the_leader_for_a_w
 def test_three_nodes_lose_no_acknowledged_write(start: Start, engine: str, fault: Fault) -> None:
     cluster = start(3, engine)
     with Recorder(cluster) as load:
-        for _ in range(2):
+        for _ in range(share(2)):
             load.wait_for_more()
             fault(cluster, load)
             cluster.await_ready()

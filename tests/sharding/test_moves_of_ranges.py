@@ -32,6 +32,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.groups.holdings import EARLIER_COPY
 from ostraka.sharding.groups.shard import INVALID_COPY, Shard
+from tests.seeds import share
 
 from .local_group import LocalGroup, key, make_shard, prepare, txn
 
@@ -182,7 +183,7 @@ def test_invalid_copies_are_refused(target):
     assert rows(target) == []
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(share(10)))
 def test_a_range_that_moves_during_writes_has_the_same_history_at_its_target(source, target, seed):
     """Transactions are resolved in any order, so a copy is complete only up to the oldest one with locks."""
     dice, clock, position, undecided = Random(seed), 5, b"", {}

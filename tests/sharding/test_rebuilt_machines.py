@@ -12,6 +12,7 @@ from ostraka.model.requests import Request
 from ostraka.sharding import commands as s
 from tests.database.dict_table import DictTable
 from tests.database.local_database import entry
+from tests.seeds import share
 
 from .local_group import make_ledger, make_ledger_shard, make_shard
 
@@ -87,7 +88,7 @@ def ledger_shard_command(dice: Random, now: int) -> c.Command:
     ("make_machine", "command"),
     [(make_ledger, ledger_command), (make_shard, data_command), (make_ledger_shard, ledger_shard_command)],
 )
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(share(10)))
 def test_a_machine_that_is_rebuilt_from_its_table_behaves_the_same(make_machine, command, seed, monkeypatch):
     monkeypatch.setattr("ostraka.sharding.groups.machine.RECENT_ROWS", 4)
     dice = Random(seed)

@@ -12,6 +12,7 @@ from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.fault_plan import CONNECTION_FAULTS, FIRST_SEED_WITH_CONNECTION_FAULTS
 from ostraka.simulation.faults.faults import Crashes, LongAbsences
 from ostraka.simulation.faults.link_faults import ClosedPorts
+from tests.seeds import share
 
 pytestmark = pytest.mark.parametrize("engine", [RAFT, MULTIPAXOS], ids=lambda engine: engine.name)
 NEEDLESS = "an election although the leader lives"
@@ -54,7 +55,7 @@ def test_the_replacement_of_a_living_leader_is_counted(engine):
     assert world.run_until(lambda: world.counts[NEEDLESS] == 1, 5 * SECOND)
 
 
-@pytest.mark.parametrize("seed", range(FIRST_SEED_WITH_CONNECTION_FAULTS, FIRST_SEED_WITH_CONNECTION_FAULTS + 3))
+@pytest.mark.parametrize("seed", range(FIRST_SEED_WITH_CONNECTION_FAULTS, FIRST_SEED_WITH_CONNECTION_FAULTS + share(3)))
 @pytest.mark.parametrize("faults", [None, [*CONNECTION_FAULTS, Crashes, LongAbsences]], ids=["drawn", "crashes"])
 def test_failovers_keep_all_guarantees(engine, seed, faults):
     world = World(seed, consensus=engine, nodes=3, faults=faults)

@@ -158,7 +158,7 @@ MUTANTS: dict[Callable[[Patch], None], tuple[type[Fault], ...]] = {
     never_waits_after_a_transfer: (LeadershipTransfers, Partitions),
 }
 CASES = with_long_searches(
-    MUTANTS, waits_from_its_own_start, ignores_the_duration_in_messages, never_waits_after_a_transfer
+    MUTANTS, never_waits, waits_from_its_own_start, ignores_the_duration_in_messages, never_waits_after_a_transfer
 )
 
 
@@ -188,7 +188,11 @@ MULTIPAXOS_MUTANTS: dict[Callable[[Patch], None], tuple[type[Fault], ...]] = {
 }
 
 
-@pytest.mark.parametrize("mutant", MULTIPAXOS_MUTANTS, ids=lambda mutant: mutant.__name__)
+@pytest.mark.parametrize(
+    "mutant",
+    with_long_searches(MULTIPAXOS_MUTANTS, counts_acceptances_at_once, acceptors_report_no_lease),
+    ids=lambda mutant: mutant.__name__,
+)
 def test_a_mutant_of_multipaxos_is_found(mutant: Callable[[Patch], None], monkeypatch: Patch) -> None:
     set_lease_duration(monkeypatch, 600)
     mutant(monkeypatch)

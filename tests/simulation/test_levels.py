@@ -14,6 +14,7 @@ import pytest
 from ostraka.consensus.engines import ENGINES
 from ostraka.model.consistency import Consistency
 from ostraka.simulation.cluster.world import World
+from tests.seeds import until_seen
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "300"))
 
@@ -21,8 +22,9 @@ SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "300"))
 @pytest.mark.parametrize(("engine", "share"), [("raft", 50), ("multipaxos", 150), ("pbft", 300)])
 def test_each_level_passes_its_checker(engine: str, share: int) -> None:
     counts: Counter[str] = Counter()
-    for seed in range(100, 100 + SEEDS // share):
+    wanted = [f"{level}: ok" for level in Consistency]
+    for seed in until_seen(range(100, 100 + SEEDS // share), counts, wanted):
         world = World(seed, consensus=ENGINES[engine], workload="levels")
         world.run()
         counts += world.counts
-    assert all(counts[f"{level}: ok"] for level in Consistency), counts
+    assert all(counts[what] for what in wanted), counts

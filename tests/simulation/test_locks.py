@@ -31,7 +31,7 @@ from ostraka.simulation.faults.faults import (
     SlowDisks,
 )
 from ostraka.simulation.workloads.locks import Locks, WorkerLease
-from tests.seeds import until_seen
+from tests.seeds import share, until_seen
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 4
 FAULT_DURATION = 4 * SECOND
@@ -112,7 +112,7 @@ def unrenewed_lease(monkeypatch: Patch) -> None:
     monkeypatch.setitem(WORKLOADS, "silent", UnrenewedLease)
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(share(10)))
 def test_a_change_of_leader_does_not_renew_a_lease(unrenewed_lease: None, seed: int) -> None:
     """Each change of leader may extend a lease, but only by the time without a leader and at most 200 ms."""
     assert extra_lifetime(seed) < 600 * MILLISECOND

@@ -23,7 +23,7 @@ from tests.seeds import long_search, until_seen
 
 from .mutations import rewrite
 
-SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "300")) // 20
+SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "600")) // 20
 FAULT_DURATION = 4 * SECOND
 MUST_SEE = (
     "AuthDone",

@@ -15,6 +15,7 @@ from ostraka.simulation.cluster.recoverability import Damage, DamageLimits
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Crashes, Partitions, PowerCuts
 from ostraka.simulation.workloads.sharded_histories import DeletedKeyspaces, ShardedLists
+from tests.seeds import until_enough, with_long_searches
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 30
 
@@ -22,11 +23,15 @@ SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 30
 @pytest.mark.parametrize("engine", ["raft", "multipaxos"])
 def test_transactions_are_strictly_serializable_under_all_faults(engine):
     counts = Counter()
-    for seed in range(SEEDS):
+
+    def is_enough():
+        return sum(counts[f"{f}: ok"] for f in ("txn", "transfer", "book")) > 3 * SEEDS and counts["a conflict"]
+
+    for seed in until_enough(range(SEEDS), is_enough):
         world = World(seed, consensus=ENGINES[engine], workload="sharded")
         world.run()
         counts += world.counts
-    assert sum(counts[f"{f}: ok"] for f in ("txn", "transfer", "book")) > 3 * SEEDS and counts["a conflict"], counts
+    assert is_enough(), counts
 
 
 @pytest.mark.parametrize("engine", ["raft", "multipaxos"])
@@ -37,7 +42,7 @@ def test_no_permission_is_used_after_its_end_was_acknowledged(engine):
     assert world.counts["txn: ok"] and world.counts["a change of users"] > 3, world.counts
 
 
-@pytest.mark.parametrize("engine", ["raft", "multipaxos"])
+@pytest.mark.parametrize("engine", with_long_searches(["raft", "multipaxos"], "multipaxos"))
 def test_keyspaces_are_deleted_under_faults(engine):
     """Each member deletes the groups with their logs and states, wherever it crashes."""
     kinds = [Partitions, Crashes, PowerCuts]
@@ -46,7 +51,7 @@ def test_keyspaces_are_deleted_under_faults(engine):
     assert world.counts["a deleted keyspace"] and world.counts["txn: ok"], world.counts
 
 
-@pytest.mark.parametrize("engine", ["raft", "multipaxos"])
+@pytest.mark.parametrize("engine", with_long_searches(["raft", "multipaxos"], "raft"))
 def test_the_keys_of_a_lease_vanish_together_under_faults(engine):
     counts = Counter()
     for seed in range(max(SEEDS // 5, 2)):

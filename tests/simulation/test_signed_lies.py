@@ -86,7 +86,7 @@ def test_f_plus_1_traitors_are_not_tolerated() -> None:
         run(0, 4, TooManyTraitors)
 
 
-@pytest.mark.parametrize("kind", [SignedLies, Twins])
+@pytest.mark.parametrize("kind", with_long_searches([SignedLies, Twins], SignedLies))
 def test_three_members_tolerate_no_traitor(kind: type[Fault]) -> None:
     with pytest.raises(SeedFailed, match=r"other entries|executes"):
         for seed in range(12):

@@ -15,10 +15,11 @@ from ostraka.server.tasks import member_lifecycle
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Crashes, Losses, MemberChanges, Partitions
 from ostraka.simulation.faults.upgrades import Upgrades
+from tests.seeds import until_seen
 
 from .mutations import rewrite
 
-SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "150")) // 20
+SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "80")) // 20
 Patch = pytest.MonkeyPatch
 
 
@@ -53,9 +54,9 @@ def test_a_command_unknown_to_some_members_is_found(monkeypatch: Patch) -> None:
 
 def test_an_old_member_ends_if_the_cluster_is_newer(monkeypatch: Patch) -> None:
     rewrite(monkeypatch, member_lifecycle, "MemberLifecycle._common_version", "return min(", "return max(")
-    ended = 0
-    for seed in range(4):
+    counts: Counter[str] = Counter()
+    for seed in until_seen(range(4), counts, ["an old version that ended"]):
         world = World(seed, clients=2, faults=(Upgrades,))
         world.run()
-        ended += world.counts["an old version that ended"]
-    assert ended
+        counts += world.counts
+    assert counts["an old version that ended"]

@@ -23,6 +23,7 @@ from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import MAX_PENDING_BYTES, MAX_PENDING_ROWS, Store, Table
 from tests.database.change_rows import change_row, original_of
 from tests.database.large_results import MB, at_most
+from tests.seeds import share
 from tests.storage.table_steps import LOOPS, Loop, P, compact, flush
 
 
@@ -90,7 +91,7 @@ ACTS = st.tuples(
 )
 
 
-@settings(max_examples=200)
+@settings(max_examples=share(200))
 @given(acts=st.lists(ACTS, max_size=60), cache_size=st.sampled_from([0, 1, 900, 1 << 20]))
 def test_a_cached_read_equals_an_uncached_one(acts: list[tuple[str, int, bytes]], cache_size: int) -> None:
     table = MemoryStore(lambda callback: None).table(P, cache_size)

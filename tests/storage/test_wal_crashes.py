@@ -9,6 +9,7 @@ import pytest
 
 from ostraka.errors import Corruption
 from ostraka.storage.log.wal import SYNC_POINTS
+from tests.seeds import share
 
 from .log_user import LogUser
 from .memory_disk import Crash, Crashed, MemoryDisk
@@ -75,7 +76,7 @@ def test_acknowledged_records_survive_a_crash_at_any_step(seed: int) -> None:
                 survive(host, disk, crash, Random(f"{seed} {crash_at} {crash} {then}"), then)
 
 
-@pytest.mark.parametrize("seed", range(150))
+@pytest.mark.parametrize("seed", range(share(150)))
 def test_acknowledged_records_survive_many_crashes(seed: int) -> None:
     dice = Random(f"lives {seed}")
     host, disk = LogUser(), MemoryDisk()

@@ -25,6 +25,7 @@ from ostraka.simulation.faults.signed_lies import signed_lie
 from ostraka.simulation.faults.traitors import alter_message
 from ostraka.testing.engine_cluster import EngineCluster, EngineMember
 from ostraka.testing.engine_contract import change_faults, tight_settings
+from tests.seeds import IS_SOAK
 
 
 class Betrayed(EngineCluster):
@@ -123,6 +124,6 @@ def wretched(seed: int, nodes: int) -> Betrayed:
     return cluster
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(12) if IS_SOAK else (0, 3, 5, 10))  # Each setting occurs.
 def test_traitors_together_with_all_other_faults_break_no_invariant(seed: int) -> None:
     wretched(seed, nodes=4)

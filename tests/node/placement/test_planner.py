@@ -14,6 +14,7 @@ from ostraka.node.placement.findings import missing_replicas, problems
 from ostraka.node.placement.overview import Contact, GroupUsage, NodeView, Overview, present_nodes
 from ostraka.node.placement.planner import GROWTH_BYTES, MAX_TRANSFERS, first_nodes, obstacles, plan
 from ostraka.storage.table.memory_store import MemoryStore
+from tests.seeds import share
 
 EXECUTE = {
     c.BeginPlacement: placement.begin,
@@ -270,7 +271,7 @@ def test_the_limit_of_groups_applies_to_each_node():
     assert not catalog.groups and not catalog.overview().placements.keyspaces
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", range(share(25)))
 def test_all_movement_ends_with_all_replicas_after_any_changes(seed):
     dice = Random(seed)
     catalog = Catalog(dice.choices("abc", k=dice.randint(1, 8)), dice.choice((1, GROWTH_BYTES)))

@@ -18,6 +18,7 @@ from ostraka.database.ranges import key_counts
 from ostraka.model.requests import Request
 from ostraka.server.kv import ranges
 from tests.node.in_memory import PatchableStore
+from tests.seeds import share
 from tests.server.scripted import World
 
 RANGE, STREAM = "/etcdserverpb.KV/Range", "/etcdserverpb.KV/RangeStream"
@@ -124,7 +125,7 @@ class Compared:
 CHANGES = [Compared.put, Compared.put, Compared.append, Compared.delete, Compared.txn]
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(share(10)))
 def test_each_reply_has_the_number_of_keys_at_its_revision(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(key_counts, "BLOCK_KEYS", 4)
     monkeypatch.setattr(key_counts, "MIN_BLOCK_KEYS", 2)

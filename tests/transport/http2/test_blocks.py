@@ -8,6 +8,7 @@ import pytest
 from hpack import Decoder, Encoder
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.seeds import share
 
 from ostraka.transport.http2 import header_cache
 from ostraka.transport.http2.client import ClientConnection
@@ -181,7 +182,7 @@ def made_blocks(draw: st.DrawFn) -> bytes:
     return block[: len(block) - cut] if cut < 3 else block
 
 
-@settings(max_examples=200, derandomize=True, database=None)
+@settings(max_examples=share(200), derandomize=True, database=None)
 @given(st.lists(made_blocks(), min_size=2, max_size=8))
 def test_cache_and_library_decode_blocks_alike(several: list[bytes]) -> None:
     cache = BlockCache(read_request)
@@ -189,7 +190,7 @@ def test_cache_and_library_decode_blocks_alike(several: list[bytes]) -> None:
         assert result_of(lambda: reader().read(block, cache)) == uncached(block)  # noqa: B023
 
 
-@settings(max_examples=200, derandomize=True, database=None)
+@settings(max_examples=share(200), derandomize=True, database=None)
 @given(st.binary(max_size=60))
 def test_random_bytes_give_the_same_result_with_and_without_the_cache(block: bytes) -> None:
     cache = BlockCache(read_request)
@@ -212,14 +213,14 @@ def by_the_library(block: bytes) -> list[tuple[bytes, bytes]]:
     return [(name, value) for name, value in Decoder().decode(block, raw=True)]
 
 
-@settings(max_examples=300, derandomize=True, database=None)
+@settings(max_examples=share(300), derandomize=True, database=None)
 @given(made_blocks())
 def test_plain_blocks_are_decoded_as_by_the_library(block: bytes) -> None:
     plain = header_cache.plain_fields(block)
     assert plain is None or plain == by_the_library(block)
 
 
-@settings(max_examples=300, derandomize=True, database=None)
+@settings(max_examples=share(300), derandomize=True, database=None)
 @given(st.binary(max_size=40).map(lambda data: data.translate(bytes([*range(16)] * 16))))
 def test_random_plain_blocks_are_decoded_as_by_the_library(block: bytes) -> None:
     plain = header_cache.plain_fields(block)

@@ -6,6 +6,7 @@ import pytest
 from hpack import Decoder
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.seeds import share
 
 from ostraka.transport.http2 import Status, decode_binary, encode_binary
 from ostraka.transport.http2.errors import error_name, status_of_http, status_of_reset
@@ -18,7 +19,7 @@ from ostraka.transport.http2.headers import (
     write_timeout,
 )
 
-FAST = settings(max_examples=200, derandomize=True, database=None)
+FAST = settings(max_examples=share(200), derandomize=True, database=None)
 
 
 @FAST

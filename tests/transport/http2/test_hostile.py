@@ -6,6 +6,7 @@ import itertools
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.seeds import share
 
 from ostraka.transport.http2 import PREFACE, ClientConnection, Outcome
 from ostraka.transport.http2 import frames as f
@@ -14,7 +15,7 @@ from ostraka.transport.http2.server import ServerConnection
 
 from .wire import GREETING, Log, Service, call, cut, data, headers, message, request
 
-MANY_EXAMPLES = settings(max_examples=200, derandomize=True, database=None)
+MANY_EXAMPLES = settings(max_examples=share(200), derandomize=True, database=None)
 
 stream_ids = st.sampled_from([0, 1, 2, 3, 5, 7, 9, 2**31 - 1])
 kinds = st.one_of(st.sampled_from(range(10)), st.integers(0, 255))

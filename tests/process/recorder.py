@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import random
 import threading
 import time
@@ -18,7 +19,9 @@ from ostraka.harness.cluster import Cluster, MemberProcess
 
 REQUEST_TIMEOUT = 1.0  # Seconds for a request of a `Recorder`, which may fail.
 CALL_TIMEOUT = 30.0  # Seconds for other calls, which should succeed.
-PAUSE = 0.03  # Seconds between the requests of a thread, so that the load leaves most of the CPU time to others.
+PAUSE = 0.1  # Seconds between the requests of a thread, so that the load leaves most of the CPU time to others.
+SHORT_PAUSE = 0.01  # The same during `wait_for_more` and for `RUSH` seconds after it, when tests cause their faults.
+RUSH = 0.3
 MAX_WAIT = 60.0  # Seconds. Any awaited condition must hold by then.
 
 
@@ -118,6 +121,7 @@ class Recorder:
     def __post_init__(self) -> None:
         self._stopping = threading.Event()
         self._lock = threading.Lock()
+        self._rush_end = 0.0
         self._revision = 0  # The highest revision in any reply: later requests must see at least this one.
         self._counts: dict[bytes, int] = {}  # The highest value in any reply, for each counter key.
         self._threads = [
@@ -144,11 +148,13 @@ class Recorder:
     def wait_for_more(self, count: int = 30) -> None:
         """Wait for `count` more acknowledged puts, and a tenth as many reads."""
         puts, reads = self.count(Fate.ACKNOWLEDGED) + count, self.reads + count // 10
+        self._rush_end = math.inf
         until(
             lambda: (self.count(Fate.ACKNOWLEDGED) >= puts and self.reads >= reads) or bool(self.errors),
             f"{count} more puts acknowledged",
             self.cluster,
         )
+        self._rush_end = time.monotonic() + RUSH
 
     def wait_for_failures(self) -> None:
         """Wait until a put of each writer has failed."""
@@ -169,9 +175,13 @@ class Recorder:
         except AssertionError as error:
             self.errors.append(str(error))
 
+    def _pause(self) -> bool:
+        """Wait before the next request. Returns False if the load has ended."""
+        return not self._stopping.wait(SHORT_PAUSE if time.monotonic() < self._rush_end else PAUSE)
+
     def _write(self, number: int, clients: list[Client]) -> None:
         sequence, generation = 0, 0
-        while not self._stopping.wait(PAUSE):
+        while self._pause():
             sequence += 1
             self._put(random.choice(clients), b"unique/%d/%d" % (number, sequence), b"%d" % sequence)
             if sequence % 3 == 0:
@@ -201,7 +211,7 @@ class Recorder:
         return fate
 
     def _read(self, number: int, clients: list[Client]) -> None:
-        while not self._stopping.wait(PAUSE):
+        while self._pause():
             self._get(random.choice(clients))
 
     def _get(self, client: Client) -> None:

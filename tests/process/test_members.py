@@ -16,7 +16,7 @@ from ostraka.harness.cluster import MemberProcess
 from tests.conftest import CONSENSUS
 from tests.process.conftest import Start
 from tests.process.member_changes import Members
-from tests.process.recorder import PAUSE, Recorder, fetch, leader, until, verify
+from tests.process.recorder import Recorder, fetch, leader, until, verify
 
 
 class EtcdWriter(threading.Thread):
@@ -51,7 +51,7 @@ class EtcdWriter(threading.Thread):
                     pass  # The outcome is unknown, so this key is not checked.
                 else:
                     self.acknowledged.append(number)
-                await asyncio.sleep(PAUSE)
+                await asyncio.sleep(0.03)
 
     def verify(self, node: MemberProcess) -> None:
         """Check that the node has all acknowledged keys."""

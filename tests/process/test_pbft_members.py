@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from typing import Any
 
-import pytest
 from nacl.signing import SigningKey
 
 from ostraka.client import Client
@@ -81,11 +80,11 @@ def test_members_join_and_leave_a_pbft_cluster_under_load(start: Start) -> None:
     assert "was removed from the cluster" in second.output()
 
 
-@pytest.mark.parametrize("words", [("remove", "n2"), ("add", "n5", "--peer-urls=http://127.0.0.1:1")])
-def test_refusals_name_the_cause_and_the_next_step(start: Start, words: tuple[str, ...]) -> None:
+def test_refusals_name_the_cause_and_the_next_step(start: Start) -> None:
     cluster = start(4, "pbft")
-    refused = ostraka(cluster.endpoints, "member", *words)
-    assert refused.returncode == 1 and (TOO_FEW_VOTERS if words[0] == "remove" else NO_KEY)[1] in refused.stderr
+    for words, refusal in (("remove n2", TOO_FEW_VOTERS), ("add n5 --peer-urls=http://127.0.0.1:1", NO_KEY)):
+        refused = ostraka(cluster.endpoints, "member", *words.split())
+        assert refused.returncode == 1 and refusal[1] in refused.stderr
 
 
 def test_a_change_requested_from_one_member_has_no_effect(start: Start) -> None:

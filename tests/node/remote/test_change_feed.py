@@ -219,6 +219,21 @@ def test_a_watch_that_begins_during_a_read_gets_its_changes(cluster):
     assert events == [(revision, b"x", b"0", b"1")]
 
 
+def test_watches_that_resume_one_after_the_other_do_not_fetch_the_history_of_all_keys(cluster, monkeypatch):
+    monkeypatch.setattr(sources, "MAX_PAGE_BYTES", 3 * changes.ROW_BYTES)
+    first, *_, last = [cluster.put(1, key, b"1").revision for key in [b"k", *[b"m", b"x"] * 20, b"l"]]
+    watches = Watches(cluster)
+    watches.watch(b"a")
+    cluster.wait(1)
+    sizes, cluster.hold = count_reads(monkeypatch), lambda sender, to, frame: to == 5
+    early = watches.watch(b"k", start=first)
+    cluster.pause(20)
+    late = watches.watch(b"l", start=first)
+    cluster.release()
+    cluster.wait(1)
+    assert [each[0] for each in early + late] == [first, last] and sum(sizes) < 15
+
+
 def test_events_wait_for_the_newest_permissions(cluster):
     watches = Watches(cluster)
     events = watches.watch(b"k")

@@ -196,7 +196,8 @@ class ChangeFeed:
                 return HistoryPage([], first - 1, merge.compacted)
             if old is not None and old.first == first:
                 if old.selection.covers(*wanted):
-                    self._passes.append(merge)
+                    if EVERY_KEY in wanted.intervals or EVERY_KEY not in old.selection.intervals:
+                        self._passes.append(merge)  # A wider pass would read all keys up to the history's end.
                     self._keep(old)
                     return self._page(old, first, max_changes, max_bytes)
                 wanted = self._everything()  # Otherwise new watches could outdate each answer.

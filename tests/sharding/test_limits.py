@@ -197,12 +197,11 @@ def test_the_values_that_puts_keep_are_limited_like_deleted_keys(keyspace, last,
     assert do(keyspace, Txn((), (puts[0], Put(last, LARGE)))).succeeded
 
 
-def test_a_deletion_does_not_hold_all_deleted_values(monkeypatch):
-    monkeypatch.setattr(shard, "MAX_ENTRY_PREVIOUS_BYTES", 200_000)
+def test_a_deletion_does_not_hold_all_deleted_values():
     group = group_with([(b"a%d" % number, LARGE) for number in range(50)])
     commands = Execute(txn(2), 2, DeleteRange(b"a", b"b")), Resolve(((txn(2), 3),))
     assert peak_of(lambda: group.submit(*commands))[1] < 1_000_000
-    assert [change.old is mvcc.UNREAD for change in group.changes] == [False] * 2 + [True] * 48
+    assert [change.old is mvcc.UNREAD for change in group.changes] == [True] * 50
 
 
 def test_the_samples_of_long_keys_are_short():

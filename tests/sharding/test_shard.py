@@ -8,6 +8,7 @@ import pytest
 from ostraka.database import commands as c
 from ostraka.database import error_messages
 from ostraka.database.etcd_enums import CompareTarget, SortOrder, SortTarget
+from ostraka.database.mvcc import UNREAD
 from ostraka.sharding.commands import (
     ABORTED,
     UNDECIDED_REVISION,
@@ -194,16 +195,15 @@ def test_transactions_are_resolved_in_any_order(shard):
     assert found == {6: [], 7: [b"a"], 8: [b"a", b"b"]}
 
 
-def test_changes_are_in_the_order_of_revisions_and_have_both_values(shard):
+def test_changes_are_in_the_order_of_revisions_and_tell_if_the_key_existed(shard):
     commit(shard, 5, "ab")
     shard.do(Prepare(txn(5, 1), 5, (), (Write(b"b", None, 7), Write(b"a", b"new", 4), Write(b"d", None, 8))))
     shard.do(prepare(txn(5, 2), "", "c"))
     shard.submit(Resolve(((txn(5, 1), 9),)), Resolve(((txn(5, 2), 8),)))
-    a, b = c.KeyValue(b"a", 5, 5, 1, b"old"), c.KeyValue(b"b", 5, 5, 1, b"old")
     assert [(each.revision, each.key, each.old, each.new) for each in shard.changes] == [
         (8, b"c", None, c.KeyValue(b"c", 8, 8, 1, b"new")),
-        (9, b"a", a, c.KeyValue(b"a", 5, 9, 2, b"new")),
-        (9, b"b", b, None),
+        (9, b"a", UNREAD, c.KeyValue(b"a", 5, 9, 2, b"new")),
+        (9, b"b", UNREAD, None),
     ]
 
 

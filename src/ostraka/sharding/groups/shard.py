@@ -125,9 +125,6 @@ SWEEP_CHANGES_PER_ENTRY: Final = 40
 SWEEP_CHANGES_PER_COMMAND: Final = 200
 """Maximum number of changes that each `CompactHistory` reads, to remove compacted versions."""
 
-MAX_ENTRY_PREVIOUS_BYTES = 8 << 20
-"""Maximum size of the previous values in the changes of one entry. Watches read further ones from the history."""
-
 MAX_WANTED_BYTES: Final = 64 << 10
 MAX_BATCH_WANTED_BYTES: Final = 4 << 20
 """Maximum size of the values that `LockBatch` returns for one part, and for all. It refuses parts that want more."""
@@ -138,6 +135,7 @@ INVALID_COPY: Final = Failure(
 
 
 _WAS_ABORTED: Final = b"a"
+_REPLACED: Final = mvcc.UNREAD  # The previous pair in each `Change`. Watches read it from the history.
 _revision: Final = attrgetter("revision")
 _sub: Final = attrgetter("sub")
 _decode_state: Final[Callable[[bytes], ShardState]] = msgspec.msgpack.Decoder(ShardState).decode
@@ -189,7 +187,7 @@ class Shard(GroupMachine):
     def begin(self, entry: Entry) -> None:
         super().begin(entry)
         self.earlier.begin(entry.index)
-        self._previous_bytes, self._rows_to_remove = 0, deletions.ROWS_PER_ENTRY
+        self._rows_to_remove = deletions.ROWS_PER_ENTRY
         if self._state.prepared is None:
             self._state.prepared = entry.index - 1
 
@@ -568,10 +566,9 @@ class Shard(GroupMachine):
                 self._rows_to_remove -= mvcc.row_cost(row)
                 if mvcc.revision_of(row) != timestamp:
                     rows.append(row)
-                    old = mvcc.decode_pair(row)
-                    self._changes.append(Change(timestamp, old.key, self._kept(old), None, sub))
-                    sub += 1
-            mvcc.delete_rows(self._table, rows, timestamp, deleted.sub)
+            for key in mvcc.delete_rows(self._table, rows, timestamp, sub):
+                self._changes.append(Change(timestamp, key, _REPLACED, None, sub))
+                sub += 1
             if rest:
                 return DeletedRange(KeyRange(rest, deleted.keys.end), deleted.lease, sub), *ranges[place + 1 :]
         return ()
@@ -582,25 +579,20 @@ class Shard(GroupMachine):
         if value is None:
             deleted = mvcc.delete_range(self._table, DeleteRange(key), timestamp, sub)
             assert not isinstance(deleted, Failure), f"deletion of {key!r}: {deleted}"
-            self._changes += [Change(timestamp, key, self._kept(old), None, sub) for old in deleted]
+            self._changes += [Change(timestamp, key, _REPLACED, None, sub) for _ in deleted]
         elif isinstance(value, Leased):
             before = mvcc.current(self._table, key)
             if (pair := leased_version(key, before, value, timestamp)) is not None:
                 mvcc.append_change(self._table, pair, sub)
                 timestamp, after = pair.mod_revision, pair if pair.version else None
                 if before or after:  # A copied history may begin with a deletion.
-                    self._changes.append(Change(timestamp, key, before and self._kept(before), after, sub))
+                    self._changes.append(Change(timestamp, key, before and _REPLACED, after, sub))
         else:
             done = mvcc.put(self._table, Put(key, value), timestamp, sub)
             assert isinstance(done, tuple), f"put of {key!r}: {done}"
             old, new = done
-            self._changes.append(Change(timestamp, key, old and self._kept(old), new, sub))
+            self._changes.append(Change(timestamp, key, old and _REPLACED, new, sub))
         self._newest = max(self._newest, timestamp)
-
-    def _kept(self, old: KeyValue) -> KeyValue:
-        """The previous pair for a `Change`. A short command can replace more data than fits into memory."""
-        self._previous_bytes += len(old.value)
-        return old if self._previous_bytes <= MAX_ENTRY_PREVIOUS_BYTES else mvcc.UNREAD
 
     # ---- Clean-up ----------------------------------------------------------------------------------------------------
 

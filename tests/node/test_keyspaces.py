@@ -12,6 +12,7 @@ from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.model.requests import Members
 from ostraka.node.durable_log import MAX_SEGMENTS, MAX_SEGMENTS_FOR_SHORT_LOGS
 from ostraka.server.tasks.member_lifecycle import was_removed
+from tests.conftest import replaces_compiled_code
 
 from .interventions import change_default_group
 from .small_cluster import Cluster
@@ -244,6 +245,7 @@ def test_a_deleted_keyspace_ends_on_all_nodes_and_its_name_can_be_used_again(clu
         assert cluster.get(number, b"a") == b"new" and gone(node, first.groups) and not node.failures
 
 
+@replaces_compiled_code
 def test_a_node_that_died_during_a_deletion_completes_it(cluster):
     """It has the row that says so, and still has the groups' states and logs."""
     keyspace = cluster.create()

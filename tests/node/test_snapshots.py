@@ -18,6 +18,7 @@ from ostraka.node.snapshots.state_location import APPLIED
 from ostraka.node.snapshots.transfer import MAX_CHUNK_ROWS, HeldSnapshot
 from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.transport import wire
+from tests.conftest import replaces_compiled_code
 from tests.database.local_database import LocalDatabase
 from tests.node.scripted import MEMBERS, Scene, entry
 from tests.node.snapshot_hosts import META, asked, holding, question
@@ -129,7 +130,7 @@ def test_useless_bytes_delay_a_repetition_only_for_a_limited_time() -> None:
 def test_other_sources_replace_one_that_never_answers() -> None:
     """The source may be dead without anybody having noticed. A cluster that needs this follower waits for it."""
     source, follower = holding(), pulling(1, 3, 4)
-    follower.host.connected |= {1, 3, 4}
+    follower.host.connected.update((1, 3, 4))
     assert asked(follower, 1) == [1, 3, 4]
     hear(follower, answer(source, follower), sender=3)
     assert follower.network.sent[-1][0] == 3, "the first source that answers is asked for the rest"
@@ -139,7 +140,7 @@ def test_other_sources_replace_one_that_never_answers() -> None:
 def test_a_pull_fails_if_the_snapshot_was_released() -> None:
     """The sources hold a newer snapshot."""
     follower = pulling(1, 3, 4)
-    follower.host.connected |= {1, 3, 4}
+    follower.host.connected.update((1, 3, 4))
     hear(follower, wire.NoChunk(1, question(follower).pull), sender=1)
     assert [to for to, *_ in follower.network.sent[-2:]] == [3, 4]
     assert asked(follower, 2) == [3, 4] and fetched(follower) == [False]
@@ -263,6 +264,7 @@ def nearly_nothing(pairs: Pairs) -> Pairs:
 
 @pytest.mark.parametrize("at", [1, 4, 9])
 @pytest.mark.parametrize("lie", [without_one, with_another_value, with_one_more, in_another_order, nearly_nothing])
+@replaces_compiled_code
 def test_a_wrong_piece_is_noticed_and_requested_elsewhere(
     lie: Callable[[Pairs], Pairs], at: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -290,6 +292,7 @@ def test_a_wrong_piece_is_noticed_and_requested_elsewhere(
     assert dict(follower.group.table.scan(b"", None)) == rows
 
 
+@replaces_compiled_code
 def test_a_source_is_not_blamed_for_pieces_of_another(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first source sends a wrong first half of a piece, and disconnects."""
     held, meta, _ = certified(monkeypatch)
@@ -304,6 +307,7 @@ def test_a_source_is_not_blamed_for_pieces_of_another(monkeypatch: pytest.Monkey
     assert fetched(follower) == [True]
 
 
+@replaces_compiled_code
 def test_a_wrong_list_of_pieces_is_refused() -> None:
     follower = pulling_certified(msgspec.structs.replace(META, digest=bytes(32)))
     for sender in (1, 3):

@@ -15,6 +15,7 @@ from ostraka.sharding.commands import BeginMove, Decide
 from ostraka.sharding.groups import changes, shard
 from ostraka.sharding.permissions import permitted, require
 from ostraka.sharding.steps import Propose
+from tests.conftest import replaces_compiled_code
 
 from .held_lock import LOCK, TXN
 from .spread import LEDGER, MIDDLE, NODES, RIGHT, step
@@ -110,6 +111,7 @@ def count_reads(monkeypatch):
 
 
 @pytest.mark.parametrize("delay", ["link", "client", "start", "client beyond the memory"])
+@replaces_compiled_code
 def test_each_change_travels_once(cluster, monkeypatch, delay):
     monkeypatch.setattr(sources, "MAX_PAGE_BYTES", 3 * changes.ROW_BYTES)
     monkeypatch.setattr(feed, "MAX_RECENT_BYTES", 3000 if "memory" in delay else 1 << 20)
@@ -265,6 +267,7 @@ def test_a_compaction_ends_only_the_watches_of_a_node_that_is_seconds_behind(clu
     assert events == (late if seconds == 7 else [(first, b"k", b"0", b"1"), (last, b"k", b"1", b"2")])
 
 
+@replaces_compiled_code
 def test_an_omitted_previous_value_is_not_taken_for_an_empty_one(cluster, monkeypatch):
     monkeypatch.setattr(changes, "MAX_PREVIOUS_BYTES", -1)
     events = Watches(cluster).watch(b"k")
@@ -281,6 +284,7 @@ def put_many(cluster, value):
 
 
 @pytest.mark.parametrize("is_live", [True, False])
+@replaces_compiled_code
 def test_a_large_revision_is_read_in_parts_that_outlast_the_time_limit_of_a_round(cluster, monkeypatch, is_live):
     monkeypatch.setattr(sources, "MAX_PAGE_BYTES", changes.ROW_BYTES)
     watches, sizes = Watches(cluster), count_reads(monkeypatch)
@@ -298,6 +302,7 @@ def test_a_large_revision_is_read_in_parts_that_outlast_the_time_limit_of_a_roun
     assert events == [(revision, key, b"old", b"new") for key in keys] and max(sizes) == 2
 
 
+@replaces_compiled_code
 def test_the_previous_values_of_a_revision_are_limited_in_all_its_parts_together(cluster, monkeypatch):
     monkeypatch.setattr(sources, "MAX_PAGE_BYTES", changes.ROW_BYTES)
     monkeypatch.setattr(changes, "MAX_PREVIOUS_BYTES", 9 * len(b"old"))

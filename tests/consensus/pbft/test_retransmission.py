@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ostraka.consensus.pbft.certificates import digest_of, no_op
-from ostraka.consensus.pbft.messages import AskEntries, Commit, Decided, Entries, Prepare, PrePrepare, Report
+from ostraka.consensus.pbft.messages import AskEntries, Commit, Decided, Entries, NewView, Prepare, PrePrepare, Report
 from ostraka.model.effects import Commit as Done
 from ostraka.model.effects import Discarded, RoleChanged
 from ostraka.model.events import Message, Propose, StoodStill
@@ -172,3 +172,15 @@ def test_a_flood_of_reports_gets_no_flood_of_votes() -> None:
             repeated += len(lone.sends(Prepare))
         lone.wait(100)
     assert repeated == 2
+
+
+def test_a_large_new_view_gets_the_time_to_arrive_before_it_is_repeated() -> None:
+    lone, entries = Lone(own_id=4, checkpoint_every=128), [entry(index) for index in range(1, 201)]
+    lone.receive(3, new_view(2, 3, *map(digest_of, entries), of=[prepared(each) for each in entries]))
+    assert lone.replica.view == 2
+    repeated = []
+    for _ in range(9):
+        lone.receive(1, Report(2, False, 0, 0))
+        repeated.append(len(lone.sends(NewView)))
+        lone.wait(100)
+    assert repeated == [0, 0, 0, 0, 1, 0, 0, 0, 1]

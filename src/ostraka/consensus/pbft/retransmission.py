@@ -16,12 +16,21 @@ from ostraka.consensus.pbft import agreement, checkpoint, reconfiguration, view_
 from ostraka.consensus.pbft.certificates import digest_of
 from ostraka.consensus.pbft.log import Slot
 from ostraka.consensus.pbft.membership import VIEWS_PER_CONFIGURATION
-from ostraka.consensus.pbft.messages import AskEntries, Decided, Digest, Entries, PrePrepare, Report
+from ostraka.consensus.pbft.messages import (
+    AskEntries,
+    Decided,
+    Digest,
+    Entries,
+    NewView,
+    PrePrepare,
+    Report,
+    ViewChange,
+)
 from ostraka.consensus.pbft.replica import Replica
 from ostraka.consensus.pbft.roles import Changing, Primary
 from ostraka.consensus.pbft.state import Transfers
 from ostraka.consensus.shared.transfer import Transfer
-from ostraka.model.events import LinkUp, Message
+from ostraka.model.events import LinkUp
 from ostraka.model.ids import Index, NodeId
 from ostraka.model.requests import Entry
 
@@ -30,6 +39,8 @@ MAX_RESENT_INDEXES: Final = 16
 
 MAX_DOUBLED_BYTES: Final = 64 << 10
 """Maximum size of decided entries that a lagging replica gets from all members at once, and in several ways."""
+
+SIGNATURE_BYTES: Final = 64  # Those of Ed25519. It is used only for estimates.
 
 MAX_REQUESTED_ENTRIES: Final = 100
 """Maximum number of entries in one request for missing entries."""
@@ -174,10 +185,28 @@ def on_link_up(replica: Replica, event: LinkUp) -> None:
 
 
 def send_view(replica: Replica, peer: NodeId) -> None:
-    """Help a peer to enter this view: send it the new-view, or this replica's view-change. (§4.4)"""
-    message: Message | None = replica.change if isinstance(replica.role, Changing) else replica.opening
-    if message is not None:
-        replica.send((peer,), message)
+    """Help a peer to enter this view: send it the new-view, or this replica's view-change. (§4.4)
+
+    All members get the peer's reports, once in each heartbeat. A large message first gets the time to arrive.
+    """
+    message: ViewChange | NewView | None = replica.change if isinstance(replica.role, Changing) else replica.opening
+    if message is None:
+        return
+    transfers, settings = replica.reports.transfers[peer], replica.settings
+    pause = min(transfers.decided.window.time_for(certificate_bytes(message)), settings.election_timeout // 2)
+    if pause > settings.heartbeat:
+        if transfers.view_message is not message:
+            transfers.view_message, transfers.view_due = message, replica.now + pause
+        if replica.now < transfers.view_due:
+            return
+        transfers.view_due = replica.now + pause
+    replica.send((peer,), message)
+
+
+def certificate_bytes(message: ViewChange | NewView) -> int:
+    """The approximate size of the prepared certificates in a message."""
+    changes = [message] if isinstance(message, ViewChange) else [change for _, change in message.changes]
+    return SIGNATURE_BYTES * sum([len(each.prepares) + 2 for change in changes for each in change.prepared])
 
 
 def to_repeat(replica: Replica, transfer: Transfer, lacking: list[Entry]) -> list[Entry]:

@@ -157,11 +157,13 @@ class States:
 
 @dataclass(slots=True)
 class Transfers:
-    """The entries that are under way to one peer, since it has missed them."""
+    """The entries and messages that are under way to one peer, since it has missed them."""
 
     decided: Transfer = field(default_factory=Transfer)
     requested: Transfer = field(default_factory=Transfer)
     proposed: Transfer = field(default_factory=Transfer)
+    view_message: Message | None = None  # A large view-change or new-view, which is repeated at `view_due`.
+    view_due: Instant = 0
 
 
 @dataclass(slots=True)

@@ -21,12 +21,13 @@ from tests.simulation.sweeps import SEEDS
 
 KEPT = Path(__file__).parent / "kept"
 SLOW = (
+    "removed_member_that_avoids_its_successor",
     "requests_for_an_old_snapshot",
     "requests_repeated_too_often",
     "snapshot_sources_that_have_ended",
     "snapshot_that_no_member_has",
 )
-"""Kept scenarios in which seven members of PBFT change their view for a long time."""
+"""Kept scenarios that take long. In most, seven members of PBFT change their view for a long time."""
 CHUNK = max(150, SEEDS // 40)
 MUST_SEE = (
     "a conflict truncation",

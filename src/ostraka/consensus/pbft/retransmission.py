@@ -33,6 +33,7 @@ from ostraka.consensus.shared.transfer import Transfer
 from ostraka.model.events import LinkUp
 from ostraka.model.ids import Index, NodeId
 from ostraka.model.requests import Entry
+from ostraka.model.window import SMALL_MESSAGE_BYTES
 
 MAX_RESENT_INDEXES: Final = 16
 """Maximum number of indexes whose votes are sent again after one report."""
@@ -185,22 +186,24 @@ def on_link_up(replica: Replica, event: LinkUp) -> None:
 
 
 def send_view(replica: Replica, peer: NodeId) -> None:
-    """Help a peer to enter this view: send it the new-view, or this replica's view-change. (§4.4)
-
-    All members get the peer's reports, once in each heartbeat. A large message first gets the time to arrive.
-    """
+    """Help a peer to enter this view: send it the new-view, or this replica's view-change. (§4.4)"""
     message: ViewChange | NewView | None = replica.change if isinstance(replica.role, Changing) else replica.opening
-    if message is None:
-        return
+    if message is not None and not may_be_under_way(replica, peer, message):
+        replica.send((peer,), message)
+
+
+def may_be_under_way(replica: Replica, peer: NodeId, message: ViewChange | NewView) -> bool:
+    """True while a large message has had too little time to arrive. Otherwise all members repeat it at each report."""
+    if (size := certificate_bytes(message)) <= SMALL_MESSAGE_BYTES:
+        return False
     transfers, settings = replica.reports.transfers[peer], replica.settings
-    pause = min(transfers.decided.window.time_for(certificate_bytes(message)), settings.election_timeout // 2)
-    if pause > settings.heartbeat:
-        if transfers.view_message is not message:
-            transfers.view_message, transfers.view_due = message, replica.now + pause
-        if replica.now < transfers.view_due:
-            return
-        transfers.view_due = replica.now + pause
-    replica.send((peer,), message)
+    pause = min(transfers.decided.window.time_for(size), settings.election_timeout // 2)
+    if pause <= settings.heartbeat:
+        return False
+    is_due = transfers.view_message is message and replica.now >= transfers.view_due
+    if is_due or transfers.view_message is not message:
+        transfers.view_message, transfers.view_due = message, replica.now + pause
+    return not is_due
 
 
 def certificate_bytes(message: ViewChange | NewView) -> int:

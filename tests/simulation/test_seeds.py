@@ -21,6 +21,7 @@ from tests.simulation.sweeps import SEEDS
 
 KEPT = Path(__file__).parent / "kept"
 SLOW = (
+    "lost_disk_that_returns_slow",
     "removed_member_that_avoids_its_successor",
     "requests_for_an_old_snapshot",
     "requests_repeated_too_often",

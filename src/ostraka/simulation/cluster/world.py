@@ -23,6 +23,7 @@ from ostraka.simulation.cluster.recoverability import DamageLimits
 from ostraka.simulation.cluster.settings import ClusterConfig, draw_flush_policy, draw_settings
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.cluster.workload import Workload
+from ostraka.simulation.faults.data_loss import LostDisks
 from ostraka.simulation.faults.fault_plan import (
     MIX_FAULTS,
     PlannedFault,
@@ -219,8 +220,8 @@ class World(Simulation):
         """End all faults. Check that every node recovers: it serves a client, and knows the leader."""
         self.trace.add(FaultsEnded)
         self.faults_ended = True
-        for fault in self.faults:
-            fault.end(self)
+        for fault in sorted(self.faults, key=lambda each: not isinstance(each, LostDisks)):
+            fault.end(self)  # A lost disk returns first, or it would keep the faults that it had.
         for traitor in sorted(self.traitors):
             self.crash(traitor)
         for node in self.all_nodes:

@@ -41,7 +41,7 @@ MAX_RESENT_INDEXES: Final = 16
 MAX_DOUBLED_BYTES: Final = 64 << 10
 """Maximum size of decided entries that a lagging replica gets from all members at once, and in several ways."""
 
-SIGNATURE_BYTES: Final = 64  # Those of Ed25519. It is used only for estimates.
+SIGNATURE_BYTES: Final = 64  # The size of an Ed25519 signature, for estimates of message sizes.
 
 MAX_REQUESTED_ENTRIES: Final = 100
 """Maximum number of entries in one request for missing entries."""

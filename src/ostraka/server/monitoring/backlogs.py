@@ -58,7 +58,7 @@ class BacklogSampler:
     def __init__(self, member: Member) -> None:
         self._member: Final = member
         self._entries: dict[GroupId, tuple[Index, Instant]] = {}  # Each group's last entry, and when it was first seen.
-        self._items: dict[Job, Collection[Any]] = {}  # What the next sample needs to know of this one.
+        self._items: dict[Job, Collection[Any]] = {}  # The items of this sample, kept for the next one.
         self._earlier_items: dict[Job, Collection[Any]] = {}
         self._problems: dict[str, Problem] = {}
 

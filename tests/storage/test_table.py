@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 import subprocess
@@ -18,6 +19,7 @@ from ostraka.database.digest import scan_in_slices
 from ostraka.database.mvcc import decode_pair
 from ostraka.database.rows.table import MvccTable
 from ostraka.errors import Corruption
+from ostraka.storage.table import deleted_rows
 from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import MAX_PENDING_BYTES, MAX_PENDING_ROWS, Store, Table
@@ -525,7 +527,14 @@ def test_a_scan_finds_large_rows_that_were_deleted_after_its_call(tmp_path: Path
     store.close()
 
 
-def test_long_keys_are_counted_and_scanned_with_limited_memory(store: Store) -> None:
+@pytest.fixture(params=[0.0, math.inf], ids=["slow steps", "quick steps"])
+def fixed_steps(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """All steps of scans count as slow, or none. Otherwise the clock would decide which keys the store remembers."""
+    monkeypatch.setattr(deleted_rows, "SLOW_STEP_SECONDS", request.param)
+    monkeypatch.setattr(deleted_rows, "MIN_LOST_SECONDS", 0.0)
+
+
+def test_long_keys_are_counted_and_scanned_with_limited_memory(fixed_steps: None, store: Store) -> None:
     table = store.table(P)
     for number in range(30):
         table.put(b"%02d" % number + bytes(MB), b"")

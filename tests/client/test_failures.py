@@ -24,12 +24,6 @@ from tests.virtual_time import VirtualLoop
 from .scripted import NO_LEADER, Server, after, fails, found, hang_up, header, put_done
 
 
-def unused() -> str:
-    """An endpoint without a server."""
-    with socket.create_server(("127.0.0.1", 0)) as sock:
-        return f"127.0.0.1:{sock.getsockname()[1]}"
-
-
 def refuse_stream(call: ServerCall, message: bytes) -> None:
     """Refuse the request with REFUSED_STREAM: the server has not processed it."""
     call.connection.stream_error(call.id, ErrorCode.REFUSED_STREAM, "too busy")
@@ -41,8 +35,8 @@ async def until(condition) -> None:
         await asyncio.sleep(0.005)
 
 
-async def test_a_call_without_a_server_fails_at_once_and_names_all_endpoints() -> None:
-    first, second = unused(), unused()
+async def test_a_call_without_a_server_fails_at_once_and_names_all_endpoints(closed_endpoints) -> None:
+    first, second = closed_endpoints
     async with AsyncClient([first, second], timeout=NEVER_REACHED) as client:
         for call in (client.put("k"), client.get("k")):
             with pytest.raises(Unavailable) as raised:
@@ -50,8 +44,9 @@ async def test_a_call_without_a_server_fails_at_once_and_names_all_endpoints() -
             assert f"{first}: connection refused; {second}: connection refused" in str(raised.value)
 
 
-async def test_unreachable_endpoints_are_skipped() -> None:
-    async with Server(put=put_done) as server, AsyncClient([unused(), server.endpoint, unused()]) as client:
+async def test_unreachable_endpoints_are_skipped(closed_endpoints) -> None:
+    first, last = closed_endpoints
+    async with Server(put=put_done) as server, AsyncClient([first, server.endpoint, last]) as client:
         for _ in range(5):
             assert (await client.put("k")).revision == 2
 
@@ -252,9 +247,9 @@ async def test_a_graceful_shutdown_of_a_server_fails_no_call() -> None:
         await asyncio.gather(*(client.put("k") for _ in range(10)))
 
 
-async def test_closing_a_client_ends_its_pending_calls() -> None:
+async def test_closing_a_client_ends_its_pending_calls(closed_endpoints) -> None:
     async with Server() as server:
-        client = AsyncClient([server.endpoint, unused()])
+        client = AsyncClient([server.endpoint, closed_endpoints[0]])
         write, read = asyncio.create_task(client.put("k")), asyncio.create_task(client.get("k"))
         await until(lambda: len(server.calls) == 2)
         await client.close()

@@ -210,7 +210,7 @@ async def test_a_queue_can_be_emptied_while_the_database_is_full(endpoint):
 
 async def test_an_instance_registers_again_after_an_outage(endpoint, caplog):
     async with AsyncClient([endpoint]) as client, AsyncClient([endpoint]) as other:
-        async with AsyncRegistry(client, "mail").register("here:25", ttl=1) as registration:
+        async with AsyncRegistry(client, "mail").register("here:25", ttl=5) as registration:
             lost, outage = registration.lost, Outage(client)
             await other.call(REVOKE, etcd.LeaseRevokeRequest(ID=(await other.get(registration.key)).lease))
             await until(lambda: "has failed, and will be repeated" in caplog.text)

@@ -20,6 +20,13 @@ from .workers import member as member
 pytestmark = pytest.mark.process
 
 
+@pytest.fixture(autouse=True)
+def patient_releases(monkeypatch):
+    """A release gives up after two seconds. The tests check its effect, so it must outlast any delay of the member."""
+    for module in ("client.lease", "client.locks", "recipes.base", "recipes.queue", "recipes.saga_run"):
+        monkeypatch.setattr(f"ostraka.{module}.REVOKE_TIMEOUT", 60)
+
+
 class Slow:
     """A function for threads that ends when the test says so."""
 
@@ -205,7 +212,7 @@ import asyncio, signal, sys, time
 from ostraka.client import AsyncClient, Client
 from ostraka.recipes import Saga
 
-saga = Saga("trip", attempts=1, ttl=4)
+saga = Saga("trip", attempts=1, ttl=8)
 
 @saga.step
 def pay(step):
@@ -235,7 +242,7 @@ def test_a_program_that_exits_at_sigterm_keeps_its_lock_for_longer_than_the_ttl(
         assert program.stdout.readline() == "begin\n"
         [held] = client.get_prefix("saga-locks/").kvs
         program.terminate()
-        threading.Event().wait(5)
+        threading.Event().wait(9)
         assert client.get(held.key) == held
         assert program.communicate("paid\n") == ("", "")
         assert saga.status(client, "1").results == {"pay": "paid"} and client.get(held.key) is None

@@ -106,6 +106,7 @@ def test_the_loop_syncs_itself_while_syncs_are_fast(
     disk.flush_dir("name")
     fdatasync, by = os.fdatasync, list[threading.Thread]()
     monkeypatch.setattr(os, "fdatasync", lambda fd: (by.append(threading.current_thread()), fdatasync(fd)))
+    monkeypatch.setattr("ostraka.storage.disk._timed", lambda job: (job(), 0.0001))
 
     def sync() -> bool:
         file.append(b"x")

@@ -448,8 +448,11 @@ def test_the_format_changes_after_an_error_of_the_disk(tmp_path: Path) -> None:
 def test_the_format_changes_later_if_no_file_can_be_opened(tmp_path: Path) -> None:
     for more in range(5):
         store = RocksStore(tmp_path / str(more), lambda callback: None)
+        has_files = Event()
+        store._flusher.submit(has_files.wait, 60)  # Delays the flush that follows a successful change.
         with few_files(more), contextlib.suppress(StorageError):
             store.use_newest_format()
+        has_files.set()
         store.close()
         again = RocksStore(tmp_path / str(more), lambda callback: None)
         again.use_newest_format()
@@ -596,9 +599,9 @@ def test_small_files_of_the_history_are_merged(tmp_path: Path) -> None:
 def test_the_manifest_stays_small(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rocks, "MAX_MANIFEST_BYTES", 2000)
     store, _ = written(tmp_path, times=40)
+    store.close()  # A running compaction could replace the file.
     (manifest,) = tmp_path.glob("MANIFEST-*")
     assert manifest.stat().st_size < 4000
-    store.close()
     again = RocksStore(tmp_path, lambda callback: None)
     assert len(list(again.table(P).scan(b"", None))) == 500
     again.close()
@@ -684,6 +687,16 @@ def test_closing_does_not_wait_for_a_long_compaction(tmp_path: Path) -> None:
     for number in range(20_000):
         table.put(b"k%d" % number, os.urandom(1000))
     table.commit()
+    rewrite = store._rewriting._compact
+
+    def rewrite_until_closed() -> None:
+        try:
+            rewrite()
+        finally:
+            while not store._rewriting._closing:
+                time.sleep(0.001)
+
+    store._rewriting._compact = rewrite_until_closed  # type: ignore[method-assign]
     store.compact(lambda failure: pytest.fail("told"))
     store.close()
     assert loop.empty()

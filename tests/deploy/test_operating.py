@@ -196,7 +196,7 @@ def look_and_save(manual):
         for command in ("keyspace restore", "bucket save", "bucket restore"):
             manual.run(f"backup: {command}")
         assert client.bucket("cart2").set("key").value() == {b"element"} and copy.get("/config/a")
-    assert list(Path("cluster").glob("n*/backups/*.json"))
+    until(lambda: bool(list(Path("cluster").glob("n*/backups/*.manifest.json"))), "a regular backup is saved")
 
 
 def undo(manual):
@@ -289,7 +289,8 @@ def use_python(manual):
 
 
 def assert_revoked(folder):
-    with client_at(folder, "cluster/leaked", timeout=1) as leaked, pytest.raises(OstrakaError, match="was revoked"):
+    leaked = client_at(folder, "cluster/leaked", timeout=WHILE_STARTING)
+    with leaked, pytest.raises(OstrakaError, match="was revoked"):
         leaked.get("/ann/a")
 
 
@@ -347,6 +348,7 @@ def move_from_etcd_and_back(manual):
     directory = "/var/lib/ostraka", f"{folder}/data"
     manual.run("backup: snapshot restore etcd.db", directory, also=f"--config-file {folder}/ostraka.yaml")
     manual.serve(folder, "backup: serve --data-dir /var/lib/ostraka$", directory)
+    manual.nodes.wait(folder)
     assert "true" in manual.do("auth status")
     with root_at(folder) as client:
         assert client.put("key", "").revision == 3

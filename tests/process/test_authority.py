@@ -48,7 +48,7 @@ def is_served(node, user, **options):
 
 
 def is_revoked(node, user):
-    return "was revoked" in put_error(node, user, timeout=0.5)
+    return "was revoked" in put_error(node, user, timeout=WHILE_STARTING)
 
 
 def doctor_says(text, node, capsys):
@@ -70,7 +70,7 @@ def test_a_leaked_key_never_works_again(nodes):
     assert run("backup save backup") == 0
 
     shutil.copytree("cluster/shop", "cluster/second")
-    with client_at(N1, "second", timeout=2) as connected:
+    with client_at(N1, "second", timeout=WHILE_STARTING) as connected:
         connected.put("/shop/key", "before")
         init("--replace-key shop")
         with pytest.raises(OstrakaError, match="was revoked"):
@@ -116,8 +116,9 @@ def revocations_in(node):
     return in_roles(roles)
 
 
-def test_each_holder_of_a_revocation_keeps_it_through_a_restore(nodes):
+def test_each_holder_of_a_revocation_keeps_it_through_a_restore(nodes, monkeypatch):
     """The administrator is on another machine, and has a second copy of the folders from before the revocation."""
+    monkeypatch.setattr("ostraka.cli.init.users.ASKING_TIMEOUT", WHILE_STARTING)
     own, admin = Path(N1, "revoked-keys"), Path("cluster/admin/revoked-keys")
     nodes.start(N1)
     init("--add-user shop --prefix /shop/")

@@ -33,7 +33,8 @@ def describe(cluster, name):
 
 
 def create_mirror(source, target):
-    with Client(source.endpoints) as old, Client(target.endpoints) as new:
+    old, new = (Client(each.endpoints, timeout=WHILE_STARTING) for each in (source, target))
+    with old, new:
         wait_for(new, Target(calls_of(new)).in_keyspace("mirrored").create(Source(calls_of(old)).in_keyspace("orders")))
 
 

@@ -138,7 +138,7 @@ def test_a_whole_backup_is_restored(release, start):
 def test_a_mirror_catches_up_and_is_switched_to(release, start_stored):
     source, mirror = start_stored("cluster"), start_stored("mirror")
     source.await_ready(nodes=[source.add_data_node() for _ in range(2)])
-    with Client(source.endpoints) as old, Client(mirror.endpoints) as new:
+    with Client(source.endpoints, timeout=WHILE_STARTING) as old, Client(mirror.endpoints) as new:
         with pytest.raises(NotExecuted, match="mirror"):
             new.put("later", "no")
         revision = old.put("later", "yes").revision

@@ -5,6 +5,10 @@ The part `lasting-faults` of `make soak` tries all faults with all engines.
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
+import pytest
+
 from ostraka.consensus.engines import ENGINES
 from ostraka.database.commands import Put, encode
 from ostraka.model.engine import Settings
@@ -14,6 +18,7 @@ from ostraka.node.health import Condition
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.fault_plan import parse_fault
 from ostraka.simulation.faults.lasting import SickDisk
+from ostraka.simulation.judges.service import ServiceJudge
 
 
 def run(fault, engine="raft", data_nodes=0):
@@ -83,6 +88,17 @@ def test_no_leader_changes_if_all_disks_hang_together():
 
 def test_no_leader_of_multipaxos_changes_if_all_disks_hang_together():
     run("stuttering-disks", "multipaxos")
+
+
+def test_the_first_leader_of_a_group_that_is_added_during_a_fault_is_no_change():
+    def verdict(*leaders):
+        judge = ServiceJudge(World(0, nodes=3, workload="service", faults=[]))
+        judge._leaders.update(dict.fromkeys(leaders, SECOND))
+        judge.verdict(SimpleNamespace(began=0, victims=(), hits_all=True, hits_disks=True))
+
+    verdict((5, 1))
+    with pytest.raises(AssertionError, match="group 5 has had 1 new leaders"):
+        verdict((5, 1), (5, 2))
 
 
 def test_no_node_blames_itself_if_all_pause_together():

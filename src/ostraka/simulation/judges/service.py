@@ -91,10 +91,11 @@ class ServiceJudge:
         wrong = {node: each.value for node, each in self._sick.items() if fault.hits_all or node not in fault.victims}
         assert not wrong, f"nodes that are no slower than the others call themselves sick: {wrong}"
         assert not self.lost_locks, f"living owners have lost their locks: {self.lost_locks}"
-        elected = Counter(group for (group, _), since in self._leaders.items() if since > fault.began)
+        first = dict(reversed(self._leaders))  # Each group's first epoch. A keyspace may grow during the fault.
+        later = [group for (group, epoch), at in self._leaders.items() if at > fault.began and epoch != first[group]]
         # PBFT's backups know the speed of disks from their own. Any other delay may be that of a faulty primary.
         limit = 0 if fault.hits_all and (fault.hits_disks or not self._world.consensus.signs) else MAX_NEW_LEADERS
-        for group, count in sorted(elected.items()):
+        for group, count in sorted(Counter(later).items()):
             assert count <= limit, f"group {group} has had {count} new leaders"
         for node in fault.victims:
             sent = sum(size for (_, to), size in self._world.network.sent_bytes.items() if to == node)

@@ -13,7 +13,7 @@ from tests.database.dict_table import DictTable
 from tests.node.small_cluster import Cluster
 
 
-def continue_from(cluster, images, keys):
+def continue_from(cluster, images, keys, flushes=True):
     """Start members from these disks, and put keys. Returns the disks afterwards."""
     for number, image in images.items():
         cluster.start_from(number, image)
@@ -21,7 +21,7 @@ def continue_from(cluster, images, keys):
     for key in keys:
         cluster.do(c.Put(key.encode(), b""))
     cluster.wait(1)
-    for node in cluster.nodes.values():
+    for node in cluster.nodes.values() if flushes else ():
         node.host.flusher.flush(lambda: None)
     cluster.wait(0.1)
     return {number: cluster.stop_and_copy(number) for number in images}
@@ -54,8 +54,35 @@ def test_the_member_with_another_lineage_serves_nothing_and_keeps_its_keys(conse
     assert serving(cluster, newest | {3: kept[3]}) == dict.fromkeys((1, 2, 3), "abc")
 
 
+@pytest.mark.parametrize("later", ["x", "xy", "xyz", "uvwxyz"])
 @pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda each: each.name)
-def test_no_snapshot_of_another_lineage_replaces_a_state(consensus):
+def test_a_member_applies_no_entry_of_a_lineage_whose_last_era_begins_later(consensus, later):
+    cluster = Cluster(consensus)
+    old = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
+    newest = continue_from(cluster, old, "abc")
+    forked = continue_from(cluster, {1: old[1], 2: old[2]}, later)
+    serving(cluster, forked)
+    cluster.do(c.Put(b"z", b""))
+    assert set(serving(cluster, {3: newest[3]})) == {1, 2}
+    assert keys_of(cluster.nodes[3]) == "abc"
+
+
+@pytest.mark.parametrize("later", ["x", "xyz", "uvwxyz"])
+@pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda each: each.name)
+def test_a_member_whose_log_has_another_lineage_in_the_same_epoch_serves_no_mixture(consensus, later):
+    cluster = Cluster(consensus)
+    old = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
+    newest = continue_from(cluster, old, "abc", flushes=False)
+    serving(cluster, continue_from(cluster, {1: old[1], 2: old[2]}, later))
+    cluster.do(c.Put(b"z", b""))
+    assert len(set(serving(cluster, {3: newest[3]}).values())) == 1
+    again = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
+    assert len(set(serving(cluster, again).values())) == 1
+
+
+@pytest.mark.parametrize("consensus", [RAFT, MULTIPAXOS], ids=lambda each: each.name)
+def test_no_snapshot_of_another_lineage_replaces_a_state(consensus, monkeypatch):
+    monkeypatch.setattr(Eras, "earlier_for", lambda eras, receivers: ())  # Like release 0.4.0.
     cluster = Cluster(consensus, Settings(tail=1, compact_every=1))
     old = {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}
     newest = continue_from(cluster, old, "abc")
@@ -72,6 +99,16 @@ def test_no_snapshot_of_another_lineage_replaces_a_state(consensus):
     pulled = cluster.nodes[3].default.snapshots.pulled_pieces
     cluster.wait(60)
     assert cluster.nodes[3].default.snapshots.pulled_pieces == pulled, "it pulls the snapshot again and again"
+
+
+def test_earlier_eras_are_sent_only_to_a_process_that_may_be_behind():
+    cluster = Cluster(RAFT)
+    serving(cluster, continue_from(cluster, {number: cluster.stop_and_copy(number) for number in (1, 2, 3)}, "a"))
+    leader, *others = sorted(cluster.nodes, key=lambda number: cluster.nodes[number].default.role != "leader")
+    eras = cluster.nodes[leader].default.eras
+    assert eras.earlier_for(tuple(others)) == ()
+    cluster.nodes[leader].host.links.link_up(others[0])
+    assert eras.earlier_for(tuple(others)) and eras.earlier_for((others[1],)) == ()
 
 
 def test_eras_are_forgotten_if_an_earlier_release_has_applied_entries():

@@ -20,7 +20,10 @@ class Ping(Message, frozen=True, tag=7):
     ("data", "expected"),
     [
         (wire.encode(HELLO), "9da76f737472616b610101ccc102ccd2a4726166" + "7400a000c2c2c2"),
-        (wire.encode_message(1, Ping(5), 9, 1, 3, 4, wire.Era(6, 2, 7), 8), "9b010192070509010304" + "00909306020708"),
+        (
+            wire.encode_message(1, Ping(5), 9, 1, 3, 4, wire.Era(6, 2, 7), 8, (wire.Era(1, 1, 0),)),
+            "9c010192070509010304" + "00909306020708" + "9193010100",
+        ),
         (wire.encode(wire.Witnessed(1, 9, 1, 4)), "950801090104"),
         (wire.encode(AskChunk(1, 3, 40, 2, None)), "97020103" + "2802c001"),
         (wire.encode(AskChunk(1, 3, 40, 2, b"k", 4)), "97020103" + "2802c4016b04"),

@@ -116,14 +116,17 @@ class DurableLog:
             if token > effect.after:
                 break
             durable = max(durable, sequence)  # The message waits for this save.
-        to, ids, era, applied = effect.to, driver.ids, driver.eras.last, driver.applied
+        ids, era, applied = driver.ids, driver.eras.last, driver.applied
+        to = ids.nodes_of(effect.to) if ids.added else effect.to
+        earlier = driver.eras.earlier_for(to)
         if ids.added:
             log = own.life, own.generation, own.began, durable
-            frame = wire.encode_for_replicas(driver.id, effect.message, log, ids.since, to, era, applied)
-            to = ids.nodes_of(to)
+            frame = wire.encode_for_replicas(
+                driver.id, effect.message, log, ids.since, effect.to, era, applied, earlier
+            )
         else:
             frame = wire.encode_message(
-                driver.id, effect.message, own.life, own.generation, own.began, durable, era, applied
+                driver.id, effect.message, own.life, own.generation, own.began, durable, era, applied, earlier
             )
         if effect.after > driver.saved:
             place = len(driver.unsent)

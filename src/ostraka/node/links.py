@@ -111,6 +111,8 @@ class Links:
         if peer in self.directory.data_nodes:
             self.need(peer)  # With its URL, the network can restore the link, and notices a closed port.
         self._rollbacks.testify(peer)
+        for driver in self._host.drivers.values():
+            driver.eras.reached.discard(peer)  # It may have started with another disk.
         for greet in self.on_link_up:
             greet(peer)
         self._add_event_to_all(partial(events.LinkUp, peer))

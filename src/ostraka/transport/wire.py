@@ -131,6 +131,7 @@ class ConsensusMessage(Frame, frozen=True, gc=False, tag=1):
     to: tuple[NodeId, ...] = ()  # In a `ReplicaMessage`: the ids of the receiving replicas.
     era: Era | None = None  # The era of the entry `applied`. None: unknown.
     applied: Index = 0
+    earlier: tuple[Era, ...] = ()  # The eras before `era`, if the receiver needs them. Earlier releases ignore them.
 
 
 class ReplicaMessage(ConsensusMessage, frozen=True, gc=False, tag=40):
@@ -366,10 +367,11 @@ def encode_message(
     durable: int = 0,
     era: Era | None = None,
     applied: Index = 0,
+    earlier: tuple[Era, ...] = (),
 ) -> bytes:
     """Encode a message as `ConsensusMessage`, once for all its receivers."""
     # Making a `Raw` first would copy the message.
-    return _encode(ConsensusMessage(group, message, life, generation, began, durable, 0, (), era, applied))  # type: ignore[arg-type]
+    return _encode(ConsensusMessage(group, message, life, generation, began, durable, 0, (), era, applied, earlier))  # type: ignore[arg-type]
 
 
 def encode_for_replicas(
@@ -380,9 +382,10 @@ def encode_for_replicas(
     to: tuple[NodeId, ...],
     era: Era | None,
     applied: Index,
+    earlier: tuple[Era, ...] = (),
 ) -> bytes:
     """Encode a message as `ReplicaMessage`. `log`: its fields from `life` to `durable`."""
-    return _encode(ReplicaMessage(group, message, *log, since, to, era, applied))  # type: ignore[arg-type]
+    return _encode(ReplicaMessage(group, message, *log, since, to, era, applied, earlier))  # type: ignore[arg-type]
 
 
 def find_mismatch(hello: Hello, mine: Hello) -> str:

@@ -7,6 +7,9 @@ So a replica divides its applied entries into *eras*. One begins with each epoch
 which carry a random number of their process. Each message names the sender's era. Replicas that differ drop each
 other's messages. So the side without a quorum serves nothing, and keeps its data.
 
+The last era is not enough: a replica that is behind can't compare it, and reaches it by appending entries to its own
+lineage. So messages also have the earlier eras, until the receiver has answered from the last one.
+
 Evidence: tests/node/test_forks.py. Limits: docs/decisions/0041-groups-are-compared-with-the-ledger.md.
 """
 
@@ -68,7 +71,8 @@ class Eras:
 
     def __init__(self) -> None:
         self.last: Era | None = None  # None: unknown until the next epoch.
-        self.forked: Final[dict[NodeId, int]] = {}  # With the life of the process that has shown it.
+        self.forked: Final[dict[NodeId, tuple[int, int]]] = {}  # With the `life` and `since` of the other replica.
+        self.reached: Final[set[NodeId]] = set()  # The nodes that agree, and have applied the first entry of `last`.
         self._eras: list[Era] = []
         self._refused_sender: NodeId = 0  # Its snapshot has shown a fork. Its next message names its process.
 
@@ -77,6 +81,7 @@ class Eras:
         index, eras = _stored(table)
         self._eras = eras if index == applied else []
         self.last = self._eras[-1] if self._eras else None
+        self.reached.clear()
 
     def save(self, table: Table, applied: Index) -> None:
         if self._eras:
@@ -87,24 +92,45 @@ class Eras:
         if entry.epoch != before or (self.last is not None and not self.last.life and entry.batches):
             self.last = Era(entry.index, entry.epoch, entry.batches[0].life if entry.batches else 0)
             self._eras = [*self._eras[1 - MAX_ERAS :], self.last]
+            self.reached.clear()
+
+    def earlier_for(self, receivers: tuple[NodeId, ...]) -> tuple[Era, ...]:
+        """The eras before `last`, unless all these nodes have reached it."""
+        return () if self.reached.issuperset(receivers) else tuple(self._eras[:-1])
 
     def admits(self, sender: NodeId, message: ConsensusMessage, applied: Index) -> bool:
         """False if the sender has applied other entries. `applied`: the last entry of this replica.
 
-        If its era begins later, only the sender can compare, and the last result for its process holds.
+        A fork holds until the sender has another process or another replica, even if later eras are equal.
         """
-        era, life, common = message.era, message.life, min(applied, message.applied)
-        own = self.era_at(common) if era is not None and era.first <= common else None
         if sender == self._refused_sender:
-            self.forked[sender], self._refused_sender = life, 0
-        elif own is not None and own != era:
-            self.forked[sender] = life
-        elif self.forked and (own is not None or self.forked.get(sender) != life):
+            self.forked[sender], self._refused_sender = (message.life, message.since), 0
+        elif self._differs(message, min(applied, message.applied)):
+            self.forked[sender] = message.life, message.since
+        elif self.forked and self.forked.get(sender) != (message.life, message.since):
             self.forked.pop(sender, None)
-        return sender not in self.forked
+        is_admitted = sender not in self.forked
+        if is_admitted and self.last is not None and message.applied >= self.last.first:
+            self.reached.add(sender)
+        else:
+            self.reached.discard(sender)
+        return is_admitted
+
+    def _differs(self, message: ConsensusMessage, end: Index) -> bool:
+        """True if the message names an era that this replica does not have at the same place, up to this index."""
+        for era in reversed((*message.earlier, message.era)):
+            if era is not None and era.first <= end:
+                own = self.era_at(end)
+                if own is not None and own != era:
+                    return True
+                end = era.first - 1
+        return False
 
     def admits_snapshot(self, sender: NodeId, snapshot: Table, index: Index, applied: Index) -> bool:
-        """False if a snapshot at this index has other entries than those that this replica has applied."""
+        """False if a snapshot at this index has other entries than those that this replica has applied.
+
+        The messages of release 0.4.0 may not have shown that, since they lack the earlier eras.
+        """
         theirs = Eras()
         theirs.load(snapshot, index)
         if self.last is None or index < applied or theirs.era_at(applied) in (None, self.last):

@@ -57,3 +57,11 @@ def test_a_failed_host_flushes_no_table() -> None:
     scene.host.fail(StorageError("a read has failed"))
     with pytest.raises(StorageError, match="a read has failed"):
         scene.host.flusher.flush(lambda: None)
+
+
+def test_a_host_that_fails_before_its_first_turn_reports_the_failure() -> None:
+    """A restored engine of PBFT asks for a snapshot in its first step, which is then also its last."""
+    scene, failure = Scene(), StorageError("the copy of the hard state could not be written")
+    scene.engine.script.append([effects.TakeSnapshot(0, exactly=True)])
+    scene.host.fail(failure)
+    assert scene.failures == [failure]

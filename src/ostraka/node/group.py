@@ -541,12 +541,12 @@ class Group(Driver):
     def _take_snapshot(self, effect: effects.TakeSnapshot) -> None:
         in_time = effect.index == self.applied if effect.exactly else effect.index <= self.applied
         assert in_time, f"a snapshot of {effect.index} was asked for at {self.applied}"
-        if effect.exactly:
+        if not effect.exactly:
+            self.snapshots.hold(self.meta)
+        elif not self._host.stopped:  # A restored engine also asks if `end` runs its first step.
             spawn(self._host, self._take_exactly())
             if self._host.failed is not None:  # The turn's other effects belong to requests that have ended.
                 raise self._host.failed
-        else:
-            self.snapshots.hold(self.meta)
 
     def _take_exactly(self) -> Waits[None]:
         """Take a snapshot with a digest, in steps. The engine commits no entry before it gets `SnapshotTaken`."""

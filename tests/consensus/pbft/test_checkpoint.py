@@ -139,6 +139,24 @@ def test_a_deposed_primary_proposes_nothing_below_the_state_that_it_has_pulled()
     assert max(index for index, _ in lone.replica.log.after(8)) == 9
 
 
+def test_a_primary_that_waits_for_its_disk_fills_the_log_no_further() -> None:
+    """Otherwise each checkpoint of the backups would make it fill the log up to the next one, without end."""
+    lone = Lone(1)
+    lone.do()
+    lone.save()
+    for _ in range(3):
+        lone.wait(100)
+
+    def last_proposed(low: int) -> int:
+        for node in (2, 3, 4):
+            lone.receive(node, checkpoint(SnapshotMeta(0, low, low, FOUR, b"root"), node))
+        return lone.replica.role.next - 1
+
+    assert [last_proposed(low) for low in (4, 8, 12)] == [8, 8, 8]
+    lone.save()
+    assert lone.replica.role.next - 1 == 16
+
+
 def test_after_a_lie_another_source_comes_first() -> None:
     lone = Lone()
     meta = SnapshotMeta(0, 8, 8, FOUR, b"root")

@@ -48,8 +48,9 @@ def needs_filler(replica: Replica, role: Primary) -> bool:
 
     Empty entries fill the log up to the next checkpoint if a member needs that checkpoint to catch up.
     """
-    if replica.executed < replica.low:  # The primary itself needs a checkpoint.
-        return checkpoint.needs_a_state(replica) and (
+    if replica.executed < replica.low:  # The primary itself needs a checkpoint, unless it only waits for its disk.
+        is_stuck = replica.now_saved == replica.last_save and checkpoint.needs_a_state(replica)
+        return is_stuck and (
             role.next <= replica.low + 1 or not checkpoint.is_checkpoint(replica, role.next - 1, False)
         )
     if replica.states.held >= replica.low or role.next != replica.executed + 1:

@@ -62,6 +62,7 @@ CLUSTER_SIZES: Final = (3, 3, 3, 3, 3, 5, 5, 1)
 # PBFT tolerates one traitor among four members, and two among seven.
 PBFT_CLUSTER_SIZES: Final = (4, 4, 4, 4, 3, 5, 7, 1)
 OPERATED_CLUSTER_SIZES: Final = (1, 3)  # With fewer members, more mishaps hit a quorum.
+LAST_NOTICE_DELAY: Final = 50 * MILLISECOND  # After this time, no notice of a broken link is still on its way.
 
 
 class SeedFailed(Exception):
@@ -226,6 +227,8 @@ class World(Simulation):
             self.crash(traitor)
         for node in self.all_nodes:
             self.at(self.now, partial(self.boot, node))
+            # A notice of a link may have been lost or overtaken. A real node would not take an open link for broken.
+            self.at(self.now + LAST_NOTICE_DELAY, partial(self.network.dial_again, node))
         self.workload.served.clear()
         self.wait_until(lambda: not self.member_churn.replacing, "lost nodes were replaced")
         self.wait_until(self._removed_members_may_leave, "quarantines have ended", timeout=MAX_QUARANTINE)

@@ -29,7 +29,6 @@ from ostraka.simulation.faults.faults import RecurringFault
 
 MAX_JOINED: Final = 1  # The number of data nodes by which the cluster may grow.
 OPERATOR_INTERVAL: Final[Duration] = 300 * MILLISECOND  # The time between two commands that replace a lost node.
-LAST_NOTICE_DELAY: Final = 50 * MILLISECOND  # After this time, no notice of a broken link is still on its way.
 
 
 class NodeChanges(RecurringFault):
@@ -107,8 +106,6 @@ class NodeChanges(RecurringFault):
     def end(self, world: Simulation) -> None:
         super().end(world)
         world.network.heal()
-        for node in world.nodes:  # After `Silence`, they may not know of their links, and would refuse a new member.
-            world.at(world.now + LAST_NOTICE_DELAY, partial(world.network.dial_again, node))
 
 
 class Replacement:

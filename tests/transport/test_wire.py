@@ -20,6 +20,7 @@ class Ping(Message, frozen=True, tag=7):
     ("data", "expected"),
     [
         (wire.encode(HELLO), "9da76f737472616b610101ccc102ccd2a4726166" + "7400a000c2c2c2"),
+        (wire.encode_message(1, Ping(5), 9, 1, 3, 4, wire.Era(6, 2, 7), 8), "9b010192070509010304" + "00909306020708"),
         (
             wire.encode_message(1, Ping(5), 9, 1, 3, 4, wire.Era(6, 2, 7), 8, (wire.Era(1, 1, 0),)),
             "9c010192070509010304" + "00909306020708" + "9193010100",
@@ -74,6 +75,15 @@ def test_a_hello_that_does_not_match_is_refused_with_the_reason() -> None:
     assert "--initial-cluster-token" in wire.find_mismatch(replace(HELLO, cluster=5), mine)
     assert "--consensus" in wire.find_mismatch(replace(HELLO, consensus="pbft"), mine)
     assert "same peer URL" in wire.find_mismatch(replace(HELLO, member=1), mine)
+
+
+@pytest.mark.parametrize("earlier", [(), (wire.Era(1, 1, 0),)])
+def test_each_field_of_a_message_arrives_in_its_place(earlier) -> None:
+    era, ping = wire.Era(6, 2, 7), msgspec.Raw(msgspec.msgpack.encode(Ping(5)))
+    plain = wire.encode_message(1, Ping(5), 9, 2, 3, 4, era, 8, earlier)
+    assert wire.decode_frame(plain) == wire.ConsensusMessage(1, ping, 9, 2, 3, 4, 0, (), era, 8, earlier)
+    addressed = wire.encode_for_replicas(1, Ping(5), (9, 2, 3, 4), 11, (12,), era, 8, earlier)
+    assert wire.decode_frame(addressed) == wire.ReplicaMessage(1, ping, 9, 2, 3, 4, 11, (12,), era, 8, earlier)
 
 
 def test_a_message_of_an_older_version_can_be_decoded() -> None:

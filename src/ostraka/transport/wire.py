@@ -138,6 +138,10 @@ class ReplicaMessage(ConsensusMessage, frozen=True, gc=False, tag=40):
     """A consensus message in a group with added replicas, whose ids are not those of nodes: see `model.placement`."""
 
 
+_MESSAGE_TAG: Final = ConsensusMessage.__struct_config__.tag
+_REPLICA_MESSAGE_TAG: Final = ReplicaMessage.__struct_config__.tag
+
+
 class Usage(Frame, frozen=True, gc=False, tag=41):
     """A node's regular report to all members, for the planner. Sizes are in bytes."""
 
@@ -370,8 +374,8 @@ def encode_message(
     earlier: tuple[Era, ...] = (),
 ) -> bytes:
     """Encode a message as `ConsensusMessage`, once for all its receivers."""
-    # Making a `Raw` first would copy the message.
-    return _encode(ConsensusMessage(group, message, life, generation, began, durable, 0, (), era, applied, earlier))  # type: ignore[arg-type]
+    fields = _MESSAGE_TAG, group, message, life, generation, began, durable, 0, (), era, applied
+    return _encode_fields(fields, earlier)
 
 
 def encode_for_replicas(
@@ -385,7 +389,12 @@ def encode_for_replicas(
     earlier: tuple[Era, ...] = (),
 ) -> bytes:
     """Encode a message as `ReplicaMessage`. `log`: its fields from `life` to `durable`."""
-    return _encode(ReplicaMessage(group, message, *log, since, to, era, applied, earlier))  # type: ignore[arg-type]
+    return _encode_fields((_REPLICA_MESSAGE_TAG, group, message, *log, since, to, era, applied), earlier)
+
+
+def _encode_fields(fields: tuple[object, ...], earlier: tuple[Era, ...]) -> bytes:
+    """Encode the fields of a consensus message. Unlike a struct, they can leave out an empty `earlier`."""
+    return _encode((*fields, earlier) if earlier else fields)
 
 
 def find_mismatch(hello: Hello, mine: Hello) -> str:

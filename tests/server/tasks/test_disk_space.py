@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from ostraka.api import etcd
-from ostraka.database.commands import VERSION_12, ClusterVersion, Put, encode
+from ostraka.database.cluster.alarms import AlarmKind
+from ostraka.database.commands import VERSION_12, ClusterVersion, Put, SetAlarm, encode
 from ostraka.errors import OutcomeUnknown, Overloaded
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
@@ -118,6 +119,15 @@ def test_a_disarmed_alarm_is_raised_again_while_the_disk_is_full():
     scene.settle()
     scene.settle()
     assert scene.alarms == [ME]
+
+
+def test_an_alarm_that_was_cleared_at_another_member_ends_before_the_next_check():
+    scene = Scene()
+    scene.world.execute(ClusterVersion(VERSION_12))
+    for is_raised in (True, False):
+        scene.world.execute(SetAlarm(5, AlarmKind.NOSPACE, is_raised))
+        scene.world.clock.pass_time(SECOND if is_raised else 0)
+        assert scene.world.member.full_members == (5,) * is_raised
 
 
 def test_a_put_that_does_not_fit_raises_the_alarm_until_room_is_made():

@@ -25,7 +25,6 @@ from ostraka.database.commands import (
     Put,
     PutDone,
     ReserveKeys,
-    SetAlarm,
     Txn,
     decode_reply,
     encode,
@@ -35,8 +34,7 @@ from ostraka.database.error_messages import USER_EMPTY
 from ostraka.database.execution.signed import commands_in, decode_signed
 from ostraka.database.txn import has_puts, txn_error
 from ostraka.database.watches.watch import ChangeBatch, Watcher
-from ostraka.model.machine import Outcome
-from ostraka.model.requests import KEY_BYTES, Entry, Request, claim_of
+from ostraka.model.requests import KEY_BYTES, Request, claim_of
 from ostraka.model.signing import Transcript, members_to_sign, reply_to_sign
 from ostraka.node.group import Answer
 from ostraka.node.sharding.reservations import Reservations
@@ -79,12 +77,6 @@ class Signed:
         self._recent: Final = RecentReplies(member.host.clock)
         if member.group.byzantine:
             member.group.observers.append(self._recent.applied)
-            member.group.notice_observers.append(self._note_cleared_alarms)
-
-    def _note_cleared_alarms(self, entry: Entry, outcome: Outcome) -> None:
-        """Accept puts at once, since a signed call clears an alarm at no single member. The next disk check follows."""
-        if any(isinstance(each, SetAlarm) and not each.raised for each in outcome.notices):
-            self.member.note_space(self.member.disk_headroom, ())
 
     def register(self, methods: Methods) -> None:
         methods.unary(SIGNED_EXECUTE, self.execute, parse=_parse_request)

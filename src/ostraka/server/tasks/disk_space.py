@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Final
 
 from ostraka.database.cluster.alarms import AlarmKind
-from ostraka.database.commands import Alarm, DatabaseStatus, ReadStatus, Sweep
+from ostraka.database.commands import Alarm, DatabaseStatus, ReadStatus, SetAlarm, Sweep
 from ostraka.errors import Overloaded
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.machine import Outcome
@@ -111,6 +111,7 @@ class DiskSpaceMonitor:
     def start(self) -> None:
         """Start the regular checks. They stop when the host stops."""
         self._member.served.observe_replicas(lambda _, group: group.observers.append(self._applied))
+        self._member.group.notice_observers.append(self._note_cleared_alarms)
         self._member.on_quota_reached.append(self._check_request)
         self._task.start()
 
@@ -132,6 +133,11 @@ class DiskSpaceMonitor:
         if self._applied_bytes > limit:
             self._applied_bytes = 0
             self._task.wake()
+
+    def _note_cleared_alarms(self, entry: Entry, outcome: Outcome) -> None:
+        """Accept puts at once, wherever a client has cleared an alarm. The next check notices who is still full."""
+        if any(isinstance(each, SetAlarm) and not each.raised for each in outcome.notices):
+            self._member.note_space(self._member.disk_headroom, ())
 
     def _check_request(self, size: int) -> None:
         """Measure the data, since a request of this size may not fit. If it doesn't, raise the alarm, as etcd does."""

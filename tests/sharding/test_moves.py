@@ -16,6 +16,7 @@ from ostraka.sharding.commands import (
     Adopt,
     BeginCopy,
     BeginMove,
+    CompactHistory,
     Decide,
     EndMove,
     Freeze,
@@ -106,6 +107,23 @@ def test_a_range_moves_with_its_history_and_the_source_forgets_it_later(keyspace
     assert [run(coordinator.read(Range(b"f"), at)).kvs for at in range(1, 9)] == history
     run(coordinator.change_ranges(Merge(b"m")))
     assert owners(keyspace) == {b"": LEFT, b"c": RIGHT}
+
+
+def test_both_groups_remove_compacted_history_while_a_move_is_interrupted(keyspace):
+    coordinator, run = keyspace.coordinator, keyspace.run
+    for name in (b"a", b"f", b"x") * 3:
+        revision = run(coordinator.execute(Put(name, b"v"))).revision
+    run(coordinator.change_ranges(Split(b"c")))
+    run(coordinator.change_ranges(BeginMove(b"c", 1, RIGHT)))
+    moves, copy = Moves(LEDGER, lambda feature: True), _Copy(KeyRange(b"c", b"m"), 2, LEFT, RIGHT)
+    run(moves._begin_pass(copy))
+    run(moves._copy_page(copy))
+    for group, kept in ((LEFT, [b"a", b"f"]), (RIGHT, [b"f", b"x"])):
+        run(propose(group, CompactHistory(revision)))
+        assert [
+            each.key for each in run(ask(group, ReadVersions(KeyRange(b"", b""), revision, 1 << 20))).versions
+        ] == kept
+    assert holdings(keyspace, RIGHT)[1] == (b"c", Holding.ARRIVING)
 
 
 def test_the_source_removes_compacted_history_while_it_keeps_its_copy(keyspace):

@@ -246,7 +246,7 @@ def test_compacted_versions_are_removed_in_steps(source):
     assert len(rows(source, b"h")) == 1
 
 
-def test_nothing_is_removed_while_a_range_is_copied(source, target):
+def test_before_version_14_nothing_is_removed_while_a_range_is_copied(source, target):
     """The copy would have the key, and not its deletion."""
     write(source, 5, "d")
     write(source, 7, "d", None)
@@ -265,7 +265,7 @@ def test_nothing_is_removed_while_a_range_is_copied(source, target):
     assert rows(source) == rows(target) == []
 
 
-def test_nothing_is_removed_while_a_range_arrives(source, target):
+def test_before_version_14_nothing_is_removed_while_a_range_arrives(source, target):
     """A repeated `Load` could bring back a key whose deletion was removed."""
     write(source, 5, "d")
     write(source, 6, "d", None)

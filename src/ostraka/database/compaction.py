@@ -21,7 +21,7 @@ import msgspec
 
 from ostraka.database.commands import LastCompaction
 from ostraka.database.digest import TrackedTable
-from ostraka.database.mvcc import encode_change_id, key_of, linked_change, version_of
+from ostraka.database.mvcc import change_id_of, encode_change_id, key_of, linked_change, version_of
 from ostraka.model.ids import MILLISECOND
 from ostraka.model.machine import TableView
 
@@ -65,10 +65,13 @@ def unswept(start: bytes | None, revision: int) -> tuple[int, bytes | None]:
     return 0 if start is None else max(revision - int.from_bytes(start[:8], "big"), 0) + 1, start
 
 
-def sweep(table: TrackedTable, start: bytes, revision: int, max_changes: int) -> bytes | None:
+def sweep(
+    table: TrackedTable, start: bytes, revision: int, max_changes: int, keeps_deletions: bool = False
+) -> bytes | None:
     """Remove obsolete rows, reading changes from `start` up to `revision`: at most `max_changes` and MAX_SWEEP_BYTES.
 
     Returns the change id to continue from, or None when the sweep is complete.
+    `keeps_deletions`: remove only what was replaced, and leave the deletions to a later sweep of the same changes.
     """
     bound = encode_change_id(revision, 0)
     last = last_compaction(table.table)
@@ -84,13 +87,24 @@ def sweep(table: TrackedTable, start: bytes, revision: int, max_changes: int) ->
         if last is not None and change_id >= first_summed:
             checksum += change_checksum(row_key, row)
         version = version_of(row)
-        # Version 1 has replaced no value, but perhaps a deletion, which the second condition removes.
-        if version != 1 and linked_change(row) < bound:
+        if version == 0:
+            _sweep_deletion(table, row, bound, keeps_deletions)
+        elif version != 1 and linked_change(row) < bound:  # Version 1 has replaced no value, at most a deletion.
             table.delete(b"h" + linked_change(row))
-        if version == 0 and change_id < bound:
-            table.delete(row_key)
-            if table.table.peek(deleted := b"d" + key_of(row)) == row:  # The key has not been created again.
-                table.table.delete(deleted)
     if last is not None:
         record(table, LastCompaction(last.previous_revision, (last.checksum + checksum) % CHECKSUM_MODULUS))
     return rest
+
+
+def _sweep_deletion(table: TrackedTable, row: bytes, bound: bytes, is_kept: bool) -> None:
+    """Remove the change that this deletion has replaced, and the deletion itself, as far as they are below `bound`."""
+    key, replaced = key_of(row), linked_change(row)
+    is_last = table.table.peek(b"d" + key) == row
+    # A kept deletion can outlast its key range. If the range returns, the copy may so far end with the replaced change.
+    present = None if is_last else table.table.peek(b"c" + key)
+    if replaced < bound and (present is None or change_id_of(present) != replaced):
+        table.delete(b"h" + replaced)
+    if not is_kept and change_id_of(row) < bound:
+        table.delete(b"h" + change_id_of(row))
+        if is_last:
+            table.table.delete(b"d" + key)

@@ -81,7 +81,7 @@ class Feature(Enum):
 
     REPAIR_PERMITS = VERSION_14, "permits for one repair at a time"
     FINISHED_SOURCES = VERSION_14, "finished sources that end renewals, reads and watches"
-    SWEEPS_AFTER_MOVES = VERSION_14, "removals of history right after a move"
+    SWEEPS_IN_MOVES = VERSION_14, "removals of history during and right after a move"
     LEADER_ZONES = VERSION_14, "preferred zones for leaders", "they have no sharded keyspaces"
     SHARDED_COMMITS = VERSION_14, "sharded revisions without gaps, and batches of all small writes"
 

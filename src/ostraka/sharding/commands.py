@@ -548,10 +548,14 @@ class CloseHistory(CompactHistory, frozen=True, tag=40):
 
 
 class BeginCopy(Command, frozen=True, tag=29):
-    """Stop the removal of versions, since a range of this group is about to be copied. Reply: `Done` or `NotMine`."""
+    """Restrict the removal of versions, since a range is about to be copied. Reply: `Done` or `NotMine`."""
 
     range: KeyRange
     epoch: int
+
+
+class SweepCopies(Command, frozen=True, tag=108):
+    """From now on, keep only the deletions while a range is copied, and not all versions. Since command version 14."""
 
 
 class RequestComparison(Command, frozen=True, tag=43):
@@ -598,7 +602,7 @@ class Adopt(Command, frozen=True, tag=27):
 
 
 class Leave(Command, frozen=True, tag=107):
-    """Tell the source of a frozen range that the target has adopted it. It sweeps again. Since command version 14.
+    """Tell the source of a frozen range that the target has adopted it. Since command version 14.
 
     `epoch`: that of the `Freeze`. Reply: `Done`, or `NotMine` if the range is not frozen, or has a higher epoch.
     """
@@ -1168,7 +1172,7 @@ _LedgerCommand = (
 )
 _EarlierCommand = PrepareBatch | Execute | ExecuteIfSmall | ExecuteWithinLimits
 _LockCommand = _EarlierCommand | Prepare | LockFirst | LockBatch | Reserve | ReserveKeys
-_MoveCommand = BeginCopy | Freeze | Load | Adopt | Leave | Drop
+_MoveCommand = SweepCopies | BeginCopy | Freeze | Load | Adopt | Leave | Drop
 _DataCommand = _LockCommand | Resolve | Floor | CompactHistory | CloseHistory | _MoveCommand
 _CheckCommand = RequestComparison | CompareStates | ReportHash | ReportHashOfCopy
 _RegistryReply = Answered | EntryTime | LeaseRenewed | SessionBegun

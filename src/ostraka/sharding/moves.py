@@ -42,6 +42,7 @@ from ostraka.sharding.commands import (
     OwnedRange,
     ReadVersions,
     Snapshot,
+    SweepCopies,
     Timestamp,
     VersionPage,
 )
@@ -145,6 +146,8 @@ class Moves:
     def _begin_pass(self, copy: _Copy) -> Work[None]:
         """Copy up to the newest timestamp such that all earlier transactions are resolved in the source."""
         if not copy.upto:
+            if self._knows(Feature.SWEEPS_IN_MOVES):
+                yield from all_of([propose(group, SweepCopies()) for group in (copy.source, copy.target)])
             _require(Done, (yield from propose(copy.source, BeginCopy(copy.keys, copy.epoch))))
         snapshot = yield from fresh_snapshot(self._ledger)
         yield ReadIndex(copy.source)
@@ -196,7 +199,7 @@ class Moves:
         is_settled = True
         for owned in snapshot.ranges:
             commands = _missing_commands(owned, held)
-            if not commands and self._knows(Feature.SWEEPS_AFTER_MOVES):
+            if not commands and self._knows(Feature.SWEEPS_IN_MOVES):
                 commands = _leaves(owned, held)
             for group, command in commands:
                 yield from propose(group, command)
@@ -251,7 +254,7 @@ def _missing_commands(owned: OwnedRange, held: dict[GroupId, HeldRanges]) -> lis
 
 
 def _leaves(owned: OwnedRange, held: dict[GroupId, HeldRanges]) -> list[tuple[GroupId, Command]]:
-    """The commands that let former owners sweep again. They keep their copy for minutes, while their history grows."""
+    """The commands that let former owners remove deletions again, although they keep their copy for minutes."""
     *former, owner = [group for _, group in owned.owners]
     if not all(part.holding in READABLE for _, part in held_parts(owned, held[owner])):
         return []

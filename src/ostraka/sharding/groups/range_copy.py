@@ -63,12 +63,19 @@ def is_valid(command: Load) -> bool:
     )
 
 
-def load_versions(table: Table, command: Load) -> None:
-    """Append the versions to those of their keys, except those that were loaded before."""
+def load_versions(table: Table, command: Load, swept: bytes) -> None:
+    """Append the versions to those of their keys, except those that were loaded before.
+
+    `swept`: the change id that the group's sweep has reached. An earlier version at once removes the one that it
+    replaces. Otherwise the sweep could remove a later one first, and with it the only link to that version.
+    """
     for pair, sub in zip(command.versions, command.subs, strict=True):
         newest = table.get(b"c" + pair.key) or table.get(b"d" + pair.key)
-        if newest is None or mvcc.change_id_of(newest) < mvcc.encode_change_id(pair.mod_revision, sub):
+        change_id = mvcc.encode_change_id(pair.mod_revision, sub)
+        if newest is None or mvcc.change_id_of(newest) < change_id:
             mvcc.append_change(table, pair, sub)
+            if newest is not None and pair.version != 1 and change_id < swept:
+                table.delete(b"h" + mvcc.change_id_of(newest))
 
 
 class Removal:

@@ -51,6 +51,8 @@ class ShardState(msgspec.Struct, array_like=True):
     # No later entry has prepared a transaction or loaded versions. Unlike the log, it does not grow in an election.
     prepared: Index | None = None  # None: unknown.
     last_commit: tuple[TxnId, Timestamp] | None = None  # The resolved transaction with the highest timestamp.
+    sweeps_copies: bool = False  # True after `SweepCopies`.
+    kept_from: bytes | None = None  # The change id from which sweeps may have kept deletions for a copy.
 
     @property
     def removable(self) -> Timestamp:
@@ -62,6 +64,10 @@ class ShardState(msgspec.Struct, array_like=True):
         removable = max(self.removable, removable)
         self.compacted = max(self.compacted, compacted)
         self.retained = self.compacted - removable
+
+    def sweep_back_to(self, start: bytes) -> None:
+        """Let the sweep continue at this change id at the latest."""
+        self.sweep_from = min(self.sweep_from or start, start)
 
 
 class PreparedTxn(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -98,6 +98,7 @@ from ostraka.sharding.commands import (
     Reserved,
     Resolve,
     StillPrepared,
+    SweepCopies,
     Timestamp,
     TooLate,
     TxnId,
@@ -160,6 +161,7 @@ class Shard(GroupMachine):
             Floor: self._raise_floor,
             CompactHistory: self._compact,
             CloseHistory: self._compact,
+            SweepCopies: self._sweep_copies,
             BeginCopy: self._begin_copy,
             Freeze: self._freeze,
             Load: self._load_versions,
@@ -220,14 +222,13 @@ class Shard(GroupMachine):
                     None if self._holdings.refusal(query.ranges, READABLE) else read_older_versions(self._table, query)
                 )
             case ListHeldRanges():
-                is_sweeping = state.sweep_from is not None and not self._holdings.are_copied
-                is_sweeping |= self._holdings.is_removing
+                is_sweeping = self._next_to_sweep() is not None or self._holdings.is_removing
                 newest = max(self._newest, state.floor)  # Only versions below the floor are ever removed.
                 return HeldRanges(
                     self._holdings.all(), state.floor, state.compacted, is_sweeping, newest, state.retained
                 )
             case ReadSweep():
-                return compaction.unswept(None if self._holdings.are_copied else state.sweep_from, state.removable)
+                return compaction.unswept(self._next_to_sweep(), state.removable)
             case ReadProgress():
                 lacks_commit = query.committed is not None and not self._may_have_committed(query.committed)
                 return Progress(self.answer(ListHeldRanges()), state.prepared, state.last_commit, lacks_commit)
@@ -613,23 +614,37 @@ class Shard(GroupMachine):
         if type(done) is Done and isinstance(command, CloseHistory):
             state.compact(command.timestamp, 0)
         elif type(done) is Done and command.timestamp > state.removable:
-            start = compaction.sweep_start(state.removable)
-            state.sweep_from = start if state.sweep_from is None else min(state.sweep_from, start)
+            state.sweep_back_to(compaction.sweep_start(state.removable))
             state.compact(command.timestamp, command.timestamp)
         self._sweep(SWEEP_CHANGES_PER_COMMAND)
         return done
 
     def _sweep(self, max_changes: int) -> None:
-        """Remove some compacted versions, but none while a range is copied.
+        """Remove some compacted versions. While a range is copied, the deletions stay, and are swept again afterwards.
 
         Otherwise a copy could have a key without its deletion, or a repeated `Load` could bring the key back.
         """
-        state = self._state
-        if state.sweep_from is not None and not self._holdings.are_copied:
+        state, are_copied = self._state, self._holdings.are_copied
+        if state.kept_from is not None and not are_copied:
+            state.sweep_back_to(state.kept_from)
+            state.kept_from = None
+        if (start := self._next_to_sweep()) is not None:
+            if are_copied:
+                state.kept_from = min(state.kept_from or start, start)
             tracked = TrackedTable(self._table)
-            state.sweep_from = compaction.sweep(tracked, state.sweep_from, state.removable, max_changes)
+            state.sweep_from = compaction.sweep(tracked, start, state.removable, max_changes, are_copied)
+
+    def _next_to_sweep(self) -> bytes | None:
+        """The change id at which the sweep continues. None if it is complete, or waits for a copy as in version 13."""
+        return None if self._holdings.are_copied and not self._state.sweeps_copies else self._state.sweep_from
 
     # ---- Moves of ranges ---------------------------------------------------------------------------------------------
+
+    def _sweep_copies(self, _: SweepCopies) -> Reply:
+        if self._holdings.are_copied and not self._state.sweeps_copies:
+            self._state.sweep_back_to(compaction.sweep_start(0))  # Versions may have arrived behind the sweep.
+        self._state.sweeps_copies = True
+        return Done()
 
     def _begin_copy(self, command: BeginCopy) -> Reply:
         if refused := self._holdings.outdated(command, MOVABLE):
@@ -652,7 +667,10 @@ class Shard(GroupMachine):
             return refused
         if self._holdings.at(command.range.start).holding != Holding.OWNED:
             self._holdings.hold(command, Holding.ARRIVING)
-            load_versions(self._table, command)
+            state, swept = self._state, b""
+            if state.sweeps_copies:
+                state.kept_from, swept = compaction.sweep_start(0), compaction.sweep_start(state.removable)
+            load_versions(self._table, command, min(state.sweep_from or swept, swept))
             self._newest = max([self._newest, *[each.mod_revision for each in command.versions]])
         self._state.prepared = self._index
         return Loaded(self._index)

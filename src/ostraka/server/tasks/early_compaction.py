@@ -3,7 +3,7 @@
 A fixed threshold would be wrong: once the present values alone exceed it, all history would be compacted all the time.
 The thresholds are therefore parts of the room that the last compaction has left.
 
-Space returns only seconds after a compaction, and later during a move or a backup. So while overwrites and deletions
+Space returns only seconds after a compaction, and later during a backup. So while overwrites and deletions
 fill a quota, writers are slowed in proportion to the room that is left.
 """
 

@@ -39,11 +39,11 @@ def ask(cluster: Cluster, path: str, request: Any) -> Any:
 class LeaseRenewer:
     """Renews leases three times per TTL through any node that answers. It remembers all leases that were lost."""
 
-    def __init__(self, cluster: Cluster, leases: list[int]) -> None:
-        self.cluster, self.leases = cluster, leases
+    def __init__(self, cluster: Cluster, leases: list[int], granted_at: float) -> None:
+        self.cluster, self.leases, self.granted_at = cluster, leases, granted_at
         self.lost: set[int] = set()
         self.rounds = 0
-        self.longest = 0.0  # The longest time in seconds between two rounds of renewals.
+        self.longest = 0.0  # The longest time in seconds that a lease may have lived since its grant or renewal.
         self._over = threading.Event()
         self._thread = threading.Thread(target=self._run)
 
@@ -61,10 +61,10 @@ class LeaseRenewer:
 
     def _run(self) -> None:
         method = METHODS[f"{LEASE}KeepAlive"]
-        last = time.monotonic()
+        last = self.granted_at
         number = 0
         while not self._over.wait(0 if number else TTL / 3):
-            node = self.cluster.nodes[number % len(self.cluster.nodes)]
+            node, began = self.cluster.nodes[number % len(self.cluster.nodes)], time.monotonic()
             with grpc.insecure_channel(node.endpoint) as channel:
                 keep = channel.stream_stream(method.path, method.request.SerializeToString, method.response.FromString)
                 try:
@@ -74,7 +74,7 @@ class LeaseRenewer:
                     continue
             self.lost |= {reply.ID for reply in replies if not reply.TTL}
             self.longest = max(self.longest, time.monotonic() - last)
-            last = time.monotonic()
+            last = began
             self.rounds += 1
             if self._over.wait(TTL / 3):
                 break
@@ -83,11 +83,12 @@ class LeaseRenewer:
 
 def test_leases_expire_on_time_although_leaders_die(start: Start) -> None:
     cluster = start(3)
+    granted_at = time.monotonic()
     for lease in range(1, RENEWED + EXPIRING + 1):
         ask(cluster, f"{LEASE}Grant", etcd.LeaseGrantRequest(ID=lease, TTL=TTL))
         ask(cluster, "/etcdserverpb.KV/Put", etcd.PutRequest(key=b"%d" % lease, lease=lease))
     kept = list(range(1, RENEWED + 1))
-    with LeaseRenewer(cluster, kept) as renewer:
+    with LeaseRenewer(cluster, kept, granted_at) as renewer:
         for _ in range(3):
             rounds = renewer.rounds
             first = leader(cluster)

@@ -169,7 +169,13 @@ def test_only_root_is_served_until_users_are_enabled(nodes):
     nodes.launch(N1, "--hold-command-version")
     until(lambda: is_served(N1, "admin"), "root is served")
     assert not auth_status(N1).enabled
-    assert "without --hold-command-version" in put_error(N1, "shop", timeout=1)
+
+    def is_refused_with_the_reason():
+        error = put_error(N1, "shop", timeout=1)  # The client repeats the put until its timeout.
+        assert error
+        return "without --hold-command-version" in error
+
+    until(is_refused_with_the_reason, "it gives the reason in time")
 
 
 def test_a_user_needs_its_keyspace_gets_a_password_and_is_named_when_its_certificate_ends(nodes, monkeypatch, capsys):

@@ -16,17 +16,22 @@ import pytest
 from ostraka.api import etcd
 from ostraka.backup.bbolt import LEAF_BYTES
 from ostraka.backup.contents import open_backup
+from ostraka.backup.export import with_digest
+from ostraka.backup.export_keyspace import KeyspaceState
 from ostraka.cli.__main__ import main
 from ostraka.client import AsyncClient, Client
-from ostraka.database.commands import Put
+from ostraka.database.commands import KeyValue, Put
 from ostraka.errors import Compacted, EventsLost, PermissionDenied, Refused
 from ostraka.harness.cluster import Cluster
+from ostraka.sharding.commands import Adopt, KeyRange, Load, OwnedRange
+from ostraka.sharding.groups import shard
 from tests.backup.etcd_tools import ETCD, TTL, cluster, restore_flags, restores, tool
 from tests.backup.random_databases import restored, saved
 from tests.conftest import CONSENSUS
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 from tests.process.recorder import until
+from tests.sharding.local_group import LocalGroup, make_shard
 from tests.timeouts import DURING_FAULTS, FOR_BULK_WORK
 
 pytestmark = pytest.mark.process
@@ -221,6 +226,27 @@ def test_etcd_continues_at_a_revision_that_was_raised_without_a_change(tmp_path,
             assert client.put("b", "").revision == 1003
             tool("etcdctl", "--endpoints", new.endpoints[0], "compaction", "1003", "--physical")
             assert [pair.key for pair in client.range(prefix="").kvs] == [b"a", b"b"]
+
+
+def test_etcd_continues_the_versions_of_keys_whose_move_has_left_gaps(tmp_path, monkeypatch):
+    """Each key had a value at revision 2. The copy has missed what the source has compacted since then."""
+    monkeypatch.setattr(shard, "SWEEP_CHANGES_PER_ENTRY", 0)
+    keys, group = KeyRange(b"m", b""), LocalGroup(make_shard)
+    first = [KeyValue(name, 2, 2, 1, b"") for name in (b"w", b"x", b"y", b"z")]
+    later = [KeyValue(b"w", 0, 3, 0, b""), KeyValue(b"w", 4, 5, 2, b""), KeyValue(b"x", 2, 6, 4, b"")]
+    later += [KeyValue(b"y", 4, 7, 3, b""), KeyValue(b"z", 0, 7, 0, b""), KeyValue(b"x", 2, 8, 5, b"")]
+    group.submit(Load(keys, 2, (*first, *later), tuple(range(10))), Adopt(keys, 2, 7, 7))
+    state = KeyspaceState(lambda _: group.table, 2, 8, [OwnedRange(b"", b"", 1, ((0, 2),))])
+    assert len(list(dict(state.with_history())[b"key"])) == 5  # A watch may begin at revision 7.
+    (tmp_path / "file").write_bytes(b"".join(with_digest(state.with_history)))
+    with cluster(tmp_path / "new", command=ETCD) as new:
+        tool("etcdutl", "snapshot", "restore", str(tmp_path / "file"), *restore_flags(new, new.nodes[0]))
+        new.start()
+        with Client(new.endpoints, timeout=DURING_FAULTS) as client:
+            for name in "wxy":
+                client.put(name, "")
+            found = [(each.key, each.create_revision, each.version) for each in client.range(prefix="").kvs]
+            assert found == [(b"w", 4, 3), (b"x", 2, 6), (b"y", 4, 4)]
 
 
 def test_etcd_compacts_a_backup_whose_last_leaf_does_not_fit_into_its_branch(tmp_path):

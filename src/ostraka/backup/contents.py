@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from hashlib import sha256
+from itertools import takewhile
 from pathlib import Path
 from typing import Any, Final
 
@@ -78,20 +79,34 @@ def newest_pairs(file: BboltFile) -> Iterator[Any]:
 
 def without_history(buckets: Callable[[], Buckets], revision: int) -> Buckets:
     """The buckets of a backup with this revision, as after a compaction at it. Raises StorageError."""
-    history = (
-        KeyChange(0, 0, len(name) == 18, etcd.KeyValue.FromString(pair)) for name, pair in dict(buckets())[b"key"]
-    )
+    positions = _newest_positions(_bare_changes(dict(buckets())[b"key"]))
     found, compacted = dict(buckets()), revision.to_bytes(8, "big") + b"_" + bytes(8)
     meta = dict(found[b"meta"]) | {b"finishedCompactRev": compacted, b"scheduledCompactRev": compacted}
-    found[b"key"], found[b"meta"] = _at_positions(found[b"key"], _newest_positions(history)), sorted(meta.items())
+    found[b"key"], found[b"meta"] = _at_positions(found[b"key"], positions), sorted(meta.items())
     return list(found.items())
 
 
-def _at_positions(rows: Iterable[Row], positions: Iterator[int]) -> Iterator[Row]:
+def without_obsolete(buckets: Callable[[], Buckets], compacted: int) -> Buckets:
+    """The buckets of a backup without the rows that a compaction at this revision removes. Raises StorageError."""
+    later = (compacted + 1).to_bytes(8, "big")
+    positions = _newest_positions(_bare_changes(takewhile(lambda row: row[0] < later, dict(buckets())[b"key"])))
+    found = dict(buckets())
+    found[b"key"] = _at_positions(found[b"key"], positions, compacted.to_bytes(8, "big"))
+    return list(found.items())
+
+
+def _bare_changes(rows: Iterable[Row]) -> Iterator[KeyChange]:
+    """The changes in rows that Ostraka has made, without their revisions."""
+    return (KeyChange(0, 0, len(name) == 18, etcd.KeyValue.FromString(pair)) for name, pair in rows)
+
+
+def _at_positions(rows: Iterable[Row], positions: Iterator[int], rest: bytes = b"\xff") -> Iterator[Row]:
+    """The rows at these positions, and all from the name `rest` on."""
     wanted = next(positions, None)
     for position, row in enumerate(rows):
-        if position == wanted:
+        if position == wanted or row[0] >= rest:
             yield row
+        if position == wanted:
             wanted = next(positions, None)
 
 

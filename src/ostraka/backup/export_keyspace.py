@@ -3,6 +3,9 @@
 The history of the keyspace is spread over its data groups, and a group may have copies of ranges that belong to others.
 So the histories are merged, and each range is read from the group that owned it at the revision of the backup.
 
+Until a sweep has passed them, the compacted versions of a moved key may have gaps. etcd would count them for the key's
+next version, so a file leaves them out.
+
 A node that lacks replicas reads the history from other nodes instead.
 
 Like `export`, this module runs in a separate process.
@@ -20,6 +23,7 @@ from typing import Final
 import msgspec
 
 from ostraka.backup.bbolt import Buckets, Row
+from ostraka.backup.contents import without_obsolete
 from ostraka.backup.export import lease_row, with_digest, write_out
 from ostraka.backup.history import change_row, change_rows, of_ranges, up_to
 from ostraka.backup.low_priority import paced
@@ -67,7 +71,10 @@ class KeyspaceState:
         }
         self._starts: Final = [owned.start for owned in ranges]
         self._owners: Final = [owner_at(owned, complete or timestamp) for owned in ranges]
-        self._compacted: Final = max([self._compacted_in(group) for group in set(self._owners)], default=0)
+        states = [self._state_of(group) for group in set(self._owners)]
+        limits = [saved_compaction(each.compacted, each.retained, timestamp) for each in states]
+        self._compacted: Final = max(limits, default=0)
+        self._is_swept: Final = all(each.sweep_from is None and each.kept_from is None for each in states)
         if self._compacted > timestamp:
             raise StorageError("the keyspace was compacted while the backup began: try again")
 
@@ -75,12 +82,17 @@ class KeyspaceState:
         changes = merge(*[self._changes(group) for group in sorted(set(self._owners))])
         return _buckets(self._timestamp, self._compacted, changes, self._ttls)
 
-    def _compacted_in(self, group: GroupId) -> Timestamp:
+    def with_history(self) -> Buckets:
+        """The buckets for a file with history. It has no compacted versions if there may be gaps among them."""
+        return (
+            self.buckets() if self._is_swept or not self._compacted else without_obsolete(self.buckets, self._compacted)
+        )
+
+    def _state_of(self, group: GroupId) -> ShardState:
         row = self._table(group).get(b"z")
         if row is None:
             raise StorageError(f"this node has no state of the group {group} at the moment: try again")
-        state = msgspec.msgpack.decode(row, type=ShardState)
-        return saved_compaction(state.compacted, state.retained, self._timestamp)
+        return msgspec.msgpack.decode(row, type=ShardState)
 
     def _changes(self, group: GroupId) -> Iterator[Row]:
         """The history of the ranges that this group owned."""
@@ -118,6 +130,9 @@ class ReceivedHistory:
         changes = self._file.execute("SELECT * FROM changes ORDER BY name")
         return _buckets(self._timestamp, self._compacted, changes, self._ttls)
 
+    def with_history(self) -> Buckets:
+        return without_obsolete(self.buckets, self._compacted) if self._compacted else self.buckets()
+
 
 def _buckets(timestamp: Timestamp, compacted: Timestamp, changes: Iterator[Row], ttls: dict[int, int]) -> Buckets:
     """`ttls`: those of the leases a moment after the timestamp."""
@@ -138,11 +153,12 @@ def keyspace_backup(
     directory: Path, ledger: GroupId, timestamp: Timestamp, complete: Timestamp = 0, *, has_history: bool = True
 ) -> Iterator[bytes]:
     """A backup from the table in this directory. `ledger` 0: from the standard input. Raises StorageError."""
+    state: KeyspaceState | ReceivedHistory
     if ledger:
-        buckets = KeyspaceState(tables_in(directory), ledger, timestamp, (), complete).buckets
+        state = KeyspaceState(tables_in(directory), ledger, timestamp, (), complete)
     else:
-        buckets = ReceivedHistory(received_pages(sys.stdin.buffer, sys.stdout.buffer, "keyspace"), timestamp).buckets
-    return with_digest(buckets, 0 if has_history else timestamp)
+        state = ReceivedHistory(received_pages(sys.stdin.buffer, sys.stdout.buffer, "keyspace"), timestamp)
+    return with_digest(state.with_history) if has_history else with_digest(state.buckets, timestamp)
 
 
 def tables_in(directory: Path) -> Callable[[GroupId], TableView]:

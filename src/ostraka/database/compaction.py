@@ -7,7 +7,7 @@ itself stay, since a watch may begin there.
 A sweep reads the changes between the previous compact revision and the new one, in order. For each it removes the
 change that it has replaced, and the change itself if it is an obsolete deletion. So the cost depends only on the number
 of changes since the previous compaction. The position of the sweep is replicated state, and each log entry advances it
-by a bounded step, the same on all replicas.
+by a bounded step, the same on all replicas. While a data group copies a range, it leaves the deletions for later.
 
 `HashKV` at the compact revision must stay the same as before. So a sweep also stores the checksum of its changes.
 """

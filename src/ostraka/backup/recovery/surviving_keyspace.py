@@ -100,7 +100,7 @@ class SurvivingKeyspace:
         `is_newest`: with all versions of a torn keyspace, also those of incomplete transactions.
         """
         revision = self._newest if is_newest else self.revision
-        return with_digest(KeyspaceState(self._tables.__getitem__, self._ledger, revision, self._ranges).buckets)
+        return with_digest(KeyspaceState(self._tables.__getitem__, self._ledger, revision, self._ranges).with_history)
 
     def _continue(self, group: GroupId) -> None:
         survivors, placement = self._recovered.sources_of(group), self._recovered.placements.groups.get(group)

@@ -135,8 +135,9 @@ class DiskSpaceMonitor:
             self._task.wake()
 
     def _note_cleared_alarms(self, entry: Entry, outcome: Outcome) -> None:
-        """Accept puts at once, wherever a client has cleared an alarm. The next check notices who is still full."""
-        if any(isinstance(each, SetAlarm) and not each.raised for each in outcome.notices):
+        """Accept puts at once, wherever a client has cleared NOSPACE. The next check notices who is still full."""
+        cleared = [each.kind for each in outcome.notices if isinstance(each, SetAlarm) and not each.raised]
+        if AlarmKind.NOSPACE in cleared:
             self._member.note_space(self._member.disk_headroom, ())
 
     def _check_request(self, size: int) -> None:

@@ -37,7 +37,7 @@ from ostraka.sharding.commands import (
     Write,
 )
 from ostraka.sharding.groups import range_copy
-from ostraka.sharding.moves import Moves, _Copy, _missing_commands
+from ostraka.sharding.moves import PAGE_BYTES, Moves, _Copy, _missing_commands
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.steps import Pause, Propose, Start, ask
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
@@ -274,6 +274,20 @@ def test_a_move_ends_while_callers_write_faster_than_small_pages_copy(keyspace, 
         keyspace.turn()
     is_moved = True
     keyspace.finish(*writers)
+
+
+def test_a_limited_move_takes_a_round_for_each_allowance_and_copies_nothing_twice(keyspace):
+    coordinator = keyspace.coordinator
+    for number in range(12):
+        keyspace.run(coordinator.execute(Put(b"f%d" % number, bytes(PAGE_BYTES))))
+    keyspace.run(coordinator.change_ranges(Split(b"c")))
+    keyspace.run(coordinator.change_ranges(BeginMove(b"c", 1, RIGHT)))
+    copied = []
+    for rate in (2 * PAGE_BYTES, 2 * PAGE_BYTES, PAGE_BYTES // 2, PAGE_BYTES // 2, 0):
+        coordinator.moves.limit(rate)
+        tidy(keyspace, 1)
+        copied.append(len(list(keyspace.groups[RIGHT].table.scan(b"c", b"d"))))
+    assert copied == [2, 4, 5, 5, 12] and owners(keyspace)[b"c"] == RIGHT
 
 
 def test_an_idle_source_removes_a_moved_range(keyspace):

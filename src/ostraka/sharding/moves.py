@@ -89,6 +89,8 @@ class Moves:
         self._ledger: Final = ledger
         self._knows: Final = knows
         self._is_copying = False
+        self._allowance: int | None = None  # The bytes that may still be copied; None: any number.
+        self._waiting: _Copy | None = None  # A copy that has used them up.
         self._settled: tuple[OwnedRange, ...] = ()  # The last range map that all data groups agreed with.
         self._reached: dict[tuple[bytes, int], tuple[bytes, bool]] = {}  # See `backlog`.
 
@@ -103,6 +105,10 @@ class Moves:
             return (owned.start, owned.epoch, has_passed), max(lag, 1), position
         return None
 
+    def limit(self, rate: int) -> None:
+        """Copy only this many bytes until the next call, on average. 0: no limit."""
+        self._allowance = min(self._allowance or 0, 0) + rate if rate else None
+
     def run(self) -> Work[None]:
         """Complete the last moves, and begin the next one. This costs nothing while the range map is unchanged."""
         snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
@@ -110,10 +116,13 @@ class Moves:
             return
         yield from self._settle()
         moving = next((owned for owned in snapshot.ranges if owned.moving_to), None)
+        copy, self._waiting = self._waiting, None
         if moving is not None:
             keys = KeyRange(moving.start, moving.end)
+            if copy is None or (copy.keys, copy.epoch) != (keys, moving.epoch):
+                copy = _Copy(keys, moving.epoch, moving.owners[-1][1], moving.moving_to)
             self._is_copying = True
-            yield Start(self._continue(_Copy(keys, moving.epoch, moving.owners[-1][1], moving.moving_to)))
+            yield Start(self._continue(copy))
 
     # ---- Copying -----------------------------------------------------------------------------------------------------
 
@@ -128,14 +137,20 @@ class Moves:
             yield Start(self._continue(copy))
 
     def _copy_pages(self, copy: _Copy) -> Work[bool]:
-        """Copy some pages. Once the passes are as short as they get, make the target the owner, and return True."""
+        """Copy some pages. Once the passes are as short as they get, make the target the owner.
+
+        Returns True then, or if the copy must wait for a later round.
+        """
         for _ in range(max(PAGES_PER_WORK * PAGE_BYTES // copy.page_bytes, 1)):
+            is_behind = 0 < copy.earlier_pages < 2 * copy.pages  # The writers refill most of what a pass copies.
+            is_shortest = is_behind and copy.page_bytes == MAX_PAGE_BYTES and copy.pages <= MAX_FINAL_PAGES
+            if not copy.more and (copy.pages == 1 or is_shortest):
+                yield from self._finish(copy)
+                return True
+            if self._allowance is not None and self._allowance <= 0:
+                self._waiting = copy
+                return True
             if not copy.more:
-                is_behind = 0 < copy.earlier_pages < 2 * copy.pages  # The writers refill most of what a pass copies.
-                is_fastest = copy.page_bytes == MAX_PAGE_BYTES
-                if copy.pages == 1 or (is_behind and is_fastest and copy.pages <= MAX_FINAL_PAGES):
-                    yield from self._finish(copy)
-                    return True
                 if is_behind:
                     copy.page_bytes = min(4 * copy.page_bytes, MAX_PAGE_BYTES)
                 copy.earlier_pages = copy.pages
@@ -163,6 +178,8 @@ class Moves:
             while (reply := (yield from propose(copy.target, load, persistent=True))) == EARLIER_COPY:
                 yield Pause(MOVE_PAUSE)
             copy.loaded = _require(Loaded, reply).index
+        if self._allowance is not None:
+            self._allowance -= sum([len(each.key) + len(each.value) for each in page.versions])
         copy.position, copy.more = page.position, page.more
         copy.pages += 1
         position, has_passed = self._reached.get((copy.keys.start, copy.epoch), (b"", False))

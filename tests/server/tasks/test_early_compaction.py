@@ -13,8 +13,8 @@ from tests.server.scripted import World
 MB = 1_000_000
 
 
-def gap_after(keys, used, is_full=False, is_allowed=True):
-    """The milliseconds between two puts of 10 kB, on a quota of 100 MB."""
+def backlogs_after(keys, used, is_full=False, is_allowed=True):
+    """The pressure after puts of 10 kB, on a quota of 100 MB."""
     world = World(quota=100 * MB)
     member, backlogs = world.member, world.member.host.backlogs
     early = EarlyCompaction(member, SimpleNamespace(min_free=0), lambda: is_allowed)
@@ -24,12 +24,22 @@ def gap_after(keys, used, is_full=False, is_allowed=True):
     world.store.live_size = lambda prefix: used * MB
     early.check(is_full)
     backlogs.update([], [])
-    return backlogs.write_gaps.get("", 0) / MILLISECOND
+    return backlogs
+
+
+def gap_after(*arguments, **options):
+    """The milliseconds between two puts."""
+    return backlogs_after(*arguments, **options).write_gaps.get("", 0) / MILLISECOND
 
 
 @pytest.mark.parametrize(("used", "gap"), [(40, 0), (60, 5), (90, 20), (99, 25)])
 def test_overwrites_are_slowed_until_the_room_lasts_20_seconds(used, gap):
     assert gap_after([b"k"] * 10, used) == pytest.approx(gap, rel=0.05)
+
+
+@pytest.mark.parametrize(("used", "rate"), [(40, 0), (60, 2 * MB), (90, MB / 2)])
+def test_moves_are_slowed_like_the_writers(used, rate):
+    assert backlogs_after([b"k"] * 10, used).copy_rates.get("", 0) == pytest.approx(rate, rel=0.05)
 
 
 def test_nobody_waits_for_space_that_will_not_return():

@@ -228,7 +228,9 @@ class OpenKeyspace:
         added = yield Together(tuple([self.coordinator.add_group(each) for each in unknown]))
         self.retired = [group for group, result in zip(unknown, added, strict=True) if result is False]
         replica = self.ledger.local()
-        share = max([self.routes.host.backlogs.share(kind, self.keyspace.name) for kind in ("compaction", "removal")])
+        backlogs, name = self.routes.host.backlogs, self.keyspace.name
+        share = max([backlogs.share(kind, name) for kind in ("compaction", "removal")])
+        self.coordinator.moves.limit(backlogs.copy_rates.get(name, 0))
         yield from self.coordinator.tidy(has_room, surplus, 0 if replica is None else replica.holds.held(), share)
 
 

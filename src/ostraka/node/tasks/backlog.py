@@ -57,6 +57,7 @@ class Pressure(msgspec.Struct, frozen=True):
     keyspace: str
     share: int
     write_gap: Duration
+    copy_rate: int = 0  # The bytes that a move may copy in a second; 0: no limit.
 
 
 class Backlog:
@@ -95,6 +96,7 @@ class Backlogs:
     def __init__(self) -> None:
         self.of: dict[Job, Backlog] = {}
         self.write_gaps: dict[str, Duration] = {}  # For each slowed keyspace.
+        self.copy_rates: dict[str, int] = {}  # For each keyspace whose moves are slowed.
         self.for_space: list[Pressure] = []  # While history fills this node's quota: see `tasks.early_compaction`.
         self._shares: dict[tuple[str, str], int] = {}
         self._next_write: dict[str, Instant] = {}
@@ -110,6 +112,8 @@ class Backlogs:
         self._shares = {(each.kind, each.keyspace): each.share for each in sorted(known, key=lambda it: it.share)}
         slowing = sorted([each for each in known if each.write_gap], key=lambda it: it.write_gap)
         self.write_gaps = {each.keyspace: each.write_gap for each in slowing}
+        tight = sorted([each for each in known if each.copy_rate], key=lambda it: -it.copy_rate)
+        self.copy_rates = {each.keyspace: each.copy_rate for each in tight}
         self._next_write = {name: when for name, when in self._next_write.items() if name in self.write_gaps}
 
     def pressures(self) -> tuple[Pressure, ...]:

@@ -4,7 +4,7 @@ A fixed threshold would be wrong: once the present values alone exceed it, all h
 The thresholds are therefore parts of the room that the last compaction has left.
 
 Space returns only seconds after a compaction, and later during a backup. So while overwrites and deletions
-fill a quota, writers are slowed in proportion to the room that is left.
+fill a quota, writers are slowed in proportion to the room that is left. So are moves, which store history twice.
 """
 
 from __future__ import annotations
@@ -66,7 +66,8 @@ class EarlyCompaction:
             nodes = sum([each.state is not NodeState.REMOVED for each in member.query(ListNodes()) or ()]) or 1
             gap = min(ROOM_TIME * nodes * self._bytes // max(self._revisions * room, 1), MAX_WRITE_GAP)
         names = [each.name for each in member.served.all()] if gap >= MIN_WRITE_GAP else []
-        member.host.backlogs.for_space = [Pressure("space", name, 1, gap) for name in names]
+        copy_rate = max(room * SECOND // ROOM_TIME, 1)
+        member.host.backlogs.for_space = [Pressure("space", name, 1, gap, copy_rate) for name in names]
 
     def check(self, is_full: bool) -> None:
         """Called after each check of the disk."""

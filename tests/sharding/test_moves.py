@@ -276,18 +276,29 @@ def test_a_move_ends_while_callers_write_faster_than_small_pages_copy(keyspace, 
     keyspace.finish(*writers)
 
 
-def test_a_limited_move_takes_a_round_for_each_allowance_and_copies_nothing_twice(keyspace):
-    coordinator = keyspace.coordinator
+def begin_move_of_twelve_pages(keyspace):
     for number in range(12):
-        keyspace.run(coordinator.execute(Put(b"f%d" % number, bytes(PAGE_BYTES))))
-    keyspace.run(coordinator.change_ranges(Split(b"c")))
-    keyspace.run(coordinator.change_ranges(BeginMove(b"c", 1, RIGHT)))
+        keyspace.run(keyspace.coordinator.execute(Put(b"f%d" % number, bytes(PAGE_BYTES))))
+    keyspace.run(keyspace.coordinator.change_ranges(Split(b"c")))
+    keyspace.run(keyspace.coordinator.change_ranges(BeginMove(b"c", 1, RIGHT)))
+
+
+def test_a_limited_move_continues_with_each_allowance(keyspace):
+    begin_move_of_twelve_pages(keyspace)
     copied = []
-    for rate in (2 * PAGE_BYTES, 2 * PAGE_BYTES, PAGE_BYTES // 2, PAGE_BYTES // 2, 0):
-        coordinator.moves.limit(rate)
+    for group, pages in ((RIGHT, 2), (RIGHT, 2), (RIGHT, 0.5), (RIGHT, 0.5), (LEFT, 0.5)):
+        keyspace.coordinator.moves.limit({group: int(pages * PAGE_BYTES)})
         tidy(keyspace, 1)
         copied.append(len(list(keyspace.groups[RIGHT].table.scan(b"c", b"d"))))
     assert copied == [2, 4, 5, 5, 12] and owners(keyspace)[b"c"] == RIGHT
+
+
+def test_no_limit_delays_a_range_that_an_earlier_attempt_has_frozen(keyspace):
+    begin_move_of_twelve_pages(keyspace)
+    keyspace.run(propose(LEFT, Freeze(KeyRange(b"c", b"m"), 2)))
+    keyspace.coordinator.moves.limit({RIGHT: 1})
+    tidy(keyspace, 1)
+    assert owners(keyspace)[b"c"] == RIGHT
 
 
 def test_an_idle_source_removes_a_moved_range(keyspace):

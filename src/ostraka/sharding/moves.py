@@ -11,7 +11,7 @@ another one continues its moves.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Final, TypeVar
 
@@ -63,6 +63,9 @@ MAX_FINAL_PAGES: Final = 4
 PAGES_PER_WORK: Final = 20
 """Maximum number of small pages that one work copies. A work has a time limit, so a long copy takes many works."""
 
+SAVED_SECONDS: Final = 2
+"""Number of seconds for which a limited copy can save its allowance. It continues only once in a round."""
+
 _start: Final = attrgetter("start")
 
 
@@ -80,6 +83,7 @@ class _Copy(msgspec.Struct):
     page_bytes: int = PAGE_BYTES
     more: bool = False  # The present pass has more pages.
     loaded: Index = 0  # The entry with the newest `Load`.
+    is_urgent: bool = False  # An earlier attempt has frozen the range. Writers wait, so no limit holds.
 
 
 class Moves:
@@ -89,7 +93,7 @@ class Moves:
         self._ledger: Final = ledger
         self._knows: Final = knows
         self._is_copying = False
-        self._allowance: int | None = None  # The bytes that may still be copied; None: any number.
+        self._allowances: dict[GroupId, int] = {}  # The bytes that may still be copied to each group with a limit.
         self._waiting: _Copy | None = None  # A copy that has used them up.
         self._settled: tuple[OwnedRange, ...] = ()  # The last range map that all data groups agreed with.
         self._reached: dict[tuple[bytes, int], tuple[bytes, bool]] = {}  # See `backlog`.
@@ -105,22 +109,27 @@ class Moves:
             return (owned.start, owned.epoch, has_passed), max(lag, 1), position
         return None
 
-    def limit(self, rate: int) -> None:
-        """Copy only this many bytes until the next call, on average. 0: no limit."""
-        self._allowance = min(self._allowance or 0, 0) + rate if rate else None
+    def limit(self, rates: Mapping[GroupId, int]) -> None:
+        """Let the copies to these groups take this many more bytes. Others have no limit. Call this each second."""
+        left = self._allowances
+        self._allowances = {
+            group: min(left.get(group, 0) + rate, SAVED_SECONDS * rate) for group, rate in rates.items()
+        }
 
     def run(self) -> Work[None]:
         """Complete the last moves, and begin the next one. This costs nothing while the range map is unchanged."""
         snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
         if self._is_copying or snapshot.ranges == self._settled:
             return
-        yield from self._settle()
+        held = yield from self._settle()
         moving = next((owned for owned in snapshot.ranges if owned.moving_to), None)
         copy, self._waiting = self._waiting, None
         if moving is not None:
             keys = KeyRange(moving.start, moving.end)
             if copy is None or (copy.keys, copy.epoch) != (keys, moving.epoch):
                 copy = _Copy(keys, moving.epoch, moving.owners[-1][1], moving.moving_to)
+            parts = held_parts(moving, held[copy.source]) if copy.source in held else []
+            copy.is_urgent = any(part.holding == Holding.FROZEN for _, part in parts)
             self._is_copying = True
             yield Start(self._continue(copy))
 
@@ -128,12 +137,12 @@ class Moves:
 
     def _continue(self, copy: _Copy) -> Work[None]:
         """Copy a part, and continue in another work. If this one fails, the next round begins the copy again."""
-        is_finished = True
+        has_stopped = True
         try:
-            is_finished = yield from self._copy_pages(copy)
+            has_stopped = yield from self._copy_pages(copy)
         finally:
-            self._is_copying = not is_finished
-        if not is_finished:
+            self._is_copying = not has_stopped
+        if not has_stopped:
             yield Start(self._continue(copy))
 
     def _copy_pages(self, copy: _Copy) -> Work[bool]:
@@ -147,8 +156,8 @@ class Moves:
             if not copy.more and (copy.pages == 1 or is_shortest):
                 yield from self._finish(copy)
                 return True
-            if self._allowance is not None and self._allowance <= 0:
-                self._waiting = copy
+            if self._allowances.get(copy.target, 1) <= 0 and not copy.is_urgent:
+                self._waiting, copy.earlier_pages = copy, 0  # After a wait, its length says nothing about the writers.
                 return True
             if not copy.more:
                 if is_behind:
@@ -178,8 +187,8 @@ class Moves:
             while (reply := (yield from propose(copy.target, load, persistent=True))) == EARLIER_COPY:
                 yield Pause(MOVE_PAUSE)
             copy.loaded = _require(Loaded, reply).index
-        if self._allowance is not None:
-            self._allowance -= sum([len(each.key) + len(each.value) for each in page.versions])
+        if copy.target in self._allowances:
+            self._allowances[copy.target] -= sum([len(each.key) + len(each.value) for each in page.versions])
         copy.position, copy.more = page.position, page.more
         copy.pages += 1
         position, has_passed = self._reached.get((copy.keys.start, copy.epoch), (b"", False))
@@ -208,8 +217,8 @@ class Moves:
 
     # ---- Ownership ---------------------------------------------------------------------------------------------------
 
-    def _settle(self) -> Work[None]:
-        """Make the ranges of all data groups agree with the range map."""
+    def _settle(self) -> Work[dict[GroupId, HeldRanges]]:
+        """Make the ranges of all data groups agree with the range map. Returns those that they had."""
         snapshot = yield from fresh_snapshot(self._ledger)
         answers = yield from all_of([ask(group, ListHeldRanges(), is_current=True) for group in snapshot.needed])
         held: dict[GroupId, HeldRanges] = dict(zip(snapshot.needed, answers, strict=True))
@@ -223,6 +232,7 @@ class Moves:
             is_owned = all(part.holding == Holding.OWNED for _, part in held_parts(owned, held[owned.owners[-1][1]]))
             is_settled &= is_owned and not commands and not owned.moving_to and len(owned.owners) == 1
         self._settled = snapshot.ranges if is_settled else ()
+        return held
 
 
 def _require(kind: type[Expected], reply: Reply) -> Expected:

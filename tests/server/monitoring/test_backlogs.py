@@ -20,7 +20,7 @@ from ostraka.sharding.cleanup import Cleanup
 from ostraka.sharding.commands import BeginMove, CloseHistory, CompactHistory, HoldHistory, ListPrepared
 from ostraka.sharding.groups import range_copy
 from ostraka.sharding.leases import Leases
-from ostraka.sharding.moves import Moves
+from ostraka.sharding.moves import PAGE_BYTES, Moves
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.steps import Pause
 from tests.node.small_cluster import Cluster
@@ -154,6 +154,21 @@ def test_compacted_history_that_stays_for_watches_or_a_backup_is_no_backlog(has_
         cluster.wait(1)
         assert not any(each.host.backlogs.of for each in cluster.nodes.values())
     assert cluster.nodes[1].keyspaces.get("orders").compaction()[1] == has_backup
+
+
+def test_a_node_with_little_room_slows_the_moves_that_another_node_makes():
+    cluster = Monitored()
+    keyspace = cluster.create(data_groups=2)
+    for number in range(4):
+        cluster.run(1, cluster.coordinator.execute(c.Put(b"k%d" % number, bytes(PAGE_BYTES))))
+    follower = cluster.nodes[cluster.leader(keyspace.ledger).number % 3 + 1]
+    follower.host.backlogs.for_space = [Pressure("space", "", 1, 0, dict.fromkeys(keyspace.data, PAGE_BYTES // 4))]
+    cluster.wait(3)
+    cluster.move_first_range()
+    cluster.wait(8)
+    assert cluster.is_moving()
+    cluster.wait(12)
+    assert not cluster.is_moving()
 
 
 def test_a_follower_with_an_old_state_and_a_paused_leader_report_nothing(monkeypatch):

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from ostraka.database.commands import Put, encode
-from ostraka.model.ids import MILLISECOND
+from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND
 from ostraka.model.requests import Request
 from ostraka.server.tasks.early_compaction import EarlyCompaction
 from tests.server.scripted import World
@@ -37,9 +37,9 @@ def test_overwrites_are_slowed_until_the_room_lasts_20_seconds(used, gap):
     assert gap_after([b"k"] * 10, used) == pytest.approx(gap, rel=0.05)
 
 
-@pytest.mark.parametrize(("used", "rate"), [(40, 0), (60, 2 * MB), (90, MB / 2)])
-def test_moves_are_slowed_like_the_writers(used, rate):
-    assert backlogs_after([b"k"] * 10, used).copy_rates.get("", 0) == pytest.approx(rate, rel=0.05)
+@pytest.mark.parametrize(("used", "rate"), [(40, 0), (60, 2 * MB), (90, 1 << 20)])
+def test_copies_to_the_groups_of_the_node_are_slowed_like_the_writers(used, rate):
+    assert backlogs_after([b"k"] * 10, used).copy_rates.get(DEFAULT_GROUP, 0) == pytest.approx(rate, rel=0.05)
 
 
 def test_nobody_waits_for_space_that_will_not_return():

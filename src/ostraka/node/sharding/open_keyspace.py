@@ -218,6 +218,7 @@ class OpenKeyspace:
         """Run one round of the clean-up, on the leader of the ledger. `auth`: the node's users and roles."""
         if expires_leases:
             self.run(self.coordinator.leases.expire(), lambda _result, _error: None)
+        self.coordinator.moves.limit(self.routes.host.backlogs.copy_rates)
         work = self._tidy(auth.version if auth.enabled else 0, has_room, surplus)
         spawn(self.routes.host, Wait(partial(self.run, work)), key=self)
 
@@ -228,9 +229,7 @@ class OpenKeyspace:
         added = yield Together(tuple([self.coordinator.add_group(each) for each in unknown]))
         self.retired = [group for group, result in zip(unknown, added, strict=True) if result is False]
         replica = self.ledger.local()
-        backlogs, name = self.routes.host.backlogs, self.keyspace.name
-        share = max([backlogs.share(kind, name) for kind in ("compaction", "removal")])
-        self.coordinator.moves.limit(backlogs.copy_rates.get(name, 0))
+        share = max([self.routes.host.backlogs.share(kind, self.keyspace.name) for kind in ("compaction", "removal")])
         yield from self.coordinator.tidy(has_room, surplus, 0 if replica is None else replica.holds.held(), share)
 
 

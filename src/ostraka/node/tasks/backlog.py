@@ -57,7 +57,7 @@ class Pressure(msgspec.Struct, frozen=True):
     keyspace: str
     share: int
     write_gap: Duration
-    copy_rate: int = 0  # The bytes that a move may copy in a second; 0: no limit.
+    copy_rates: dict[GroupId, int] = {}  # The bytes that moves may copy to these groups in a second.
 
 
 class Backlog:
@@ -96,7 +96,7 @@ class Backlogs:
     def __init__(self) -> None:
         self.of: dict[Job, Backlog] = {}
         self.write_gaps: dict[str, Duration] = {}  # For each slowed keyspace.
-        self.copy_rates: dict[str, int] = {}  # For each keyspace whose moves are slowed.
+        self.copy_rates: dict[GroupId, int] = {}  # The lowest of each group: see `Pressure`.
         self.for_space: list[Pressure] = []  # While history fills this node's quota: see `tasks.early_compaction`.
         self._shares: dict[tuple[str, str], int] = {}
         self._next_write: dict[str, Instant] = {}
@@ -112,8 +112,8 @@ class Backlogs:
         self._shares = {(each.kind, each.keyspace): each.share for each in sorted(known, key=lambda it: it.share)}
         slowing = sorted([each for each in known if each.write_gap], key=lambda it: it.write_gap)
         self.write_gaps = {each.keyspace: each.write_gap for each in slowing}
-        tight = sorted([each for each in known if each.copy_rate], key=lambda it: -it.copy_rate)
-        self.copy_rates = {each.keyspace: each.copy_rate for each in tight}
+        rates = [(rate, group) for each in known for group, rate in each.copy_rates.items()]
+        self.copy_rates = {group: rate for rate, group in sorted(rates, reverse=True)}
         self._next_write = {name: when for name, when in self._next_write.items() if name in self.write_gaps}
 
     def pressures(self) -> tuple[Pressure, ...]:

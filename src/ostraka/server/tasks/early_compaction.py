@@ -4,7 +4,7 @@ A fixed threshold would be wrong: once the present values alone exceed it, all h
 The thresholds are therefore parts of the room that the last compaction has left.
 
 Space returns only seconds after a compaction, and later during a backup. So while overwrites and deletions
-fill a quota, writers are slowed in proportion to the room that is left. So are moves, which store history twice.
+fill a quota, writers are slowed in proportion to the room that is left. So are moves to the node, which add history.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ KEEP_FROM: Final = 0.25  # When this part of the room is used, the history begin
 COMPACT_AT: Final = 0.5  # The part of the room at which that compaction is due.
 FULL_RETENTION: Final[Duration] = 5 * SECOND  # The history that a full node keeps.
 ROOM_TIME: Final[Duration] = 20 * SECOND  # Slowed writers need at least this time to fill the room that is left.
+MIN_COPY_RATE: Final = 1 << 20  # Bytes in a second. A move must end, even if it fills the quota.
 REPLACING_SHARE: Final = 0.25  # The part of the changes that must leave history, or no compaction is worth waiting for.
 REPORT_INTERVAL: Final[Duration] = 600 * SECOND  # Minimum time between two events.
 
@@ -66,8 +67,11 @@ class EarlyCompaction:
             nodes = sum([each.state is not NodeState.REMOVED for each in member.query(ListNodes()) or ()]) or 1
             gap = min(ROOM_TIME * nodes * self._bytes // max(self._revisions * room, 1), MAX_WRITE_GAP)
         names = [each.name for each in member.served.all()] if gap >= MIN_WRITE_GAP else []
-        copy_rate = max(room * SECOND // ROOM_TIME, 1)
-        member.host.backlogs.for_space = [Pressure("space", name, 1, gap, copy_rate) for name in names]
+        pressures = [Pressure("space", name, 1, gap) for name in names]
+        if pressures:
+            rate = max(room * SECOND // ROOM_TIME, MIN_COPY_RATE)
+            pressures.append(Pressure("space", "", 1, 0, dict.fromkeys(member.host.groups, rate)))
+        member.host.backlogs.for_space = pressures
 
     def check(self, is_full: bool) -> None:
         """Called after each check of the disk."""

@@ -105,7 +105,7 @@ def test_a_kept_deletion_removes_no_present_key_of_a_range_that_returns(monkeypa
 
 
 class MovingRange:
-    """Two groups move one range to and fro, among writes, compactions and late copies. A third is the model."""
+    """Two groups move a range back and forth during writes, compactions and late copies. A third group is the model."""
 
     def __init__(self, dice):
         self.dice, self.clock, self.epoch = dice, 1, 1

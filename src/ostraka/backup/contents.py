@@ -101,7 +101,7 @@ def _bare_changes(rows: Iterable[Row]) -> Iterator[KeyChange]:
 
 
 def _at_positions(rows: Iterable[Row], positions: Iterator[int], rest: bytes = b"\xff") -> Iterator[Row]:
-    """The rows at these positions, and all from the name `rest` on."""
+    """The rows at these positions, and all rows whose name is `rest` or later."""
     wanted = next(positions, None)
     for position, row in enumerate(rows):
         if position == wanted or row[0] >= rest:

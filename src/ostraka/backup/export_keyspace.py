@@ -3,8 +3,8 @@
 The history of the keyspace is spread over its data groups, and a group may have copies of ranges that belong to others.
 So the histories are merged, and each range is read from the group that owned it at the revision of the backup.
 
-Until a sweep has passed them, the compacted versions of a moved key may have gaps. etcd would count them for the key's
-next version, so a file leaves them out.
+The compacted versions of a moved key may have gaps until a sweep has passed them. etcd would count these versions to
+number the key's next version, so a backup file leaves them out.
 
 A node that lacks replicas reads the history from other nodes instead.
 
@@ -83,7 +83,7 @@ class KeyspaceState:
         return _buckets(self._timestamp, self._compacted, changes, self._ttls)
 
     def with_history(self) -> Buckets:
-        """The buckets for a file with history. It has no compacted versions if there may be gaps among them."""
+        """The buckets for a backup with history. Compacted versions are left out if they may have gaps."""
         return (
             self.buckets() if self._is_swept or not self._compacted else without_obsolete(self.buckets, self._compacted)
         )

@@ -7,7 +7,7 @@ itself stay, since a watch may begin there.
 A sweep reads the changes between the previous compact revision and the new one, in order. For each it removes the
 change that it has replaced, and the change itself if it is an obsolete deletion. So the cost depends only on the number
 of changes since the previous compaction. The position of the sweep is replicated state, and each log entry advances it
-by a bounded step, the same on all replicas. While a data group copies a range, it leaves the deletions for later.
+by a bounded step, the same on all replicas. While a range is copied, its groups leave deletions to a later sweep.
 
 `HashKV` at the compact revision must stay the same as before. So a sweep also stores the checksum of its changes.
 """
@@ -71,7 +71,7 @@ def sweep(
     """Remove obsolete rows, reading changes from `start` up to `revision`: at most `max_changes` and MAX_SWEEP_BYTES.
 
     Returns the change id to continue from, or None when the sweep is complete.
-    `keeps_deletions`: remove only what was replaced, and leave the deletions to a later sweep of the same changes.
+    `keeps_deletions`: remove only replaced changes, and leave the deletions to a later sweep of the same changes.
     """
     bound = encode_change_id(revision, 0)
     last = last_compaction(table.table)
@@ -97,10 +97,11 @@ def sweep(
 
 
 def _sweep_deletion(table: TrackedTable, row: bytes, bound: bytes, is_kept: bool) -> None:
-    """Remove the change that this deletion has replaced, and the deletion itself, as far as they are below `bound`."""
+    """Remove the change that this deletion has replaced, and the deletion itself, each only if it is below `bound`."""
     key, replaced = key_of(row), linked_change(row)
     is_last = table.table.peek(b"d" + key) == row
-    # A kept deletion can outlast its key range. If the range returns, the copy may so far end with the replaced change.
+    # A kept deletion can remain after its range has left the group. If the range returns, the replaced change may be
+    # the newest one that has been copied so far. Then it is the key's present version, and must stay.
     present = None if is_last else table.table.peek(b"c" + key)
     if replaced < bound and (present is None or change_id_of(present) != replaced):
         table.delete(b"h" + replaced)

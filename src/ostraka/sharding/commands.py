@@ -555,7 +555,7 @@ class BeginCopy(Command, frozen=True, tag=29):
 
 
 class SweepCopies(Command, frozen=True, tag=108):
-    """From now on, keep only the deletions while a range is copied, and not all versions. Since command version 14."""
+    """From now on, remove compacted versions, except deletions, while a range is copied. Since command version 14."""
 
 
 class RequestComparison(Command, frozen=True, tag=43):

@@ -64,7 +64,7 @@ PAGES_PER_WORK: Final = 20
 """Maximum number of small pages that one work copies. A work has a time limit, so a long copy takes many works."""
 
 SAVED_SECONDS: Final = 2
-"""Number of seconds for which a limited copy can save its allowance. It continues only once in a round."""
+"""Maximum seconds of unused allowance that a rate-limited copy can save. Such a copy continues only once per round."""
 
 _start: Final = attrgetter("start")
 
@@ -83,7 +83,7 @@ class _Copy(msgspec.Struct):
     page_bytes: int = PAGE_BYTES
     more: bool = False  # The present pass has more pages.
     loaded: Index = 0  # The entry with the newest `Load`.
-    is_urgent: bool = False  # An earlier attempt has frozen the range. Writers wait, so no limit holds.
+    is_urgent: bool = False  # An earlier attempt has frozen the range. Writers wait, so no rate limit applies.
 
 
 class Moves:
@@ -94,7 +94,7 @@ class Moves:
         self._knows: Final = knows
         self._is_copying = False
         self._allowances: dict[GroupId, int] = {}  # The bytes that may still be copied to each group with a limit.
-        self._waiting: _Copy | None = None  # A copy that has used them up.
+        self._waiting: _Copy | None = None  # A copy that has used up its target's allowance.
         self._settled: tuple[OwnedRange, ...] = ()  # The last range map that all data groups agreed with.
         self._reached: dict[tuple[bytes, int], tuple[bytes, bool]] = {}  # See `backlog`.
 
@@ -110,7 +110,7 @@ class Moves:
         return None
 
     def limit(self, rates: Mapping[GroupId, int]) -> None:
-        """Let the copies to these groups take this many more bytes. Others have no limit. Call this each second."""
+        """Add each group's rate, in bytes, to its allowance. Other groups have no limit. Call this each second."""
         left = self._allowances
         self._allowances = {
             group: min(left.get(group, 0) + rate, SAVED_SECONDS * rate) for group, rate in rates.items()
@@ -148,7 +148,7 @@ class Moves:
     def _copy_pages(self, copy: _Copy) -> Work[bool]:
         """Copy some pages. Once the passes are as short as they get, make the target the owner.
 
-        Returns True then, or if the copy must wait for a later round.
+        Returns True if the target has become the owner, or if the copy must wait for a later round.
         """
         for _ in range(max(PAGES_PER_WORK * PAGE_BYTES // copy.page_bytes, 1)):
             is_behind = 0 < copy.earlier_pages < 2 * copy.pages  # The writers refill most of what a pass copies.
@@ -157,7 +157,7 @@ class Moves:
                 yield from self._finish(copy)
                 return True
             if self._allowances.get(copy.target, 1) <= 0 and not copy.is_urgent:
-                self._waiting, copy.earlier_pages = copy, 0  # After a wait, its length says nothing about the writers.
+                self._waiting, copy.earlier_pages = copy, 0  # A pass that waits says nothing about the write rate.
                 return True
             if not copy.more:
                 if is_behind:
@@ -218,7 +218,7 @@ class Moves:
     # ---- Ownership ---------------------------------------------------------------------------------------------------
 
     def _settle(self) -> Work[dict[GroupId, HeldRanges]]:
-        """Make the ranges of all data groups agree with the range map. Returns those that they had."""
+        """Make the ranges of all data groups agree with the range map. Returns the ranges that they held before."""
         snapshot = yield from fresh_snapshot(self._ledger)
         answers = yield from all_of([ask(group, ListHeldRanges(), is_current=True) for group in snapshot.needed])
         held: dict[GroupId, HeldRanges] = dict(zip(snapshot.needed, answers, strict=True))

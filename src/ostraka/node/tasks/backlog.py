@@ -57,7 +57,7 @@ class Pressure(msgspec.Struct, frozen=True):
     keyspace: str
     share: int
     write_gap: Duration
-    copy_rates: dict[GroupId, int] = {}  # The bytes that moves may copy to these groups in a second.
+    copy_rates: dict[GroupId, int] = {}  # The bytes per second that moves may copy to each of these groups.
 
 
 class Backlog:
@@ -96,7 +96,7 @@ class Backlogs:
     def __init__(self) -> None:
         self.of: dict[Job, Backlog] = {}
         self.write_gaps: dict[str, Duration] = {}  # For each slowed keyspace.
-        self.copy_rates: dict[GroupId, int] = {}  # The lowest of each group: see `Pressure`.
+        self.copy_rates: dict[GroupId, int] = {}  # For each group, the lowest rate in any `Pressure`.
         self.for_space: list[Pressure] = []  # While history fills this node's quota: see `tasks.early_compaction`.
         self._shares: dict[tuple[str, str], int] = {}
         self._next_write: dict[str, Instant] = {}

@@ -135,7 +135,7 @@ class DiskSpaceMonitor:
             self._task.wake()
 
     def _note_cleared_alarms(self, entry: Entry, outcome: Outcome) -> None:
-        """Accept puts at once, wherever a client has cleared NOSPACE. The next check notices who is still full."""
+        """Accept puts at once when a client clears NOSPACE at any member. The next check finds members still full."""
         cleared = [each.kind for each in outcome.notices if isinstance(each, SetAlarm) and not each.raised]
         if AlarmKind.NOSPACE in cleared:
             self._member.note_space(self._member.disk_headroom, ())

@@ -3,8 +3,9 @@
 A fixed threshold would be wrong: once the present values alone exceed it, all history would be compacted all the time.
 The thresholds are therefore parts of the room that the last compaction has left.
 
-Space returns only seconds after a compaction, and later during a backup. So while overwrites and deletions
-fill a quota, writers are slowed in proportion to the room that is left. So are moves to the node, which add history.
+Space returns only seconds after a compaction, and later during a backup. So while overwrites and deletions fill a
+quota, writers are slowed in proportion to the room that is left. Moves of ranges to the node add history, so they are
+slowed too.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ KEEP_FROM: Final = 0.25  # When this part of the room is used, the history begin
 COMPACT_AT: Final = 0.5  # The part of the room at which that compaction is due.
 FULL_RETENTION: Final[Duration] = 5 * SECOND  # The history that a full node keeps.
 ROOM_TIME: Final[Duration] = 20 * SECOND  # Slowed writers need at least this time to fill the room that is left.
-MIN_COPY_RATE: Final = 1 << 20  # Bytes in a second. A move must end, even if it fills the quota.
+MIN_COPY_RATE: Final = 1 << 20  # Bytes per second. A move must end, even if it fills the quota.
 REPLACING_SHARE: Final = 0.25  # The part of the changes that must leave history, or no compaction is worth waiting for.
 REPORT_INTERVAL: Final[Duration] = 600 * SECOND  # Minimum time between two events.
 

@@ -66,8 +66,9 @@ def is_valid(command: Load) -> bool:
 def load_versions(table: Table, command: Load, swept: bytes) -> None:
     """Append the versions to those of their keys, except those that were loaded before.
 
-    `swept`: the change id that the group's sweep has reached. An earlier version at once removes the one that it
-    replaces. Otherwise the sweep could remove a later one first, and with it the only link to that version.
+    `swept`: the change id that the group's sweep has reached. Loading a version below this id at once removes the
+    version that it replaces. Otherwise the sweep could first remove a later version, and with it the only link to the
+    replaced one.
     """
     for pair, sub in zip(command.versions, command.subs, strict=True):
         newest = table.get(b"c" + pair.key) or table.get(b"d" + pair.key)

@@ -66,7 +66,7 @@ class ShardState(msgspec.Struct, array_like=True):
         self.retained = self.compacted - removable
 
     def sweep_back_to(self, start: bytes) -> None:
-        """Let the sweep continue at this change id at the latest."""
+        """Move the sweep back to this change id, unless it already continues at an earlier one."""
         self.sweep_from = min(self.sweep_from or start, start)
 
 

@@ -635,7 +635,10 @@ class Shard(GroupMachine):
             state.sweep_from = compaction.sweep(tracked, start, state.removable, max_changes, are_copied)
 
     def _next_to_sweep(self) -> bytes | None:
-        """The change id at which the sweep continues. None if it is complete, or waits for a copy as in version 13."""
+        """The change id at which the sweep continues. None if the sweep is complete, or waits for a copy.
+
+        It waits only until the group gets `SweepCopies`, which command version 13 lacks.
+        """
         return None if self._holdings.are_copied and not self._state.sweeps_copies else self._state.sweep_from
 
     # ---- Moves of ranges ---------------------------------------------------------------------------------------------

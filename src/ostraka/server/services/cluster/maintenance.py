@@ -188,7 +188,7 @@ class Maintenance:
             return header
         if isinstance(done, Failure):
             return done
-        if not isinstance(done, AlarmSet):  # `DiskSpaceMonitor` does this only for a `SetAlarm`.
+        if not isinstance(done, AlarmSet):  # Accept puts at once. `DiskSpaceMonitor` does so only for a `SetAlarm`.
             member.note_space(member.disk_headroom, ())
         revision, found = (done.revision, done.found) if isinstance(done, AlarmSet) else (0, True)
         return member.packer.header(revision) + _alarms([alarm] if raises or found else [])

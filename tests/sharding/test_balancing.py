@@ -9,9 +9,17 @@ from msgspec.structs import replace
 
 from ostraka.database.commands import Put, Range
 from ostraka.model.ids import SECOND
+from ostraka.node.sharding.local_replica import LocalReplica
 from ostraka.sharding import balancing
-from ostraka.sharding.balancing import MAX_RANGE_BYTES, MAX_RANGES_PER_GROUP, next_change, still_stored
-from ostraka.sharding.commands import BeginMove, Merge, OwnedRange, ReadClock, Split
+from ostraka.sharding.balancing import (
+    MAX_RANGE_BYTES,
+    MAX_RANGES_PER_GROUP,
+    ROUNDS_PER_DECISION,
+    Balancer,
+    next_change,
+    still_stored,
+)
+from ostraka.sharding.commands import BeginMove, GroupLoad, Merge, OwnedRange, ReadClock, ReadLoad, Split
 from ostraka.sharding.routing import owner_of
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
 
@@ -64,6 +72,26 @@ def test_quiet_neighbours_are_merged_if_there_are_many_ranges():
     many = [OwnedRange(b"%05d" % number, b"%05d" % (number + 1), 1, ((0, LEFT),)) for number in range(999)]
     assert decide(many[: 2 * MAX_RANGES_PER_GROUP + 1], [(b"00001", 1)]) == Merge(b"00003")
     assert decide(many[: 2 * MAX_RANGES_PER_GROUP], []) is None
+
+
+@pytest.mark.parametrize(("room", "is_moved"), [(None, True), (50 * MB, True), (49 * MB, False), (0, False)])
+def test_a_range_moves_only_if_its_copy_takes_at_most_half_of_the_room(room, is_moved, monkeypatch):
+    """The range before b"c" has a quarter of its group's 100 MB, and half of its load."""
+    keyspace, answer = LocalKeyspace(), LocalReplica.query
+
+    def query(replica, asked):
+        if type(asked) is not ReadLoad:
+            return answer(replica, asked)
+        if replica.group.id != LEFT:
+            return GroupLoad([], room=room)
+        return GroupLoad([b"a", b"d", b"e", b"f"], 100 * MB, [(b"a", MB), (b"d", MB)], room=1000 * MB)
+
+    monkeypatch.setattr(LocalReplica, "query", query)
+    keyspace.run(keyspace.coordinator.change_ranges(Split(b"c")))
+    balancer = Balancer(LEDGER)
+    for _ in range(ROUNDS_PER_DECISION):
+        keyspace.run(balancer.run())
+    assert bool(keyspace.groups[LEDGER].query(ReadClock()).ranges[0].moving_to) == is_moved
 
 
 def test_a_loaded_group_gives_half_of_its_keys_to_the_other(monkeypatch: pytest.MonkeyPatch):

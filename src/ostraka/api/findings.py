@@ -66,8 +66,8 @@ _CONDITIONS: Final = {
 }
 _ALARMS: Final = {
     "NOSPACE": (
-        "the disk of a member is full, so puts are refused",
-        "free disk space: delete keys, run `ostraka compaction` and `etcdctl defrag`; or delete other files",
+        "the disk or the quota of a member is full, so puts are refused",
+        "delete keys, run `ostraka compaction` and `etcdctl defrag`; or delete other files, or raise the quota",
     ),
     "CORRUPT": (
         "the data of members differ, or `ostraka mirror switch` has stopped this cluster, so all writes are refused",

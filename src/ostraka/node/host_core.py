@@ -61,6 +61,7 @@ class HostCore:
         self.timeline: Final = Timeline()
         self.health: Final = NodeHealth()
         self.backlogs: Final = Backlogs()
+        self.room: Callable[[], int | None] = lambda: None  # The bytes by which the groups' `live_size` may still grow.
         self.task_keys: Final[set[object]] = set()  # See `tasks.runner.spawn`.
         self.resting_tasks = 0  # See `tasks.runner.rest`.
         self.drivers: Final[dict[GroupId, Driver]] = {}  # The drivers of all groups, and that of the buckets.

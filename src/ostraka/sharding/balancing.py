@@ -17,7 +17,8 @@ from typing import Final
 from ostraka.database.commands import Command
 from ostraka.model.ids import SECOND, Duration, GroupId, Instant
 from ostraka.model.machine import Change
-from ostraka.sharding.commands import BeginMove, GroupLoad, Merge, OwnedRange, ReadLoad, Snapshot, Split
+from ostraka.sharding.commands import BeginMove, GroupLoad, KeyRange, Merge, OwnedRange, ReadLoad, Snapshot, Split
+from ostraka.sharding.groups.locks import contains
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.routing import owner_of
@@ -42,6 +43,8 @@ MIN_STORED = 8 << 20
 """Minimum size in bytes of a keyspace whose ranges are moved because of their size."""
 FILLED_SHARE: Final = 0.6
 """A group that had no range gets ranges until it stores this share of the average."""
+MAX_ROOM_SHARE: Final = 0.5
+"""The part of a node's room that a copy may take. The source frees nothing for minutes, and writers need room, too."""
 MIN_WRITTEN: Final = 1 << 20
 """Minimum number of bytes written between two decisions. Below it, no range is moved."""
 MAX_RANGE_BYTES: Final = 64 << 20
@@ -115,6 +118,8 @@ class Balancer:
         self._earlier = [key for key, _ in samples]
         if command is None and self._filling and sum([size for _, size in samples]) < MIN_WRITTEN:
             command = self._fill(ranges, dict(zip(data, loads, strict=True)))
+        if isinstance(command, BeginMove) and not (yield from _fits(command, ranges, loads[data.index(command.to)])):
+            return
         if command is not None:
             if isinstance(command, Split):
                 del self._written[starts[bisect_right(starts, command.key) - 1]]
@@ -133,6 +138,16 @@ class Balancer:
             return None
         self._filling = {group for group in self._filling if sizes[group] < FILLED_SHARE * sizes.total() / len(loads)}
         return next_change(ranges, list(loads), sorted(samples), Counter()) if self._filling else None
+
+
+def _fits(move: BeginMove, ranges: Sequence[OwnedRange], target: GroupLoad) -> Work[bool]:
+    """True if the copy of a range leaves enough room on the node of the target's leader."""
+    if target.room is None:
+        return True
+    [owned] = [each for each in ranges if each.start == move.start]
+    source: GroupLoad = yield Ask(owned.owners[-1][1], ReadLoad(STORED_SAMPLES))
+    inside = [key for key in source.stored if contains(KeyRange(owned.start, owned.end), key)]
+    return source.size * len(inside) <= MAX_ROOM_SHARE * target.room * len(source.stored)
 
 
 def still_stored(ranges: Sequence[OwnedRange], written: Counter[bytes], sizes: Mapping[GroupId, int]) -> Counter[bytes]:

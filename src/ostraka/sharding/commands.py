@@ -1023,6 +1023,7 @@ class GroupLoad(msgspec.Struct, frozen=True, gc=False):
     size: int = 0  # Approximate bytes of the group's data.
     written: list[tuple[bytes, int]] = []  # Keys written since the last query, and the bytes that each stands for.
     read: list[tuple[bytes, int]] = []  # The same for the reads at this replica.
+    room: int | None = None  # The bytes that this replica's node can still take. None: unknown.
 
 
 class ReadSize(msgspec.Struct, frozen=True, gc=False):

@@ -15,8 +15,18 @@ from ostraka.errors import OutcomeUnknown, Overloaded
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
 from ostraka.server.tasks import disk_space
-from ostraka.server.tasks.disk_space import MIN_FREE_BYTES, RECOVERED_FREE_BYTES, RESERVE_BYTES, DiskSpaceMonitor
+from ostraka.server.tasks.disk_space import (
+    MIN_FREE_BYTES,
+    RECOVERED_FREE_BYTES,
+    RESERVE_BYTES,
+    DiskSpaceMonitor,
+    Reserves,
+)
+from ostraka.sharding.commands import Drop, Freeze, KeyRange
+from ostraka.sharding.recovery import propose
 from tests.server.scripted import ME, World
+from tests.server.sharded import ShardedWorld
+from tests.sharding.local_keyspace import LEFT
 
 PUT, DELETE, TXN, COMPACT = (f"/etcdserverpb.KV/{name}" for name in ("Put", "DeleteRange", "Txn", "Compact"))
 ALARM, STATUS = "/etcdserverpb.Maintenance/Alarm", "/etcdserverpb.Maintenance/Status"
@@ -276,6 +286,28 @@ def test_the_reserve_is_released_on_a_full_disk(tmp_path: Path, monkeypatch: pyt
     waits: list[float] = []
     disk_space.wait_for_space(tmp_path, sleep=waits.append)
     assert len(waits) == 2
+
+
+@pytest.mark.parametrize(("used", "compactions"), [(40, 0), (60, 1), (110, 1)])
+def test_the_files_are_compacted_when_the_old_copy_of_a_range_is_removed(used, compactions):
+    world, compacted = ShardedWorld(quota=100 << 20), []
+    world.member.size_in_use = lambda: used << 20
+    world.member.host.store.compact = compacted.append
+    DiskSpaceMonitor(world.member, lambda: 1 << 40, Reserves()).start()
+    keys = KeyRange(b"c", b"f")
+    for command in (Freeze(keys, 2), Drop(keys, 3)):
+        assert not compacted
+        world.local.run(propose(LEFT, command))
+        for _ in range(3):
+            world.clock.pass_time(SECOND)
+    assert len(compacted) == compactions
+
+
+def test_the_room_for_a_copy_is_compressed_like_the_data():
+    scene = Scene(quota=1000)
+    scene.used = 100
+    scene.world.store.uncompressed_size = lambda live_size: 4 * live_size()
+    assert scene.world.member.host.room() == (1000 - 400) // 4
 
 
 def test_the_checks_end_with_the_host():

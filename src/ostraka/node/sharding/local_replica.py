@@ -98,7 +98,7 @@ class LocalReplica:
             return found
         size = self.group.live_size() if query.stored else 0
         stored, now = [key[:MAX_SAMPLE_BYTES] for key in found.stored], self._host.clock.now()
-        return GroupLoad(stored, size, self._sampler.take(now), self._reads.take(now))
+        return GroupLoad(stored, size, self._sampler.take(now), self._reads.take(now), self._host.room())
 
     def prepare(self, seen: Index, query: Any, wait: Duration, ready: Ready) -> None:
         """Call `ready` when the entry `seen` is applied, and then the query's answer is False or `wait` has passed."""

@@ -30,6 +30,7 @@ from ostraka.node.tasks.steps import Wait
 from ostraka.sharding import mirroring
 from ostraka.sharding.commands import (
     CLOSED,
+    Holding,
     ListHeldRanges,
     ListPrepared,
     Snapshot,
@@ -209,6 +210,11 @@ class OpenKeyspace:
         return min([each.compacted for each in held], default=0), any(
             each.is_sweeping or each.retained > 0 for each in held
         )
+
+    def removals(self) -> int:
+        """A number that rises when a local replica has removed its copy of a moved range."""
+        held = [group.query(ListHeldRanges()) for group in self.groups.values()]
+        return sum([part.epoch for each in held for part in each.ranges if part.holding == Holding.NOTHING])
 
     def _count_changes(self, group: Group, entry: Entry, outcome: Outcome) -> None:
         if group.role == "leader":

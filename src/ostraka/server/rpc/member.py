@@ -189,11 +189,12 @@ class Member:
     def size_in_use(self) -> int:
         """Bytes of the files that hold live data. With a quota: of all live data, without compression."""
         if not self.quota:
-            return min(self.state_size(), self._live_size())
+            return min(self.state_size(), self.live_size())
         # A flush can end at any moment. If the files were measured first, its rows would count in neither place.
-        return self.host.store.unflushed_size() + self.host.store.uncompressed_size(self._live_size)
+        return self.host.store.unflushed_size() + self.host.store.uncompressed_size(self.live_size)
 
-    def _live_size(self) -> int:
+    def live_size(self) -> int:
+        """Bytes of the live data in the files."""
         return self.keyspaces.live_size() + self.buckets.live_size() + self.group.live_size()
 
     def reported_size(self) -> int:

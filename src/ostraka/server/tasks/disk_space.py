@@ -104,6 +104,7 @@ class DiskSpaceMonitor:
         self._applied_bytes = 0  # Bytes of the entries that were applied since the last check.
         self._must_return_space = False  # True from the time when space was low until the files are compacted.
         self._compacted = 0  # The last compaction of the history that the files' compaction includes.
+        self._removals = 0  # See `OpenKeyspace.removals`.
         self._refused = 0, 0  # The size of the request that did not fit into the quota, and the size of the data then.
         self._held_until: Instant = 0  # Until then, the data counts with at least that size.
         self._was_raised = False  # True if this member's alarm was raised at the last check, or since.
@@ -112,6 +113,7 @@ class DiskSpaceMonitor:
         """Start the regular checks. They stop when the host stops."""
         self._member.served.observe_replicas(lambda _, group: group.observers.append(self._applied))
         self._member.group.notice_observers.append(self._note_cleared_alarms)
+        self._member.host.room = self._room_in_files
         self._member.on_quota_reached.append(self._check_request)
         self._task.start()
 
@@ -172,6 +174,7 @@ class DiskSpaceMonitor:
         member.note_space(headroom, full if overview.puts_refused else (member.id,) if reason and not said else ())
         is_low = self._free() < self._recovered_free + self._reserve
         self._must_return_space = self._must_return_space or reason != "" or is_low
+        self._note_removals()
         is_urgent = self._must_return_space or (overview.full_members and member.group.role == "leader")
         if is_urgent and overview.is_sweeping:
             spawn(member.host, self._sweep(), key="sweep for space")
@@ -186,6 +189,15 @@ class DiskSpaceMonitor:
         if bool(reason) != said:
             spawn(member.host, self._change_alarm(reason), key="space alarm")
 
+    def _note_removals(self) -> None:
+        """The removed copy of a range keeps its space until the files are compacted, as compacted history does."""
+        member = self._member
+        before, self._removals = self._removals, sum([each.removals() for each in member.keyspaces.open()])
+        if self._removals > before:
+            self._compacted = -1
+            if member.quota and member.size_in_use() > member.quota // 2:
+                self.return_space()
+
     def _change_alarm(self, reason: str) -> Waits[None]:
         log.warning("%s", reason or "there is disk space again: puts are accepted")
         yield proposal(self._member.group, Alarm(self._member.id, bool(reason)))
@@ -196,6 +208,12 @@ class DiskSpaceMonitor:
         quota = self._member.quota
         size = self._member.capacity_in_use()
         return size, min(headroom, max(quota - size, 0)) if quota else headroom
+
+    def _room_in_files(self) -> int:
+        """This node's room, as bytes of files. They are compressed, and a quota counts the data without compression."""
+        member = self._member
+        size, room = self._space(member.disk_headroom)
+        return room * member.live_size() // size if member.quota and size else room
 
     def _sweep(self) -> Waits[None]:
         """Remove all compacted rows of the history now, without the pauses of `sweeper`."""

@@ -291,7 +291,7 @@ def test_the_reserve_is_released_on_a_full_disk(tmp_path: Path, monkeypatch: pyt
 @pytest.mark.parametrize(("used", "compactions"), [(40, 0), (60, 1), (110, 1)])
 def test_the_files_are_compacted_when_the_old_copy_of_a_range_is_removed(used, compactions):
     world, compacted = ShardedWorld(quota=100 << 20), []
-    world.member.size_in_use = lambda: used << 20
+    world.member.host.store.unflushed_size = lambda: used << 20
     world.member.host.store.compact = compacted.append
     DiskSpaceMonitor(world.member, lambda: 1 << 40, Reserves()).start()
     keys = KeyRange(b"c", b"f")

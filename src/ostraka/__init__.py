@@ -12,7 +12,7 @@ from ostraka import aliases
 if TYPE_CHECKING:
     from ostraka.embed import Node, Replicable, Replicated, blocking, read, replicate, write
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 __all__ = ["Node", "Replicable", "Replicated", "blocking", "is_compiled", "read", "replicate", "write"]
 
 aliases.register()

@@ -22,6 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 
 from ostraka.api import etcd
@@ -298,13 +299,14 @@ def upgrade_mixed(consensus: str, directory: Path) -> list[str]:
         first = stack.enter_context(cluster(command=install(RELEASES[0])))
         first.start()  # This stores the ports, which the others read.
         commands = (*map(install, RELEASES[1:]), SERVE)
-        second, third, fourth, new = [stack.enter_context(cluster(command=each)) for each in commands]
+        second, third, *later, new = [stack.enter_context(cluster(command=each)) for each in commands]
         steps = [(0, first, second), (1, first, new), (1, new, first), (1, first, new)]  # One member returns, too.
         steps += [(place, first, third) for place in range(2, size)]  # Now the cluster has command version 11,
         steps += [(0, second, third), (1, new, third), (1, third, new)]  # and now 12.
-        steps += [(place, third, fourth) for place in range(size) if place != 1]
-        steps += [(1, new, fourth), (1, fourth, new)]  # Version 13.
-        steps += [(place, fourth, new) for place in range(size) if place != 1]
+        for before, after in pairwise([third, *later, new]):
+            steps += [(place, before, after) for place in range(size) if place != 1]
+            if after is not new:
+                steps += [(1, new, after), (1, after, new)]  # The cluster has the command version of this release.
         writers = Writers(new.endpoints, [DefaultKeyspace()])
         try:
             for place, before, after in steps:

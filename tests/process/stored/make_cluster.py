@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import traceback
 from pathlib import Path
 from unittest import mock
 
@@ -67,8 +68,14 @@ def follow(source, mirror):
         follower.kill()
 
 
+def frame_without_folders(stack, frame, **options):
+    """Sagas and queues store tracebacks, which must not show the folders of the machine that made the data."""
+    return f'  File "{Path(frame.filename).name}", line {frame.lineno}, in {frame.name}\n    {frame.line}\n'
+
+
 def main(directory):
     with contextlib.ExitStack() as stack:
+        stack.enter_context(mock.patch.object(traceback.StackSummary, "format_frame_summary", frame_without_folders))
         stack.enter_context(contextlib.chdir(stack.enter_context(tempfile.TemporaryDirectory())))
         cluster, mirror = [
             stack.enter_context(MovableCluster(Path(name), 1, zones=ZONES)) for name in ("cluster", "mirror")

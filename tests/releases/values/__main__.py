@@ -1,4 +1,4 @@
-"""Whatever was right with 77ad1288 or 8eb561a8 is right with the present code, also in the rows of these releases.
+"""Whatever was right with a release since 77ad1288 is right with the present code, also in the rows of these releases.
 
 python -m tests.releases.values [NUMBER OF PROGRAMS]
 """

@@ -27,7 +27,7 @@ def test_the_manual_lists_each_feature_with_its_version():
 
 def test_no_other_module_names_a_command_version():
     naming = [each for each in SOURCE.rglob("*.py") if re.search(r"\bVERSION_\d+", each.read_text())]
-    assert sorted(each.name for each in naming) == ["commands.py", "features.py"]
+    assert [each.name for each in naming if each.parent != SOURCE / "database/commands"] == ["features.py"]
 
 
 def test_a_refusal_says_whether_waiting_helps():

@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterator, Sequence
-from typing import Any, Protocol
+from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
 
 from ostraka.model.ids import Index
 from ostraka.model.requests import Entry
+
+Answer = TypeVar("Answer", covariant=True)
+
+
+class Query(Generic[Answer]):
+    """A read of a machine's applied state. `Query[int]` as a base class says that its answer is an int."""
+
+    __slots__ = ()
 
 
 class TableView(Protocol):

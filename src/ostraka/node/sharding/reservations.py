@@ -179,7 +179,7 @@ class Reservations:
         self._set_timer()
 
 
-def _written_ranges(command: Command | None) -> Iterator[tuple[bytes, bytes]]:
+def _written_ranges(command: Command | Add | None) -> Iterator[tuple[bytes, bytes]]:
     if isinstance(command, Put | Add):
         yield command.key, b""
     elif isinstance(command, DeleteRange):

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from typing import get_args
+
 import msgspec
 import pytest
 
-from ostraka.database.commands import Failure, Put
+from ostraka.database.commands import CompareStates, Failure, Put, ReportHash, ReportHashOfCopy
 from ostraka.model.ids import SECOND
 from ostraka.sharding.commands import (
     ABORTED,
     Abort,
     AbortRequest,
     AddGroup,
+    AnyCommand,
     BeginMove,
     Busy,
     Changed,
@@ -29,6 +32,7 @@ from ostraka.sharding.commands import (
     RangeChanged,
     ReadClock,
     ReadRequest,
+    RequestComparison,
     Split,
     Sweep,
     Swept,
@@ -250,3 +254,8 @@ def test_a_new_group_can_get_ranges_and_never_lowers_the_floor():
     ledger.submit(AddGroup(4, 5), Floored(2, 9), Floored(3, 9))
     ledger.machine.load(ledger.table)
     assert ledger.read(ReadClock()).forgotten == 5 and ledger.do(BeginMove(b"m", 1, 4)).epoch == 2
+
+
+def test_each_command_of_a_sharded_keyspace_has_a_handler():
+    of_every_group = {RequestComparison, CompareStates, ReportHash, ReportHashOfCopy}
+    assert {*LocalGroup(make_ledger_shard).machine.commands, *of_every_group} == set(get_args(AnyCommand))

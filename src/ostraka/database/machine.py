@@ -29,6 +29,7 @@ from ostraka.database.commands import (
 from ostraka.database.execution import cluster, consents, handlers, queries, revisions, signed
 from ostraka.database.execution.context import Context
 from ostraka.database.execution.context import MakeApplication as MakeApplication
+from ostraka.database.execution.declarations import Affects, affecting
 from ostraka.database.features import Feature
 from ostraka.database.results import ResultBudget
 from ostraka.database.sessions import reply_and_user
@@ -44,6 +45,7 @@ REPEATED_AFTER_LOGIN: Final = {encode(error_messages.USER_EMPTY), encode(error_m
 _REPLY_DISCARDED: Final = encode(error_messages.REPLY_DISCARDED)
 _RESULTS_OMITTED: Final = encode(error_messages.RESULTS_OMITTED)
 _REPLY_OF_ANOTHER_USER: Final = encode(error_messages.REPLY_OF_ANOTHER_USER)
+_IN_LINEAGE: Final = affecting(Affects.LINEAGE)
 # Compiled code reads a constant of its own module much faster than an imported name.
 _decode_command: Final = decode_command
 _encode: Final = encode
@@ -100,7 +102,7 @@ class Database:
             context.sessions.sweep(entry.index)
         context.sessions.save()
         if context.notices or context.members_changed:
-            lineage.extend(context.tracked, entry, context.notices)
+            lineage.extend(context.tracked, entry, [each for each in context.notices if type(each) in _IN_LINEAGE])
         if context.application is not None:
             context.application.end_entry(entry.index, context.state.cluster_version)
         if context.state.sweep_from is not None:

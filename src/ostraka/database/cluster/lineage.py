@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from enum import Enum, auto
 from hashlib import blake2b
-from typing import Final, Protocol, get_args
+from typing import Final, Protocol
 
 import msgspec
 
-from ostraka.database import commands
 from ostraka.database.cluster.members import known_members
 from ostraka.database.commands import Command, Done, Node, SetForked
 from ostraka.database.digest import TrackedTable
@@ -27,23 +26,6 @@ MAX_HASHES = 10_000
 
 LINEAGE_KEY: Final = b"zi"
 FORKED_ROWS: Final = b"zd", b"ze"
-
-_CHANGES: Final = frozenset(
-    {
-        commands.AddNode,
-        commands.SetNodeState,
-        commands.CreateKeyspace,
-        commands.DeleteKeyspace,
-        commands.DeleteClosedKeyspace,
-        commands.CreateBucket,
-        commands.DeleteBucket,
-        commands.ChangeRing,
-        *get_args(commands.PlacementCommand),
-        *get_args(commands.AuthCommand),
-    }
-    - {commands.SetFullNodes}
-)
-"""The commands on which the data of other groups depends. The loss of any other one harms only the default group."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Lineage).decode
@@ -93,9 +75,8 @@ def begin(table: TrackedTable) -> bool:
     return True
 
 
-def extend(table: TrackedTable, entry: Entry, executed: Sequence[Command]) -> None:
-    """Add an entry to the lineage if it has changed the catalog. `executed`: its notices."""
-    changes = [each for each in executed if type(each) in _CHANGES]
+def extend(table: TrackedTable, entry: Entry, changes: Sequence[Command]) -> None:
+    """Add an entry to the lineage if it has changed the catalog. `changes`: its notices with `Affects.LINEAGE`."""
     if (changes or entry.kind is Kind.MEMBERS) and (last := present(table.table)).identity:
         # A keyspace that is created again after a restore is another one. The lives of processes tell them apart.
         content = last, entry.index, entry.stamp, entry.members, [each.life for each in entry.batches], changes

@@ -15,15 +15,13 @@ import re
 from collections.abc import Callable, Iterable
 from enum import IntEnum
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from ostraka.database import error_messages
 from ostraka.database.commands import (
     AddMember,
-    Alarm,
-    Command,
     Done,
     Failure,
     InitialMembers,
@@ -173,20 +171,6 @@ def add(table: TrackedTable, command: AddMember, may_share_urls: bool = False) -
 def signer_id(peer_urls: Iterable[str], key: bytes) -> int:
     """The id of a member that is added with its public key. Ids are never used again, since keys are not."""
     return int.from_bytes(blake2b(key + _encode(sorted(peer_urls)), digest_size=8).digest(), "big") or 1
-
-
-MEMBER_PERMISSIONS: dict[type[Command], Callable[[Any, int], bool]] = {
-    Publish: lambda command, by: command.member.id == by,
-    InitialMembers: lambda command, by: [member_id for member_id, _ in command.peers] == [by],
-    AddMember: lambda command, by: command.id == signer_id(command.peer_urls, command.key) and not command.promote,
-    UpdateMember: lambda command, by: command.id == by,
-    Alarm: lambda command, by: command.member == by,
-    MemberVersion: lambda command, by: False,
-}
-"""Checks for PBFT: True if the member `by` may submit this command. A member may change only its own record.
-
-Before version 14, any member may add another one, since the id is a hash of the record.
-"""
 
 
 def update(table: TrackedTable, command: UpdateMember) -> Done | Failure:

@@ -127,16 +127,3 @@ class SetFullNodes(Command, frozen=True, tag=105):
     """Record the nodes that have no room left, and can't give their data away. They must get no more puts."""
 
     nodes: tuple[Unsigned, ...]
-
-
-PlacementCommand = (
-    CreatePlacedKeyspace
-    | CreateMirrorKeyspace
-    | SetReplicas
-    | SetLeaderZones
-    | BeginPlacement
-    | EndPlacement
-    | AddDataGroup
-    | RemoveDataGroup
-    | SetFullNodes
-)

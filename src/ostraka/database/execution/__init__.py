@@ -1,1 +1,1 @@
-"""Execution of commands and queries: a function for each, which gets the `Context`. `handlers` lists them."""
+"""Execution of commands and queries: a function for each, which gets the `Context`. `declarations` lists them."""

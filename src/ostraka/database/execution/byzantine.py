@@ -1,4 +1,4 @@
-"""The commands that a PBFT cluster executes. Any member can submit any command, so all rules for that are here.
+"""The rules of commands with PBFT, where any member can submit any command. `declarations` gives each one its rule.
 
 | a command about | needs |
 |---|---|
@@ -8,7 +8,9 @@
 | one member | to come from that member |
 | the command version | the announcements of all voters |
 | members, alarms, the end of leases, automatic compactions, the revision after a restore | f + 1 voters |
-| anything else, also each future command | is refused |
+| anything else | is refused |
+
+Before version 13, all replies are those of older members, which check only the commands about members and the version.
 
 Evidence: tests/database/test_consent.py. Design: docs/decisions/0051-no-member-decides-alone.md.
 """
@@ -23,7 +25,7 @@ from ostraka.database import commands, error_messages
 from ostraka.database.cluster import member_changes, members
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import Command, Compact, Done, RaiseRevision, Reply, encode
-from ostraka.database.execution import cluster, consents, leases
+from ostraka.database.execution import consents
 from ostraka.database.execution.context import Context, Handler
 from ostraka.database.features import Feature
 from ostraka.database.state import RESTORED_KEY
@@ -32,40 +34,57 @@ from ostraka.model.ids import NodeId
 MAX_RECORD_BYTES: Final = 8 << 10
 """Maximum size of a command about a member. With a huge name, the list of members would reach no new member."""
 
-WITH_PERMISSIONS: Final[tuple[type[Command], ...]] = (
-    *(commands.Put, commands.DeleteRange, commands.Range, commands.Txn, commands.Compact),
-    *(commands.CommitTransaction, commands.ReserveKeys),
-    *(commands.LeaseGrant, commands.LeaseRevoke, commands.LeaseTimeToLive),
-)
-_OF_CLIENTS: Final[tuple[type[Command], ...]] = (*WITH_PERMISSIONS, commands.LeaseRenew, commands.RegisterSession)
-_HARMLESS: Final[tuple[type[Command], ...]] = (commands.MarkTime, commands.Sweep, commands.LeaseExpire)
-"""Commands that only continue work that was decided before, or whose rows only their submitter reads."""
+PbftRule = Callable[[Context, Handler], Handler]
+"""Makes the handler for a request without a signature from the handler that trusts its submitter."""
 
 
-def restrict(context: Context) -> None:
-    """Replace the handlers that trust their submitter. Before version 13, all replies are those of older members."""
-    trusting = dict(context.handlers)
-    if context.needs_consent():
-        trusting[commands.AddMember] = partial(cluster.change_members, partial(members.add, may_share_urls=True))
-        context.handlers = dict.fromkeys(trusting, _refuse)
-        context.handlers |= {kind: trusting[kind] for kind in (*_OF_CLIENTS, *_HARMLESS)}
-        context.handlers[commands.Calls] = trusting[commands.Calls]
-        if context.auth.enabled:
-            context.handlers |= dict.fromkeys(_OF_CLIENTS, _refuse_unsigned)
-        context.handlers |= {
-            commands.LeasesOver: leases.count_reports,
-            commands.SetAlarm: partial(_set_alarm, trusting[commands.SetAlarm]),
-            commands.RaiseRevision: partial(_raise_revision, trusting[commands.RaiseRevision]),
-            commands.ForServer: _compact,
-        }
-    for kind, is_permitted in members.MEMBER_PERMISSIONS.items():
-        context.handlers[kind] = partial(_execute_if_permitted, is_permitted, trusting[kind])
-    if context.lists_consents():
-        context.handlers[commands.AddMember] = _refuse
-        context.handlers[commands.ChangeMembership] = partial(
-            _execute_if_permitted, lambda command, by: by in context.consent.members.voters, consents.consent_to_change
-        )
-    context.handlers[commands.ClusterVersion] = partial(_raise_version, trusting[commands.ClusterVersion])
+def refused(context: Context, trusting: Handler) -> Handler:
+    """The rule for a command that no PBFT cluster needs. Choose it in doubt."""
+    return _refuse if context.needs_consent() else trusting
+
+
+def from_anybody(context: Context, trusting: Handler) -> Handler:
+    """The rule for a command that needs no check of its submitter. Its declaration gives the reason."""
+    return trusting
+
+
+def signed_by_user(context: Context, trusting: Handler) -> Handler:
+    """The rule for a client's command. Once users are enabled, only `signed` executes it."""
+    return _refuse_unsigned if context.needs_consent() and context.auth.enabled else trusting
+
+
+def signed_by_voters(context: Context, trusting: Handler) -> Handler:
+    """The rule for a change of users and roles. Only `signed` executes it."""
+    return refused(context, trusting)
+
+
+def from_member(is_permitted: Callable[[Any, NodeId], bool]) -> PbftRule:
+    """The rule for a command about one member. `is_permitted` gets the command and its submitter."""
+    return lambda context, trusting: partial(_execute_if_permitted, is_permitted, trusting)
+
+
+def from_voter(context: Context, trusting: Handler) -> Handler:
+    """The rule for a command whose handler counts the consents of voters."""
+    return partial(_execute_if_permitted, lambda command, by: by in context.consent.members.voters, trusting)
+
+
+def by_voters(count: Callable[[Handler, Context, Any], Reply]) -> PbftRule:
+    """The rule for a command that several voters must submit. `count` executes it once they are enough."""
+    return lambda context, trusting: partial(count, trusting) if context.needs_consent() else trusting
+
+
+def announced_by_all(context: Context, trusting: Handler) -> Handler:
+    """The rule for `ClusterVersion`."""
+    return partial(_raise_version, trusting)
+
+
+def until_consents_are_listed(context: Context, trusting: Handler) -> Handler:
+    """The rule for `AddMember`. Before version 14, any member may submit it, since the id is a hash of the record."""
+    return _refuse if context.lists_consents() else partial(_execute_if_permitted, _has_signer_id, trusting)
+
+
+def _has_signer_id(command: commands.AddMember, by: NodeId) -> bool:
+    return command.id == members.signer_id(command.peer_urls, command.key) and not command.promote
 
 
 def _refuse(context: Context, command: Command) -> Reply:
@@ -99,7 +118,7 @@ def _raise_version(execute: Handler, context: Context, command: commands.Cluster
     return reply
 
 
-def _set_alarm(execute: Handler, context: Context, command: commands.SetAlarm) -> Reply:
+def set_alarm(execute: Handler, context: Context, command: commands.SetAlarm) -> Reply:
     is_full = command.kind == AlarmKind.NOSPACE and command.member in context.state.full_members
     is_raised = (command.kind, command.member) in context.alarms.raised
     if is_raised if command.raised else not (is_raised or is_full):
@@ -111,7 +130,7 @@ def _set_alarm(execute: Handler, context: Context, command: commands.SetAlarm) -
     return error_messages.NEEDS_CONSENT
 
 
-def _raise_revision(execute: Handler, context: Context, command: RaiseRevision) -> Reply:
+def raise_revision(execute: Handler, context: Context, command: RaiseRevision) -> Reply:
     """Continue at the median of 2f + 1 voters' clocks, which lies between two correct ones."""
     if context.table.get(RESTORED_KEY) is None:
         return Done()
@@ -122,7 +141,7 @@ def _raise_revision(execute: Handler, context: Context, command: RaiseRevision) 
     return execute(context, RaiseRevision(revisions[faulty]))
 
 
-def _compact(context: Context, command: commands.ForServer) -> Reply:
+def compact(execute: Handler, context: Context, command: commands.ForServer) -> Reply:
     """Compact as far as the retention of f + 1 voters allows. No other command runs without a permission."""
     wanted = command.command
     if not isinstance(wanted, Compact):

@@ -3,18 +3,51 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import TypeVar
 
-from ostraka.database import commands, error_messages
+from ostraka.database import commands
 from ostraka.database.call_journal import OBJECT_ROWS, PLAIN_CALLS
-from ostraka.database.cluster import keyspaces, lineage, members
+from ostraka.database.cluster import buckets, keyspaces, lineage, members
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import Alarm, Command, Done, Failure, MemberInfo, Reply
 from ostraka.database.digest import TrackedTable
 from ostraka.database.execution.context import Context
 from ostraka.database.features import Feature
-from ostraka.database.mirror.steps import READ_ONLY
 from ostraka.model.ids import NodeId
+
+Kind = TypeVar("Kind", bound=Command)
+
+
+def with_notice(change: Callable[[TrackedTable, Kind], Reply]) -> Callable[[Context, Kind], Reply]:
+    """The handler for a change of the catalog. It passes a successful command to the observers of the log."""
+
+    def execute(context: Context, command: Kind) -> Reply:
+        reply = change(context.tracked, command)
+        if not isinstance(reply, Failure):
+            context.notices.append(command)
+        return reply
+
+    return execute
+
+
+def changing_members(change: Callable[[TrackedTable, Kind], Reply]) -> Callable[[Context, Kind], Reply]:
+    """The handler for a change of members' addresses."""
+
+    def execute(context: Context, command: Kind) -> Reply:
+        context.members_changed = True
+        return change(context.tracked, command)
+
+    return execute
+
+
+def changing_nodes(change: Callable[[TrackedTable, Kind], Reply]) -> Callable[[Context, Kind], Reply]:
+    """The handler for a change of the nodes, which is a change of both the catalog and the addresses."""
+
+    def execute(context: Context, command: Kind) -> Reply:
+        context.members_changed = True
+        return with_notice(change)(context, command)
+
+    return execute
 
 
 def publish(context: Context, command: commands.Publish) -> Reply:
@@ -29,15 +62,9 @@ def _begin_lineage(context: Context) -> bool:
     return context.state.knows(Feature.LINEAGE) and lineage.begin(context.tracked)
 
 
-def change_members(change: Callable[[TrackedTable, Any], Reply], context: Context, command: Command) -> Reply:
-    """Execute a command that changes members' addresses."""
+def add_member(context: Context, command: commands.AddMember) -> Reply:
     context.members_changed = True
-    return change(context.tracked, command)
-
-
-def change_nodes(change: Callable[[TrackedTable, Any], Reply], context: Context, command: Command) -> Reply:
-    context.members_changed = True
-    return notify_if_done(change, context, command)
+    return members.add(context.tracked, command, may_share_urls=context.needs_consent())
 
 
 def cluster_version(context: Context, command: commands.ClusterVersion) -> Reply:
@@ -93,24 +120,12 @@ def remove_alarms_of_former_members(context: Context, everyone: Sequence[NodeId]
     context.state.full_members = tuple([each for each in context.state.full_members if each in everyone])
 
 
-def create(create: Callable[[TrackedTable, Any], Reply], context: Context, command: Command) -> Reply:
-    """Create a keyspace or bucket."""
-    if context.mirror.follows_source and not isinstance(command, commands.CreateMirrorKeyspace):
-        return READ_ONLY
-    return context.alarm_error() or notify_if_done(create, context, command)
-
-
-def notify_if_done(execute: Callable[[TrackedTable, Any], Reply], context: Context, command: Command) -> Reply:
-    """Execute a command about keyspaces or buckets, and pass it to the observers of the log if it has succeeded."""
-    reply = execute(context.tracked, command)
-    if not isinstance(reply, Failure):
-        context.notices.append(command)
-    return reply
+def change_ring(context: Context, command: commands.ChangeRing) -> Reply:
+    change = buckets.change_ring_of_active_nodes if context.state.knows(Feature.ACTIVE_RINGS) else buckets.change_ring
+    return with_notice(change)(context, command)
 
 
 def delete_keyspace(context: Context, command: commands.DeleteKeyspace | commands.DeleteClosedKeyspace) -> Reply:
-    if context.alarms.has(AlarmKind.CORRUPT):
-        return error_messages.CORRUPT
     if refused := keyspaces.delete(context.tracked, command):
         return refused
     if not context.mirror.follows_source:  # A standby has exactly the roles of its source.

@@ -27,8 +27,9 @@ from ostraka.database.access.users import Caller, is_stored_key
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import Command, Failure, Reply, Txn, decode_command, encode
 from ostraka.database.execution import cluster, consents, handlers, leases, users
-from ostraka.database.execution.byzantine import MAX_RECORD_BYTES, WITH_PERMISSIONS
+from ostraka.database.execution.byzantine import MAX_RECORD_BYTES, signed_by_user, signed_by_voters
 from ostraka.database.execution.context import Context
+from ostraka.database.execution.declarations import DECLARATIONS
 from ostraka.database.sessions import SWEEP_INTERVAL
 from ostraka.model.ids import SECOND, Duration, NodeId
 from ostraka.model.requests import KEY_BYTES, Request
@@ -41,7 +42,10 @@ MAX_MEMBER_SESSIONS = SWEEP_INTERVAL
 MAX_MEMBER_REPLY_BYTES: Final = 256  # Larger replies to a member's key are sent, but not stored.
 
 _SINCE_VERSION_14: Final = (DescribeCluster, ListConsents, WithdrawConsent)
-_AUTH_COMMANDS: Final = frozenset(get_args(commands.AuthCommand))
+_WITH_PERMISSIONS: Final = frozenset(
+    [kind for kind in get_args(commands.ClientCommand) if DECLARATIONS[kind].pbft is signed_by_user]
+)
+_AUTH_COMMANDS: Final = frozenset([kind for kind in DECLARATIONS if DECLARATIONS[kind].pbft is signed_by_voters])
 _encode: Final = encode
 _decode: Final = msgspec.msgpack.Decoder(
     OpenSession | CloseSession | CommandBatch | DescribeCluster | ListConsents | WithdrawConsent
@@ -132,7 +136,7 @@ def _execute_all(context: Context, key: bytes, batch: list[Command | None]) -> l
 def _execute(context: Context, key: bytes, command: Any) -> Reply:
     caller = context.auth.caller_with(key)
     context.user = caller.user
-    if type(command) in WITH_PERMISSIONS:
+    if type(command) in _WITH_PERMISSIONS:
         return users.execute_for(caller, context, command)
     if type(command) is commands.LeaseRenew:
         return _renew(context, caller, command)

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, get_args
+from typing import Final
 
 import msgspec
 
@@ -26,20 +26,16 @@ from ostraka.database.access.users import ReadAuth
 from ostraka.database.cluster.alarms import corrupt_members
 from ostraka.database.cluster.keyspaces import MIRRORED, unknown
 from ostraka.database.commands import (
-    AddNode,
-    CreateKeyspace,
     DeleteClosedKeyspace,
-    DeleteKeyspace,
     Done,
     Keyspace,
     ListKeyspaces,
     ListPlacements,
-    PlacementCommand,
     ReadFirstRevision,
     ReadStatus,
-    SetNodeState,
     decode_reply,
 )
+from ostraka.database.execution.declarations import Affects, affecting
 from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError, OutcomeUnknown
 from ostraka.model.engine import Consensus, Settings
@@ -81,14 +77,7 @@ TAIL_SHARE: Final = 16
 limits of a keyspace's group, whose whole log must fit into memory: see `DurableLog.shorten`.
 """
 
-_CHANGES: Final = (
-    CreateKeyspace,
-    DeleteKeyspace,
-    DeleteClosedKeyspace,
-    AddNode,
-    SetNodeState,
-    *get_args(PlacementCommand),
-)
+_CHANGES: Final = affecting(Affects.KEYSPACES)
 _EPOCH: Final = 1  # The epoch of the first ranges.
 
 
@@ -205,7 +194,7 @@ class Keyspaces:
     # Opening.
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
-        if any(isinstance(notice, _CHANGES) for notice in outcome.notices):
+        if any(type(notice) in _CHANGES for notice in outcome.notices):
             self._forget_deleted()  # At once: the next call may be meant for a new keyspace with the same name.
             self._host.clock.call_soon(self._follow_rows)
         if outcome.members_changed:

@@ -294,6 +294,7 @@ def keyspaces(at):
     at.call("Keyspaces/List", name)
     at.call("Keyspaces/SetReplicas", name=name, replicas=3)
     at.call("Keyspaces/SetLeaderZones", name=name)
+    at.call("Keyspaces/Configure", name=name, setting="leader_zones", value="[]")
     at.call("Keyspaces/Raise", name=name, revision=1000)
     at.call("Keyspaces/Split", name=name, key=b"k")
     group = max([0, *(each.id for each in at.call("Keyspaces/Describe", '"k"', name=name).groups)])

@@ -42,6 +42,7 @@ OTHER_PATHS: Final = {
             "Raise",
             "SetReplicas",
             "SetLeaderZones",
+            "Configure",
         )
     },
     **{f"/v3/nodes/{name.lower()}": f"/ostraka.v1.Nodes/{name}" for name in ("List", "Drain", "Remove")},

@@ -12,7 +12,7 @@ from __future__ import annotations
 from enum import Enum, auto, unique
 from typing import Final
 
-from ostraka.database.commands import VERSION_11, VERSION_12, VERSION_13, VERSION_14, Code, Failure
+from ostraka.database.commands import VERSION_11, VERSION_12, VERSION_13, VERSION_14, VERSION_15, Code, Failure
 
 _FIRST_FORMAT: Final = "its members certify the stored objects, which therefore keep their first format"
 
@@ -91,6 +91,8 @@ class Feature(Enum):
     PLAIN_CALLS = VERSION_14, "plain calls for replicated objects that are older than version 13"
     FOUNDING_FILES = VERSION_14, "PBFT's founding files", Pbft.ONLY
     LOGGED_CONSENT = VERSION_14, "PBFT's listed consents, and its gateway's status and alarms", Pbft.ONLY
+
+    KEYSPACE_SETTINGS = VERSION_15, "calls that change any setting of a keyspace", "they have no sharded keyspaces"
 
     def __init__(self, version: int, title: str, pbft: Pbft | str = "") -> None:
         self.version = version

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import time
 from collections.abc import AsyncGenerator, Container, Iterable
 from typing import Any, Final, Self
@@ -309,14 +310,15 @@ class Target(Side):
             return False
         return True
 
-    async def create(self, source: Source) -> None:
-        """Create the sharded keyspace, with the layout of a sharded source as far as it suits this cluster."""
+    async def create(self, source: Source) -> list[str]:
+        """Create the sharded keyspace, with the layout and settings of a sharded source. Returns as `copy_settings`."""
         request = etcd.KeyspaceCreateRequest(name=self.keyspace, sharded=True, mirror=True)
-        zones = []
+        settings = {}
         if source.keyspace:
             found = await source.read(f"{_KEYSPACES}/Describe", etcd.KeyspaceDescribeRequest(name=source.keyspace))
             request.data_groups = min(found.keyspace.data_groups, max(len(await self.nodes()), 2))
-            request.replicas, zones = found.keyspace.replicas, list(found.keyspace.leader_zones)
+            request.replicas = found.keyspace.replicas
+            settings = settings_of(found.keyspace)
             request.splits.extend([each.key for each in found.ranges[1 :: len(found.ranges) // MAX_FIRST_RANGES + 1]])
         try:
             await self.calls.unary(f"{_KEYSPACES}/Create", request, repeatable=True)
@@ -324,9 +326,31 @@ class Target(Side):
             if not await self.exists():
                 raise
         await self.read_status()
-        await self.copy_leader_zones(self.keyspace, zones)
+        return await self.copy_settings(self.keyspace, settings)
 
-    async def copy_leader_zones(self, keyspace: str, zones: list[str]) -> list[str]:
+    async def copy_settings(self, keyspace: str, settings: dict[str, Any]) -> list[str]:
+        """Give a new keyspace the result of `settings_of`. Returns a warning for each that this cluster can't have."""
+        lost = []
+        for setting, value in settings.items():
+            if setting == "leader_zones":  # Another cluster may have only some of them.
+                if lacking := await self._copy_leader_zones(keyspace, value):
+                    lost.append(f"the leader zones that this cluster lacks: {', '.join(lacking)}")
+            elif reason := await self._configure(keyspace, setting, value):
+                lost.append(f"its setting {setting} = {json.dumps(value)}: {reason}")
+        return [f"the keyspace {keyspace} loses {each}" for each in lost]
+
+    async def _configure(self, keyspace: str, setting: str, value: object) -> str:
+        """Change a setting. Returns the reason if this cluster refuses it, or else ""."""
+        if not Feature.KEYSPACE_SETTINGS.is_in(self.status.command_version):
+            return "this cluster is not upgraded"
+        request = etcd.KeyspaceConfigureRequest(name=keyspace, setting=setting, value=json.dumps(value))
+        try:
+            await self.calls.unary(f"{_KEYSPACES}/Configure", request, repeatable=True)
+        except Refused as error:
+            return str(error)
+        return ""
+
+    async def _copy_leader_zones(self, keyspace: str, zones: list[str]) -> list[str]:
         """Give a new keyspace those of these leader zones that this cluster has. Returns the others."""
         if not zones or not Feature.LEADER_ZONES.is_in(self.status.command_version):
             return zones
@@ -411,3 +435,10 @@ class Target(Side):
             if not page.more:
                 return
             start, limit = end, min(2 * limit, MAX_PAGE_KEYS) if page.ByteSize() < PAGE_BYTES else max(limit // 2, 1)
+
+
+def settings_of(keyspace: Any) -> dict[str, Any]:
+    """The optional settings of a described keyspace, also those that this release does not know."""
+    if keyspace.settings:
+        return dict(json.loads(keyspace.settings))
+    return {"leader_zones": list(keyspace.leader_zones)} if keyspace.leader_zones else {}  # From release 0.5.0.

@@ -114,7 +114,8 @@ class Copier:
             self._uses_fence = await source.has_fences()
             await self._check_users()
         if not exists:
-            await target.create(source)
+            for warning in await target.create(source):
+                self.report(warning)
         return True
 
     async def _check_users(self) -> None:

@@ -8,7 +8,7 @@ may take the new one for the old one. So each replica has ids that are never use
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -82,16 +82,28 @@ class Placement(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_u
         return tuple([each.node for each in self.replicas if each.state is state])
 
 
-class Replication(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
-    """The settings of a keyspace whose groups are placed."""
+class KeyspaceSettings(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
+    """The settings of a keyspace whose groups are placed.
+
+    Its creation sets the first two. All others are optional: `database.cluster.settings` changes them, and backups and
+    mirrors copy `optional()` without knowing its content. A new one goes at the end, with a default.
+    """
 
     replicas: int
     first_groups: int  # The number of groups with which the keyspace began. Later groups begin without ranges.
     leader_zones: tuple[str, ...] = ()  # The zones that should have its leaders, the best one first.
 
+    def optional(self) -> dict[str, Any]:
+        """The optional settings that differ from their defaults."""
+        values = {name: getattr(self, name) for name in OPTIONAL_SETTINGS}
+        return {name: value for name, value in values.items() if value != OPTIONAL_SETTINGS[name].default}
+
     def zone_priority(self, zone: str) -> int:
         """A number that is higher for a better zone of leaders. 0: the zone is not listed."""
         return len(self.leader_zones) - self.leader_zones.index(zone) if zone in self.leader_zones else 0
+
+
+OPTIONAL_SETTINGS: Final = {each.name: each for each in msgspec.structs.fields(KeyspaceSettings) if not each.required}
 
 
 class Placements(msgspec.Struct, frozen=True):
@@ -99,7 +111,7 @@ class Placements(msgspec.Struct, frozen=True):
 
     version: int = 0  # Counts the changes of all groups.
     groups: dict[GroupId, Placement] = {}
-    keyspaces: dict[int, Replication] = {}  # By the number of the keyspace.
+    keyspaces: dict[int, KeyspaceSettings] = {}  # By the number of the keyspace.
     full_nodes: tuple[NodeId, ...] = ()  # See `SetFullNodes`.
 
 

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from ostraka.database import commands as c
 from ostraka.database.cluster import keyspaces, nodes, placement
+from ostraka.database.cluster.settings import set_leader_zones
 from ostraka.database.digest import TrackedTable
 from ostraka.model.placement import MAX_GROUPS, ReplicaState
 from ostraka.node.placement.findings import missing_replicas, problems
@@ -129,7 +130,7 @@ def test_new_nodes_get_their_share_of_groups_and_leaders(at_once):
 
 
 def prefer(catalog, zones, name="orders"):
-    assert keyspaces.set_leader_zones(catalog.table, c.SetLeaderZones(name, tuple(zones))) == c.Done()
+    assert set_leader_zones(catalog.table, c.SetLeaderZones(name, tuple(zones))) == c.Done()
     return catalog.settle()
 
 
@@ -282,7 +283,7 @@ def test_all_movement_ends_with_all_replicas_after_any_changes(seed):
         catalog.plan()
         catalog.set_state(dice.choice([*catalog.zones]), c.NodeState.DRAINING)
         keyspaces.set_replicas(catalog.table, c.SetReplicas("x", dice.randint(1, 5), ()))
-        keyspaces.set_leader_zones(catalog.table, c.SetLeaderZones("y", tuple(dice.sample("abc", seed % 3))))
+        set_leader_zones(catalog.table, c.SetLeaderZones("y", tuple(dice.sample("abc", seed % 3))))
     catalog.join("abcd")
     catalog.settle()
     overview = catalog.overview()

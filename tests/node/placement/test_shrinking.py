@@ -9,7 +9,7 @@ from ostraka.api import etcd
 from ostraka.database import commands as c
 from ostraka.model.engine import Settings
 from ostraka.model.ids import SECOND
-from ostraka.model.placement import PlacedReplica, Placement, Placements, Replication
+from ostraka.model.placement import KeyspaceSettings, PlacedReplica, Placement, Placements
 from ostraka.node.placement.shrinking import surplus_groups
 from ostraka.sharding import balancing
 from ostraka.sharding.commands import RetireGroup
@@ -102,7 +102,10 @@ def test_the_groups_that_stay(first, groups, states, kept):
     for group in keyspace.groups:
         founders = tuple((group + step) % len(nodes) for step in range(3))
         placed[group] = Placement(group, 1, founders, tuple(map(PlacedReplica, founders)))
-    assert surplus_groups(keyspace, Placements(1, placed, {1: Replication(3, first)}), nodes) == keyspace.groups[kept:]
+    assert (
+        surplus_groups(keyspace, Placements(1, placed, {1: KeyspaceSettings(3, first)}), nodes)
+        == keyspace.groups[kept:]
+    )
 
 
 def test_three_groups_get_three_leaders_and_reads_alone_move_a_range(monkeypatch):

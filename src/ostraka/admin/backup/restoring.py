@@ -170,12 +170,9 @@ class Restore:
         )
         request.mirror = Feature.SHARDED_MIRRORS.is_in(self._target.status.command_version)
         self._call(f"{KEYSPACES}/Create", request)
-        origin = self._backup._manifest.origin
-        zones = origin.leader_zones.get(part.name, []) if origin else []
-        if left_out := wait_for(self._client, self._target.copy_leader_zones(part.name, zones)):
-            self._reporter.warn(
-                f"the {part.title} loses the leader zones that this cluster lacks: {', '.join(left_out)}"
-            )
+        settings = self._backup._manifest.settings_of(part.name)
+        for warning in wait_for(self._client, self._target.copy_settings(part.name, settings)):
+            self._reporter.warn(warning)
         if request.mirror:
             self._closed.append(ClosedKeyspace(self._client, part.name))
             yield from self._closed[-1].load(self._source, file, part.leases.items(), revision)

@@ -37,6 +37,7 @@ from ostraka.backup.whole.manifest import (
     Manifest,
     Origin,
     Part,
+    SavedSettings,
     size_and_digest,
 )
 from ostraka.backup.whole.moment import MOMENT_BUCKET, KeyspaceMoment, Moment
@@ -48,7 +49,7 @@ from ostraka.database.cluster.keyspaces import MAX_SPLITS
 from ostraka.database.mirror.actions import Phase
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Refused
 from ostraka.files import WholeFile
-from ostraka.mirror.clusters import Side
+from ostraka.mirror.clusters import Side, settings_of
 from ostraka.model.consistency import CONSISTENCY, Consistency
 
 MAX_SPLIT_KEY_BYTES: Final = 512  # The saved beginning of a split key. All of them must fit into one request.
@@ -141,7 +142,7 @@ class ClusterSave:
         self._states: dict[str, KeyspaceMoment | str] = {}  # As in a `Moment`. The revision 0 means the newest one.
         self._parts: Final[list[Part]] = []
         self._missing: Final[dict[str, str]] = {}
-        self._leader_zones: Final[dict[str, list[str]]] = {}
+        self._settings: Final[dict[str, dict[str, Any]]] = {}
 
     def run(self) -> Manifest:
         """Save all parts.
@@ -168,8 +169,19 @@ class ClusterSave:
             wait_for(client, holds.end())
         for each in client.call(LIST, etcd.BucketListRequest()).buckets:
             self._try(Part("bucket", each.name, "", id=each.id), partial(self._write_bucket, client, each))
-        version, origin.leader_zones = NEWEST_FORMAT if self._missing else FORMAT, self._leader_zones
-        return Manifest(version, began, datetime.now(UTC), self._parts, missing=self._missing or UNSET, origin=origin)
+        version = NEWEST_FORMAT if self._missing else FORMAT
+        origin.leader_zones = {
+            name: each["leader_zones"] for name, each in self._settings.items() if "leader_zones" in each
+        }
+        return Manifest(
+            version,
+            began,
+            datetime.now(UTC),
+            self._parts,
+            missing=self._missing or UNSET,
+            origin=origin,
+            settings=SavedSettings(self._settings) if self._settings else UNSET,
+        )
 
     def _try(self, part: Part, write: Callable[[Part, Path], int]) -> None:
         self.is_empty = False
@@ -216,8 +228,8 @@ class ClusterSave:
         if described.keyspace.id != part.id:
             raise Refused("it was deleted and created again meanwhile")
         part.groups, part.replicas = described.keyspace.data_groups, described.keyspace.replicas
-        if described.keyspace.leader_zones:
-            self._leader_zones[part.name] = list(described.keyspace.leader_zones)
+        if settings := settings_of(described.keyspace):
+            self._settings[part.name] = settings
         part.splits, part.leases = _splits(described.ranges), state.leases if state.revision else dict(lease_ttls(file))
         return revision_of(file)
 

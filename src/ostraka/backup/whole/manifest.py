@@ -6,7 +6,7 @@ import re
 from datetime import datetime
 from hashlib import file_digest, sha256
 from pathlib import Path
-from typing import Annotated, Final, Literal
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -49,7 +49,14 @@ class Origin(msgspec.Struct):
 
     cluster: str  # Its hexadecimal id.
     loading: list[str] = []  # The keyspaces that were left out, since they were mirrors with a part of their keys.
-    leader_zones: dict[str, list[str]] = {}  # Of the keyspaces that have some.
+    leader_zones: dict[str, list[str]] = {}  # Of the keyspaces that have some. Release 0.5.0 reads only these.
+    sha256: str = ""
+
+
+class SavedSettings(msgspec.Struct):
+    """The optional settings of each keyspace that has some. As `Origin`, they have their own digest."""
+
+    keyspaces: dict[str, dict[str, Any]]  # Without types, so that a new setting needs no new format.
     sha256: str = ""
 
 
@@ -68,18 +75,28 @@ class Manifest(_Format):
     earlier: list[str] | UnsetType = UNSET  # See `series`.
     is_empty: bool | UnsetType = UNSET  # True for a regular backup of a cluster that has never had data.
     origin: Origin | UnsetType = UNSET
+    settings: SavedSettings | UnsetType = UNSET
 
     @property
     def failures(self) -> str:
         return "; ".join([f"the {title} failed: {reason}" for title, reason in (self.missing or {}).items()])
 
+    def settings_of(self, keyspace: str) -> dict[str, Any]:
+        """The optional settings of a keyspace."""
+        if self.settings:
+            return self.settings.keyspaces.get(keyspace, {})
+        zones = self.origin.leader_zones.get(keyspace) if self.origin else None
+        return {"leader_zones": zones} if zones else {}
+
     def sealed(self) -> Manifest:
         """A copy with the right digests. They don't depend on the layout of the text."""
-        digest = _digest(replace(self, sha256="", origin=UNSET))
-        if not self.origin:
-            return replace(self, sha256=digest)
-        origin = replace(self.origin, sha256=_digest(replace(self.origin, sha256=digest)))
-        return replace(self, sha256=digest, origin=origin)
+        digest = _digest(replace(self, sha256="", origin=UNSET, settings=UNSET))
+        sealed = replace(self, sha256=digest)
+        if self.origin:
+            sealed.origin = replace(self.origin, sha256=_digest(replace(self.origin, sha256=digest)))
+        if self.settings:
+            sealed.settings = replace(self.settings, sha256=_digest(replace(self.settings, sha256=digest)))
+        return sealed
 
     def encode(self) -> bytes:
         return msgspec.json.format(msgspec.json.encode(self.sealed())) + b"\n"

@@ -33,14 +33,13 @@ from ostraka.database.commands import (
     KeyspaceCreated,
     NodeState,
     RemoveDataGroup,
-    SetLeaderZones,
     SetReplicas,
 )
 from ostraka.database.digest import TrackedTable
 from ostraka.errors import unreleased_format
 from ostraka.model.ids import DEFAULT_GROUP, GroupId, NodeId
 from ostraka.model.machine import Table
-from ostraka.model.placement import MAX_GROUPS, MAX_REPLICAS, PlacedReplica, ReplicaState, Replication
+from ostraka.model.placement import MAX_GROUPS, MAX_REPLICAS, KeyspaceSettings, PlacedReplica, ReplicaState
 
 MAX_SPLITS: Final = 1000
 """Maximum number of split keys of a new keyspace. Each snapshot of a ledger lists all ranges."""
@@ -99,7 +98,7 @@ def create_placed(table: TrackedTable, command: CreatePlacedKeyspace) -> Keyspac
     keyspace = _add(table, command.name, len(command.nodes), command.splits, ())
     if isinstance(command, CreateMirrorKeyspace):
         table.put(_LAST_IDS + command.name.encode(), b"%d" % MIRRORED)
-    placement.set_replication(table, keyspace, Replication(command.replicas, len(keyspace.groups)))
+    placement.store_settings(table, keyspace, KeyspaceSettings(command.replicas, len(keyspace.groups)))
     for group, founders in zip(keyspace.groups, command.nodes, strict=True):
         placement.place(table, group, founders, [PlacedReplica(node) for node in founders])
     return KeyspaceCreated(keyspace)
@@ -120,25 +119,8 @@ def set_replicas(table: TrackedTable, command: SetReplicas) -> Done | Failure:
         replicas += [PlacedReplica(node, state=ReplicaState.LEAVING) for node in command.learners]
         for group in keyspace.groups:
             placement.place(table, group, keyspace.voters, replicas)
-    replication = before or Replication(command.replicas, len(keyspace.groups))
-    placement.set_replication(table, keyspace, msgspec.structs.replace(replication, replicas=command.replicas))
-    return Done()
-
-
-def set_leader_zones(table: TrackedTable, command: SetLeaderZones) -> Done | Failure:
-    """Name the zones that should have a keyspace's leaders."""
-    keyspace = next((each for each in known(table.table) if each.name == command.name), None)
-    if keyspace is None:
-        return unknown(command.name)
-    before = placement.known(table.table).keyspaces.get(keyspace.number)
-    if before is None:
-        reason = f"the keyspace is on every member: first run `ostraka keyspace update {keyspace.name} --replicas N`"
-        return Failure(Code.FAILED_PRECONDITION, f"ostraka: {reason}; nothing was done")
-    zones = sorted({each.zone for each in nodes.known(table.table) if each.state is not NodeState.REMOVED} - {""})
-    if not set(zones).issuperset(command.zones) or len(set(command.zones)) < len(command.zones):
-        reason = f"give each zone once, and only zones of nodes: {', '.join(zones) or 'no node has a --zone'}"
-        return Failure(Code.INVALID_ARGUMENT, f"ostraka: {reason}; nothing was done")
-    placement.set_replication(table, keyspace, msgspec.structs.replace(before, leader_zones=command.zones))
+    settings = before or KeyspaceSettings(command.replicas, len(keyspace.groups))
+    placement.store_settings(table, keyspace, msgspec.structs.replace(settings, replicas=command.replicas))
     return Done()
 
 

@@ -1,7 +1,7 @@
 """The rows that place the groups of keyspaces on nodes.
 
-A row `zp` and a group's id holds its `Placement`, and a row `zq` and a keyspace's number its `Replication`. The row
-`zp` holds the version of all placements, and the row `zq` the full nodes.
+A row `zp` and a group's id holds its `Placement`, and a row `zq` and a keyspace's number its `KeyspaceSettings`. The
+row `zp` holds the version of all placements, and the row `zq` the full nodes.
 
 Replies are stored and compared between members, so the text of an error must not change.
 """
@@ -29,7 +29,14 @@ from ostraka.database.commands import (
 from ostraka.database.digest import TrackedTable
 from ostraka.model.ids import GroupId, NodeId
 from ostraka.model.machine import Table, TableView
-from ostraka.model.placement import PlacedReplica, Placement, Placements, ReplicaState, Replication
+from ostraka.model.placement import (
+    OPTIONAL_SETTINGS,
+    KeyspaceSettings,
+    PlacedReplica,
+    Placement,
+    Placements,
+    ReplicaState,
+)
 
 PLACEMENT_ROWS: Final = b"zp", b"zr"
 OUTDATED: Final = Failure(
@@ -40,7 +47,7 @@ _GROUPS: Final = b"zp"
 _KEYSPACES: Final = b"zq"
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Placement).decode
-_decode_replication: Final = msgspec.msgpack.Decoder(Replication).decode
+_decode_settings: Final = msgspec.msgpack.Decoder(KeyspaceSettings).decode
 _decode_nodes: Final = msgspec.msgpack.Decoder(tuple[NodeId, ...]).decode
 
 
@@ -48,7 +55,7 @@ def known(table: TableView) -> Placements:
     """All placements, in the order of ids."""
     groups = {_number(key): _decode(row) for key, row in table.scan(_key(_GROUPS, 0), _KEYSPACES)}
     rows = table.scan(_key(_KEYSPACES, 0), PLACEMENT_ROWS[1])
-    keyspaces = {_number(key): _decode_replication(row) for key, row in rows}
+    keyspaces = {_number(key): _decode_settings(row) for key, row in rows}
     full = table.get(_KEYSPACES)
     return Placements(_version(table), groups, keyspaces, _decode_nodes(full) if full else ())
 
@@ -73,12 +80,13 @@ def place(table: TrackedTable, group: GroupId, founders: Sequence[NodeId], repli
     _put(table, Placement(group, 0, tuple(sorted(founders)), tuple(replicas)))
 
 
-def set_replication(table: TrackedTable, keyspace: Keyspace, replication: Replication) -> None:
-    """Store a keyspace's replication.
-
-    Without zones, the row has only the fields that nodes before version 14 can read.
-    """
-    fields = replication if replication.leader_zones else (replication.replicas, replication.first_groups)
+def store_settings(table: TrackedTable, keyspace: Keyspace, settings: KeyspaceSettings) -> None:
+    """Store a keyspace's settings. The row omits the defaults at its end, since older nodes refuse later fields."""
+    fields = list(msgspec.structs.astuple(settings))
+    for field in reversed(OPTIONAL_SETTINGS.values()):
+        if fields[-1] != field.default:
+            break
+        fields.pop()
     table.put(_key(_KEYSPACES, keyspace.number), _encode(fields))
 
 

@@ -72,8 +72,16 @@ class SetReplicas(Command, frozen=True, tag=101):
     learners: tuple[Unsigned, ...] = ()
 
 
+class ConfigureKeyspace(Command, frozen=True, tag=107):
+    """Change an optional field of `KeyspaceSettings`. Errors: no such placed keyspace or setting; a wrong value."""
+
+    name: str
+    setting: str
+    value: str  # As JSON.
+
+
 class SetLeaderZones(Command, frozen=True, tag=106):
-    """Set `Replication.leader_zones`. Errors: no such placed keyspace; a zone without nodes. Since version 14."""
+    """As `ConfigureKeyspace` for the setting `leader_zones`. Since version 14."""
 
     name: str
     zones: tuple[str, ...]

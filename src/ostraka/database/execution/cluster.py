@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TypeVar
 
 from ostraka.database import commands
 from ostraka.database.call_journal import OBJECT_ROWS, PLAIN_CALLS
-from ostraka.database.cluster import buckets, keyspaces, lineage, members
+from ostraka.database.cluster import buckets, keyspaces, lineage, members, settings
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import Alarm, Command, Done, Failure, MemberInfo, Reply
 from ostraka.database.digest import TrackedTable
@@ -122,6 +123,11 @@ def remove_alarms_of_former_members(context: Context, everyone: Sequence[NodeId]
 
 def change_ring(context: Context, command: commands.ChangeRing) -> Reply:
     change = buckets.change_ring_of_active_nodes if context.state.knows(Feature.ACTIVE_RINGS) else buckets.change_ring
+    return with_notice(change)(context, command)
+
+
+def configure_keyspace(context: Context, command: commands.ConfigureKeyspace) -> Reply:
+    change = partial(settings.configure, version=context.state.cluster_version)
     return with_notice(change)(context, command)
 
 

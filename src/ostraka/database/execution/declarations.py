@@ -15,7 +15,7 @@ from types import UnionType
 from typing import Final, TypeVar, get_args
 
 from ostraka.database import commands as c
-from ostraka.database.cluster import buckets, keyspaces, lineage, members, nodes, placement, repairs
+from ostraka.database.cluster import buckets, keyspaces, lineage, members, nodes, placement, repairs, settings
 from ostraka.database.execution import byzantine, cluster, consents, keys, leases, objects, revisions, rules, users
 from ostraka.database.execution.context import Context, Handler
 from ostraka.database.features import Feature
@@ -538,10 +538,19 @@ declare(
     affects=Affects.LINEAGE | Affects.KEYSPACES,
 )
 declare(
+    c.ConfigureKeyspace,
+    reply=c.Done,
+    feature=Feature.KEYSPACE_SETTINGS,
+    handler=cluster.configure_keyspace,
+    rules=rules.CHANGES_SETTINGS,
+    pbft=byzantine.refused,
+    affects=Affects.LINEAGE | Affects.KEYSPACES,
+)
+declare(
     c.SetLeaderZones,
     reply=c.Done,
     feature=Feature.LEADER_ZONES,
-    handler=cluster.with_notice(keyspaces.set_leader_zones),
+    handler=cluster.with_notice(settings.set_leader_zones),
     rules=rules.CHANGES_SETTINGS,
     pbft=byzantine.refused,
     affects=Affects.LINEAGE | Affects.KEYSPACES,

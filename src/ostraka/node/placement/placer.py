@@ -24,7 +24,7 @@ from ostraka.database.commands import (
 from ostraka.database.features import Feature
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import Duration, GroupId, NodeId
-from ostraka.model.placement import Placement, Placements, ReplicaState, Replication
+from ostraka.model.placement import KeyspaceSettings, Placement, Placements, ReplicaState
 from ostraka.model.requests import Members, Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
@@ -38,7 +38,7 @@ from ostraka.node.tasks.runner import Task
 
 IDLE_ROUNDS: Final = 5
 """While only sizes and loads change, an idle planner runs once in this many rounds."""
-_NO_ZONES: Final = Replication(0, 0)
+_NO_ZONES: Final = KeyspaceSettings(0, 0)
 
 
 class Placer:
@@ -64,18 +64,18 @@ class Placer:
         """Take a new state of the catalog. Call this also when a replica was opened."""
         host, self.placements = self._host, placements
         self.routes = {group: _route(each) for group, each in placements.groups.items()}
-        replications = self._replications()
+        settings_by_group = self._settings_by_group()
         own = self._catalog.query(FindNode(host.identity.member))
         for group, placement in self._local_replicas():
             for replica in placement.replicas:
                 group.ids.learn(replica.node, replica.since)
                 if replica.node != host.identity.member:
                     host.links.need(replica.node)  # The configuration of a new replica does not name its leader.
-            replication = replications.get(group.id, _NO_ZONES)
+            settings = settings_by_group.get(group.id, _NO_ZONES)
             if placement.leader == host.identity.member:  # A former one with an older catalog has a lower priority.
-                group.set_priority(1 + len(replication.leader_zones) + placement.version)
+                group.set_priority(1 + len(settings.leader_zones) + placement.version)
             else:  # If the preferred leader fails, the next best zone takes over without waiting for the planner.
-                group.set_priority(0 if own is None else replication.zone_priority(own.zone))
+                group.set_priority(0 if own is None else settings.zone_priority(own.zone))
         self._reconfigure()
         nodes = present_nodes(self._catalog.query(ListNodes()))
         self.has_data_nodes = not all(each.is_member for each in nodes)
@@ -96,8 +96,8 @@ class Placer:
 
     def can_move(self, keyspace: Keyspace) -> bool:
         """True if there are more machines than this keyspace needs."""
-        replication = self.placements.keyspaces.get(keyspace.number)
-        return replication is not None and replication.replicas < self.machines
+        settings = self.placements.keyspaces.get(keyspace.number)
+        return settings is not None and settings.replicas < self.machines
 
     def surplus(self, keyspace: Keyspace) -> tuple[GroupId, ...]:
         return surplus_groups(keyspace, self.placements, self._catalog.query(ListNodes()))
@@ -128,7 +128,7 @@ class Placer:
         is_spared = can_move and 2 * len(alarmed) < len(members)
         return not {*self.placements.full_nodes, *(() if is_spared else alarmed)}.isdisjoint(holders)
 
-    def _replications(self) -> dict[GroupId, Replication]:
+    def _settings_by_group(self) -> dict[GroupId, KeyspaceSettings]:
         """The settings of each placed group's keyspace."""
         placed = self.placements.keyspaces
         keyspaces = [each for each in self._catalog.query(ListKeyspaces()) if each.number in placed]

@@ -390,8 +390,8 @@ class _Plan:
         return zones.count(zone) or -(zone in self._leader_zones(keyspace)[:1])
 
     def _leader_zones(self, keyspace: int) -> tuple[str, ...]:
-        replication = self._overview.placements.keyspaces.get(keyspace)
-        return () if replication is None else replication.leader_zones
+        settings = self._overview.placements.keyspaces.get(keyspace)
+        return () if settings is None else settings.leader_zones
 
     def _fit_to_lead(self, keyspace: int, nodes: Sequence[NodeId]) -> list[NodeId]:
         """The healthy ones of these nodes: those in the best zone for leaders that has any, or else all."""

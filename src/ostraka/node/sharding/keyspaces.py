@@ -367,7 +367,7 @@ def _ignore(error: OstrakaError | None) -> None:
 def machines(
     keyspace: Keyspace, first_revision: Timestamp = 0, first_groups: int = 0
 ) -> dict[GroupId, Callable[[Table], Machine]]:
-    """The state machines of the keyspace's groups, with its first ranges. `first_groups`: see `Replication`."""
+    """The state machines of the keyspace's groups, with its first ranges. `first_groups`: see `KeyspaceSettings`."""
     # This includes retired groups.
     data = range(keyspace.ledger, keyspace.ledger + (first_groups or len(keyspace.data)))
     starts = (b"", *keyspace.splits)

@@ -6,9 +6,12 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Final
 
+import msgspec
+
 from ostraka.api import etcd
 from ostraka.database.cluster.keyspaces import replicas_error
 from ostraka.database.commands import (
+    ConfigureKeyspace,
     CreateKeyspace,
     CreateMirrorKeyspace,
     CreatePlacedKeyspace,
@@ -93,6 +96,7 @@ class Keyspaces:
         methods.unary(f"{_SERVICE}/Delete", self.delete)
         methods.unary(f"{_SERVICE}/SetReplicas", self.set_replicas)
         methods.unary(f"{_SERVICE}/SetLeaderZones", self.set_leader_zones)
+        methods.unary(f"{_SERVICE}/Configure", self.configure)
         methods.unary(
             f"{_SERVICE}/List", self.list, lambda rpc, _: ServedBy.LEARNERS if _is_eventual(rpc) else ServedBy.VOTERS
         )
@@ -158,6 +162,14 @@ class Keyspaces:
             return refused
         yield from read_index_for_root(rpc)
         done = yield Propose(SetLeaderZones(ask.name, tuple(ask.zones)))
+        return done if isinstance(done, Failure) else self.member.packer.header(0)
+
+    def configure(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+        """Change an optional setting of a keyspace."""
+        if refused := (yield from wait_for_feature(rpc, Feature.KEYSPACE_SETTINGS)):
+            return refused
+        yield from read_index_for_root(rpc)
+        done = yield Propose(ConfigureKeyspace(ask.name, ask.setting, ask.value))
         return done if isinstance(done, Failure) else self.member.packer.header(0)
 
     def delete(self, rpc: Rpc, ask: Any) -> Steps[Result]:
@@ -257,9 +269,11 @@ def _move(coordinator: Coordinator, ask: Any) -> Work[RangeChanged]:
 
 def _message(member: Member, keyspace: Keyspace) -> Any:
     message = etcd.Keyspace(name=keyspace.name, id=keyspace.number, data_groups=len(keyspace.data))
-    if (replication := member.read(ListPlacements()).keyspaces.get(keyspace.number)) is not None:
-        message.replicas = replication.replicas
-        message.leader_zones.extend(replication.leader_zones)
+    if (settings := member.read(ListPlacements()).keyspaces.get(keyspace.number)) is not None:
+        message.replicas = settings.replicas
+        message.leader_zones.extend(settings.leader_zones)
+        if optional := settings.optional():
+            message.settings = msgspec.json.encode(optional).decode()
     return message
 
 

@@ -14,7 +14,7 @@ from ostraka.model.ids import SECOND
 from ostraka.node import flush_policy
 from ostraka.storage import disk
 from ostraka.storage.table.rocks_store import RocksStore
-from ostraka.transport import tcp
+from ostraka.transport import peer_connection
 
 SLOW_FILE: Final = "OSTRAKA_TEST_SLOW"
 """The environment variable with the path of the file."""
@@ -23,7 +23,7 @@ DELAY: Final = 0.6  # Seconds of each sync, flush and round trip.
 
 def slow_down(file: Path) -> None:
     """While the file exists, delay syncs of the log and flushes of the table, and report slow connections."""
-    fsync, flush_db, round_trip_time = disk._fsync, RocksStore._flush_db, tcp.round_trip_time
+    fsync, flush_db, round_trip_time = disk._fsync, RocksStore._flush_db, peer_connection.round_trip_time
 
     def slow_fsync(descriptor: int) -> None:
         time.sleep(DELAY * file.exists())
@@ -38,7 +38,7 @@ def slow_down(file: Path) -> None:
     patched._DSYNC = 0  # So that each write uses `_fsync`.
     patched = RocksStore
     patched._flush_db = slow_flush
-    patched = tcp
+    patched = peer_connection
     patched.round_trip_time = lambda connection: DELAY if file.exists() else round_trip_time(connection)
     patched = flush_policy
     patched.FlushPolicy = partial(flush_policy.FlushPolicy, flush_interval=SECOND // 2, check_interval=SECOND // 2)

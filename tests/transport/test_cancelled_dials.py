@@ -10,8 +10,9 @@ from tests.conftest import replaces_compiled_code
 from tests.transport.pairs import RecordingReceiver, hello, listening, pair, url
 
 from ostraka.client.connections.endpoints import Endpoint, parse_endpoint
-from ostraka.transport import tcp, wire
+from ostraka.transport import wire
 from ostraka.transport.network import Channel
+from ostraka.transport.peer_connection import PeerConnection
 from ostraka.transport.tcp import TcpNetwork
 from ostraka.transport.tls import Credentials, TlsConfig
 from ostraka.transport.tls_acceptor import TlsAcceptor
@@ -43,7 +44,7 @@ def test_a_link_that_comes_up_while_its_dial_is_cancelled_is_reported_as_down(mo
     async def scene():
         with listening() as theirs:
             network, heard = TcpNetwork(asyncio.get_running_loop(), hello(1), []), RecordingReceiver()
-            made, answer = tcp._Connection.connection_made, wire.encode(hello(2))
+            made, answer = PeerConnection.connection_made, wire.encode(hello(2))
 
             def answer_at_once(connection, transport):
                 made(connection, transport)
@@ -51,7 +52,7 @@ def test_a_link_that_comes_up_while_its_dial_is_cancelled_is_reported_as_down(mo
                 network.connect({2: ""})
                 connection.data_received(len(answer).to_bytes(wire.LENGTH_BYTES, "big") + answer)
 
-            monkeypatch.setattr(tcp._Connection, "connection_made", answer_at_once)
+            monkeypatch.setattr(PeerConnection, "connection_made", answer_at_once)
             network.start(heard)
             network.connect({2: url(theirs)})
             await heard.until(lambda: bool(heard.up or heard.downs))

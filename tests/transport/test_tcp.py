@@ -19,7 +19,8 @@ from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
 from ostraka.transport import wire
 from ostraka.transport.join_query import ask_roster
 from ostraka.transport.network import Channel
-from ostraka.transport.tcp import MAX_UNIDENTIFIED, REFUSAL_DELAY, TcpNetwork, _Connection
+from ostraka.transport.peer_connection import MAX_UNIDENTIFIED, REFUSAL_DELAY, PeerConnection
+from ostraka.transport.tcp import TcpNetwork
 from ostraka.transport.tls import Credentials, TlsConfig
 from ostraka.transport.wire import MAX_FRAME, Hello, Roster, RosterMember
 
@@ -249,7 +250,7 @@ def test_an_invalid_host_name_is_logged_and_tried_again(caplog: pytest.LogCaptur
 def test_a_slow_peer_s_frames_are_dropped_and_that_is_said(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("ostraka.transport.tcp.MAX_QUEUED_BYTES", 1 << 20)
+    monkeypatch.setattr("ostraka.transport.peer_connection.MAX_QUEUED_BYTES", 1 << 20)
 
     async def scene() -> None:
         async with pair() as (one, first, _two, second):
@@ -447,7 +448,7 @@ def test_a_caller_that_disconnects_before_it_is_accepted_raises_nothing() -> Non
             sock = socket.socket()
             sock.close()
             transport = ClosedTransport(sock)
-            connection = _Connection(two, Channel.CONSENSUS)
+            connection = PeerConnection(two, Channel.CONSENSUS)
             connection.connection_made(transport)
             assert transport.closed
             connection.connection_lost(None)

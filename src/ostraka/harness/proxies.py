@@ -24,7 +24,7 @@ from ostraka.server.process.identity import member_id
 from ostraka.storage.identity import read_identity
 from ostraka.storage.log.log_directory import DirectoryFiles
 from ostraka.transport import wire
-from ostraka.transport.tcp import FRAME_HEADER
+from ostraka.transport.peer_connection import FRAME_HEADER
 
 SLOW_DELAY = 0.05
 """Seconds by which a proxy delays the bytes of a slow node."""

@@ -65,6 +65,7 @@ def data_command(dice: Random, now: int) -> c.Command:
             s.Floor(max(0, now - dice.randrange(20))),
             (s.CloseHistory if now % 2 else s.CompactHistory)(max(0, now - dice.randrange(20))),
             s.SweepCopies(),
+            s.NarrowSweeps(),
             s.BeginCopy(moved, epoch),
             s.Freeze(moved, epoch, dice.randrange(2) == 0),
             s.Load(moved, epoch, (version,), (9,)),

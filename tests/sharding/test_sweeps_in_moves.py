@@ -18,6 +18,7 @@ from ostraka.sharding.commands import (
     ListHeldRanges,
     Load,
     Loaded,
+    NarrowSweeps,
     Prepared,
     ReadAt,
     ReadChanges,
@@ -25,7 +26,7 @@ from ostraka.sharding.commands import (
     Resolve,
     SweepCopies,
 )
-from ostraka.sharding.groups import shard
+from ostraka.sharding.groups import range_copy, shard
 from ostraka.sharding.groups.holdings import EARLIER_COPY
 from ostraka.sharding.groups.shard import Shard
 from tests.seeds import share
@@ -52,9 +53,9 @@ def history(group):
     return [(each.key, each.mod_revision, each.version) for each in pairs]
 
 
-def load(source, upto, position=b"", epoch=2, max_bytes=1 << 20):
+def load(source, upto, position=b"", epoch=2, max_bytes=1 << 20, by_key=False):
     """The command that loads one page, and the page."""
-    page = source.read(ReadVersions(MOVED, upto, max_bytes, position))
+    page = source.read(ReadVersions(MOVED, upto, max_bytes, position, by_key))
     return Load(MOVED, epoch, page.versions, page.subs), page
 
 
@@ -104,6 +105,23 @@ def test_a_kept_deletion_removes_no_present_key_of_a_range_that_returns(monkeypa
     assert (b"d", 2, 1) in history(target)
 
 
+@pytest.mark.parametrize("compacted", [0, 64, 66, 150])
+@pytest.mark.parametrize("rows", [1, 7, 2000])
+def test_a_pass_by_key_has_the_versions_of_long_histories_in_order(monkeypatch, rows, compacted):
+    source, _ = groups()
+    for timestamp in range(2, 210):
+        write(source, timestamp, "bcef", b"v" if timestamp % 50 else None)
+    source.do(CompactHistory(compacted))
+    finish_sweep(source)
+    whole = load(source, 200)[1]
+    monkeypatch.setattr(range_copy, "ROWS_PER_PAGE", rows)
+    pages = [load(source, 200, by_key=True)[1]]
+    while pages[-1].more:
+        pages.append(load(source, 200, pages[-1].position, by_key=True)[1])
+    assert [each for page in pages for each in page.versions] == sorted(whole.versions, key=lambda each: each.key)
+    assert pages[-1].position == whole.position and len(pages) <= 1 + 3 * len(whole.versions) // rows
+
+
 class MovingRange:
     """Two groups move a range back and forth during writes, compactions and late copies. A third group is the model."""
 
@@ -124,28 +142,42 @@ class MovingRange:
                 group.do(CompactHistory(max(self.clock - dice.randrange(12), 0)))
             if dice.random() < 0.05:  # The cluster may reach command version 14 during a move.
                 group.do(SweepCopies())
+            if dice.random() < 0.03:
+                group.do(NarrowSweeps())
             for _, row in group.table.scan(b"c", b"d"):
                 assert group.table.get(b"h" + mvcc.change_id_of(row)) or group.machine._holdings.is_removing
         if self.loads and dice.random() < 0.3:
             self.other.do(dice.choice(self.loads))
 
-    def copy(self, upto, position):
-        command, page = load(self.owner, upto, position, self.epoch, self.dice.choice((1, 200)))
+    def copy(self, upto, position, by_key=False):
+        command, page = load(self.owner, upto, position, self.epoch, self.dice.choice((1, 200)), by_key)
         while (reply := self.other.do(command)) == EARLIER_COPY:
             pass
         assert type(reply) is Loaded
         self.loads.append(command)
         return page
 
+    def begin_again(self):
+        """The position after a first pass by key. Empty if it has failed, or if an older node copies the range."""
+        upto, position = self.clock, b""
+        for _ in range(self.dice.choice((0, 3, 30))):
+            page = self.copy(upto, position, by_key=True)
+            position = page.position
+            self.disturb()
+            if not page.more:
+                return position
+        return b""
+
     def move(self):
-        dice, position = self.dice, b""
+        dice = self.dice
         self.epoch += 1
         if dice.random() < 0.8:
             self.owner.do(SweepCopies())
             self.other.do(SweepCopies())
         self.owner.do(BeginCopy(MOVED, self.epoch))
+        position = self.begin_again()
         for _ in range(dice.randrange(15)):
-            position = b"" if dice.random() < 0.1 else self.copy(self.clock, position).position
+            position = self.begin_again() if dice.random() < 0.1 else self.copy(self.clock, position).position
             self.disturb()
         if dice.random() < 0.3:
             self.epoch += 2
@@ -174,6 +206,7 @@ def test_random_moves_and_compactions_lose_nothing_and_leave_nothing(seed, monke
     dice = Random(seed)
     monkeypatch.setattr(shard, "SWEEP_CHANGES_PER_ENTRY", dice.choice((0, 1, 40)))
     monkeypatch.setattr(shard, "SWEEP_CHANGES_PER_COMMAND", dice.choice((1, 3, 200)))
+    monkeypatch.setattr(range_copy, "ROWS_PER_PAGE", dice.choice((2, 10, 2000)))
     world = MovingRange(dice)
     for _ in range(8):
         world.move()

@@ -93,6 +93,7 @@ class Feature(Enum):
     LOGGED_CONSENT = VERSION_14, "PBFT's listed consents, and its gateway's status and alarms", Pbft.ONLY
 
     KEYSPACE_SETTINGS = VERSION_15, "calls that change any setting of a keyspace", "they have no sharded keyspaces"
+    MOVES_BY_KEY = VERSION_15, "moves that read only their range"
 
     def __init__(self, version: int, title: str, pbft: Pbft | str = "") -> None:
         self.version = version

@@ -1,8 +1,9 @@
 """Moves of key ranges between data groups, while the ranges are in use.
 
-A range is copied in passes, each with the changes since the previous one. Then the source takes no new locks, the last
-changes are copied, and the ledger makes the target the owner. Transactions wait only for this last part. Earlier
-snapshots still read the range at its source, which keeps its copy until all of them have ended.
+A range is copied in passes. The first reads the range key by key, and each later one reads the source's changes since
+the previous pass. Then the source takes no new locks, the last changes are copied, and the ledger makes the target the
+owner. Transactions wait only for this last part. Earlier snapshots still read the range at its source, which keeps its
+copy until all of them have ended.
 
 The ledger's range map has the wanted owners, and each data group has the states of its ranges. So if a node crashes,
 another one continues its moves.
@@ -19,6 +20,7 @@ import msgspec
 
 from ostraka.database.commands import Command, Reply
 from ostraka.database.features import Feature
+from ostraka.database.mvcc import encode_change_id
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import GroupId, Index
 from ostraka.sharding.commands import (
@@ -39,6 +41,7 @@ from ostraka.sharding.commands import (
     ListPrepared,
     Load,
     Loaded,
+    NarrowSweeps,
     OwnedRange,
     ReadVersions,
     Snapshot,
@@ -47,6 +50,7 @@ from ostraka.sharding.commands import (
     VersionPage,
 )
 from ostraka.sharding.groups.holdings import EARLIER_COPY, READABLE
+from ostraka.sharding.groups.range_copy import MAX_PAGE_BYTES
 from ostraka.sharding.reads import MOVE_PAUSE, READ_CLOCK, fresh_snapshot
 from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose, recover, without_revision
 from ostraka.sharding.steps import Ask, Pause, ReadIndex, Released, Start, Work, all_of, ask
@@ -54,8 +58,7 @@ from ostraka.sharding.steps import Ask, Pause, ReadIndex, Released, Start, Work,
 Expected = TypeVar("Expected", bound=Reply)
 
 PAGE_BYTES: Final = 256 << 10
-MAX_PAGE_BYTES: Final = 4 << 20
-"""Approximate maximum number of bytes of versions in one `Load`: at first, and if the copy does not catch up."""
+"""Approximate maximum number of bytes of versions in one `Load`. It grows if the copy does not catch up."""
 
 MAX_FINAL_PAGES: Final = 4
 """Maximum number of pages for which writers wait, if even the largest pages don't catch up with them."""
@@ -78,6 +81,7 @@ class _Copy(msgspec.Struct):
     target: GroupId
     upto: Timestamp = 0  # The present pass copies the versions up to this timestamp.
     position: bytes = b""  # The position at which the next page begins.
+    by_key: bool = False  # See `ReadVersions`.
     pages: int = 0  # The pages of the present pass so far.
     earlier_pages: int = 0  # The pages of the previous pass.
     page_bytes: int = PAGE_BYTES
@@ -169,9 +173,11 @@ class Moves:
 
     def _begin_pass(self, copy: _Copy) -> Work[None]:
         """Copy up to the newest timestamp such that all earlier transactions are resolved in the source."""
-        if not copy.upto:
+        if not copy.position:
+            copy.by_key = self._knows(Feature.MOVES_BY_KEY)
             if self._knows(Feature.SWEEPS_IN_MOVES):
-                yield from all_of([propose(group, SweepCopies()) for group in (copy.source, copy.target)])
+                sweeps = NarrowSweeps() if copy.by_key else SweepCopies()
+                yield from all_of([propose(group, sweeps) for group in (copy.source, copy.target)])
             _require(Done, (yield from propose(copy.source, BeginCopy(copy.keys, copy.epoch))))
         snapshot = yield from fresh_snapshot(self._ledger)
         yield ReadIndex(copy.source)
@@ -179,7 +185,7 @@ class Moves:
         copy.upto, copy.pages = min([snapshot.timestamp, *[holder.start for holder in holders]]), 0
 
     def _copy_page(self, copy: _Copy) -> Work[None]:
-        query = ReadVersions(copy.keys, copy.upto, copy.page_bytes, copy.position)
+        query = ReadVersions(copy.keys, copy.upto, copy.page_bytes, copy.position, copy.by_key)
         page: VersionPage = yield Ask(copy.source, query)
         if page.versions or not copy.loaded:
             load = Load(copy.keys, copy.epoch, page.versions, page.subs)
@@ -191,8 +197,11 @@ class Moves:
             self._allowances[copy.target] -= sum([len(each.key) + len(each.value) for each in page.versions])
         copy.position, copy.more = page.position, page.more
         copy.pages += 1
+        copy.by_key &= page.more
+        # The positions of a pass by key have no order. So its pages are counted, before the first revision.
+        reached = encode_change_id(0, copy.pages) if copy.by_key else page.position
         position, has_passed = self._reached.get((copy.keys.start, copy.epoch), (b"", False))
-        self._reached = {(copy.keys.start, copy.epoch): (max(position, page.position), has_passed or not page.more)}
+        self._reached = {(copy.keys.start, copy.epoch): (max(position, reached), has_passed or not page.more)}
 
     def _finish(self, copy: _Copy) -> Work[None]:
         """Copy the last changes while no transaction can lock the range, and make the target its owner."""

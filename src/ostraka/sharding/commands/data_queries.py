@@ -130,6 +130,9 @@ class ReadVersions(msgspec.Struct, Query[VersionPage], frozen=True, gc=False):
     upto: Timestamp
     max_bytes: int
     position: bytes = b""  # `VersionPage.position` of the previous page; empty: begin with the first version.
+    # Since command version 15: read one key after the other, and so no version of another range. All pages must have
+    # the same `upto`. The position of the last one continues in the order of revisions.
+    by_key: bool = False
 
 
 class ReadOlderVersions(msgspec.Struct, Query[VersionPage | None], frozen=True, gc=False):

@@ -121,6 +121,10 @@ class SweepCopies(Command, frozen=True, tag=108):
     """From now on, remove compacted versions, except deletions, while a range is copied. Since command version 14."""
 
 
+class NarrowSweeps(SweepCopies, frozen=True, tag=109):
+    """The same, and an arriving range does not sweep the whole history again. Since command version 15."""
+
+
 class Freeze(Command, frozen=True, tag=25):
     """Refuse new locks on a range that is about to leave. Reads are still answered. `undo`: accept locks again.
 

@@ -7,14 +7,19 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
+import msgspec
+
 from ostraka.database import lease, mvcc
 from ostraka.database.commands import KeyValue
 from ostraka.model.machine import Table, TableView
-from ostraka.sharding.commands import KeyRange, Load, ReadOlderVersions, ReadVersions, VersionPage
+from ostraka.sharding.commands import KeyRange, Load, ReadOlderVersions, ReadVersions, Timestamp, VersionPage
 from ostraka.sharding.groups.locks import contains
 
 ROWS_PER_PAGE = 2000
 """Maximum number of rows that are read for one page. Each takes some microseconds."""
+
+MAX_PAGE_BYTES: Final = 4 << 20
+"""The size of a move's pages if it does not catch up. They have half as many rows again, since rows may be small."""
 
 
 def newest_rows(table: TableView, keys: KeyRange, first: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
@@ -25,11 +30,14 @@ def newest_rows(table: TableView, keys: KeyRange, first: bytes = b"") -> Iterato
 
 def read_versions(table: TableView, query: ReadVersions) -> VersionPage:
     """Answer a query: see `ReadVersions`."""
+    if query.by_key:
+        return _read_by_key(table, query)
     versions: list[KeyValue] = []
     subs: list[int] = []
     position, more, left = mvcc.encode_change_id(query.upto + 1, 0), False, query.max_bytes
+    max_rows = ROWS_PER_PAGE * 3 // 2 if query.max_bytes >= MAX_PAGE_BYTES else ROWS_PER_PAGE
     for number, (row_key, row) in enumerate(table.scan(b"h" + query.position, b"h" + position)):
-        if number == ROWS_PER_PAGE or left <= 0:
+        if number == max_rows or left <= 0:
             position, more = row_key[1:], True
             break
         left -= len(row)
@@ -38,6 +46,63 @@ def read_versions(table: TableView, query: ReadVersions) -> VersionPage:
             versions.append(pair)
             subs.append(int.from_bytes(row_key[-4:], "big"))
     return VersionPage(tuple(versions), tuple(subs), position, more)
+
+
+class _KeyWalk(msgspec.Struct, array_like=True):
+    """A walk through the versions of one key, the oldest first. It is the position of a page, so it can pause anywhere.
+
+    Links lead only to earlier changes. So the walk follows the longest link to an unvisited change, and stacks the
+    changes to which it must return. The stack has at most 64 changes for each level of links.
+    """
+
+    key: bytes
+    stack: list[bytes]  # Change ids, the newest first.
+    visited: bytes = bytes(mvcc.CHANGE_ID_BYTES)  # All changes up to this id were visited.
+
+    def step(self, row: bytes | None) -> bool:
+        """Continue with the row of the stack's top. Returns True if no earlier change is left, so that this is next.
+
+        A missing row was compacted, and with it all earlier versions.
+        """
+        links = [] if row is None else [mvcc.linked_change(row, level) for level in range(row[0])]
+        if unvisited := [link for link in links if link > self.visited]:
+            self.stack.append(min(unvisited))
+            return False
+        self.visited = self.stack.pop()
+        return True
+
+
+def _read_by_key(table: TableView, query: ReadVersions) -> VersionPage:
+    versions: list[KeyValue] = []
+    subs: list[int] = []
+    end = mvcc.encode_change_id(query.upto + 1, 0)
+    rows_left, bytes_left = ROWS_PER_PAGE, query.max_bytes
+    for walk, newest in _walks(table, query):
+        known: dict[bytes, bytes | None] = {}  # The key's rows that this page has read, by change id.
+        while walk.stack and walk.visited < end:
+            change_id = walk.stack[-1]
+            if bytes_left <= 0 or (rows_left <= 0 and change_id not in known):
+                return VersionPage(tuple(versions), tuple(subs), msgspec.msgpack.encode(walk), True)
+            if change_id not in known:
+                known[change_id] = newest if newest and not known else table.get(b"h" + change_id)
+                rows_left -= mvcc.row_cost(known[change_id] or b"")
+            row = known[change_id]
+            if walk.step(row) and row is not None and change_id < end:
+                versions.append(mvcc.decode_pair(row))
+                subs.append(int.from_bytes(change_id[-4:], "big"))
+                bytes_left -= len(row)
+    return VersionPage(tuple(versions), tuple(subs), end, False)
+
+
+def _walks(table: TableView, query: ReadVersions) -> Iterator[tuple[_KeyWalk, bytes | None]]:
+    """The walk of each key from the query's position on, with the key's newest row if the walk is new."""
+    start, end = query.range
+    if query.position:
+        paused = msgspec.msgpack.decode(query.position, type=_KeyWalk)
+        yield paused, None
+        start = paused.key + b"\0"
+    for name, row in mvcc.scan_last_changes(table, b"c" + start, b"c" + end if end else b"d", False):
+        yield _KeyWalk(name[1:], [mvcc.change_id_of(row)]), row
 
 
 def read_older_versions(table: TableView, query: ReadOlderVersions) -> VersionPage:
@@ -77,6 +142,16 @@ def load_versions(table: Table, command: Load, swept: bytes) -> None:
             mvcc.append_change(table, pair, sub)
             if newest is not None and pair.version != 1 and change_id < swept:
                 table.delete(b"h" + mvcc.change_id_of(newest))
+
+
+def first_unswept(command: Load, removable: Timestamp) -> bytes | None:
+    """The id of the first compacted change for which `load_versions` leaves work to a sweep, or None."""
+    unswept = [
+        mvcc.encode_change_id(pair.mod_revision, sub)
+        for pair, sub in zip(command.versions, command.subs, strict=True)
+        if pair.mod_revision == removable or (pair.mod_revision < removable and not pair.version)
+    ]
+    return min(unswept, default=None)
 
 
 class Removal:

@@ -53,6 +53,7 @@ class ShardState(msgspec.Struct, array_like=True):
     last_commit: tuple[TxnId, Timestamp] | None = None  # The resolved transaction with the highest timestamp.
     sweeps_copies: bool = False  # True after `SweepCopies`.
     kept_from: bytes | None = None  # The change id from which sweeps may have kept deletions for a copy.
+    has_narrow_sweeps: bool = False  # True after `NarrowSweeps`.
 
     @property
     def removable(self) -> Timestamp:

@@ -81,6 +81,7 @@ from ostraka.sharding.commands import (
     LockBatch,
     LockedFirst,
     LockFirst,
+    NarrowSweeps,
     NotMine,
     Prepare,
     Prepared,
@@ -112,7 +113,14 @@ from ostraka.sharding.groups.holdings import LOCKABLE, MOVABLE, READABLE, Holdin
 from ostraka.sharding.groups.leased_keys import leased_version, read_lease_keys
 from ostraka.sharding.groups.locks import Locks, contains, is_one_key, merged, range_of
 from ostraka.sharding.groups.machine import AgingRows, GroupMachine, encode_txn
-from ostraka.sharding.groups.range_copy import is_valid, load_versions, newest_rows, read_older_versions, read_versions
+from ostraka.sharding.groups.range_copy import (
+    first_unswept,
+    is_valid,
+    load_versions,
+    newest_rows,
+    read_older_versions,
+    read_versions,
+)
 from ostraka.sharding.groups.rows import PreparedTxn, ShardState
 
 MAX_ROWS_TO_READ = 2_000
@@ -162,6 +170,7 @@ class Shard(GroupMachine):
             CompactHistory: self._compact,
             CloseHistory: self._compact,
             SweepCopies: self._sweep_copies,
+            NarrowSweeps: self._sweep_copies,
             BeginCopy: self._begin_copy,
             Freeze: self._freeze,
             Load: self._load_versions,
@@ -643,10 +652,11 @@ class Shard(GroupMachine):
 
     # ---- Moves of ranges ---------------------------------------------------------------------------------------------
 
-    def _sweep_copies(self, _: SweepCopies) -> Reply:
+    def _sweep_copies(self, command: SweepCopies) -> Reply:
         if self._holdings.are_copied and not self._state.sweeps_copies:
             self._state.sweep_back_to(compaction.sweep_start(0))  # Versions may have arrived behind the sweep.
         self._state.sweeps_copies = True
+        self._state.has_narrow_sweeps |= isinstance(command, NarrowSweeps)
         return Done()
 
     def _begin_copy(self, command: BeginCopy) -> Reply:
@@ -672,7 +682,11 @@ class Shard(GroupMachine):
             self._holdings.hold(command, Holding.ARRIVING)
             state, swept = self._state, b""
             if state.sweeps_copies:
-                state.kept_from, swept = compaction.sweep_start(0), compaction.sweep_start(state.removable)
+                swept = compaction.sweep_start(state.removable)
+                if not state.has_narrow_sweeps:
+                    state.kept_from = compaction.sweep_start(0)
+                elif (first := first_unswept(command, state.removable)) is not None:
+                    state.kept_from = min(state.kept_from or first, first)
             load_versions(self._table, command, min(state.sweep_from or swept, swept))
             self._newest = max([self._newest, *[each.mod_revision for each in command.versions]])
         self._state.prepared = self._index
@@ -685,8 +699,9 @@ class Shard(GroupMachine):
         self._indexes = None  # They lack the versions that were loaded or removed while the range was not readable.
         state = self._state
         state.floor = max(state.floor, command.floor)
+        # The new versions are anywhere in the history. With narrow sweeps, `kept_from` covers the compacted ones.
+        state.sweep_back_to(compaction.sweep_start(state.removable if state.has_narrow_sweeps else 0))
         state.compact(command.compacted, command.compacted)
-        state.sweep_from = compaction.sweep_start(0)  # The new versions are anywhere in the history.
         return Done()
 
     def _leave(self, command: Leave) -> Reply:

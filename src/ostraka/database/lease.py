@@ -26,7 +26,7 @@ from ostraka.database import error_messages
 from ostraka.database.commands import Failure, LeaseId
 from ostraka.database.digest import TrackedTable
 from ostraka.model.ids import SECOND, ClusterTime
-from ostraka.model.machine import Table, TableView
+from ostraka.model.machine import Query, Table, TableView
 
 MAX_TTL: Final = 9_000_000_000
 """The longest TTL in seconds, as in etcd."""
@@ -51,8 +51,8 @@ class Lease(msgspec.Struct, array_like=True, gc=False):
 decode: Final[Callable[[bytes], Lease]] = msgspec.msgpack.Decoder(Lease).decode
 
 
-class CountLeases(msgspec.Struct, frozen=True, gc=False):
-    """Read the numbers of leases and of their operations. Answer: `LeaseCounts`."""
+class CountLeases(msgspec.Struct, Query["LeaseCounts"], frozen=True, gc=False):
+    """Read the numbers of leases and of their operations."""
 
 
 class LeaseCounts(msgspec.Struct, frozen=True, gc=False):

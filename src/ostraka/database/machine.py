@@ -11,7 +11,7 @@ loaded again when the database gets another table. The rows `c d h` belong to `m
 from __future__ import annotations
 
 from collections.abc import Container, Iterator
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -34,7 +34,7 @@ from ostraka.database.features import Feature
 from ostraka.database.results import ResultBudget
 from ostraka.database.sessions import reply_and_user
 from ostraka.database.state import STATE_KEY
-from ostraka.model.machine import Outcome, Table
+from ostraka.model.machine import Outcome, Query, QueryAnswer, Table
 from ostraka.model.pieces import digest_of_pieces
 from ostraka.model.requests import KEY_BYTES, Entry, Kind, Members, Request, unpack
 
@@ -134,9 +134,10 @@ class Database:
                 context.tracked.put(STATE_KEY, encode(context.state))
             handlers.choose(context)
 
-    def read(self, query: Any, table: Table) -> Any:
+    def read(self, query: Query[QueryAnswer], table: Table) -> QueryAnswer:
         """Answer a query from the applied state: see `queries.answer`."""
-        return queries.answer(self._context_of(table), query)
+        answer: QueryAnswer = queries.answer(self._context_of(table), query)
+        return answer
 
     def digest(self, table: Table) -> bytes:
         """The digest of all replicated state: 32 bytes."""

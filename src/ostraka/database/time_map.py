@@ -13,7 +13,7 @@ import msgspec
 
 from ostraka.database.commands import TimeFound, encode
 from ostraka.model.ids import SECOND, ClusterTime, NodeId
-from ostraka.model.machine import Table
+from ostraka.model.machine import Query, Table
 
 RESOLUTIONS: Final = ((1, 600), (10, 720), (60, 1440), (600, 1008), (86_400, 400), (30 * 86_400, 120))
 """The seconds of a slot, and the number of slots."""
@@ -27,7 +27,7 @@ class TimeMark(NamedTuple):
     time: int  # For people: nanoseconds since 1970.
 
 
-class ReadTimeMarks(msgspec.Struct, frozen=True, gc=False):
+class ReadTimeMarks(msgspec.Struct, Query[list[TimeMark]], frozen=True, gc=False):
     """A query for all marks. `reader`: the member that asks."""
 
     reader: NodeId

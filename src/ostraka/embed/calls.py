@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import accumulate
 from operator import itemgetter
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, cast
 
 from ostraka.database import error_messages
 from ostraka.database.commands import (
@@ -174,8 +174,7 @@ class CallQueue:
     @property
     def application(self) -> ReplicatedObjects:
         """This member's replicas. A snapshot replaces them."""
-        application: ReplicatedObjects = self._group.query(ReadApplication())
-        return application
+        return cast("ReplicatedObjects", self._group.query(ReadApplication()))
 
     def token(self) -> SessionToken:
         """The position of this replica in the log: all that this program has called or read is before it."""

@@ -105,8 +105,9 @@ class Accounts(Clients):
                 if isinstance(step, SHOWN_COMMANDS):
                     self._show(name, batch.origin, step, result)
         if name != "ledger":
-            found = group.query(commands.ReadAt(Range(name.removeprefix("group of ").encode()), LATEST)).kvs
-            self._balances[name] = found[0].value.decode() if found else "–"
+            found = group.query(commands.ReadAt(Range(name.removeprefix("group of ").encode()), LATEST))
+            assert isinstance(found, commands.FoundAt), found
+            self._balances[name] = found.kvs[0].value.decode() if found.kvs else "–"
             if not group.query(commands.ListPrepared()):
                 self._locks.pop(name, None)
 

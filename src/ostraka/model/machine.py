@@ -10,10 +10,10 @@ import msgspec
 from ostraka.model.ids import Index
 from ostraka.model.requests import Entry
 
-Answer = TypeVar("Answer", covariant=True)
+QueryAnswer = TypeVar("QueryAnswer", covariant=True)
 
 
-class Query(Generic[Answer]):
+class Query(Generic[QueryAnswer]):
     """A read of a machine's applied state. `Query[int]` as a base class says that its answer is an int."""
 
     __slots__ = ()

@@ -23,7 +23,7 @@ from ostraka.model.effects import Effect, Record
 from ostraka.model.engine import Consensus, Engine, Status
 from ostraka.model.events import Event
 from ostraka.model.ids import DEFAULT_GROUP, ClusterTime, Epoch, GroupId, Index, Instant, NodeId, Token
-from ostraka.model.machine import Machine, Outcome
+from ostraka.model.machine import Machine, Outcome, Query, QueryAnswer
 from ostraka.model.pieces import digest_of_pieces
 from ostraka.model.requests import Entry, Kind, Members, Request, SnapshotMeta, genesis
 from ostraka.node.driver import Driver
@@ -275,9 +275,10 @@ class Group(Driver):
         self._operations[self._token] = done
         self.add_event(event(self._token))
 
-    def query(self, query: Any) -> Any:
+    def query(self, query: Query[QueryAnswer]) -> QueryAnswer:
         """Read the applied state of this node at once. The answer is serializable, and may be stale."""
-        return self.machine.read(query, self.table)
+        answer: QueryAnswer = self.machine.read(query, self.table)
+        return answer
 
     def supports(self, feature: Feature) -> bool:
         """True if the cluster has a feature, with its engine and its command version. Only the default group knows."""

@@ -68,7 +68,7 @@ from ostraka.sharding.permissions import PermissionsChanged, permitted
 from ostraka.sharding.reads import MAX_MOVE_PAUSE, READ_CLOCK, fresh_snapshot, wait_for_versions
 from ostraka.sharding.recovery import RETRY_PAUSE, propose, without_revision
 from ostraka.sharding.routing import parts_by_owner, parts_of, pieces_of
-from ostraka.sharding.steps import Ask, Pause, ReadIndex, Start, Work, all_of
+from ostraka.sharding.steps import Ask, Pause, ReadIndex, Start, Work, all_of, ask
 
 MAX_LEASES_TOGETHER: Final = 500
 MAX_BYTES_TOGETHER = 256 << 10
@@ -265,7 +265,7 @@ class Leases:
                 yield from self._serve_queues()
             if not found.more:
                 left -= EXPIRY_INTERVAL
-                if not left or not (yield Ask(self._ledger, ReadDueLeases(now + left, 1))).due:
+                if not left or not (yield from ask(self._ledger, ReadDueLeases(now + left, 1))).due:
                     return
             yield Pause(RETRY_PAUSE if found.more else EXPIRY_INTERVAL)
         finally:

@@ -245,7 +245,7 @@ class PageFetcher:
         ledger, query, at, pause = self._ledger, listing.unread, self._at, MOVE_PAUSE
         wanted = range_of(query.key, query.range_end)
         if wanted.end and wanted.end <= wanted.start:
-            held = yield Ask(ledger, ListHeldRanges())
+            held: HeldRanges = yield Ask(ledger, ListHeldRanges())
             return error_messages.COMPACTED if at < held.compacted else Page([], b"", 0, b"")
         while True:
             backwards = listing.backwards

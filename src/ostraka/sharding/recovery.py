@@ -31,7 +31,7 @@ from ostraka.sharding.commands import (
     TxnId,
     WithoutRevision,
 )
-from ostraka.sharding.steps import Ask, Pause, Propose, ReadIndex, Released, Together, Work
+from ostraka.sharding.steps import Ask, Pause, Propose, ReadIndex, Released, Together, Work, ask
 
 HOLDER_GRACE: Final[Duration] = 5 * MILLISECOND
 """The time that a waiting transaction gives the holder of a lock in any case, since most locks are released soon."""
@@ -91,9 +91,9 @@ def resolve(group: GroupId, command: Resolve, persistent: bool = False) -> Work[
 
 def _wait_while_removed(group: GroupId, holder: TxnId) -> Work[None]:
     """Wait until a large deletion ends, or makes no progress."""
-    rest = yield Ask(group, ReadRemoval(holder))
+    rest = yield from ask(group, ReadRemoval(holder))
     while not (yield Released(group, holder, REMOVAL_TIMEOUT)):
-        before, rest = rest, (yield Ask(group, ReadRemoval(holder)))
+        before, rest = rest, (yield from ask(group, ReadRemoval(holder)))
         if rest == before:
             return
 

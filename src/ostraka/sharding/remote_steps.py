@@ -7,49 +7,55 @@ field, because older nodes refuse it.
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Any, Final
+from typing import Any, Final, get_args, get_origin
 
 import msgspec
 
-from ostraka.database.commands import Failure
 from ostraka.model.ids import Duration, Epoch, GroupId, Index, NodeId
+from ostraka.model.machine import Query
 from ostraka.sharding import commands as c
 
-ANSWER_TYPES: Final[dict[type, Any]] = {
-    c.ReadOutcomes: tuple[c.Outcome | c.BatchOutcome | c.BatchCommitted | c.Forgotten | None, ...],
-    c.ReadRequest: c.ExecutedBefore | c.Forgotten | None,
-    c.ReadAt: c.FoundAt | c.FoundBackwards | c.FoundPacked | c.NotMine | Failure,
-    c.ReadKeys: c.FoundKeys,
-    c.ReadChanges: c.ChangePage | c.NotMine,
-    c.ReadVersions: c.VersionPage,
-    c.ReadLoad: c.GroupLoad,
-    c.ListHeldRanges: c.HeldRanges,
-    c.ListPrepared: tuple[c.TxnId, ...],
-    c.HasLocks: bool,
-    c.IsNewest: bool,
-    c.Prepare: c.Busy | c.Changed | c.NotMine | None,
-    c.Execute: c.Tried | Failure,
-    c.ExecuteWithinLimits: c.Tried | Failure,
-    c.ReadLeases: dict[int, c.LeaseState],
-    c.ReadDueLeases: c.DueLeases,
-    c.ReadLeaseKeys: list[tuple[bytes, int]] | None,
-    c.ReadOlderVersions: c.VersionPage | None,
-    c.IsQueued: bool,
-    c.ReadLastCommit: tuple[c.TxnId | None, int | None],
-    c.ReadProgress: c.Progress,
-    c.ReadSize: int,
-    c.ReadMirrorProgress: c.MirrorProgress,
-    c.ReadActionPart: bytes | None,
-    c.ReadRemoval: tuple[c.DeletedRange, ...],
-    c.LockBatch: c.BatchLocked,
-    c.ChangesNothing: bool,
-    c.IsCrowded: bool,
-}
-"""Each query that a work may `Ask`, except `ReadClock`, and the type of its answer. Its place here is its number."""
+QUERIES: Final[tuple[type[Query[object]], ...]] = (
+    c.ReadOutcomes,
+    c.ReadRequest,
+    c.ReadAt,
+    c.ReadKeys,
+    c.ReadChanges,
+    c.ReadVersions,
+    c.ReadLoad,
+    c.ListHeldRanges,
+    c.ListPrepared,
+    c.HasLocks,
+    c.IsNewest,
+    c.Prepare,
+    c.Execute,
+    c.ExecuteWithinLimits,
+    c.ReadLeases,
+    c.ReadDueLeases,
+    c.ReadLeaseKeys,
+    c.ReadOlderVersions,
+    c.IsQueued,
+    c.ReadLastCommit,
+    c.ReadProgress,
+    c.ReadSize,
+    c.ReadMirrorProgress,
+    c.ReadActionPart,
+    c.ReadRemoval,
+    c.LockBatch,
+    c.ChangesNothing,
+    c.IsCrowded,
+)
+"""Each query that a work may `Ask`, except `ReadClock`. Its place here is its number."""
 
-QUERY_NUMBERS: Final = {query: number for number, query in enumerate(ANSWER_TYPES)}
-QUERY_DECODERS: Final[list[Any]] = [msgspec.msgpack.Decoder(query).decode for query in ANSWER_TYPES]
-ANSWER_DECODERS: Final[list[Any]] = [msgspec.msgpack.Decoder(answer).decode for answer in ANSWER_TYPES.values()]
+
+def _answer_type(query: Any) -> Any:
+    """The type in the brackets of a query's base class `Query`."""
+    return next(get_args(base)[0] for base in query.__orig_bases__ if get_origin(base) is Query)
+
+
+QUERY_NUMBERS: Final = {query: number for number, query in enumerate(QUERIES)}
+QUERY_DECODERS: Final[list[Any]] = [msgspec.msgpack.Decoder(query).decode for query in QUERIES]
+ANSWER_DECODERS: Final[list[Any]] = [msgspec.msgpack.Decoder(_answer_type(query)).decode for query in QUERIES]
 
 
 class Action(IntEnum):

@@ -23,6 +23,7 @@ import msgspec
 
 from ostraka.database.commands import Command
 from ostraka.model.ids import Duration, GroupId, Index
+from ostraka.model.machine import Query, QueryAnswer
 from ostraka.sharding.commands import Timestamp, TxnId
 
 Result = TypeVar("Result")
@@ -58,11 +59,12 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
 class Ask(msgspec.Struct, frozen=True, gc=False):
     """Query the applied state of the replica of a group. Result: the answer.
 
-    It may wait, and raises NotExecuted if no replica answers. `remote_steps.ANSWER_TYPES` must list the query.
+    It may wait, and raises NotExecuted if no replica answers. `remote_steps.QUERIES` must list the query.
+    The result of a `yield` has no type: use `ask`, or annotate the answer where a further generator costs too much.
     """
 
     group: GroupId
-    query: Any
+    query: Query[object]
 
 
 class Pause(msgspec.Struct, frozen=True, gc=False):
@@ -156,8 +158,9 @@ def all_of(works: Iterable[Work[Result]]) -> Work[list[Result]]:
     return results
 
 
-def ask(group: GroupId, query: Any, is_current: bool = False) -> Work[Any]:
+def ask(group: GroupId, query: Query[QueryAnswer], is_current: bool = False) -> Work[QueryAnswer]:
     """Query a group. `is_current`: the answer shows all that was committed before."""
     if is_current:
         yield ReadIndex(group)
-    return (yield Ask(group, query))
+    answer: QueryAnswer = yield Ask(group, query)
+    return answer

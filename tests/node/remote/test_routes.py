@@ -23,7 +23,7 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.permissions import PermissionsChanged, close, permitted, require
 from ostraka.sharding.reads import KNOWN, READ_CLOCK, read_keys
-from ostraka.sharding.remote_steps import ANSWER_TYPES, Action, decode_result
+from ostraka.sharding.remote_steps import QUERIES, Action, decode_result
 from ostraka.sharding.reservations import wait_in_order
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Ask, Propose, Released
@@ -320,7 +320,7 @@ def test_each_query_that_the_source_asks_can_travel():
             calls = [each for each in ast.walk(ast.parse(text)) if isinstance(each, ast.Call)]
             queries = [each.args[1] for each in calls if getattr(each.func, "id", "") in ("Ask", "ask")]
             asked |= {ast.unparse(each.func) for each in queries if isinstance(each, ast.Call)}
-    assert "ReadOutcomes" in asked and asked <= {each.__name__ for each in ANSWER_TYPES}
+    assert "ReadOutcomes" in asked and asked <= {each.__name__ for each in QUERIES}
 
 
 def test_keys_on_the_disk_are_loaded_together_before_another_node_gets_them(cluster):

@@ -15,7 +15,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterator
 from itertools import pairwise
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -27,7 +27,7 @@ from ostraka.database import mvcc
 from ostraka.database.cluster.keyspaces import first_revision
 from ostraka.database.commands import Keyspace
 from ostraka.model.ids import GroupId, Index
-from ostraka.model.machine import Machine, Table
+from ostraka.model.machine import Machine, Query, QueryAnswer, Table
 from ostraka.model.placement import log_id
 from ostraka.model.requests import Batch, Entry, Kind, Members, Request, genesis, pack
 from ostraka.node.sharding.keyspaces import machines
@@ -186,8 +186,9 @@ class SurvivingKeyspace:
                 return pair.mod_revision - 1
         return snapshot.timestamp
 
-    def _ask(self, group: GroupId, query: Any) -> Any:
-        return self._machines[group].read(query, self._tables[group])
+    def _ask(self, group: GroupId, query: Query[QueryAnswer]) -> QueryAnswer:
+        answer: QueryAnswer = self._machines[group].read(query, self._tables[group])
+        return answer
 
     def _resolve(self, group: GroupId) -> None:
         """Complete the prepared transactions that the ledger has committed, and abort the others."""

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from ostraka.database.commands import Permission
 from ostraka.model.ids import ClusterTime, Index
+from ostraka.model.machine import Query
+
+if TYPE_CHECKING:
+    from ostraka.database.access.auth import AuthState  # noqa: F401
 
 
 class Caller(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -70,5 +74,5 @@ class Token(msgspec.Struct, array_like=True, gc=False):
     deadline: ClusterTime
 
 
-class ReadAuth(msgspec.Struct, frozen=True, gc=False):
+class ReadAuth(msgspec.Struct, Query["AuthState"], frozen=True, gc=False):
     """Read users, roles and tokens. The result is the live `auth.AuthState`, which must not be changed."""

@@ -13,7 +13,7 @@ import msgspec
 from ostraka.database.access.users import Token
 from ostraka.database.mirror.actions import MIRROR_KEY, MirrorState
 from ostraka.database.state import STATE_KEY, DatabaseState, decode_state
-from ostraka.model.machine import Table
+from ostraka.model.machine import Query, Table
 
 TOKEN_PREFIX: Final = b"ut"
 
@@ -22,7 +22,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_token: Final = msgspec.msgpack.Decoder(Token).decode
 
 
-class TakeWrittenKeys(msgspec.Struct, frozen=True, gc=False):
+class TakeWrittenKeys(msgspec.Struct, Query[set[bytes] | None], frozen=True, gc=False):
     """A query: the keys of all rows that were overwritten since the last such query. Answer: a set; None at first."""
 
 

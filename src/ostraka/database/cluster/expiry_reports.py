@@ -17,9 +17,10 @@ from ostraka.database.commands import LeaseId
 from ostraka.database.digest import TrackedTable
 from ostraka.database.lease import Leases
 from ostraka.model.ids import Index, NodeId
+from ostraka.model.machine import Query
 
 
-class ReadExpiryReports(msgspec.Struct, frozen=True, gc=False):
+class ReadExpiryReports(msgspec.Struct, Query["ExpiryReports | None"], frozen=True, gc=False):
     """Get the `ExpiryReports`, to read them. Answer: None if leases end by cluster time."""
 
 

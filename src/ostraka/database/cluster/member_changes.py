@@ -18,7 +18,7 @@ from ostraka.database.cluster.members import MembershipStatus
 from ostraka.database.commands import AddMember, ChangeMembership, encode
 from ostraka.database.digest import TrackedTable
 from ostraka.model.ids import SECOND, Duration, NodeId
-from ostraka.model.machine import Table
+from ostraka.model.machine import Query, Table
 from ostraka.model.requests import KEY_BYTES, Members
 
 CHANGE_CONSENT_LIFETIME: Final[Duration] = 24 * 3600 * SECOND
@@ -33,8 +33,8 @@ _AGREED_KEY: Final = b"zca"
 _decode_agreed: Final = msgspec.msgpack.Decoder(list[ChangeMembership]).decode
 
 
-class ListAgreedChanges(msgspec.Struct, frozen=True, gc=False):
-    """Read the changes that f + 1 voters have consented to, the oldest first. Answer: a list of `ChangeMembership`."""
+class ListAgreedChanges(msgspec.Struct, Query[list[ChangeMembership]], frozen=True, gc=False):
+    """Read the changes that f + 1 voters have consented to, the oldest first."""
 
 
 def new_member(change: ChangeMembership) -> NodeId:

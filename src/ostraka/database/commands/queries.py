@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from ostraka.database.commands.base import Failure, LeaseId
-from ostraka.database.commands.keys import Deletion, Range, Txn
+from ostraka.database.commands.keys import Deletion, Txn
 from ostraka.database.commands.keyspaces import Keyspace
 from ostraka.database.commands.members import Registration
 from ostraka.database.commands.nodes import KeyspaceUrls, Node
@@ -50,17 +50,10 @@ class AwaitsRevision(msgspec.Struct, Query[bool], frozen=True, gc=False):
     """Ask if the cluster was restored, and still needs its `RaiseRevision`."""
 
 
-class ReadCurrent(msgspec.Struct, frozen=True, gc=False):
+class ReadCurrent(msgspec.Struct, Query[tuple[int, list[bytes | None]]], frozen=True, gc=False):
     """Read these keys' current rows. Answer: the store's revision, and the result of `mvcc.rows_of`."""
 
     keys: Sequence[bytes]
-
-
-class GetIndexes(msgspec.Struct, frozen=True, gc=False):
-    """Get the `RangeIndexes` for a read at this revision. Answer None: they are useless or invalid for its range."""
-
-    query: Range
-    revision: int
 
 
 class CheckSize(msgspec.Struct, Query[Failure | None], frozen=True, gc=False):
@@ -98,7 +91,7 @@ class ReadHistory(msgspec.Struct, Query[HistoryPage], frozen=True, gc=False):
     wants: Callable[[bytes], object] = bool  # Keys for which it is false may be left out, but count for the limits.
 
 
-class ReadSweep(msgspec.Struct, frozen=True, gc=False):
+class ReadSweep(msgspec.Struct, Query[tuple[int, bytes | None]], frozen=True, gc=False):
     """Read the state of the removal of compacted rows. Answer: that of `compaction.unswept`."""
 
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from ostraka.database.commands import Command
+from ostraka.model.machine import Query
 
 MIN_KEYS_FOR_EVENT: Final = 100
 
 
-class KeysDeleted(Command, frozen=True):
+class KeysDeleted(Command, Query[int | None], frozen=True):
     """A notice of the default keyspace. It is never proposed.
 
     It is also a query. Answer: the number of all deleted keys, or None while some are hidden.

@@ -19,6 +19,7 @@ from ostraka.database.mirror.actions import ReadCoverage, ReadFences, ReadMirror
 from ostraka.database.ranges.indexes import RangeIndexes
 from ostraka.database.ranges.listing import read_range
 from ostraka.database.ranges.pages import needs_indexes
+from ostraka.database.ranges.queries import GetIndexes
 from ostraka.database.results import ResultBudget
 from ostraka.database.state import RESTORED_KEY
 from ostraka.database.watches.history import read_page
@@ -40,7 +41,7 @@ def answer(context: Context, query: Any) -> Any:
             return _size_error(context, query)
         case Range():
             return _read_range(context, query)
-        case commands.GetIndexes():
+        case GetIndexes():
             return _indexes_for(context, query.query, query.revision)
         case Txn() if txn.is_read_only(query):
             return keys.execute_txn(context, query, ResultBudget())

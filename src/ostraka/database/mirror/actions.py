@@ -10,6 +10,7 @@ import msgspec
 
 from ostraka.database.access.users import Role, User
 from ostraka.database.commands import MAX_RAISED_REVISION, KeyValue, LeaseId, Unsigned
+from ostraka.model.machine import Query
 
 MAX_ACTION_BYTES: Final = 256 << 20
 """Maximum size of an action, and so of one revision's changes. Each member decodes it at once."""
@@ -65,16 +66,16 @@ class MirrorState(msgspec.Struct, array_like=True):
         return self.phase in CLOSED and self.is_last(copier, number - 1)
 
 
-class ReadMirror(msgspec.Struct, frozen=True, gc=False):
+class ReadMirror(msgspec.Struct, Query[MirrorState], frozen=True, gc=False):
     """Read the mirror's progress. Answer: the live `MirrorState`, which must not be changed."""
 
 
-class ReadFences(msgspec.Struct, frozen=True, gc=False):
+class ReadFences(msgspec.Struct, Query[list[int]], frozen=True, gc=False):
     """Read the ids of the fences. Answer: the live list, which must not be changed."""
 
 
-class ReadCoverage(msgspec.Struct, frozen=True, gc=False):
-    """Read the facts about data that no mirror copies, and the fences. Answer: `Coverage`."""
+class ReadCoverage(msgspec.Struct, Query["Coverage"], frozen=True, gc=False):
+    """Read the facts about data that no mirror copies, and the fences."""
 
 
 class Coverage(msgspec.Struct, frozen=True):

@@ -60,8 +60,9 @@ class MemberStates:
             return replace(last, role="down", tally=None, timeout_at=None)
         replica, role = group.engine, group.role
         if self._subject == "reads":
-            found = group.query(commands.Range(b"x")).kvs
-            return Actor(name, role, {"has": f"x={found[0].value.decode()}" if found else "nothing"})
+            found = group.query(commands.Range(b"x"))
+            assert isinstance(found, commands.RangeDone), found
+            return Actor(name, role, {"has": f"x={found.kvs[0].value.decode()}" if found.kvs else "nothing"})
         if isinstance(replica, RaftReplica):
             return self._raft(node, role, replica)
         if isinstance(replica, PaxosReplica):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from ostraka.database.cluster.members import MemberAddress
 from ostraka.database.commands import ListMembers, ListNodes, ListPlacements, Node, NodeState
 from ostraka.errors import StorageError
 from ostraka.model.ids import GroupId, NodeId
@@ -67,6 +68,6 @@ class CatalogDirectory(Directory):
         self.data_nodes = {each.id: each for each in nodes if not each.is_member}
         self.removed = frozenset([each.id for each in nodes if each.state is NodeState.REMOVED])
         self.zones = {each.id: each.zone for each in nodes if each.zone}
-        recorded = (*members.addresses, *self.data_nodes.items())
+        recorded: list[tuple[NodeId, MemberAddress | Node]] = [*members.addresses, *self.data_nodes.items()]
         urls = [*self._initial.items(), *[(node, each.peer_urls[0]) for node, each in recorded if each.peer_urls]]
         self._addresses = {node: url for node, url in urls if not self._group.byzantine or is_valid(url)}

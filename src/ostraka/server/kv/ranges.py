@@ -23,7 +23,6 @@ from ostraka.database import results
 from ostraka.database.commands import (
     DatabaseStatus,
     Failure,
-    GetIndexes,
     ListDeletions,
     Operation,
     Range,
@@ -40,6 +39,7 @@ from ostraka.database.mvcc import (
 )
 from ostraka.database.ranges.listing import Counting, Listing
 from ostraka.database.ranges.pages import Page, PageReader
+from ostraka.database.ranges.queries import GetIndexes
 from ostraka.database.watches.history import PinnedHistory
 from ostraka.errors import Overloaded, StorageError
 from ostraka.model.ids import MILLISECOND, Duration, Instant

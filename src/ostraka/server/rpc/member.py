@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ostraka.api.packing import Packer
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import Duration, Epoch, Instant, NodeId
+from ostraka.model.machine import Query, QueryAnswer
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.metrics import Histogram
@@ -258,7 +259,7 @@ class Member:
         for keyspace in self.served.all():
             keyspace.end_streams(SERVER_STOPPED)
 
-    def query(self, query: Any) -> Any:
+    def query(self, query: Query[QueryAnswer]) -> QueryAnswer | None:
         """Read the applied state. Return None if it can't be read: then this member stops."""
         if self.group.has_partial_entry:
             return None
@@ -268,7 +269,7 @@ class Member:
             self.host.fail(failure)
             return None
 
-    def read(self, query: Any) -> Any:
+    def read(self, query: Query[QueryAnswer]) -> QueryAnswer:
         """Read the applied state for a handler. Raises CallRefused if it can't be read."""
         found = self.query(query)
         if found is None:

@@ -150,7 +150,7 @@ class Buckets:
         node = self.member.query(FindNode(ask.member))
         in_cluster = node is not None and node.state is not NodeState.REMOVED
         present = ask.member in [each.member for each in (*ring.members, *ring.before)]
-        if ask.action == etcd.BucketChangeRingRequest.JOIN and in_cluster:
+        if ask.action == etcd.BucketChangeRingRequest.JOIN and node is not None and in_cluster:
             if node.zone and ask.domain not in ("", node.zone):
                 raise Refused(f"the domain of {node.id:x} is its zone: change its --zone instead; nothing was done")
             return ChangeRing(join(ring, RingMember(ask.member, node.zone or _short(ask.domain))))

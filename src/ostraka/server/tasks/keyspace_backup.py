@@ -59,7 +59,7 @@ class BackupPages:
     def next(self) -> Work[bytes]:
         """Read the next page; empty: there are no more. It can be repeated after an error."""
         if not self._has_leases:
-            leases = yield Ask(self._ledger, ReadLeases(None))
+            leases = yield from ask(self._ledger, ReadLeases(None))
             self._has_leases = True
             return encode(leases)
         while self._unread:

@@ -110,7 +110,10 @@ class LeaseTimers:
     def _report(self) -> Waits[None]:
         group = self._group
         while self._host.identity.member in group.meta.members.voters:
-            if over := self._take_over(group.query(ReadExpiryReports())):
+            reports = group.query(ReadExpiryReports())
+            if reports is None:
+                return
+            if over := self._take_over(reports):
                 yield proposal(group, LeasesOver(over, group.applied))
             elif not self._heap or self._heap[0][0] > self._clock.now:
                 return

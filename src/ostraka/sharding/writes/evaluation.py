@@ -52,7 +52,7 @@ from ostraka.sharding.groups.overlay import DELETION_TOO_LARGE, NoRows, Overlay
 from ostraka.sharding.read_memory import Share
 from ostraka.sharding.reads import RANGE_TOO_LARGE, await_needed, fresh_snapshot, read_snapshot
 from ostraka.sharding.routing import keys_of, owner_of, parts_of
-from ostraka.sharding.steps import Ask, Work
+from ostraka.sharding.steps import Ask, Work, ask
 
 
 class Evaluation:
@@ -120,7 +120,7 @@ class Evaluation:
         txn, table, budget = as_txn(self._command), Overlay(loaded), ResultBudget()
         compacted = 0
         if any(isinstance(part, Range) and part.revision for part in reading):
-            compacted = (yield Ask(self._ledger, ListHeldRanges())).compacted or -1
+            compacted = (yield from ask(self._ledger, ListHeldRanges())).compacted or -1
             txn = _with_future_revisions(txn, self._snapshot.timestamp)
         done, writes = execute(table, txn, self._snapshot.timestamp, compacted, budget)
         if isinstance(done, TxnDone):

@@ -199,6 +199,8 @@ def _replica_sets(world: Simulation, catalog: Group) -> Iterator[tuple[Collectio
     for group in world.judge.placement.newest.groups.values():
         yield from [(nodes, int(len(nodes) > 2)) for nodes in (group.source, group.target)]
     known = catalog.query(ListBuckets())
+    if known.ring is None:
+        return
     for replicas, durable in {(each.replicas, each.durable_write) for each in known.buckets}:
         for owners in map(partial(Placement(known.ring).owners, replicas=replicas), range(PARTITIONS)):
             yield from [(nodes, durable - 1) for nodes in (owners.now, owners.before)]

@@ -176,7 +176,7 @@ class RecordedWorkload:
             self._answered(call, Type.FAIL)
         else:
             self._world.trace.has_read(call.trace_id, group.applied)
-            self._continue_program(call, group.query(command))
+            self._continue_program(call, _read(group, command))
 
     def _executed(self, call: Call, reply: bytes | None, error: OstrakaError | None) -> None:
         if reply is None:
@@ -232,7 +232,7 @@ class RecordedWorkload:
             reply = None
             while True:
                 try:
-                    reply = group.query(program.send(reply))
+                    reply = _read(group, program.send(reply))
                 except StopIteration as done:
                     self._record(call, Type.OK, done.value)
                     break
@@ -441,3 +441,8 @@ HISTORIES: Final[dict[str, Callable[[Simulation, Dice], RecordedWorkload]]] = {
     "queue": Queue,
     "list-append": AppendedLists,
 }
+
+
+def _read(group: Group, command: commands.Command) -> commands.Reply:
+    assert isinstance(command, commands.Range | commands.Txn), f"{command} is no read"
+    return group.query(command)

@@ -125,6 +125,7 @@ class Locks:
             if group is None or group.query(commands.ListLeases()).ids:
                 return False
             found = group.query(commands.Range(b"lock", b"locl", count_only=True))
+            assert isinstance(found, commands.RangeDone), found
             assert not found.count, f"n{node} has {found.count} keys without a lease"
         return True
 

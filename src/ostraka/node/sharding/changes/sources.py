@@ -34,7 +34,7 @@ from ostraka.sharding.commands import (
 from ostraka.sharding.reads import MAX_MOVE_PAUSE, MOVE_PAUSE, are_versions, fresh_snapshot, wait_for_versions
 from ostraka.sharding.recovery import RESOLVE_TIMEOUT
 from ostraka.sharding.routing import pieces_of
-from ostraka.sharding.steps import Applied, Ask, Pause, ReadIndex, Released, Signal, Start, Wait, Work, all_of
+from ostraka.sharding.steps import Applied, Ask, Pause, ReadIndex, Released, Signal, Start, Wait, Work, all_of, ask
 
 ROUND_BYTES: Final = 8 << 20
 """Approximate maximum size of the pages of one round together."""
@@ -150,7 +150,7 @@ class Sources:
             if (yield Released(group, holder, RESOLVE_TIMEOUT)):
                 return
             if Feature.RANGE_LOCKS.is_in(self._keyspace.version()) and (
-                rest := (yield Ask(group, ReadRemoval(holder)))
+                rest := (yield from ask(group, ReadRemoval(holder)))
             ):
                 removals[holder] = Gap(group, tuple([each.keys for each in rest]), outcome.timestamp, outcome.timestamp)
             else:

@@ -26,7 +26,7 @@ from ostraka.server.rpc.steps import CallRefused, Pause, ReadIndex, Result, Step
 from ostraka.sharding.commands import PauseCommits, ReadLeases
 from ostraka.sharding.reads import fresh_snapshot
 from ostraka.sharding.recovery import propose
-from ostraka.sharding.steps import Ask, Work
+from ostraka.sharding.steps import Work, ask
 
 PAUSE_LIMITS: Final = (SECOND,) * 5 + (2 * SECOND,) * 2 + (4 * SECOND,)
 """The maximum pause of each attempt. A pause ends as soon as the table is flushed."""
@@ -119,5 +119,5 @@ def _pause(command: PauseCommits, opened: OpenKeyspace) -> Work[KeyspaceMoment]:
     for _ in range(3):  # With the second entry, followers learn of the first. The third follows their last commands.
         yield from propose(ledger, command)
     revision = yield from _revision(opened)
-    leases = yield Ask(ledger, ReadLeases(None))
+    leases = yield from ask(ledger, ReadLeases(None))
     return KeyspaceMoment(opened.keyspace.number, revision, {number: each.ttl for number, each in leases.items()})

@@ -193,7 +193,8 @@ class Observer:
         self._read(self._name)
 
     def _read(self, name: bytes) -> None:
-        found: RangeDone | None = self._service.member.query(owner_query(name))
+        found = self._service.member.query(owner_query(name))
+        assert not isinstance(found, Failure), "a read of the present revision can't fail"
         if found is None:
             self.end(SERVER_STOPPED)
         else:

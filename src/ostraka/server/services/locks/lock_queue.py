@@ -42,7 +42,7 @@ from ostraka.database.etcd_enums import CompareResult, CompareTarget
 from ostraka.database.mvcc import current_rows, decode_pair
 from ostraka.database.ranges.creation_order import CreationOrder
 from ostraka.errors import NotExecuted, OstrakaError, StorageError
-from ostraka.model.machine import Outcome
+from ostraka.model.machine import Outcome, Query, QueryAnswer
 from ostraka.model.requests import Entry, Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
@@ -120,7 +120,7 @@ class LockQueue:
     def release(self, call: ServerCall) -> None:
         self._reserved_bytes -= self._reserved.pop(call, 0)
 
-    def query(self, query: Any) -> Any:
+    def query(self, query: Query[QueryAnswer]) -> QueryAnswer | None:
         """Read the applied state. Return None if it can't be read: then this member stops."""
         try:
             return self.group.query(query)
@@ -136,6 +136,7 @@ class LockQueue:
             try:
                 if len(name.waiters) == 1:  # An order of its own would cost more than it saves.
                     found = self.group.query(predecessor_query(waiter.name, waiter.token))
+                    assert not isinstance(found, Failure), "a read of the present revision can't fail"
                     return key_id(found.kvs[0].key) if found.kvs else b""
                 table = without_hidden(self.group.table, self.group.query(ListDeletions()))
                 name.order = CreationOrder(0)
@@ -328,7 +329,8 @@ class LockWaiter:
 
     def _revision_if_present(self) -> int:
         """The applied revision if our key still exists, else 0."""
-        found: RangeDone | None = self.queue.query(Range(self.key))
+        found = self.queue.query(Range(self.key))
+        assert not isinstance(found, Failure), "a read of the present revision can't fail"
         there = found is not None and found.kvs and found.kvs[0].create_revision == self.token
         return found.revision if found is not None and there else 0
 

@@ -26,7 +26,7 @@ def test_hidden_keys_stay_deleted(tmp_path, monkeypatch, way):
     store = RocksStore(old / TABLE_DIRECTORY, lambda callback: None)
     store.use_newest_format()
     database = filled(MvccTable(store, Descriptor().prefix(DEFAULT_GROUP), 1 << 20))
-    leased = [c.Put(key, b"a deferred row", 7) for key in (b"g", b"g\0")]
+    leased = [c.Put(key, b"a changed row", 7) for key in (b"g", b"g\0")]
     for command in (c.LeaseGrant(7, 9), c.DeleteRange(b"a", b"g"), *leased, c.LeaseRevoke(7), c.Put(b"e", b"again")):
         database.do(command)
         database.table.commit()

@@ -33,6 +33,7 @@ from ostraka.database.commands import (
     UserAdd,
 )
 from ostraka.database.mvcc import decode_pair
+from ostraka.database.rows.deferred import FIRST_ORIGINAL
 from ostraka.database.rows.table import MvccTable
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
@@ -42,6 +43,7 @@ from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import TABLE_DIRECTORY
 from tests.backup.data_directories import NEWEST, values, write
 from tests.backup.random_databases import answers, random_database, restored
+from tests.database.change_rows import change_row, original_of
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 
@@ -155,7 +157,7 @@ def test_keyspaces_are_saved_for_each_new_member_but_replace_no_other_file(tmp_p
 
 @pytest.fixture
 def with_deferred_rows(tmp_path: Path) -> Path:
-    """The data directory of a member that has ended with deferred rows. Its keys and values are `NEWEST`."""
+    """The data directory of a member of 0.5.0 that has ended with deferred rows. Its keys are `NEWEST`."""
     directory = tmp_path / "n1"
     write(directory, LocalDatabase(DictTable()))
     store, prefix = RocksStore(directory / TABLE_DIRECTORY, lambda callback: None), Descriptor().prefix(DEFAULT_GROUP)
@@ -165,6 +167,7 @@ def with_deferred_rows(tmp_path: Path) -> Path:
     for command in (*puts, DeleteRange(b"again"), DeleteRange(b"gone"), Put(b"again", b"3"), Compact(8)):
         database.do(command)
         database.table.commit()
+    store.write({prefix + b"cchanged": change_row(b"cchanged", 3, b"1")[1], prefix + FIRST_ORIGINAL: original_of(5)})
     assert decode_pair(store.read(prefix + b"cchanged")).value == b"1"
     store.close()
     return directory

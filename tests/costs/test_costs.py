@@ -12,14 +12,11 @@ from ostraka.api.services import METHODS
 from ostraka.client import AsyncClient, unique
 from ostraka.client.connections.calls import Calls
 from ostraka.database.ranges import key_counts
-from ostraka.model.engine import Settings
-from ostraka.model.ids import SECOND
-from ostraka.simulation.cluster.client_process import ClientProcess, Connection
-from ostraka.simulation.cluster.world import World
-from ostraka.simulation.workloads.programs import Programs
+from ostraka.simulation.cluster.client_process import Connection
 from ostraka.storage.table.table import Table
 from tests.simulation.transaction_programs import User
 
+from .one_member import simulate
 from .requests import REQUESTS, Data
 
 FEW = 30
@@ -57,17 +54,6 @@ def work(monkeypatch):
     monkeypatch.setattr(key_counts, "BLOCK_KEYS", 6)
     monkeypatch.setattr(key_counts, "MIN_BLOCK_KEYS", 2)
     return counted
-
-
-def simulate(program):
-    """Run a client's coroutine against one member."""
-    world, ended = World(1, nodes=1, faults=[], workload=Programs, settings=Settings()), []
-    world.boot(1)
-    world.run_for(3 * SECOND)
-    ClientProcess(world, world.dice("client"), world.workload._ports.get).start(program, ended.append)
-    assert world.run_until(lambda: ended, 600 * SECOND)
-    if ended[0] is not None:
-        raise ended[0]
 
 
 @pytest.mark.parametrize("keyspace", ["", "sharded"], ids=["default", "sharded"])

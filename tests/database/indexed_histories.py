@@ -71,7 +71,7 @@ class IndexedHistory(History):
         self.change(OTHER_KEYS[:MISSES], b"other")
         self.change(KEYS, b"old")
         self.change(KEYS, b"new")
-        assert self.has_index() and self.outdated() == KEYS and not self.has_extra_row()
+        assert self.has_index() and self.outdated() == KEYS
 
     def compact(self) -> None:
         """Remove all rows of the history that no copy needs, and commit."""

@@ -7,14 +7,14 @@ from collections.abc import Callable
 from pathlib import Path
 from queue import SimpleQueue
 
-from ostraka.database.rows.deferred import FIRST_ORIGINAL
+from ostraka.database.mvcc import stub_of
 from ostraka.database.rows.table import MvccTable
 from ostraka.storage.table import rocks_store
 from ostraka.storage.table.memory_store import MemoryStore
 from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import Store, Table
 from tests.database.change_rows import change_row, original_of, present_key
-from tests.storage.table_model import Compared, Rows, rows_of
+from tests.storage.table_model import Compared, Rows, between, rows_of
 from tests.storage.table_steps import LOOPS, Loop, P, flush
 
 CACHE_BYTES = 1 << 20
@@ -70,7 +70,7 @@ class History:
 
     def large_value(self) -> bytes:
         """The shortest value whose row is large."""
-        size = self.store.min_referred_bytes
+        size = self.store.large_row_bytes
         return bytes(2 * size - len(change_row(b"c1", 1, bytes(size))[1]))
 
     def change(self, keys: list[bytes], value: bytes) -> None:
@@ -79,24 +79,18 @@ class History:
             self.put(key, value)
         self.table.commit()
 
-    def defer(self, keys: list[bytes]) -> None:
-        """Store the value `old` for these keys, and defer the value `new`."""
-        self.change(keys, b"old")
-        self.table.commit_all()
-        self.change(keys, b"new")
-        assert self.outdated() == keys
-
     def outdated(self) -> list[bytes]:
         """The keys whose copy in the store differs from their newest row."""
-        return [key for key in KEYS if self.store.read(P + key) != self.rows.get(key)]
-
-    def has_extra_row(self) -> bool:
-        return self.store.read(P + FIRST_ORIGINAL) is not None
+        return [key for key in KEYS if not is_copy(self.store.read(P + key), self.rows.get(key))]
 
     def check(self) -> None:
         assert [self.table.peek(key) for key in KEYS] == [self.rows.get(key) for key in KEYS]
         assert [self.table.get(key) for key in KEYS] == [self.rows.get(key) for key in KEYS]
         assert rows_of(self.table) == self.rows
+
+
+def is_copy(stored: bytes | None, row: bytes | None) -> bool:
+    return stored in (row, row and stub_of(row))
 
 
 def unneeded_originals(rows: Rows) -> list[bytes]:
@@ -107,8 +101,8 @@ def unneeded_originals(rows: Rows) -> list[bytes]:
     return [key for key in originals if key not in needed]
 
 
-class Deferring(Compared):
-    """A store whose tables defer copies, and the rows that they must show."""
+class Changing(Compared):
+    """A store whose tables have a history, and the rows that they must show."""
 
     def table(self, prefix: bytes) -> Table:
         return MvccTable(self.store, prefix, self.chance.choice([1500, CACHE_BYTES, CACHE_BYTES]))
@@ -129,7 +123,7 @@ class Deferring(Compared):
             table.put(original, rows[original])
             del rows[key]
         else:
-            size = self.store.min_referred_bytes if self.chance.random() < 0.1 else self.chance.randrange(2, 20)
+            size = self.store.large_row_bytes if self.chance.random() < 0.1 else self.chance.randrange(2, 20)
             rows[original] = rows[key] = change_row(key, self.revision, self.chance.randbytes(size))[1]
             table.append_with_copy(original, key, rows[key])
 
@@ -139,13 +133,13 @@ class Deferring(Compared):
             self.tables[prefix].delete(key)
             del self.rows[prefix][key]
 
-    def write_soon(self, prefix: bytes) -> None:
-        self.tables[prefix].prepare_flush()
-
     def pin(self, prefix: bytes) -> None:
-        self.tables[prefix].commit_all()
+        self.pins.append((self.tables[prefix].pin(), dict(self.rows[prefix])))
         self.commit(prefix)
-        super().pin(prefix)
+
+    def scan_pins(self, prefix: bytes) -> None:
+        for pin, rows in self.pins:
+            assert list(pin.scan(b"\1", None)) == between(rows, b"", None)
 
     def restart(self, prefix: bytes) -> None:
         """Open the store again, mostly after a flush."""
@@ -154,7 +148,7 @@ class Deferring(Compared):
         self.reopen(prefix)
 
 
-class DeferringInMemory(Deferring):
+class ChangingInMemory(Changing):
     """The same in memory, where `close` is a crash."""
 
     def __init__(self, path: Path, chance: random.Random) -> None:
@@ -169,14 +163,13 @@ class DeferringInMemory(Deferring):
 
 
 WEIGHTS = {
-    Deferring.change: 60,
-    Deferring.commit: 25,
-    Deferring.look: 8,
-    Deferring.forget: 4,
-    Deferring.count: 3,
-    Deferring.scan: 3,
-    Deferring.write_soon: 2,
-    Deferring.flush: 1,
-    Deferring.pin: 1,
-    Deferring.restart: 2,
+    Changing.change: 60,
+    Changing.commit: 25,
+    Changing.look: 8,
+    Changing.forget: 4,
+    Changing.count: 3,
+    Changing.scan: 3,
+    Changing.flush: 1,
+    Changing.pin: 1,
+    Changing.restart: 2,
 }

@@ -12,8 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from ostraka.database.mvcc import decode_pair, history_key, summarize
-from ostraka.database.rows import deferred, indexed
-from ostraka.database.rows.deferred import FIRST_ORIGINAL
+from ostraka.database.rows import indexed
 from ostraka.database.rows.indexed import FIRST_UNINDEXED, INDEX_SETTINGS
 from ostraka.database.rows.table import MvccTable
 from ostraka.errors import Corruption, StorageError
@@ -30,8 +29,9 @@ from tests.database.table_histories import (
     CACHE_BYTES,
     KEYS,
     WEIGHTS,
-    Deferring,
-    DeferringInMemory,
+    Changing,
+    ChangingInMemory,
+    is_copy,
 )
 from tests.storage.table_model import PREFIXES, SEEDS, between
 from tests.storage.table_steps import LOOPS, P, flush
@@ -70,10 +70,10 @@ def test_an_index_begins_after_enough_misses(cached: IndexedHistory) -> None:
     cached.create([b"c1", *OTHER_KEYS])
     for _ in range(3):
         cached.change(OTHER_KEYS[: MISSES - 1], b"")
-        cached.table.commit_all()
+        cached.table.commit()
     assert not cached.has_index()
     cached.change([b"c1"], b"")
-    cached.table.commit_all()
+    cached.table.commit()
     assert cached.has_index()
 
 
@@ -115,30 +115,9 @@ def test_older_formats_begin_no_index(tmp_path: Path, number: int) -> None:
         assert history.store.read(b"\0format") == b"%d" % number and not history.has_index()
         assert history.outdated() == []
         history.store.use_newest_format()
-        history.table.commit_all()
-        assert history.store.read(b"\0format") == b"7" and history.has_index()
+        history.table.commit()
+        assert history.store.read(b"\0format") == b"8" and history.has_index()
         history.check()
-
-
-@pytest.mark.parametrize("commits", [0, 1, 7, 8], ids="crash after {} commits".format)
-def test_deferred_copies_are_written_before_the_index_begins(
-    cached: IndexedHistory, commits: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(deferred, "ROWS_PER_COMMIT", 2)
-    cached.create(OTHER_KEYS)
-    cached.defer(KEYS)
-    cached.change(OTHER_KEYS[:MISSES], b"")
-    for _ in range(commits):
-        assert cached.has_extra_row() and not cached.has_index()
-        cached.change([b"c0", b"c6"], b"meanwhile")
-    assert cached.has_index() == (commits == 8) != cached.has_extra_row()
-    cached.reopen()
-    cached.check()
-    cached.change(OTHER_KEYS[MISSES:], b"")
-    cached.table.commit_all()
-    cached.outdate()
-    cached.reopen()
-    cached.check()
 
 
 @pytest.mark.parametrize("crashes", [False, True])
@@ -163,7 +142,7 @@ def test_commits_add_the_stored_copies_to_a_new_index(
     history.reopen()
     small = [*KEYS[1:], *OTHER_KEYS]
     assert [history.table.summary(key) for key in small] == [summarize(history.rows[key]) for key in small]
-    assert history.table.summary(b"c0") == history.rows[b"c0"] and history.table.get(FIRST_UNINDEXED) is None
+    assert history.table._strategy.summary(P + b"c0") is None and history.table.get(FIRST_UNINDEXED) is None
     history.check()
 
 
@@ -190,7 +169,7 @@ def test_a_completed_index_empties_the_cache_of_rows_once(cached: IndexedHistory
     cached.create([b"c1", *OTHER_KEYS])
     cached.table.get(b"c1")
     cached.change(OTHER_KEYS, b"")
-    cached.table.commit_all()
+    cached.table.commit()
     assert cached.has_index() and not cached.table._cache._hot and not cached.table._cache._warm
     cached.table.get(b"c1")
     cached.change(OTHER_KEYS, b"")
@@ -539,8 +518,8 @@ def test_a_read_only_store_loads_the_index(tmp_path: Path) -> None:
 # Random steps.
 
 
-class Indexing(Deferring):
-    """A store whose tables first defer copies and then begin an index, and the rows that they must show."""
+class Indexing(Changing):
+    """A store whose tables begin an index, and the rows that they must show."""
 
     def table(self, prefix: bytes) -> Table:
         return MvccTable(self.store, prefix, self.chance.choice([0, 1500, CACHE_BYTES]))
@@ -558,7 +537,7 @@ class Indexing(Deferring):
             table.put(original, rows[original])
             del rows[key]
         else:
-            size = self.store.min_referred_bytes if self.chance.random() < 0.1 else self.chance.randrange(20)
+            size = self.store.large_row_bytes if self.chance.random() < 0.1 else self.chance.randrange(20)
             rows[original] = rows[key] = change_row(key, self.revision, self.chance.randbytes(size))[1]
             summary = summarize(rows[key]) if self.chance.random() < 0.85 else None
             table.append_with_copy(original, key, rows[key], summary)
@@ -567,7 +546,6 @@ class Indexing(Deferring):
         super().commit(prefix)
         stored = [key.removeprefix(prefix) for key in self.store.keys(prefix, prefix + b"d", 1000)]
         assert [key for key in stored if key in KEYS] == [key for key in KEYS if key in self.rows[prefix]]
-        assert INDEX_SETTINGS not in stored or FIRST_ORIGINAL not in stored
 
     def hold_scan(self, prefix: bytes) -> None:
         """Begin a scan of the copies, and leave its rest for later."""
@@ -575,14 +553,6 @@ class Indexing(Deferring):
         found, expected = self.tables[prefix].scan(b"c", b"d", reverse), between(self.rows[prefix], b"c", b"d", reverse)
         assert list(islice(found, first)) == expected[:first]
         self.scans.append((found, expected[first:]))
-
-    def pin(self, prefix: bytes) -> None:
-        self.pins.append((self.tables[prefix].pin(), dict(self.rows[prefix])))
-        self.commit(prefix)
-
-    def scan_pins(self, prefix: bytes) -> None:
-        for pin, rows in self.pins:
-            assert list(pin.scan(b"\1", None)) == between(rows, b"", None)
 
     def refresh(self, prefix: bytes) -> None:
         self.commit(prefix)
@@ -602,15 +572,17 @@ class Indexing(Deferring):
 
     def has_outdated_indexed_copy(self, prefix: bytes) -> bool:
         read, committed = self.store.read, self.commits[-1][prefix]
-        return bool(read(prefix + INDEX_SETTINGS)) and any(read(prefix + key) != committed.get(key) for key in KEYS)
+        return bool(read(prefix + INDEX_SETTINGS)) and any(
+            not is_copy(read(prefix + key), committed.get(key)) for key in KEYS
+        )
 
 
-class IndexingInMemory(Indexing, DeferringInMemory):
+class IndexingInMemory(Indexing, ChangingInMemory):
     """The same in memory, where `close` is a crash."""
 
     def __init__(self, path: Path, chance: random.Random) -> None:
         self.memory = MemoryStore(self.post, rocks_store.MISSES_BEFORE_INDEX)
-        Deferring.__init__(self, path, chance)
+        Changing.__init__(self, path, chance)
 
 
 STEP_WEIGHTS = {step.__name__: weight for step, weight in WEIGHTS.items()} | {
@@ -628,7 +600,6 @@ def test_tables_with_an_index_do_the_same_as_sorted_maps(
     kind: type[Indexing], seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     chance = random.Random(seed)
-    monkeypatch.setattr(deferred, "ROWS_PER_COMMIT", chance.choice([1, 2, 100]))
     monkeypatch.setattr(indexed, "MAX_REFRESHED_BYTES", chance.choice([30, 1 << 20]))
     monkeypatch.setattr(rocks_store, "MISSES_BEFORE_INDEX", chance.choice([1, 4, 6]))
     compared = kind(tmp_path, chance)

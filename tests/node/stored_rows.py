@@ -25,5 +25,5 @@ def values(rows: dict[bytes, bytes]) -> dict[bytes, bytes]:
 
 
 def served(node: Node) -> dict[bytes, bytes]:
-    """The values that a node serves. It reads each key alone, because scans cause the writing of deferred rows."""
+    """The values that a node serves. It reads each key alone, because scans refresh outdated copies."""
     return {pair.key: pair.value for key in KEYS for pair in node.default.query(c.Range(key)).kvs}

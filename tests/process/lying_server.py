@@ -10,7 +10,6 @@ from typing import Any
 import msgspec
 
 from ostraka.cli.__main__ import main
-from ostraka.database.rows import deferred
 from ostraka.model.ids import MILLISECOND
 from ostraka.node import flush_policy
 from ostraka.server.process import main as program
@@ -21,7 +20,6 @@ from ostraka.storage.table.rocks_store import RocksStore
 
 LEFT_OUT = "OSTRAKA_TEST_LEFT_OUT"
 COMPACTS = "OSTRAKA_TEST_COMPACTS"
-KEEPS_DEFERRED = "OSTRAKA_TEST_KEEPS_DEFERRED"
 BEGINS_INDEX = "OSTRAKA_TEST_BEGINS_INDEX"
 SEGMENT_SIZE = 16 << 10
 
@@ -70,8 +68,6 @@ def shrink(compacts: bool) -> None:
 if __name__ == "__main__":
     leave_out(os.environ.get(LEFT_OUT, ""))
     shrink(COMPACTS in os.environ)
-    if KEEPS_DEFERRED in os.environ:  # A flush then leaves outdated copies, as it does in a large table.
-        deferred.ROWS_PER_COMMIT = 0
     if BEGINS_INDEX in os.environ:  # The member then begins a small index.
         rocks_store.MISSES_BEFORE_INDEX, rocks_store.INDEX_PAGES = 0, 2
     sys.exit(main())

@@ -24,7 +24,7 @@ from ostraka.node.snapshots.state_location import Descriptor
 from ostraka.storage.index.key_index import INDEX_LOG
 from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.table.backing import successor
-from ostraka.storage.table.rocks_store import FORMAT, NEWEST_FORMAT, RocksStore
+from ostraka.storage.table.rocks_store import FORMAT, INDEX_FORMAT, RocksStore
 from ostraka.storage.table.table import TABLE_DIRECTORY
 from tests.process.conftest import COMMAND, FAST
 from tests.process.formats import has_newest_format
@@ -130,7 +130,7 @@ def test_each_table_format_is_stored(tmp_path: Path) -> None:
     for version in RELEASES:
         with open_table(version, tmp_path / version) as store:
             assert store.read(b"\0format") == b"%d" % TABLE_FORMATS[version]
-    assert set(TABLE_FORMATS.values()) == {FORMAT, NEWEST_FORMAT}
+    assert set(TABLE_FORMATS.values()) == {FORMAT, INDEX_FORMAT}
 
 
 def test_the_stored_table_of_format_7_has_an_index_and_an_outdated_copy(tmp_path: Path) -> None:

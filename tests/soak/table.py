@@ -5,7 +5,7 @@ not be older than the last completed flush. Then the process writes more commits
 the next generation, as if it installed a snapshot, or lets the reads and writes of a file fail. The exit code is 1 if a
 check fails.
 
-The tables defer copies as soon as the store has the newest format.
+The tables write stubs as soon as the store has the newest format.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from collections.abc import Callable
 from pathlib import Path
 from queue import SimpleQueue
 
-from ostraka.database.rows import deferred
+from ostraka.database.rows.stubs import HAS_STUBS
 from ostraka.database.rows.table import MvccTable
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.node.snapshots.state_location import DESCRIPTORS, Descriptor
@@ -42,7 +42,7 @@ PROCESSES_PER_TABLE = 6  # Few, so that many of them are killed near the change 
 
 
 def row(number: int) -> bytes:
-    """The row that a change writes. Some are so large that their copies are stored as references."""
+    """The row that a change writes. Some are so large that their copies are stored as stubs."""
     value = b"%d " % number * (5000 if number % 50 == 0 else 20)
     return change_row(b"c%d" % (number % KEYS), number, value if number % DELETION_INTERVAL else None)[1]
 
@@ -50,7 +50,6 @@ def row(number: int) -> bytes:
 def change(table: MvccTable, number: int) -> None:
     """Write the change with this number, and remove an old one from the history."""
     key = b"c%d" % (number % KEYS)
-    table.get(key)  # Only a cached copy is deferred.
     if number % DELETION_INTERVAL:
         table.append_with_copy(original_of(number), key, row(number))
     else:
@@ -67,7 +66,7 @@ def last_change(table: MvccTable) -> int:
     numbers = range(1, last + 1)
     expected = {original_of(number): row(number) for number in numbers[-HISTORY:]}
     expected |= {b"c%d" % (number % KEYS): row(number) for number in numbers[-KEYS:] if number % DELETION_INTERVAL}
-    found = {key: value for key, value in table.scan(b"", None) if key not in (b"zlast", deferred.FIRST_ORIGINAL)}
+    found = {key: value for key, value in table.scan(b"", None) if key not in (b"zlast", HAS_STUBS)}
     assert found.keys() == expected.keys(), f"change {last}: {sorted(found.keys() ^ expected.keys())[:5]} differ"
     assert found == expected, f"change {last}: a row has another value"
     return last
@@ -81,8 +80,8 @@ def move(store: RocksStore, group: int, table: MvccTable) -> MvccTable:
     """Move a group's rows to its next generation. Returns the new table."""
     descriptors = store.table(DESCRIPTORS)
     generation = int(descriptors.get(b"%d" % group) or 0)
-    moved = open_group(store, group, generation + 1)
-    table.commit_all()
+    moved = store.table(Descriptor(generation + 1).prefix(group))
+    table.commit()
     pinned = store.pin(Descriptor(generation).prefix(group))
     for number, (key, value) in enumerate(pinned.scan(b"", None)):
         moved.put(key, value)
@@ -93,7 +92,7 @@ def move(store: RocksStore, group: int, table: MvccTable) -> MvccTable:
     descriptors.put(b"%d" % group, b"%d" % (generation + 1))
     descriptors.commit()
     store.drop(Descriptor(generation).prefix(group))
-    return moved
+    return open_group(store, group, generation + 1)
 
 
 def break_file(path: Path, chance: random.Random) -> None:
@@ -110,7 +109,6 @@ def break_file(path: Path, chance: random.Random) -> None:
 
 def work(path: Path, chance: random.Random, flushed: mmap.mmap) -> None:
     """Check the table, and write until this process is killed. `flushed`: the last change that must survive."""
-    deferred.ROWS_PER_COMMIT = chance.choice([1, 3, KEYS])  # Few, so that some processes are killed between them.
     while True:
         loop: SimpleQueue[Callable[[], None]] = SimpleQueue()
         store = RocksStore(path, loop.put, memtable=chance.choice([100_000, 64 << 20]))
@@ -139,8 +137,6 @@ def work(path: Path, chance: random.Random, flushed: mmap.mmap) -> None:
                     tables[group] = move(store, GROUPS[group], tables[group])
                 case 9 | 10 | 11 | 12 if sys.platform == "linux":
                     break_file(path, chance)
-                case 13 | 14 | 15 | 16:
-                    chance.choice(tables).prepare_flush()
                 case choice if choice < 54:
                     store.flush(lambda failure, number=number: failure or record(flushed, number))  # type: ignore[misc]
             while not loop.empty():

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from queue import SimpleQueue
 
-from ostraka.database.rows.deferred import FIRST_ORIGINAL
+from ostraka.database.rows.stubs import HAS_STUBS
 from ostraka.database.rows.table import MvccTable
 from ostraka.node.snapshots.state_location import Descriptor
 from ostraka.storage.table.backing import Pinned
@@ -145,7 +145,7 @@ class Compared:
         assert compact(self.store) is None
 
     def use_newest_format(self, prefix: bytes) -> None:
-        self.store.use_newest_format()
+        self.store.use_newest_format(with_stubs=False)  # tests/database/test_stubs.py has the same with stubs.
 
     def reopen(self, prefix: bytes) -> None:
         self.end_scans(prefix)
@@ -159,8 +159,8 @@ class Compared:
 
 
 def rows_of(table: Table) -> Rows:
-    """All rows, without the one that exists while copies are deferred."""
-    return {key: value for key, value in table.scan(b"", None) if key != FIRST_ORIGINAL}
+    """All rows, without the one that marks a table with stubs."""
+    return {key: value for key, value in table.scan(b"", None) if key != HAS_STUBS}
 
 
 def between(rows: Rows, start: bytes, stop: bytes | None, reverse: bool = False) -> list[tuple[bytes, bytes]]:

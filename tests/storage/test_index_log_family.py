@@ -61,13 +61,13 @@ def check_files(history: IndexedHistory) -> None:
 def split_log(history: IndexedHistory) -> None:
     """Begin an index in format 4, and continue its log in format 7."""
     history.outdate()
-    history.store.use_newest_format()
+    history.store.use_newest_format(with_stubs=False)
     history.change([b"c1"], b"in format 7")
     assert families_with_log(history) == {"common", "own"}
 
 
 def test_a_new_log_writes_no_file_of_the_common_family(history: IndexedHistory) -> None:
-    history.store.use_newest_format()
+    history.store.use_newest_format(with_stubs=False)
     history.outdate()
     flush(history.store)
     families = history.store._families
@@ -96,7 +96,7 @@ def test_the_index_is_loaded_at_each_stage_of_the_change_of_format(history: Inde
     check(b"4", {"common"})
     assert history.store._families.index_log is None
     older = log_keys(history.store._families.common)
-    history.store.use_newest_format()
+    history.store.use_newest_format(with_stubs=False)
     check(b"7", {"common"})
     assert log_keys(history.store._families.common) == older
     history.change([b"c1"], b"in format 7")

@@ -485,7 +485,7 @@ def test_a_large_copy_is_stored_as_a_reference(tmp_path: Path) -> None:
         table.commit()
 
     change(1)
-    store.use_newest_format()
+    store.use_newest_format(with_stubs=False)
     flush(store)
     earlier = set(tmp_path.glob("*.sst"))
     change(2)

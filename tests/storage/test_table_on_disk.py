@@ -241,7 +241,7 @@ def test_a_table_of_a_newer_rocksdb_is_refused_untouched(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize(
-    ("number", "reason"), [(8, "this version of Ostraka knows 7"), *[(each, "no release") for each in (1, 3, 5, 6)]]
+    ("number", "reason"), [(9, "this version of Ostraka knows 8"), *[(each, "no release") for each in (1, 3, 5, 6)]]
 )
 def test_an_unknown_format_is_refused_untouched(tmp_path: Path, number: int, reason: str) -> None:
     with contextlib.closing(RocksStore(tmp_path, lambda callback: None)) as store:

@@ -53,7 +53,7 @@ class MemberState(NamedTuple):
 
     applied: SnapshotMeta
     database: DatabaseState
-    table: Table  # Its rows `c` may be outdated, unless it has hidden keys. Only then a backup needs them.
+    table: Table  # Its rows `c` may be stubs or outdated, unless it has hidden keys. Only then a backup needs them.
 
 
 def read_state(directory: Path) -> MemberState:

@@ -15,7 +15,10 @@ from typing import Final
 
 import msgspec
 
+from ostraka.database.commands import COMMAND_VERSION
 from ostraka.database.digest import digest_of
+from ostraka.database.features import Feature
+from ostraka.database.rows.table import MvccTable
 from ostraka.errors import ConfigurationError, StorageError
 from ostraka.model.ids import DEFAULT_GROUP, ClusterTime, Index
 from ostraka.model.requests import Members, SnapshotMeta
@@ -47,11 +50,13 @@ def write_directory(
     stamp: ClusterTime = 0,
     wal_dir: Path | None = None,
     allow_other_files: bool = False,
+    version: int = COMMAND_VERSION,
 ) -> None:
     """Write a data directory for a member of a new cluster, whose voters are those in `birth`.
 
     `index`, `stamp`: log position and cluster time of the state. `wal_dir`: a separate directory for the log.
     `allow_other_files`: the directories may have files with other names than a member's, which stay.
+    `version`: the command version of the state. The table gets no format that a member of this version can't open.
 
     The directories must be missing or empty, or left from an interrupted call. If this fails, they are empty again.
     Raises ConfigurationError, StorageError, OSError, and the errors of `fill`.
@@ -76,7 +81,7 @@ def write_directory(
         try:
             _remove_written(directory)
             members = Members(birth.voters, keys=birth.first_keys())
-            _write_table(directory / _UNFINISHED, fill, SnapshotMeta(0, index, stamp, members))
+            _write_table(directory / _UNFINISHED, fill, SnapshotMeta(0, index, stamp, members), version)
             write_birth(disk, msgspec.structs.replace(birth, index=index))
             remember_log_directory(disk, directory, wal_dir)
             files = disk if wal_dir == directory else SplitDisk(disk, disks[wal_dir])
@@ -111,11 +116,13 @@ def require_finished(directory: Path) -> None:
         )
 
 
-def _write_table(path: Path, fill: Fill, meta: SnapshotMeta) -> None:
+def _write_table(path: Path, fill: Fill, meta: SnapshotMeta, version: int) -> None:
     failures: list[StorageError | None] = []
     store = RocksStore(path, lambda callback: callback())
     try:
-        table = store.table(Descriptor().prefix(DEFAULT_GROUP), cache_size=64 << 20)
+        if Feature.STUBS.is_in(version):
+            store.use_newest_format()
+        table = MvccTable(store, Descriptor().prefix(DEFAULT_GROUP), cache_size=64 << 20, is_plain=True)
 
         def commit() -> None:
             table.commit()

@@ -76,7 +76,7 @@ def fill(table: Table, commit: Callable[[], None], file: BboltFile, bump: int | 
     state.revision = restored.old_revision
     raise_revision(table, commit, state, bump, mark_compacted)
     restored.revision = state.revision
-    restored.keys = sum(1 for _ in table.scan(b"c", b"d"))
+    restored.keys = sum(1 for _ in mvcc.without_values(table).scan(b"c", b"d"))
     return restored
 
 

@@ -27,7 +27,7 @@ from zlib import crc32
 import msgspec
 
 from ostraka.database.state import STATE_KEY, DatabaseState, decode_state
-from ostraka.model.machine import Table
+from ostraka.model.machine import Table, TableView
 from ostraka.model.pieces import MODULUS, SUM_BYTES, digest_of_pieces, digest_of_sum, row_hash
 
 MEAN_PIECE_BYTES = 1 << 20
@@ -238,7 +238,7 @@ def ends_a_piece(key: bytes, value: bytes) -> bool:
     return crc32(key) * MEAN_PIECE_BYTES < len(key) + len(value) << 32
 
 
-def scan_in_slices(table: Table, start: bytes, stop: bytes) -> Iterator[list[tuple[bytes, bytes]]]:
+def scan_in_slices(table: TableView, start: bytes, stop: bytes) -> Iterator[list[tuple[bytes, bytes]]]:
     """Read the rows from one key to another in short lists. The table may be committed in between."""
     while rows := _first_slice(table.scan(start, stop)):
         yield rows

@@ -35,7 +35,7 @@ class Feature(Enum):
     LONG_JOURNALS = VERSION_11, "longer journals of replicated objects", _FIRST_FORMAT
     CORRUPTION_CHECKS = VERSION_11, "corruption checks", "PBFT compares the states at each checkpoint"
     CLIENT_ALARMS = VERSION_11, "alarms that clients raise"
-    NEWEST_TABLE = VERSION_11, "tables of format 7"
+    INDEXED_TABLES = VERSION_11, "tables of format 7"
 
     DATA_NODES = VERSION_12, "data nodes", "they trust a single member"
     PLACEMENT = VERSION_12, "replicas on only some nodes", "every member has a replica of all data"
@@ -94,6 +94,7 @@ class Feature(Enum):
 
     KEYSPACE_SETTINGS = VERSION_15, "calls that change any setting of a keyspace", "they have no sharded keyspaces"
     MOVES_BY_KEY = VERSION_15, "moves that read only their range"
+    STUBS = VERSION_15, "tables of format 8"
 
     def __init__(self, version: int, title: str, pbft: Pbft | str = "") -> None:
         self.version = version

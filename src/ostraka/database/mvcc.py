@@ -12,6 +12,9 @@ The header links a change to earlier changes of its key, like a skip list, so no
 The change number counts the changes of the key. Level 0 links to the previous change, level n to the last earlier one
 whose number is a multiple of 64^n. So a recent version is found in a few steps, and any version in some hundred steps.
 
+A large present row is stored as a *stub*: the row with an empty value, its full size (4 bytes), and `_STUB_END`. Only
+readers that ask `without_values` see stubs. The functions for a row take its stub, too, except `decode_pair`.
+
 The caller assigns the revisions.
 """
 
@@ -27,7 +30,7 @@ from ostraka.database import error_messages, lease
 from ostraka.database.commands import DeleteRange, Failure, KeyValue, Put, Range
 from ostraka.database.digest import scan_in_slices
 from ostraka.database.etcd_enums import SortOrder, SortTarget
-from ostraka.database.stored_pairs import stored_lease, stored_version
+from ostraka.database.stored_pairs import stored_key, stored_lease, stored_version, with_empty_value
 from ostraka.model.machine import Change, Table, TableView
 
 OPEN_END: Final = b"\0"
@@ -72,8 +75,10 @@ _NO_LINK: Final = bytes(CHANGE_ID_BYTES)
 _NO_ROW: Final = (b"", b"")
 _SUMMARY: Final = 0x97
 """The first byte of a summary (a MessagePack array of 7 items). A row's first byte, its number of levels, is lower."""
-_SHORT_BYTES: Final = 0xC4
-"""The MessagePack type of up to 255 bytes."""
+_STUB_BYTE: Final = 0xC1
+_STUB_END: Final = bytes([_STUB_BYTE]) * 9
+"""No client can make a row end like this: its last 9 bytes include its lease's type, and MessagePack has no type C1."""
+_STUB_TRAILER_BYTES: Final = 4 + len(_STUB_END)
 _pack_header: Final = struct.Struct(">BQQI").pack
 _pack_linked_header: Final = struct.Struct(">BQQIQI").pack  # Packs a header and its link of level 0.
 _unpack_header: Final = struct.Struct(">BQQI").unpack_from
@@ -97,10 +102,34 @@ def decode_pair(row: bytes) -> KeyValue:
     return _decode(row[start:])
 
 
+def stub_of(row: bytes) -> bytes:
+    """The stub of a full row."""
+    return with_empty_value(row, pair_offset(row)) + len(row).to_bytes(4, "big") + _STUB_END
+
+
+def is_stub(row: bytes) -> bool:
+    return len(row) > 0 and row[-1] == _STUB_BYTE and row.endswith(_STUB_END)
+
+
+def full_size(row: bytes) -> int:
+    """The size in bytes of this row, or of the row that this stub stands for."""
+    return int.from_bytes(row[-_STUB_TRAILER_BYTES : -len(_STUB_END)], "big") if is_stub(row) else len(row)
+
+
+def decode_metadata(row: bytes) -> KeyValue:
+    """Like `decode_pair`, but it also takes a stub, whose value is empty."""
+    return decode_pair(row[:-_STUB_TRAILER_BYTES] if is_stub(row) else row)
+
+
+def without_values(table: TableView) -> TableView:
+    """The same table, but its present rows may be stubs. Replicas differ in that, so no result may depend on it."""
+    with_stubs: Callable[[], TableView] | None = getattr(table, "with_stubs", None)
+    return table if with_stubs is None else with_stubs()
+
+
 def key_of(row: bytes) -> bytes:
     """The key of the change in this row, without decoding its value."""
-    start = _LINKS + CHANGE_ID_BYTES * row[0] + 3  # After the array's header, and the key's type and length.
-    return row[start : start + row[start - 1]] if row[start - 2] == _SHORT_BYTES else decode_pair(row).key
+    return stored_key(row, pair_offset(row))
 
 
 def version_of(row: bytes) -> int:
@@ -123,7 +152,7 @@ def summarize(row: bytes) -> bytes:
     """The parts of a row that the next put of its key needs, in about 17 bytes: see `database.rows.indexed`."""
     levels, number, revision, sub = _unpack_header(row)
     start = _LINKS + CHANGE_ID_BYTES * levels
-    pair, links = _decode(row[start:]), row[_LINKS + CHANGE_ID_BYTES : start]
+    pair, links = decode_metadata(row), row[_LINKS + CHANGE_ID_BYTES : start]
     return _encode((revision, sub, number, links, pair.create_revision, pair.version, pair.lease))
 
 
@@ -363,7 +392,12 @@ def deletion_row(key: bytes, present: bytes, revision: int, sub: int) -> bytes:
 
 
 def row_cost(row: bytes) -> int:
-    """The number of small rows that take as long to process as this one."""
+    """The number of small rows that take as long to process as this one. It is the same for its stub."""
+    return 1 + full_size(row) // BYTES_PER_ROW_COST
+
+
+def read_cost(row: bytes) -> int:
+    """Like `row_cost`, but a stub is cheap. Commands must not use it, since it differs between replicas."""
     return 1 + len(row) // BYTES_PER_ROW_COST
 
 
@@ -478,6 +512,11 @@ def is_point_read(query: Range) -> bool:
         or query.sort_target
         or is_filtered(query)
     )
+
+
+def needs_values(query: Range) -> bool:
+    """True if the query returns values, or sorts by them."""
+    return not query.count_only and (not query.keys_only or query.sort_target == SortTarget.VALUE)
 
 
 def is_filtered(query: Range) -> bool:

@@ -14,7 +14,6 @@ from typing import Final
 
 from ostraka.database import error_messages, mvcc
 from ostraka.database.commands import DeleteRange, Failure, Put, Range
-from ostraka.database.etcd_enums import SortTarget
 from ostraka.model.machine import TableView
 
 MAX_RESULT_BYTES = 64 << 20  # Keys and values in the results of one command.
@@ -55,7 +54,7 @@ class Cost:
 
     def count_row(self, row: bytes) -> bool:
         """Count a row that is read. Returns False if there are too many."""
-        self._rows_left -= 1 + len(row) // mvcc.BYTES_PER_ROW_COST
+        self._rows_left -= mvcc.row_cost(row)
         return self._rows_left >= 0
 
     def count_deletion(self, key: bytes) -> bool:
@@ -103,11 +102,13 @@ class Cost:
     ) -> None:
         if self.refusal is not None:
             return
+        has_values = mvcc.needs_values(query)
+        if not has_values:
+            table = mvcc.without_values(table)
         if 0 < query.revision < revision:
             rows = mvcc.rows_at_revision(table, query.key, query.range_end, query.revision)
         else:
             rows = mvcc.current_rows(table, query.key, query.range_end)
-        has_values = not query.keys_only or query.sort_target == SortTarget.VALUE
         wanted = query.limit if mvcc.is_limited_before_sorting(query) else mvcc.UNLIMITED_ROWS
         room = self._max_bytes - self.result_bytes
         total = largest = 0
@@ -115,9 +116,9 @@ class Cost:
             if limit <= 0 or not self.count_row(row) or (total > room and query.limit <= 0):
                 break
             limit -= mvcc.row_cost(row)
-            if deletes and len(row) > SHORT_KEY_BYTES and not self.count_deletion(mvcc.decode_pair(row).key):
+            if deletes and len(row) > SHORT_KEY_BYTES and not self.count_deletion(mvcc.key_of(row)):
                 break
-            if wanted > 0 and not query.count_only and mvcc.matches_filters(query, pair := mvcc.decode_pair(row)):
+            if wanted > 0 and not query.count_only and mvcc.matches_filters(query, pair := mvcc.decode_metadata(row)):
                 size = PAIR_BYTES + len(pair.key) + (len(pair.value) if has_values else 0)
                 total, largest, wanted = total + size, max(largest, size), wanted - 1
         for key, value_bytes in self._puts_in(query):

@@ -16,6 +16,7 @@ _BYTES: Final = 0xC4  # This type and the next two have a length of 1, 2 or 4 by
 _UNSIGNED: Final = 0xCC  # This type and the next three have a number of 1, 2, 4 or 8 bytes.
 _SIGNED: Final = 0xD0  # The same with a sign.
 _NEGATIVE: Final = 0xE0  # From here on, as below `_BYTES`, the type is also the number.
+_EMPTY_VALUE: Final = bytes([_BYTES, 0])
 
 
 def _field_starts(tag: int) -> list[bytes]:
@@ -32,6 +33,12 @@ _LEASE: Final = _field_starts(0x30)
 _KVS: Final = _field_starts(0x12)  # In a `RangeResponse`.
 
 
+def stored_key(row: bytes, at: int) -> bytes:
+    """The key of the pair at this offset."""
+    length, at = _number(row, at + 1)
+    return row[at : at + length]
+
+
 def stored_version(row: bytes, at: int) -> int:
     """The version of the pair at this offset."""
     return _number(row, _version_offset(row, at))[0]
@@ -42,6 +49,13 @@ def stored_lease(row: bytes, at: int) -> int:
     at = _number(row, _version_offset(row, at))[1]
     length, at = _number(row, at)
     return _number(row, at + length)[0]
+
+
+def with_empty_value(row: bytes, at: int) -> bytes:
+    """The row without the value of the pair at this offset."""
+    start = _number(row, _version_offset(row, at))[1]
+    length, at = _number(row, start)
+    return row[:start] + _EMPTY_VALUE + row[at + length :]
 
 
 def _version_offset(row: bytes, at: int) -> int:

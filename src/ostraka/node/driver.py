@@ -99,10 +99,6 @@ class Driver(ABC):
     def commit_table(self) -> None:
         """Write the changes of the table to the store, as one atomic batch."""
 
-    def commit_all(self) -> None:
-        """Like `commit_table`, but leave no rows to later commits. Raises StorageError."""
-        self.commit_table()
-
     def begin_flush(self) -> Index:
         """Commit the table for a flush. Returns the mark for `on_flushed`. Raises StorageError."""
         self.commit_table()

@@ -90,5 +90,5 @@ class Flusher:
     def compact(self, done: Compacted) -> None:
         """Free the disk space of all rows deleted before this call. Raises Overloaded if the disk has no room."""
         for driver in self._host.drivers.values():
-            self._host.attempt(driver.commit_all)
+            self._host.attempt(driver.commit_table)
         self._host.store.compact(done)

@@ -131,7 +131,7 @@ class Group(Driver):
     def begin(self, restore: Callable[[SnapshotMeta], Engine], members: Members, log_damage: str) -> None:
         """Restore the engine from the durable state and its position. `log_damage`: see `Driver`."""
         self.initial_members = members.everyone()
-        self.table.commit_all()  # This may take long after a start, but no request is waiting yet.
+        self.table.commit()  # It may have the deferred rows of an earlier release, or an incomplete index.
         applied = self.table.get(APPLIED)
         self.meta = genesis(members) if applied is None else decode_meta(applied)
         self.flushed = self.meta.index
@@ -391,14 +391,6 @@ class Group(Driver):
             self.eras.save(self.table, self.meta.index)
             self.table.put(APPLIED, _encode(self.meta))
         self.table.commit()
-
-    def commit_all(self) -> None:
-        self.commit_table()
-        self.table.commit_all()
-
-    def begin_flush(self) -> Index:
-        self.table.prepare_flush()
-        return super().begin_flush()
 
     def on_flushed(self, index: Index) -> None:
         """Tell the engine that the table is durable up to this index."""

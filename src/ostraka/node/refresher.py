@@ -1,4 +1,4 @@
-"""Refreshes all outdated copies before a defragmentation, which can then remove their old values from the disk.
+"""Refreshes outdated and large copies before a defragmentation, which can then remove their values from the disk.
 
 Evidence: tests/node/test_indexed_rows.py; see `database.rows.indexed`.
 """
@@ -35,13 +35,14 @@ class Refresher:
     def _refresh(self) -> Waits[None]:
         callers, self._waiting = self._waiting, []
         table = None
-        while table is not self._table():  # If a snapshot replaces the state, the pass begins again.
+        # If a snapshot replaces the state, the pass begins again.
+        while table is not self._table() and self._host.runs(self._driver):
             self._driver.commit_table()
             table = self._table()
             for _ in table.refresh_copies():
                 yield Wait(self._host.unless_stalled)
-                self._driver.commit_table()
-                if table is not self._table():
+                if table is not self._table() or not self._host.runs(self._driver):
                     break
+                self._driver.commit_table()
         for done in callers:
             done()

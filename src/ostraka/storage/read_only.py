@@ -47,8 +47,8 @@ class ReadOnlyStore(RocksReader):
         """The table of the keys that begin with `prefix`. It can only be read. See `Store.table`."""
         return Table(self, prefix, 0)
 
-    def allows_deferral(self) -> bool:
-        """Always False, because only a writable store defers copies."""
+    def allows_stubs(self) -> bool:
+        """Always False, because only a writable store has new stubs."""
         return False
 
     def new_index_settings(self) -> bytes | None:

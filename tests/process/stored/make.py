@@ -20,7 +20,7 @@ from typing import Any
 from ostraka.cli.__main__ import main as ostraka
 from ostraka.client import Client
 from ostraka.harness.cluster import Cluster, MemberProcess
-from tests.process.lying_server import BEGINS_INDEX, COMPACTS, KEEPS_DEFERRED
+from tests.process.lying_server import BEGINS_INDEX, COMPACTS
 
 SERVER = (sys.executable, "-P", str(Path(__file__).parents[1] / "lying_server.py"), "serve")
 NEEDLESS = ("reserve", "LOCK", "LOG", "LOG.old.*", "OPTIONS-*", "*.new", "*.sock")
@@ -97,7 +97,7 @@ def copy_data(data: Path, to: Path) -> None:
 
 
 def main(consensus: str, directory: Path) -> None:
-    os.environ[COMPACTS] = os.environ[KEEPS_DEFERRED] = os.environ[BEGINS_INDEX] = "yes"
+    os.environ[COMPACTS] = os.environ[BEGINS_INDEX] = "yes"
     with tempfile.TemporaryDirectory() as scratch:
         cluster = Cluster(Path(scratch), 1, consensus=consensus, command=SERVER)
         with cluster:

@@ -74,7 +74,7 @@ async def test_a_data_node_serves_everything_and_starts_without_members(tmp_path
             with pytest.raises(errors.LeaseNotFound):
                 await call(client, PUT, key=b"k", lease=5)
             assert node.group.query(c.Range(b"k")).count == 0
-            assert node.host.store.reference(b"h") is not None, "its table would store each large value twice"
+            assert node.host.store.allows_stubs(), "its table would store each large value twice"
             assert [each.name for each in await client.members()] == ["m"]
             await call(client, "/ostraka.v1.Keyspaces/Create", name="orders", sharded=True, data_groups=1)
             async with AsyncClient(node.url, timeout=WHILE_STARTING, keyspace="orders") as orders:

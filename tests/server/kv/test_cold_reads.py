@@ -36,7 +36,7 @@ def world(tmp_path, monkeypatch, usage):
     made = scripted.World()
     made.posted = posted
     do(made, Put(b"cold", b"old" * 2000), Put(b"cold", b"new" * 2000))
-    made.group.commit_all()
+    made.group.commit_table()
     made.group.table = made.group._open_table(made.group.snapshots.prefix)  # Its cache is empty.
     store.flush(lambda error: None)
     posted.get(timeout=60)

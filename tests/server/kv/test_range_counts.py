@@ -160,7 +160,7 @@ class Counted:
         group = self.world.group
         group.propose(Request(encode(Txn((), tuple(map(Put, keys)), ()))), lambda reply, error: None)
         group.engine.decide()
-        group.commit_all()
+        group.commit_table()
 
     def read(self, **fields: Any) -> Any:
         """The reply to a range request. Afterwards, `rows` is the number of rows that were read for it."""

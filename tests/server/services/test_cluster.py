@@ -402,11 +402,11 @@ def roster(world: World, *first: int) -> MemberLifecycle:
 def test_a_failed_change_of_the_table_format_is_repeated_and_logged_once(caplog, monkeypatch):
     world, attempts = cluster_of(ME), []
 
-    def fail():
+    def fail(with_stubs: bool):
         attempts.append(None)
         raise StorageError("no space")
 
-    monkeypatch.setattr(Feature.NEWEST_TABLE, "version", 0)
+    monkeypatch.setattr(Feature.INDEXED_TABLES, "version", 0)
     monkeypatch.setattr(world.host.store, "use_newest_format", fail)
     lifecycle = roster(world, ME)
     lifecycle.start()

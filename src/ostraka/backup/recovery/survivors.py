@@ -108,7 +108,8 @@ class Survivor(msgspec.Struct):
         """The table of a keyspace's group, if it is readable, and its log position; None: it is empty."""
         if self.store is None or self.table is None:
             return None, None
-        table = self.store.table(stored_descriptor(self.store.table(DESCRIPTORS), group).prefix(group))
+        descriptor = stored_descriptor(self.store.table(DESCRIPTORS), group)
+        table = MvccTable(self.store, descriptor.prefix(group), is_plain=True)
         applied = table.get(APPLIED)
         return table, None if applied is None else decode_meta(applied)
 
@@ -316,7 +317,9 @@ class Recovered:
         See `restore.fill`.
         """
         part = PartialCommits(commit)
-        others = self.table.scan(b"\x01", None)  # Other keys that begin with a zero byte belong to the node.
+        # The history comes before the present rows, so that large ones become stubs.
+        # Other keys that begin with a zero byte belong to the node.
+        others = chain(self.table.scan(b"h", None), self.table.scan(b"\x01", b"h"))
         for key, value in chain(self.table.scan(*OBJECT_ROWS), others):
             if key.startswith(_ROWS_OF_THE_OLD_CLUSTER):
                 continue

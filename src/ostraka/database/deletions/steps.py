@@ -127,9 +127,9 @@ class Deletions:
                 self._rows.delete(copy)
 
     def _candidates(self, deletion: Deletion) -> Iterator[tuple[bytes, bytes]]:
-        """The keys that a deletion may hide, with their present rows."""
+        """The keys that a deletion may hide, with their present rows or stubs."""
         if not deletion.lease:
-            for name, row in self._rows.scan(b"c" + deletion.start, b"c" + deletion.stop):
+            for name, row in mvcc.without_values(self._rows).scan(b"c" + deletion.start, b"c" + deletion.stop):
                 yield name[1:], row
             return
         for key in lease.attached_keys(self._rows, deletion.lease, deletion.start):

@@ -28,7 +28,7 @@ def hidden_by(deletions: Sequence[Deletion], key: bytes, row: bytes) -> Deletion
     """The deletion that has deleted the key with this present row, if any."""
     for each in deletions:
         is_older = each.start <= key < each.stop and mvcc.revision_of(row) < each.revision
-        if is_older and (not each.lease or mvcc.decode_pair(row).lease == each.lease):
+        if is_older and (not each.lease or mvcc.decode_metadata(row).lease == each.lease):
             return each
     return None
 
@@ -45,6 +45,10 @@ class VisibleRows:
         self._with_gaps: Final = with_gaps
         self._rows: Final = table
         self._deletions: Final = deletions
+
+    def with_stubs(self) -> TableView:
+        """See `mvcc.without_values`."""
+        return VisibleRows(mvcc.without_values(self._rows), self._deletions, self._with_gaps)
 
     def get(self, key: bytes) -> bytes | None:
         row, kind, name = self._rows.get(key), key[:1], key[1:]

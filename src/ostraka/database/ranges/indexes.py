@@ -77,11 +77,11 @@ class RangeIndexes:
         if found < MIN_ORDERED_KEYS or query.key in self.orders:
             return
         order, left = CreationOrder(self.keys.last_change), MAX_ROWS_TO_ORDER
-        for row in mvcc.current_rows(table, query.key, query.range_end):
-            left -= mvcc.row_cost(row)
+        for row in mvcc.current_rows(mvcc.without_values(table), query.key, query.range_end):
+            left -= mvcc.read_cost(row)
             if left < 0 or order.key_bytes > MAX_ORDERED_BYTES:
                 return
-            pair = mvcc.decode_pair(row)
+            pair = mvcc.decode_metadata(row)
             order.note(pair.key, pair, 0)
         if len(self.orders) == MAX_INDEXES:
             del self.orders[next(iter(self.orders))]

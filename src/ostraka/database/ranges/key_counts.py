@@ -218,11 +218,11 @@ class KeyCounts:
         """Count by the last change of each key, also of deleted keys."""
         rows = size = since = found = 0
         last = mvcc.last_change_id(revision)
-        for _, row in mvcc.scan_last_changes(table, start, stop, False):
-            pair = mvcc.decode_pair(row)
+        for _, row in mvcc.scan_last_changes(mvcc.without_values(table), start, stop, False):
+            pair = mvcc.decode_metadata(row)
             if rows >= max_rows:
                 return _Scan(b"c" + pair.key, rows, size, since, found)
-            rows += mvcc.row_cost(row)
+            rows += mvcc.read_cost(row)
             if not is_counted(pair.key, self.item_depth):
                 continue
             exists = pair.version > 0

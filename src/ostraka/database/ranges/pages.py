@@ -12,20 +12,22 @@ from typing import Final
 from msgspec.structs import replace
 
 from ostraka.database.commands import KeyValue, Range
-from ostraka.database.etcd_enums import SortTarget
 from ostraka.database.mvcc import (
     UNLIMITED_ROWS,
     change_id_of,
+    decode_metadata,
     decode_pair,
     existing_row_upto,
     is_filtered,
     key_of,
     last_change_id,
     matches_filters,
+    needs_values,
     pair_offset,
     present_rows,
-    row_cost,
+    read_cost,
     scan_last_changes,
+    without_values,
 )
 from ostraka.database.ranges.creation_order import asks_for_waiters
 from ostraka.database.ranges.indexes import RangeIndexes
@@ -79,24 +81,25 @@ class PageReader:
 
     def read(self, query: Range, revision: int, backwards: bool, packs: bool, item_depth: int = 0) -> Page:
         """The first page of a valid query at a readable revision. The other arguments are those of its `Listing`."""
-        table, indexes, keys = self._table, self._indexes, _PageBuilder(query, backwards, packs, item_depth)
+        table = self._table if needs_values(query) else without_values(self._table)
+        indexes, keys = self._indexes, _PageBuilder(query, backwards, packs, item_depth)
         last = last_change_id(revision) if revision < self._newest else b""
         if not query.range_end:
-            self._look_up(query.key, last, keys)
+            self._look_up(table, query.key, last, keys)
             return keys.page(b"")
         start, stop = present_rows(query.key, query.range_end)
         if start >= stop:
             return keys.page(b"")
         if indexes is not None and query.count_only:
-            count, rest = indexes.counts(item_depth).count(table, start, stop, revision)
+            count, rest = indexes.counts(item_depth).count(self._table, start, stop, revision)
             return Page([], b"", count, rest[1:])
         order = indexes.orders.get(query.key) if indexes is not None and asks_for_waiters(query) else None
         if order is not None and order.since <= revision and (candidates := order.candidates(query)) is not None:
             for key in candidates:
-                self._look_up(key, last, keys)
+                self._look_up(table, key, last, keys)
             keys.count = order.count
             return keys.page(b"")
-        name, skipped = self._collect(self._scan(start, stop, revision, backwards), last, keys)
+        name, skipped = self._collect(self._scan(table, start, stop, revision, backwards), last, keys)
         bound = b"c" + name[1:] + (b"" if backwards else b"\0")
         if not name or not start < bound < stop:
             bound = b""
@@ -107,11 +110,11 @@ class PageReader:
                 indexes.add_order(table, query, keys.count)
         return keys.page(bound[1:])
 
-    def _look_up(self, key: bytes, last: bytes, keys: _PageBuilder) -> None:
+    def _look_up(self, table: TableView, key: bytes, last: bytes, keys: _PageBuilder) -> None:
         """Add one key, if it exists. `last`: the last change that is visible; empty: all are."""
-        row = self._table.get(b"c" + key)
+        row = table.get(b"c" + key)
         if last:
-            row = existing_row_upto(self._table, row or self._table.get(b"d" + key), last)
+            row = existing_row_upto(table, row or table.get(b"d" + key), last)
         if row:
             keys.add(row)
 
@@ -119,10 +122,10 @@ class PageReader:
         """Fill a page. Returns the name of its last row if rows may follow, and the number of skipped rows."""
         left, skipped, is_past = self._max_rows, 0, bool(last)
         for name, row in rows:
-            left -= row_cost(row)
+            left -= read_cost(row)
             if is_past and change_id_of(row) > last:
                 row = existing_row_upto(self._table, row, last) or b""
-                left -= LOOKUP_COST + row_cost(row)
+                left -= LOOKUP_COST + read_cost(row)
             elif is_past and name[0] != _PRESENT:
                 row = b""
             if len(row) == 0:
@@ -135,13 +138,13 @@ class PageReader:
                     return name, skipped
         return b"", skipped
 
-    def _scan(self, start: bytes, stop: bytes, revision: int, backwards: bool) -> _Rows:
+    def _scan(self, table: TableView, start: bytes, stop: bytes, revision: int, backwards: bool) -> _Rows:
         """The last changes of at least those keys that existed at the revision."""
         if revision >= self._newest:
-            return self._table.scan(start, stop, backwards)
+            return table.scan(start, stop, backwards)
         if self._indexes is None:
-            return scan_last_changes(self._table, start, stop, backwards)
-        return chain.from_iterable(self._indexes.keys.scans(self._table, start, stop, revision, backwards))
+            return scan_last_changes(table, start, stop, backwards)
+        return chain.from_iterable(self._indexes.keys.scans(table, start, stop, revision, backwards))
 
 
 class _PageBuilder:
@@ -155,7 +158,7 @@ class _PageBuilder:
         self._limit: Final = query.limit
         self._wanted: Final = query.limit if ends_at_limit(query, backwards) else UNLIMITED_ROWS
         self._is_filtered: Final = is_filtered(query)
-        self._has_values: Final = not query.keys_only or query.sort_target == SortTarget.VALUE
+        self._has_values: Final = needs_values(query)
         self._pairs: Final[list[KeyValue]] = []
         self._parts: Final[list[bytes]] = []
         self.count = 0
@@ -170,7 +173,8 @@ class _PageBuilder:
             if self.count <= self._wanted:
                 add_stored_key(self._parts, row, pair_offset(row), self._has_values)
             return self.count <= self._wanted
-        pair, pairs = decode_pair(row), self._pairs
+        pair = decode_pair(row) if self._has_values else decode_metadata(row)
+        pairs = self._pairs
         if not self._is_filtered or matches_filters(self._query, pair):
             pairs.append(pair if self._has_values else replace(pair, value=b""))
             if has_surplus(self._limit, pairs):

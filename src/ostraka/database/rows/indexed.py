@@ -75,9 +75,9 @@ class IndexedRows(PlainRows):
     def summary(self, key: bytes) -> bytes | None:
         return self._index.get(key[self._name :]) if key.startswith(self._first) else None
 
-    def overwrite(self, key: bytes, row: bytes, original: bytes, before: bytes | None, summary: bytes | None) -> bool:
-        """Succeeds only with a summary, and if the last lookup has found this copy."""
-        replaced = None if summary is None else self._index.overwrite(key[self._name :], summary)
+    def overwrite(self, key: bytes, row: bytes, original: bytes, summary: bytes) -> bool:
+        """Succeeds only if the last lookup has found this copy."""
+        replaced = self._index.overwrite(key[self._name :], summary)
         if replaced is None:
             return False
         self._keep(key, replaced)
@@ -99,8 +99,7 @@ class IndexedRows(PlainRows):
             return self._store.read(key)
         self._require_consistent()
         original = self._prefix + history_key(summary)
-        row = self._uncommitted.get(original) or self._store.read(original)
-        return row or self._store.view().original(original)  # `original` raises Corruption.
+        return self._uncommitted.get(original) or self.original(original)
 
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
         may_have_copies = start < self._end and self._first < stop
@@ -123,7 +122,7 @@ class IndexedRows(PlainRows):
         self._fill(rows)
         for key, row in batch.items():
             if key.startswith(self._first):
-                summary = None if row is None or len(row) >= self.large_bytes else summarize(row)
+                summary = summarize(row) if row is not None and self.is_small(row) else None
                 before = self._index.replace(key[self._name :], summary)
                 self._keep(key, before)
                 if before is not None and summary is not None:
@@ -161,7 +160,7 @@ class IndexedRows(PlainRows):
             if count == FILLED_ROWS or size >= FILLED_BYTES:
                 return key[len(self._prefix) :]
             size += len(row)
-            if len(row) < self.large_bytes and self.summary(key) is None:
+            if self.is_small(row) and self.summary(key) is None:
                 self._index.replace(key[self._name :], summarize(row))
         return None
 

@@ -13,11 +13,14 @@ Evidence: tests/node/test_data_nodes.py, tests/simulation/test_data_nodes.py.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 
 from ostraka.database.cluster import catalog, lineage
+from ostraka.database.features import Feature
+from ostraka.errors import StorageError
 from ostraka.model import effects, events
 from ostraka.model.effects import Effect, Record, Why
 from ostraka.model.engine import Consensus, Engine, Settings, Sign, Status
@@ -71,6 +74,12 @@ class CatalogFollower:
         self.group: Final = host.open_group(DEFAULT_GROUP, consensus, machine, voters, settings)
         self.group.role = ROLE
         host.links.handlers[CatalogRows] = self._received
+        self._use_newest_format()
+
+    def _use_newest_format(self) -> None:
+        """Each release with data nodes knows the format without stubs."""
+        with suppress(StorageError):  # The disk may be full. The next change of the catalog tries again.
+            self._host.store.use_newest_format(self.group.supports(Feature.STUBS))
 
     def _restore(
         self,
@@ -225,6 +234,7 @@ class CatalogFollower:
         changed = {key: row for key, row in rows.items() if group.table.get(key) != row}
         if changed or frame.meta.members != group.meta.members or frame.meta.index < group.applied:
             group.copy_rows(frame.meta, changed)
+            self._use_newest_format()
         if not all(key.startswith(catalog.TOKEN_PREFIX) for key in changed):
             self._host.flusher.flush_soon()
 

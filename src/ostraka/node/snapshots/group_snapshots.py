@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from ostraka.database.rows.table import MvccTable
 from ostraka.model import effects, events
 from ostraka.model.ids import SECOND, Index, Instant, NodeId
 from ostraka.model.machine import Machine
@@ -102,7 +103,7 @@ class GroupSnapshots:
 
         `pieces`: see `HeldSnapshot`. With them, the previous snapshot and those that are being pulled stay.
         """
-        self._group.commit_all()
+        self._group.commit_table()
         stored = self._host.store.pin(self.prefix)  # The rows as they are stored, unlike those of `Group.pin`.
         now = self._host.clock.now()
         self._let_go(list(self._held) if pieces is None else [each for each in self._held[:-1] if not each.in_use(now)])
@@ -144,7 +145,9 @@ class GroupSnapshots:
         self.stop_pull()
         prefix = self._descriptor.next().prefix(self._group.id)
         self._host.store.drop(prefix)
-        table = self._host.store.table(prefix)  # Stores the rows exactly as they arrive.
+        # A certified pull rebuilds the present rows. Any other stores them exactly as they arrive.
+        store = self._host.store
+        table = MvccTable(store, prefix, is_plain=True) if effect.meta.digest else store.table(prefix)
         wanted = self._host, self._group.id, effect, table
         self._pull = CertifiedPull(*wanted, make_machine) if effect.meta.digest else SnapshotPull(*wanted)
         self._pulling = Task(self._host, partial(self._run_pull, self._pull, effect.sources)).start()

@@ -19,6 +19,10 @@ from typing import TYPE_CHECKING, Final
 import google_crc32c
 import msgspec
 
+from ostraka.database.commands import ReadStatus
+from ostraka.database.features import Feature
+from ostraka.database.machine import Database
+from ostraka.database.rows.stubs import HAS_STUBS
 from ostraka.model.effects import FetchSnapshot
 from ostraka.model.ids import SECOND, Duration, GroupId, Instant, NodeId
 from ostraka.model.machine import Machine
@@ -219,6 +223,8 @@ class SnapshotPull:
         pairs = _decode_pairs(chunk.pairs)
         for key, value in pairs:
             self.table.put(key, value)
+        if self.table.get(HAS_STUBS) is not None:
+            self._host.store.use_newest_format()  # A new member learns the cluster's version only after the pull.
         self.table.commit()
         self.complete = chunk.last or not pairs
         self._after = pairs[-1][0] if pairs else None
@@ -246,8 +252,12 @@ class CertifiedPull(SnapshotPull):
     def run(self, pause: Duration) -> Waits[None]:
         yield from super().run(pause)
         if self.complete:
-            for _ in self._make_machine(self.table).rebuild_indexes(self.table):
-                yield Pause(0)
+            machine = self._make_machine(self.table)
+            if isinstance(machine, Database) and Feature.STUBS.is_in(_cluster_version(machine, self.table)):
+                self._host.store.use_newest_format()
+            for _ in machine.rebuild_indexes(self.table):
+                self.table.commit()
+                yield Wait(self._host.unless_stalled) if self._host.store.stalled() else Pause(0)
             self.table.put(APPLIED, _encode(self.meta))
             self.table.commit()
 
@@ -302,6 +312,10 @@ class CertifiedPull(SnapshotPull):
                 self._keys, self._size, self._sum = [], 0, 0
         if last and pieces:
             raise WrongPiece
+
+
+def _cluster_version(database: Database, table: Table) -> int:
+    return int(database.read(ReadStatus(), table).cluster_version)
 
 
 class WrongPiece(Exception):

@@ -7,7 +7,6 @@ that is built anywhere else never meets the simulator's faults. See docs/decisio
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -150,8 +149,6 @@ class ServerNode:
             return platform.make_machine(consensus.signs, table)
 
         if config.is_data_node:
-            with suppress(StorageError):  # The disk may be full. The next start tries again.
-                host.store.use_newest_format()  # Each release with data nodes knows it.
             group = CatalogFollower(host, machine, settings).group
         else:
             founders = Configuration(birth.voters, keys=self._initial_keys)

@@ -19,6 +19,7 @@ from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import is_stored_key
 from ostraka.database.call_journal import EXACT, JOURNAL, OBJECT_ROWS
 from ostraka.database.cluster.founding import found as found_cluster
+from ostraka.database.commands import ReadStatus
 from ostraka.database.digest import TrackedTable
 from ostraka.errors import ConfigurationError
 from ostraka.model.machine import Table
@@ -96,9 +97,9 @@ def continue_cluster(config: ServerConfig, recovered: Recovered, bump: int | Non
     origin.update(recovered.origin())
     fill = partial(recovered.fill, bump=bump, mark_compacted=mark_compacted)
     index = max(recovered.last, FIRST_INDEX)
-    write_directory(
-        config.data_dir, *_new_member(config, origin.digest()), fill, index, recovered.stamp, config.wal_dir
-    )
+    member = _new_member(config, origin.digest())
+    version = recovered.database.read(ReadStatus(), recovered.table).cluster_version
+    write_directory(config.data_dir, *member, fill, index, recovered.stamp, config.wal_dir, version=version)
 
 
 def convert_etcd_member(config: ServerConfig, file: BboltFile, found: RestoredMember) -> None:

@@ -270,7 +270,7 @@ class MemberLifecycle:
     def _use_newest_format(self) -> None:
         """Change the table's format. If this fails, for example on a full disk, the next check tries again."""
         try:
-            self.host.store.use_newest_format()
+            self.host.store.use_newest_format(self.group.supports(Feature.STUBS))
         except StorageError as error:
             if not self._has_warned:
                 self._has_warned = True
@@ -282,7 +282,7 @@ class MemberLifecycle:
 
     def _take_next_step(self, view: MembershipView) -> Waits[None]:
         group, own = self.group, self.host.identity.member
-        if group.supports(Feature.NEWEST_TABLE):
+        if group.supports(Feature.INDEXED_TABLES):
             self._use_newest_format()
         self._report_held_version()
         initial = [node for node in self._birth.voters if node == own or not group.byzantine]

@@ -23,7 +23,8 @@ MIN_ROWS: Final = 10
 
 
 def present_rows(table: TableView, deleted: DeletedRange) -> Iterator[bytes]:
-    """The present rows of the keys that a deletion concerns, in their order."""
+    """The present rows or stubs of the keys that a deletion concerns, in their order."""
+    table = mvcc.without_values(table)
     if deleted.lease:
         return _leased_rows(table, deleted)
     return mvcc.current_rows(table, deleted.keys.start, deleted.keys.end or mvcc.OPEN_END)
@@ -43,7 +44,7 @@ def deletion_cost(table: TableView, command: Operation | None, limit: int) -> in
         for operation in command.success + command.failure:
             cost += deletion_cost(table, operation, limit - cost)
     elif isinstance(command, DeleteRange) and command.range_end:
-        for row in mvcc.current_rows(table, command.key, command.range_end):
+        for row in mvcc.current_rows(mvcc.without_values(table), command.key, command.range_end):
             cost += mvcc.row_cost(row)
             if cost > limit:
                 break

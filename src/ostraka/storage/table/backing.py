@@ -40,10 +40,14 @@ class Backing(StoredRows, Protocol):
 
     @property
     def min_referred_bytes(self) -> int:
-        """Minimum size in bytes of a row whose copy is stored as a reference."""
+        """Minimum size in bytes of a row whose copy is stored as a reference, while stubs are not allowed."""
 
-    def allows_deferral(self) -> bool:
-        """True if tables may defer copies."""
+    @property
+    def large_row_bytes(self) -> int:
+        """Minimum size in bytes of a row whose copy is stored as a stub, and is not indexed."""
+
+    def allows_stubs(self) -> bool:
+        """True if tables may write stubs. A snapshot may bring some earlier."""
 
     def reference(self, key: bytes) -> bytes | None:
         """The reference to the row with this key; None if references are not allowed yet."""

@@ -35,16 +35,18 @@ class MemoryStore:
         self._begun = 0  # Number of the last flush that began.
         self._ended = 0  # Number of the last flush that was completed.
         self._lost = 0  # Number of the last flush that a crash interrupted.
-        self.min_referred_bytes: Final = 200  # Simulations then have both references and deferred copies.
+        self.min_referred_bytes: Final = 200
+        self.large_row_bytes: Final = 200  # Simulations then have both large and small rows.
+        self._allows_stubs = False
 
     def table(self, prefix: bytes, cache_size: int = 0) -> Table:
         return Table(self, prefix, cache_size)
 
-    def use_newest_format(self) -> None:
-        """Do nothing, because this store always has the newest format."""
+    def use_newest_format(self, with_stubs: bool = True) -> None:
+        self._allows_stubs = self._allows_stubs or with_stubs  # This store always has the other features.
 
-    def allows_deferral(self) -> bool:
-        return True
+    def allows_stubs(self) -> bool:
+        return self._allows_stubs
 
     def new_index_settings(self) -> bytes | None:
         return encode_settings(b"", 2)  # No random salt, so that simulations can be repeated.

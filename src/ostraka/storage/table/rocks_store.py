@@ -30,15 +30,20 @@ FORMAT = 2
 """The format of a new store: one column family, and each row in full."""
 HISTORY_FORMAT: Final = 4
 """Adds references, and a column family for the history. A store has it while the change to the newest is incomplete."""
-NEWEST_FORMAT: Final = 7
-"""Adds deferred copies, indexes, and a column family for their logs. See `RocksStore.use_newest_format`."""
+INDEX_FORMAT: Final = 7
+"""Adds indexes, and a column family for their logs."""
+NEWEST_FORMAT: Final = 8
+"""Adds stubs. See `RocksStore.use_newest_format`."""
 
 _FORMAT_KEY: Final = b"\x00format"
 _MARK_KEY: Final = b"\x00mark"
 _MIB: Final = 1 << 20
 
+LARGE_ROW_BYTES = 4_000
+"""See `Backing.large_row_bytes`. Such a row fills a block of a file, so a scan reads no more blocks with stubs."""
+
 MIN_REFERRED_BYTES: Final = 16 << 10
-"""Minimum size in bytes of a row whose copy is stored as a reference. Reading such a copy takes two lookups."""
+"""See `Backing.min_referred_bytes`. Earlier releases rely on this size."""
 
 MISSES_BEFORE_INDEX = 1 << 16
 """See `Backing.misses_before_index`. A table's cache holds about this many small rows."""
@@ -56,6 +61,7 @@ class RocksReader:
         self._deleted: Final = DeletedRows()
         self._empty: Final = EmptyRanges()
         self.min_referred_bytes: Final = MIN_REFERRED_BYTES
+        self.large_row_bytes: Final = LARGE_ROW_BYTES
         self.misses_before_index: Final = MISSES_BEFORE_INDEX
         self._mark = os.urandom(MARK_BYTES)  # The first bytes of each reference.
         stored = self.read(_MARK_KEY)
@@ -158,7 +164,9 @@ class RocksStore(RocksReader):
         require_undamaged(path)
         exists = (path / "CURRENT").exists()
         if exists:
-            require_known_format(path, _FORMAT_KEY, (FORMAT, HISTORY_FORMAT, NEWEST_FORMAT), max_open_files)
+            require_known_format(
+                path, _FORMAT_KEY, (FORMAT, HISTORY_FORMAT, INDEX_FORMAT, NEWEST_FORMAT), max_open_files
+            )
         self._cache: Final = new_cache(cache_size)
         self._cache_size: Final = cache_size
         common, history, index_log = tuned(self._cache, memtable, max_open_files)
@@ -176,8 +184,8 @@ class RocksStore(RocksReader):
         super().__init__(path, families)
         self._format = int(self.read(_FORMAT_KEY) or 0)
         # The previous process may have created a family, and ended before it could flush the new format.
-        if families.index_log is not None and self._format < NEWEST_FORMAT:
-            self._write_format(NEWEST_FORMAT)
+        if families.index_log is not None and self._format < INDEX_FORMAT:
+            self._write_format(INDEX_FORMAT)
         elif families.history is not None and self._format < HISTORY_FORMAT:
             self._write_format(HISTORY_FORMAT)
         elif not self._format:
@@ -195,25 +203,27 @@ class RocksStore(RocksReader):
     def table(self, prefix: bytes, cache_size: int = 0) -> Table:
         return Table(self, prefix, cache_size)
 
-    def use_newest_format(self) -> None:
-        if self._format == NEWEST_FORMAT:
+    def use_newest_format(self, with_stubs: bool = True) -> None:
+        number = NEWEST_FORMAT if with_stubs else INDEX_FORMAT
+        if self._format >= number:
             return
         try:
             if self._families.history is None:
                 if not self._families.begin_history():
                     return
                 self._write_format(HISTORY_FORMAT)  # The next step may fail, and the history has its family already.
-            self._families.begin_index_log()
+            if self._families.index_log is None:
+                self._families.begin_index_log()
         except Exception as error:
             raise self._failure(error) from error
-        self._write_format(NEWEST_FORMAT)
+        self._write_format(number)
         self._flusher.submit(self._flush_db)  # The first release needs this row to explain its error.
 
-    def allows_deferral(self) -> bool:
+    def allows_stubs(self) -> bool:
         return self._format == NEWEST_FORMAT
 
     def new_index_settings(self) -> bytes | None:
-        return encode_settings(os.urandom(16), INDEX_PAGES) if self._format == NEWEST_FORMAT else None
+        return encode_settings(os.urandom(16), INDEX_PAGES) if self._format >= INDEX_FORMAT else None
 
     def has_spare_room(self) -> bool:
         return self._rewriting.has_spare_room()

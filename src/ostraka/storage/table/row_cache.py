@@ -35,15 +35,13 @@ class RowCache:
         if self._max_bytes:
             self._set(key, value, len(key) + ROW_OVERHEAD_BYTES)
 
-    def update(self, key: bytes, value: bytes | None) -> bytes | None:
-        """Note that a row has changed. Returns its previous value if the hot half has one."""
+    def update(self, key: bytes, value: bytes | None) -> None:
+        """Note that a row has changed."""
         before = self._hot.get(key, UNKNOWN)
         if before is not UNKNOWN:
             self._set(key, value, 0 if before is None else -len(before))
-            return before
-        if key in self._warm:
+        elif key in self._warm:
             del self._warm[key]
-        return None
 
     def clear(self) -> None:
         self._warm, self._hot, self._hot_bytes = {}, {}, 0

@@ -60,19 +60,19 @@ class Store(Backing, Protocol):
         `cache_size` is in bytes. With a cache, all writes to the prefix must go through this table.
         """
 
-    def use_newest_format(self) -> None:
-        """From now on, use references for large copies, separate column families, deferred copies and indexes.
+    def use_newest_format(self, with_stubs: bool = True) -> None:
+        """From now on, use separate column families, indexes, and stubs or else references for large copies.
 
-        Afterwards, the first release of Ostraka can't open the store. A call during a flush changes nothing, so repeat
-        it later. Raises StorageError if disk space or file descriptors are missing. RocksDB may then have done half of
-        the change. A later call or the next start completes it.
+        Afterwards, the first release of Ostraka can't open the store; `with_stubs`, no release up to 0.5.0 can. A call
+        during a flush changes nothing, so repeat it later. Raises StorageError if disk space or file descriptors are
+        missing. RocksDB may then have done half of the change. A later call or the next start completes it.
         """
 
     def flush(self, done: Flushed) -> None:
         """Make all earlier commits durable."""
 
     def pin(self, prefix: bytes) -> Pinned:
-        """A snapshot of the committed rows with this prefix. Present rows may be outdated: see `MvccTable.pin`."""
+        """A snapshot of this prefix's committed rows. It has stubs and outdated copies, unlike `MvccTable.pin`."""
 
     def drop(self, prefix: bytes) -> None:
         """Delete all committed rows with this prefix, as one commit."""
@@ -142,9 +142,12 @@ class Table:
 
         The rows are those at the time of the call, regardless of later writes.
         """
+        return self._scan(self._stored, start, stop, reverse)
+
+    def _scan(self, stored: StoredRows, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[Pair]:
         first = self._prefix + start
         last = successor(self._prefix) if stop is None else self._prefix + stop
-        rows = self._stored.items(first, last, reverse)
+        rows = stored.items(first, last, reverse)
         pending = self._pending_between(first, last)
         if pending:
             if reverse:

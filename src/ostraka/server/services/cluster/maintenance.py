@@ -217,7 +217,8 @@ class Maintenance:
         Unlike in etcd, the member serves meanwhile. Any of a server's processes may get the call at their shared port.
         So each passes it on to one that has not had it.
         """
-        yield Wait(self.member.group.refresh_copies, has_timeout=False)
+        for group in list(self.member.host.groups.values()):
+            yield Wait(group.refresh_copies, has_timeout=False)
         try:
             yield Wait(self._compact_files, has_timeout=False)
         except OstrakaError as failure:

@@ -105,6 +105,9 @@ def test_the_help_of_serve_lists_the_supported_flags(capsys):
     assert main(["serve", "--name", "x", "--help"]) == 0
     shown = capsys.readouterr().out
     assert "--initial-cluster 'default=http://localhost:2380'" in shown and "OSTRAKA_<FLAG>" in shown
+    common, *others = [section for section in shown.split("\n\n") if "\n  --" in section]
+    assert common.startswith("Common flags:\n  --name ") and "--data-dir" in common
+    assert max(section.count("\n  --") for section in (common, *others)) <= 15, "split the longest section"
 
 
 def test_serve_with_a_wrong_flag_ends_with_2(capsys):

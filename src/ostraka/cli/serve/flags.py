@@ -36,10 +36,16 @@ def _words(text: str) -> list[str]:
 
 T, N, B, D = Kind.TEXT, Kind.NUMBER, Kind.BOOLEAN, Kind.DURATION
 
-SUPPORTED: tuple[Flag, ...] = (
+_COMMON = (
     Flag("name", T, "default", "Name of this member."),
     Flag("data-dir", T, "${name}.ostraka", "Path of the data directory."),
-    Flag("wal-dir", T, "", "Path of a separate directory for the write-ahead log, for example on a faster disk."),
+    Flag(
+        "config-file",
+        T,
+        "",
+        "Path of a YAML file with these names as keys. Flags and environment variables override it.\n"
+        "      In its values, ${config-dir} stands for the directory of the file.",
+    ),
     Flag(
         "listen-client-urls",
         T,
@@ -47,16 +53,7 @@ SUPPORTED: tuple[Flag, ...] = (
         "URLs to listen on for clients, comma-separated: http://address:port or unix://path, with TLS\n"
         "      https://address:port or unixs://path. 0.0.0.0 and [::] are all IPv4 and IPv6 addresses.",
     ),
-    Flag("listen-client-http-urls", T, "", "URLs for HTTP clients. Then --listen-client-urls serve only gRPC."),
     Flag("advertise-client-urls", T, "http://localhost:2379", "URLs by which clients reach this member."),
-    Flag("listen-metrics-urls", T, "", "Additional URLs for /metrics, /health, /livez and /readyz only."),
-    Flag(
-        "listen-keyspace-urls",
-        T,
-        "",
-        "Additional URLs for the clients of sharded keyspaces, comma-separated: orders=http://address:port. There,\n"
-        "      etcd's clients use this keyspace instead of the default one.",
-    ),
     Flag("listen-peer-urls", T, "http://localhost:2380", "URLs to listen on for other members."),
     Flag("initial-advertise-peer-urls", T, "http://localhost:2380", "URLs by which other members reach this member."),
     Flag(
@@ -69,6 +66,10 @@ SUPPORTED: tuple[Flag, ...] = (
         "'new' for a new cluster; 'existing' to join a running one; 'auto': a member without data asks the others.\n"
         "      It founds a cluster if all of them run and have no data. Otherwise it waits until it is added.",
     ),
+    Flag("initial-cluster-token", T, "etcd-cluster", "Distinguishes clusters that use the same URLs."),
+)
+
+_SCALING = (
     Flag(
         "join",
         T,
@@ -81,83 +82,19 @@ SUPPORTED: tuple[Flag, ...] = (
     Flag("join-cert", T, "", "Client certificate for --join, if the servers require one."),
     Flag("join-key", T, "", "Private key of --join-cert."),
     Flag("zone", T, "", "Failure domain of this node, such as a rack. Replicas are placed in different zones."),
+    Flag("repair-after", D, "5m", "Time after which the replicas of a silent node are restored on other nodes."),
     Flag("processes", N, "1", "Number of processes behind the clients' port. All but the first are data nodes."),
     Flag("process-peer-port", N, "0", "Peer port of the second process; the others follow it. 0: the peer port + 10."),
-    Flag(
-        "peer-tls-upgrade",
-        B,
-        "false",
-        "Turn on TLS between members by one rolling restart: call members whose recorded peer URL has http:// with\n"
-        "      TLS, and without it if that fails. Once all use TLS, record this member's URL with https://.",
-    ),
-    Flag(
-        "strict-reconfig-check",
-        B,
-        "true",
-        "Add a member only if the running voters would be a majority even with it. Removals are always checked.",
-    ),
-    Flag(
-        "hold-command-version",
-        B,
-        "false",
-        "During an upgrade, keep the cluster's command version, so that all nodes can return to the old release.",
-    ),
-    Flag("initial-cluster-token", T, "etcd-cluster", "Distinguishes clusters that use the same URLs."),
-    Flag(
-        "consensus",
-        T,
-        "raft",
-        "Consensus protocol: raft, multipaxos, pbft, or your own as module:name. All nodes have the same, for ever.",
-    ),
-    Flag("node-key", T, "", "Only for pbft: file with this member's private key, from `ostraka keys init`."),
-    Flag(
-        "cluster-keys",
-        T,
-        "",
-        "Only for pbft: the founding file, or cluster.pub from `ostraka keys init`.",
-    ),
-    Flag(
-        "phase2-quorum",
-        N,
-        "0",
-        "Only for multipaxos: number of members that must accept a write; 0: a majority. With q of n members,\n"
-        "      writes wait for fewer disks, but an election needs n - q + 1 members. It must be the same on all\n"
-        "      members, and never change.",
-    ),
-    Flag("snapshot-count", N, "1000", "Number of log entries after which the log is compacted."),
-    Flag("heartbeat-interval", N, "100", "Time between heartbeats of the leader, in milliseconds."),
-    Flag("election-timeout", N, "1000", "Time without a heartbeat before an election starts, in milliseconds."),
-    Flag(
-        "leader-priority",
-        N,
-        "0",
-        "Priority for leadership. A leader transfers the leadership to a voter with a higher number that has\n"
-        "      caught up.",
-    ),
-    Flag(
-        "leader-lease",
-        N,
-        "0",
-        "Duration of the leader's lease, in milliseconds: for that time after it proposed an entry, the leader\n"
-        "      serves linearizable reads without asking a quorum. 0: no lease. Maximum: the election timeout. The\n"
-        "      cost: a new leader delays its writes until the lease and the clock drift have passed since its log\n"
-        "      last grew, or since it started. Reads may be stale if clocks differ in speed by more than\n"
-        "      --clock-drift, or if a clock stops, as when a virtual machine is paused.",
-    ),
-    Flag(
-        "clock-drift",
-        N,
-        "20",
-        "Maximum difference in speed between the clocks of two members, in percent. Used by --leader-lease.",
-    ),
-    Flag("max-request-bytes", N, "1572864", "Maximum size of a client request, in bytes. At most 67108864 (64 MiB)."),
+)
+
+_STORAGE = (
+    Flag("wal-dir", T, "", "Path of a separate directory for the write-ahead log, for example on a faster disk."),
     Flag(
         "quota-backend-bytes",
         N,
         "0",
         "Maximum data size in bytes; above it, puts are refused. 0 or -1: limited only by the disk.",
     ),
-    Flag("auto-compaction-mode", T, "periodic", "Unit of --auto-compaction-retention: periodic (time) or revision."),
     Flag(
         "auto-compaction-retention",
         T,
@@ -166,46 +103,35 @@ SUPPORTED: tuple[Flag, ...] = (
         "      a number of revisions. 0: never compact. auto, the default: compact history older than 24h while the\n"
         "      data takes more than half of its space, and newer history before it fills that space.",
     ),
-    Flag(
-        "auth-token",
-        T,
-        "simple",
-        "Kind of the tokens that users get when they log in: simple, or\n"
-        "      jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m. Give all members the same keys.",
-    ),
-    Flag(
-        "require-users",
-        B,
-        "false",
-        "Enable users, and keep them enabled. A missing user root is created without a password, so this needs\n"
-        "      --client-cert-auth.",
-    ),
-    Flag("auth-token-ttl", N, "300", "Lifetime of a simple token after its last use, in seconds."),
-    Flag(
-        "bcrypt-cost", N, "10", "Cost of the hashes of passwords, from 4 to 31. Each step doubles the time of a login."
-    ),
-    Flag(
-        "feature-gates",
-        T,
-        "",
-        "InitialCorruptCheck=true: compare the state with those of the other members before clients are served.\n"
-        "      CompactHashCheck=true: compare them after compactions.",
-    ),
-    Flag("experimental-initial-corrupt-check", B, "false", "Older form of --feature-gates=InitialCorruptCheck=true."),
-    Flag("experimental-compact-hash-check-enabled", B, "false", "Older form of --feature-gates=CompactHashCheck=true."),
-    Flag("corrupt-check-time", D, "0s", "Time between two comparisons of all replicas; 0s: never."),
-    Flag("experimental-corrupt-check-time", D, "0s", "Older name of --corrupt-check-time."),
-    Flag("compact-hash-check-time", D, "1m", "Minimum time between two comparisons after compactions."),
-    Flag("experimental-compact-hash-check-time", D, "1m", "Older name of --compact-hash-check-time."),
+    Flag("auto-compaction-mode", T, "periodic", "Unit of --auto-compaction-retention: periodic (time) or revision."),
+    Flag("snapshot-count", N, "1000", "Number of log entries after which the log is compacted."),
     Flag("backup-dir", T, "", "Directory or s3://BUCKET/PREFIX for regular backups of the cluster. Default: none."),
     Flag("backup-interval", D, "1h", "Time between regular backups."),
     Flag("backup-keep", N, "24", "Number of regular backups to keep. Older ones are deleted."),
-    Flag("repair-after", D, "5m", "Time after which the replicas of a silent node are restored on other nodes."),
-    Flag("max-txn-ops", N, "128", "Maximum number of operations in a transaction."),
-    Flag("max-learners", N, "1", "Maximum number of learners. New members that will vote don't count."),
-    Flag("experimental-max-learners", N, "1", "Older name of --max-learners."),
-    Flag("watch-progress-notify-interval", D, "10m", "Time between progress notifications to a watch without events."),
-    Flag("experimental-watch-progress-notify-interval", D, "10m", "Older name of --watch-progress-notify-interval."),
+)
+
+_MONITORING = (
+    Flag("log-level", T, "info", "Minimum level of log messages: debug, info, warn or error."),
+    Flag("log-format", T, "console", "Format of the log: console (plain text) or json, with etcd's keys."),
+    Flag(
+        "log-outputs",
+        T,
+        "default",
+        "Outputs of the log, comma-separated: stderr, stdout, paths of files, or default, which is stderr.",
+    ),
+    Flag("listen-metrics-urls", T, "", "Additional URLs for /metrics, /health, /livez and /readyz only."),
+    Flag("metrics", T, "basic", "extensive: also show the durations of all gRPC calls (grpc_server_handling_seconds)."),
+)
+
+_CLIENTS = (
+    Flag(
+        "listen-keyspace-urls",
+        T,
+        "",
+        "Additional URLs for the clients of sharded keyspaces, comma-separated: orders=http://address:port. There,\n"
+        "      etcd's clients use this keyspace instead of the default one.",
+    ),
+    Flag("listen-client-http-urls", T, "", "URLs for HTTP clients. Then --listen-client-urls serve only gRPC."),
     Flag("enable-grpc-gateway", B, "true", "Serve the JSON gateway at /v3."),
     Flag(
         "cors",
@@ -221,7 +147,33 @@ SUPPORTED: tuple[Flag, ...] = (
         "      IP addresses, localhost and the hosts of this member's client URLs are always accepted. Without this\n"
         "      flag, only requests of browsers are checked.",
     ),
-    Flag("metrics", T, "basic", "extensive: also show the durations of all gRPC calls (grpc_server_handling_seconds)."),
+    Flag("max-request-bytes", N, "1572864", "Maximum size of a client request, in bytes. At most 67108864 (64 MiB)."),
+    Flag("max-txn-ops", N, "128", "Maximum number of operations in a transaction."),
+    Flag("watch-progress-notify-interval", D, "10m", "Time between progress notifications to a watch without events."),
+)
+
+_USERS = (
+    Flag(
+        "require-users",
+        B,
+        "false",
+        "Enable users, and keep them enabled. A missing user root is created without a password, so this needs\n"
+        "      --client-cert-auth.",
+    ),
+    Flag(
+        "auth-token",
+        T,
+        "simple",
+        "Kind of the tokens that users get when they log in: simple, or\n"
+        "      jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m. Give all members the same keys.",
+    ),
+    Flag("auth-token-ttl", N, "300", "Lifetime of a simple token after its last use, in seconds."),
+    Flag(
+        "bcrypt-cost", N, "10", "Cost of the hashes of passwords, from 4 to 31. Each step doubles the time of a login."
+    ),
+)
+
+_CLIENT_TLS = (
     Flag("cert-file", T, "", "TLS certificate for clients, in PEM format, with the certificates of its issuers."),
     Flag("key-file", T, "", "Private key of --cert-file, in PEM format."),
     Flag("client-cert-auth", B, "false", "Require client certificates. Their CommonName is the client's user name."),
@@ -235,15 +187,10 @@ SUPPORTED: tuple[Flag, ...] = (
     Flag("client-crl-file", T, "", "Revocation list: clients with these certificates are refused. DER or PEM format."),
     Flag("client-cert-allowed-hostname", T, "", "Accept only client certificates for one of these hosts."),
     Flag("client-cert-allowed-cn", T, "", "Accept only client certificates with one of these CommonNames."),
-    Flag(
-        "client-cert-file",
-        T,
-        "",
-        "Only for compatibility: in etcd, the certificate for connections of the server to its own port. It must be\n"
-        "      valid, but is not used.",
-    ),
-    Flag("client-key-file", T, "", "Private key of --client-cert-file."),
     Flag("auto-tls", B, "false", "Use a generated certificate for clients. It encrypts, but proves no identity."),
+)
+
+_PEER_TLS = (
     Flag("peer-cert-file", T, "", "TLS certificate for other members, in PEM format, for the host in the peer URL."),
     Flag("peer-key-file", T, "", "Private key of --peer-cert-file, in PEM format."),
     Flag("peer-client-cert-auth", B, "false", "Require certificates of the members that connect to this one."),
@@ -269,14 +216,17 @@ SUPPORTED: tuple[Flag, ...] = (
         "false",
         "Accept a member whose certificate is not for the host in its peer URL, when it connects to this one.",
     ),
+    Flag("peer-auto-tls", B, "false", "Use generated certificates between members. Members don't check them."),
     Flag(
-        "experimental-peer-skip-client-san-verification",
+        "peer-tls-upgrade",
         B,
         "false",
-        "Older name of --peer-skip-client-san-verification.",
+        "Turn on TLS between members by one rolling restart: call members whose recorded peer URL has http:// with\n"
+        "      TLS, and without it if that fails. Once all use TLS, record this member's URL with https://.",
     ),
-    Flag("peer-auto-tls", B, "false", "Use generated certificates between members. Members don't check them."),
-    Flag("self-signed-cert-validity", N, "1", "Validity of a generated certificate, in years."),
+)
+
+_ALL_TLS = (
     Flag("tls-min-version", T, "TLS1.2", "Lowest version of TLS for clients and members: TLS1.2 or TLS1.3."),
     Flag("tls-max-version", T, "TLS1.3", "Highest version of TLS for clients and members: TLS1.2 or TLS1.3."),
     Flag(
@@ -285,22 +235,126 @@ SUPPORTED: tuple[Flag, ...] = (
         "",
         "Cipher suites for TLS 1.2, comma-separated, by Go's or OpenSSL's names. Default: those of OpenSSL.",
     ),
-    Flag("log-level", T, "info", "Minimum level of log messages: debug, info, warn or error."),
-    Flag("log-format", T, "console", "Format of the log: console (plain text) or json, with etcd's keys."),
+    Flag("self-signed-cert-validity", N, "1", "Validity of a generated certificate, in years."),
+)
+
+_CONSENSUS = (
     Flag(
-        "log-outputs",
+        "consensus",
         T,
-        "default",
-        "Outputs of the log, comma-separated: stderr, stdout, paths of files, or default, which is stderr.",
+        "raft",
+        "Consensus protocol: raft, multipaxos, pbft, or your own as module:name. All nodes have the same, for ever.",
+    ),
+    Flag("heartbeat-interval", N, "100", "Time between heartbeats of the leader, in milliseconds."),
+    Flag("election-timeout", N, "1000", "Time without a heartbeat before an election starts, in milliseconds."),
+    Flag(
+        "leader-priority",
+        N,
+        "0",
+        "Priority for leadership. A leader transfers the leadership to a voter with a higher number that has\n"
+        "      caught up.",
     ),
     Flag(
-        "config-file",
+        "leader-lease",
+        N,
+        "0",
+        "Duration of the leader's lease, in milliseconds: for that time after it proposed an entry, the leader\n"
+        "      serves linearizable reads without asking a quorum. 0: no lease. Maximum: the election timeout. The\n"
+        "      cost: a new leader delays its writes until the lease and the clock drift have passed since its log\n"
+        "      last grew, or since it started. Reads may be stale if clocks differ in speed by more than\n"
+        "      --clock-drift, or if a clock stops, as when a virtual machine is paused.",
+    ),
+    Flag(
+        "clock-drift",
+        N,
+        "20",
+        "Maximum difference in speed between the clocks of two members, in percent. Used by --leader-lease.",
+    ),
+    Flag(
+        "phase2-quorum",
+        N,
+        "0",
+        "Only for multipaxos: number of members that must accept a write; 0: a majority. With q of n members,\n"
+        "      writes wait for fewer disks, but an election needs n - q + 1 members. It must be the same on all\n"
+        "      members, and never change.",
+    ),
+    Flag("node-key", T, "", "Only for pbft: file with this member's private key, from `ostraka keys init`."),
+    Flag(
+        "cluster-keys",
         T,
         "",
-        "Path of a YAML file with these names as keys. Flags and environment variables override it.\n"
-        "      In its values, ${config-dir} stands for the directory of the file.",
+        "Only for pbft: the founding file, or cluster.pub from `ostraka keys init`.",
     ),
 )
+
+_MEMBERSHIP = (
+    Flag(
+        "strict-reconfig-check",
+        B,
+        "true",
+        "Add a member only if the running voters would be a majority even with it. Removals are always checked.",
+    ),
+    Flag("max-learners", N, "1", "Maximum number of learners. New members that will vote don't count."),
+    Flag(
+        "hold-command-version",
+        B,
+        "false",
+        "During an upgrade, keep the cluster's command version, so that all nodes can return to the old release.",
+    ),
+)
+
+_CORRUPTION_CHECKS = (
+    Flag(
+        "feature-gates",
+        T,
+        "",
+        "InitialCorruptCheck=true: compare the state with those of the other members before clients are served.\n"
+        "      CompactHashCheck=true: compare them after compactions.",
+    ),
+    Flag("corrupt-check-time", D, "0s", "Time between two comparisons of all replicas; 0s: never."),
+    Flag("compact-hash-check-time", D, "1m", "Minimum time between two comparisons after compactions."),
+)
+
+_COMPATIBILITY = (
+    Flag(
+        "client-cert-file",
+        T,
+        "",
+        "Only for compatibility: in etcd, the certificate for connections of the server to its own port. It must be\n"
+        "      valid, but is not used.",
+    ),
+    Flag("client-key-file", T, "", "Private key of --client-cert-file."),
+    Flag("experimental-initial-corrupt-check", B, "false", "Older form of --feature-gates=InitialCorruptCheck=true."),
+    Flag("experimental-compact-hash-check-enabled", B, "false", "Older form of --feature-gates=CompactHashCheck=true."),
+    Flag("experimental-corrupt-check-time", D, "0s", "Older name of --corrupt-check-time."),
+    Flag("experimental-compact-hash-check-time", D, "1m", "Older name of --compact-hash-check-time."),
+    Flag("experimental-max-learners", N, "1", "Older name of --max-learners."),
+    Flag("experimental-watch-progress-notify-interval", D, "10m", "Older name of --watch-progress-notify-interval."),
+    Flag(
+        "experimental-peer-skip-client-san-verification",
+        B,
+        "false",
+        "Older name of --peer-skip-client-san-verification.",
+    ),
+)
+
+SECTIONS: dict[str, tuple[Flag, ...]] = {
+    "Common flags": _COMMON,
+    "Data nodes, zones and processes": _SCALING,
+    "Storage and backups": _STORAGE,
+    "Logs and metrics": _MONITORING,
+    "Ports and limits for clients": _CLIENTS,
+    "Users": _USERS,
+    "TLS for clients": _CLIENT_TLS,
+    "TLS between nodes": _PEER_TLS,
+    "TLS on all ports": _ALL_TLS,
+    "Consensus and elections": _CONSENSUS,
+    "Membership changes and upgrades": _MEMBERSHIP,
+    "Checks for corruption": _CORRUPTION_CHECKS,
+    "Only for compatibility with etcd": _COMPATIBILITY,
+}
+"""The supported flags under their headings in the help, the most used ones first."""
+SUPPORTED: tuple[Flag, ...] = tuple(flag for flags in SECTIONS.values() for flag in flags)
 
 # For each flag: etcd's default value, which is accepted, and the missing feature that other values ask for.
 UNSUPPORTED: dict[str, tuple[str, str]] = {
@@ -402,11 +456,12 @@ def usage() -> str:
         "Usage: ostraka serve [flags]",
         "       ostraka serve --version",
         "",
-        "Run one node of a cluster. It accepts etcd's flags, and has a few of its own. Flags and their defaults:",
-        "",
+        "Run one node of a cluster. It accepts etcd's flags, and has a few of its own. Each is shown with its default.",
     ]
-    for flag in SUPPORTED:
-        lines += [f"  --{flag.name} '{flag.default}'", f"      {flag.help}"]
+    for heading, flags in SECTIONS.items():
+        lines += ["", f"{heading}:"]
+        for flag in flags:
+            lines += [f"  --{flag.name} '{flag.default}'", f"      {flag.help}"]
     lines += [
         "",
         "Each flag can also be set by an environment variable or in the file of --config-file. Priority, highest",

@@ -140,7 +140,11 @@ class AsyncBucket:
         )
         return await self._in_session(request, lambda: self._change(request, timeout))
 
-    async def _in_session(self, request: Any, call: Callable[[], Any]) -> Any:
+    async def _in_session(
+        self,
+        request: etcd.BucketGetRequest | etcd.BucketChangeRequest | etcd.BucketScanRequest,
+        call: Callable[[], Any],
+    ) -> Any:
         session = self.session
         if session is None:
             return await call()
@@ -150,7 +154,7 @@ class AsyncBucket:
             session.token = reply.session or session.token  # Earlier versions return none for a scan.
             return reply
 
-    async def _change(self, request: Any, timeout: float | None) -> Any:
+    async def _change(self, request: etcd.BucketChangeRequest, timeout: float | None) -> Any:
         """Send a change until its outcome is known, or the time is over."""
         calls = self._calls
         began = calls.loop.time()

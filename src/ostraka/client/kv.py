@@ -50,7 +50,7 @@ class AsyncBasicKV:
     async def _write(self, path: str, request: Any, timeout: float | None) -> Any:
         raise NotImplementedError
 
-    async def _put(self, request: Any, ttl: int | None, timeout: float | None) -> Any:
+    async def _put(self, request: etcd.PutRequest, ttl: int | None, timeout: float | None) -> Any:
         if ttl is None:
             reply = await self._write(PUT, request, timeout)
             outside_writes.record(self._calls, (request.key,), reply.header.revision)

@@ -68,7 +68,7 @@ MAX_CONCURRENT_READS: Final = 1000
 Arguments = ParamSpec("Arguments")
 Answer = TypeVar("Answer")
 
-_SORT_FIELDS: Final = {
+_SORT_FIELDS: Final[dict[int, str]] = {
     SortBy.KEY: "key",
     SortBy.VERSION: "version",
     SortBy.CREATE_REVISION: "create_revision",
@@ -149,7 +149,7 @@ class CommitSessions:
     def _after_fork(self) -> None:
         self.slots = ReservationSlots()
 
-    async def commit(self, request: Any) -> Any:
+    async def commit(self, request: etcd.CommitRequest) -> Any:
         """Send a `CommitRequest` until its outcome is known."""
         if self._calls.is_sharded or self._calls.has_session:  # A sharded keyspace remembers the id of the request.
             return await self._calls.unary(COMMIT, request, repeatable=True)
@@ -472,7 +472,7 @@ class AsyncTransaction(AsyncBasicKV):
         _refuse_levels(level)
         return await self._range(request, timeout, is_page=True)
 
-    async def _put(self, request: Any, ttl: int | None, timeout: float | None) -> Any:
+    async def _put(self, request: etcd.PutRequest, ttl: int | None, timeout: float | None) -> Any:
         self._check_open()
         if request.ignore_lease and request.lease:
             raise Refused("a put with ignore_lease keeps the key's present lease: omit the new lease, or ignore_lease")
@@ -533,7 +533,7 @@ class AsyncTransaction(AsyncBasicKV):
                     value, lease = (found[0].value, found[0].lease) if found else (None, 0)
                     self._writes[key] = _Write(_sum(key, value, amount), lease, keeps_lease=bool(lease))
 
-    async def _read_with_own_writes(self, query: Any, timeout: float | None, is_page: bool) -> Any:
+    async def _read_with_own_writes(self, query: etcd.RangeRequest, timeout: float | None, is_page: bool) -> Any:
         if query.sort_target and not query.sort_order:
             query.sort_order = Order.ASCEND  # Otherwise the server would apply the limit before it sorts.
         written = self._written_keys(query)
@@ -558,7 +558,7 @@ class AsyncTransaction(AsyncBasicKV):
                 pair.lease = self._writes[pair.key].lease
         return reply
 
-    def _written_keys(self, query: Any) -> list[bytes]:
+    def _written_keys(self, query: etcd.RangeRequest) -> list[bytes]:
         """The written keys in the range of a query."""
         if not query.range_end:
             return [query.key] if query.key in self._writes else []
@@ -574,7 +574,7 @@ class AsyncTransaction(AsyncBasicKV):
             for key, reply in zip(some, replies, strict=True):
                 self._before[key] = reply.kvs[0] if reply.kvs else None
 
-    async def _read_snapshot(self, query: Any, timeout: float | None, is_page: bool = False) -> Any:
+    async def _read_snapshot(self, query: etcd.RangeRequest, timeout: float | None, is_page: bool = False) -> Any:
         if query.key in self._granted and query == etcd.RangeRequest(key=query.key):
             return etcd.RangeResponse(header={"revision": self._snapshot}, kvs=[self._granted[query.key]], count=1)
         read = partial(self._calls.unary, RANGE, query, timeout, writes=False, metadata=UNCOUNTED if is_page else ())
@@ -612,7 +612,9 @@ class _TransactionScan(AsyncScan):
     Otherwise a loop that moves each key ahead would meet it again on a later page.
     """
 
-    def __init__(self, transaction: AsyncTransaction, request: Any, timeout: float | None, level: Level) -> None:
+    def __init__(
+        self, transaction: AsyncTransaction, request: etcd.RangeRequest, timeout: float | None, level: Level
+    ) -> None:
         super().__init__(transaction, request, timeout, level)
         is_past = request.revision not in (0, transaction._snapshot)
         self._writes: Final = {} if is_past else transaction._writes
@@ -646,7 +648,9 @@ AsyncFunction = Callable[Concatenate[AsyncTransaction, Arguments], Coroutine[Any
 AsyncMethod = Callable[Concatenate[Any, AsyncTransaction, Arguments], Coroutine[Any, Any, Answer]]
 
 
-def with_own_writes(query: Any, found: Any, own: Mapping[bytes, bytes | None], before: Mapping[bytes, Any]) -> Any:
+def with_own_writes(
+    query: etcd.RangeRequest, found: Any, own: Mapping[bytes, bytes | None], before: Mapping[bytes, Any]
+) -> Any:
     """The answer to a query, as a RangeResponse: the pairs `found` in the snapshot, changed by the own writes.
 
     `before`: the written keys as they are in the snapshot.
@@ -677,7 +681,7 @@ def with_own_writes(query: Any, found: Any, own: Mapping[bytes, bytes | None], b
     return etcd.RangeResponse(header=found.header, kvs=pairs, more=more, count=count)
 
 
-def _matches_filters(query: Any, pair: Any) -> bool:
+def _matches_filters(query: etcd.RangeRequest, pair: Any) -> bool:
     """True if the pair's revisions are within the query's bounds; 0 means no bound."""
     return all(
         (not low or revision >= low) and (not high or revision <= high)

@@ -113,7 +113,7 @@ class AsyncWatch(Generic[Item]):
     Any other error is final.
     """
 
-    def __init__(self, calls: Calls, request: Any, bookmarks: bool) -> None:
+    def __init__(self, calls: Calls, request: etcd.WatchCreateRequest, bookmarks: bool) -> None:
         """`request`: `etcd.WatchCreateRequest`."""
         self.revision = 0
         """The revision up to which all events have been returned."""

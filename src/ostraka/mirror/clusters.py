@@ -437,7 +437,7 @@ class Target(Side):
             start, limit = end, min(2 * limit, MAX_PAGE_KEYS) if page.ByteSize() < PAGE_BYTES else max(limit // 2, 1)
 
 
-def settings_of(keyspace: Any) -> dict[str, Any]:
+def settings_of(keyspace: etcd.Keyspace) -> dict[str, Any]:
     """The optional settings of a described keyspace, also those that this release does not know."""
     if keyspace.settings:
         return dict(json.loads(keyspace.settings))

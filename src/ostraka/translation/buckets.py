@@ -33,7 +33,7 @@ def type_named(name: str) -> ValueType:
         ) from None
 
 
-def operation_of(ask: Any) -> AnyOperation:
+def operation_of(ask: etcd.BucketOperation) -> AnyOperation:
     """The operation of a `BucketOperation`. Raises Refused."""
     match ask.WhichOneof("operation"):
         case "add":

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
+from ostraka.api import etcd
 from ostraka.api.packing import KeyValueLike, Packer, pack_key_value, varint
 from ostraka.database.commands import Command, DeleteRange, Put, RangeDone, Txn, TxnDone
 from ostraka.translation.locks import NOT_LEADER, if_created_in
@@ -23,12 +24,12 @@ def leader_response(packer: Packer, revision: int, pair: KeyValueLike) -> bytes:
     return packer.header(revision) + b"\x12" + varint(len(packed)) + packed
 
 
-def leader_or_refusal(packer: Packer, found: RangeDone, ask: Any) -> bytes | Refusal:
+def leader_or_refusal(packer: Packer, found: RangeDone, ask: etcd.LeaderRequest) -> bytes | Refusal:
     """The response to `v3electionpb.LeaderRequest`. `found`: the result of `owner_query`."""
     return leader_response(packer, found.revision, found.kvs[0]) if found.kvs else NO_ELECTED_LEADER
 
 
-def proclaim_command(ask: Any) -> Command | Refusal:
+def proclaim_command(ask: etcd.ProclaimRequest) -> Command | Refusal:
     """The command for `v3electionpb.ProclaimRequest`."""
     if not ask.HasField("leader"):
         return MISSING_LEADER_FIELD
@@ -43,7 +44,7 @@ def proclaim_response(packer: Packer, done: TxnDone, ask: Txn) -> bytes | Refusa
     return packer.header(done.revision) if done.succeeded else (Status.UNKNOWN, NOT_LEADER.message)
 
 
-def resign_command(ask: Any) -> Command | Refusal:
+def resign_command(ask: etcd.ResignRequest) -> Command | Refusal:
     """The command for `v3electionpb.ResignRequest`."""
     if not ask.HasField("leader"):
         return MISSING_LEADER_FIELD

@@ -5,10 +5,11 @@ Follows:  etcd's Go client, which uses the same keys: the name, a slash, and the
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
+from ostraka.api import etcd
 from ostraka.api.packing import Packer
 from ostraka.database.commands import (
     Compare,
@@ -27,7 +28,7 @@ LOCK: Final = "/v3lockpb.Lock/Lock"
 UNLOCK: Final = "/v3lockpb.Lock/Unlock"
 
 
-def unlock_command(ask: Any) -> DeleteRange:
+def unlock_command(ask: etcd.UnlockRequest) -> DeleteRange:
     """The command for `v3lockpb.UnlockRequest`."""
     return DeleteRange(ask.key)
 

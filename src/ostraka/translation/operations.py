@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import Any, Final
 
+from ostraka.api import etcd
 from ostraka.api.packing import Packer, pack_more_keys
 from ostraka.database.commands import (
     Compare,
@@ -26,7 +27,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.etcd_enums import CompareTarget
 
-_FIELD_OF_TARGET: Final = {
+_FIELD_OF_TARGET: Final[dict[int, str]] = {
     CompareTarget.VERSION: "version",
     CompareTarget.CREATE: "create_revision",
     CompareTarget.MOD: "mod_revision",
@@ -37,7 +38,7 @@ _VALUE: Final = int(CompareTarget.VALUE)
 _UNKNOWN_TARGET: Final = -1
 
 
-def range_of(ask: Any) -> Range:
+def range_of(ask: etcd.RangeRequest) -> Range:
     """The command for `etcdserverpb.RangeRequest`. It ignores `serializable`."""
     return Range(
         ask.key,
@@ -55,17 +56,17 @@ def range_of(ask: Any) -> Range:
     )
 
 
-def put_of(ask: Any) -> Put:
+def put_of(ask: etcd.PutRequest) -> Put:
     """The command for `etcdserverpb.PutRequest`."""
     return Put(ask.key, ask.value, ask.lease, ask.prev_kv, ask.ignore_value, ask.ignore_lease)
 
 
-def delete_of(ask: Any) -> DeleteRange:
+def delete_of(ask: etcd.DeleteRangeRequest) -> DeleteRange:
     """The command for `etcdserverpb.DeleteRangeRequest`."""
     return DeleteRange(ask.key, ask.range_end, ask.prev_kv)
 
 
-def txn_of(ask: Any) -> Txn:
+def txn_of(ask: etcd.TxnRequest) -> Txn:
     """The command for `etcdserverpb.TxnRequest`."""
     return Txn(  # The slices copy protobuf's lists, which are slower to iterate over.
         tuple(map(_compare_of, ask.compare[:])),
@@ -74,7 +75,7 @@ def txn_of(ask: Any) -> Txn:
     )
 
 
-def count_operations(ask: Any, limit: int) -> int:
+def count_operations(ask: etcd.TxnRequest, limit: int) -> int:
     """The number of comparisons and operations in a `TxnRequest`, with nested ones; at most `limit` + 1."""
     number, waiting = 0, [ask]
     while waiting:
@@ -87,7 +88,7 @@ def count_operations(ask: Any, limit: int) -> int:
     return number
 
 
-def is_serializable(ask: Any) -> bool:
+def is_serializable(ask: etcd.TxnRequest) -> bool:
     """True if a member may answer a `TxnRequest` from its own state, since all operations are serializable ranges.
 
     A transaction without operations is linearizable, unlike in etcd.
@@ -96,7 +97,7 @@ def is_serializable(ask: Any) -> bool:
     return bool(operations) and all(each.request_range.serializable for each in operations)
 
 
-def _compare_of(ask: Any) -> Compare:
+def _compare_of(ask: etcd.Compare) -> Compare:
     target, given = ask.target, ask.WhichOneof("target_union")
     if given is None:
         return Compare(ask.key, ask.range_end, target, ask.result)
@@ -107,7 +108,7 @@ def _compare_of(ask: Any) -> Compare:
     return Compare(ask.key, ask.range_end, target, ask.result, getattr(ask, given))
 
 
-def _operation_of(ask: Any) -> Operation | None:
+def _operation_of(ask: etcd.RequestOp) -> Operation | None:
     name = ask.WhichOneof("request")
     return None if name is None else _OPERATIONS[name](getattr(ask, name))
 

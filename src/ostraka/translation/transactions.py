@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
+from ostraka.api import etcd
 from ostraka.api.packing import Packer
 from ostraka.database.commands import Add, CommitTransaction, DeleteRange, KeyValue, Put, ReserveKeys
 
@@ -12,13 +13,13 @@ MAX_GRANTED_KEYS: Final = 16  # Keys whose values come with a reservation, so th
 MAX_GRANTED_BYTES: Final = 4 << 10  # Size of each of these keys with its value.
 
 
-def commit_of(ask: Any) -> CommitTransaction:
+def commit_of(ask: etcd.CommitRequest) -> CommitTransaction:
     """The command for a `CommitRequest`."""
     writes = tuple([_write_of(each) for each in ask.writes])
     return CommitTransaction(ask.revision, _reads_of(ask), writes, ask.request if ask.reservation else b"")
 
 
-def reserve_of(ask: Any) -> ReserveKeys:
+def reserve_of(ask: etcd.ReserveRequest) -> ReserveKeys:
     """The command for a `ReserveRequest`."""
     return ReserveKeys(ask.request, ask.first_revision, _reads_of(ask), tuple(ask.writes))
 
@@ -34,11 +35,11 @@ def reserve_response(packer: Packer, revision: int = 0, reservation: int = 1, pa
     return packer.reserve_response(revision, reservation, small)
 
 
-def _reads_of(ask: Any) -> tuple[tuple[bytes, bytes], ...]:
+def _reads_of(ask: etcd.CommitRequest | etcd.ReserveRequest) -> tuple[tuple[bytes, bytes], ...]:
     return tuple([(each.key, each.range_end) for each in ask.reads])
 
 
-def _write_of(ask: Any) -> Put | DeleteRange | Add:
+def _write_of(ask: etcd.Write) -> Put | DeleteRange | Add:
     if ask.delete:
         return DeleteRange(ask.key, ask.range_end)
     return Add(ask.key, ask.amount) if ask.add else Put(ask.key, ask.value, ask.lease)

@@ -6,6 +6,7 @@ from base64 import b64decode
 from collections.abc import Callable
 from typing import Any, Final
 
+from ostraka.api import etcd
 from ostraka.database import commands
 from ostraka.database.commands import Command, Permission
 from ostraka.translation.refusals import Refusal
@@ -21,19 +22,19 @@ INVALID_HASH: Final[Refusal] = (
 )
 
 
-def _add_user(ask: Any) -> Command | Refusal:
+def _add_user(ask: etcd.AuthUserAddRequest) -> Command | Refusal:
     if ask.options.no_password or not ask.hashedPassword:  # Without the option, the user can get a password later.
         return commands.UserAdd(ask.name, b"", ask.options.no_password)
     stored = _stored_hash(ask)
     return commands.UserAdd(ask.name, stored) if isinstance(stored, bytes) else stored
 
 
-def _change_password(ask: Any) -> Command | Refusal:
+def _change_password(ask: etcd.AuthUserChangePasswordRequest) -> Command | Refusal:
     stored = _stored_hash(ask)
     return commands.UserChangePassword(ask.name, stored) if isinstance(stored, bytes) else stored
 
 
-def _stored_hash(ask: Any) -> bytes | Refusal:
+def _stored_hash(ask: etcd.AuthUserAddRequest | etcd.AuthUserChangePasswordRequest) -> bytes | Refusal:
     """The hash of the password in a request. As in etcd, a client may send the hash itself."""
     if not ask.hashedPassword:
         return PASSWORD_MISSING
@@ -43,22 +44,46 @@ def _stored_hash(ask: Any) -> bytes | Refusal:
         return INVALID_HASH
 
 
-def _grant_permission(ask: Any) -> Command:
+def _grant_permission(ask: etcd.AuthRoleGrantPermissionRequest) -> Command:
     given = Permission(ask.perm.key, ask.perm.range_end, ask.perm.permType) if ask.HasField("perm") else None
     return commands.RoleGrantPermission(ask.name, given)
+
+
+def _revoke_permission(ask: etcd.AuthRoleRevokePermissionRequest) -> Command:
+    return commands.RoleRevokePermission(ask.role, ask.key, ask.range_end)
+
+
+def _delete_user(ask: etcd.AuthUserDeleteRequest) -> Command:
+    return commands.UserDelete(ask.name)
+
+
+def _grant_role(ask: etcd.AuthUserGrantRoleRequest) -> Command:
+    return commands.UserGrantRole(ask.user, ask.role)
+
+
+def _revoke_role(ask: etcd.AuthUserRevokeRoleRequest) -> Command:
+    return commands.UserRevokeRole(ask.name, ask.role)
+
+
+def _add_role(ask: etcd.AuthRoleAddRequest) -> Command:
+    return commands.RoleAdd(ask.name)
+
+
+def _delete_role(ask: etcd.AuthRoleDeleteRequest) -> Command:
+    return commands.RoleDelete(ask.role)
 
 
 COMMANDS: Final[dict[str, Callable[[Any], Command | Refusal]]] = {
     "AuthEnable": lambda ask: commands.AuthEnable(),
     "AuthDisable": lambda ask: commands.AuthDisable(),
     "UserAdd": _add_user,
-    "UserDelete": lambda ask: commands.UserDelete(ask.name),
+    "UserDelete": _delete_user,
     "UserChangePassword": _change_password,
-    "UserGrantRole": lambda ask: commands.UserGrantRole(ask.user, ask.role),
-    "UserRevokeRole": lambda ask: commands.UserRevokeRole(ask.name, ask.role),
-    "RoleAdd": lambda ask: commands.RoleAdd(ask.name),
-    "RoleDelete": lambda ask: commands.RoleDelete(ask.role),
+    "UserGrantRole": _grant_role,
+    "UserRevokeRole": _revoke_role,
+    "RoleAdd": _add_role,
+    "RoleDelete": _delete_role,
     "RoleGrantPermission": _grant_permission,
-    "RoleRevokePermission": lambda ask: commands.RoleRevokePermission(ask.role, ask.key, ask.range_end),
+    "RoleRevokePermission": _revoke_permission,
 }
 """The methods that change users and roles, with the command for each request."""

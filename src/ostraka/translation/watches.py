@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Container
-from typing import Any, Final
+from typing import Final
 
+from ostraka.api import etcd
 from ostraka.api.packing import CANCELED, CREATED, pack_watch_id, varint
 from ostraka.database.watches.watch_index import EmptyRangeError, interval_of
 from ostraka.translation.refusals import Refusal
@@ -17,7 +18,7 @@ DUPLICATE: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 EMPTY: Final = "mvcc: watcher range is empty"
 
 
-def watch_error(ask: Any, taken: Container[int]) -> str | None:
+def watch_error(ask: etcd.WatchCreateRequest, taken: Container[int]) -> str | None:
     """The message with which etcd refuses this request; None if the request is valid.
 
     `taken`: the ids of the watches on the same stream.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import inspect
+
 import pytest
 
 from ostraka.api import etcd
@@ -11,6 +13,7 @@ from ostraka.errors import Corruption, NotExecuted, NotLeader, OutcomeUnknown, O
 from ostraka.model.requests import Request
 from ostraka.server.process.version import SERVER_VERSION
 from ostraka.server.rpc.backpressure import MAX_UNREAD_PER_CONNECTION
+from ostraka.server.rpc.router import Methods
 from ostraka.transport.http2.errors import Status
 from tests.server.scripted import CLUSTER, ME, OTHER, REQUEST_TIMEOUT, World
 
@@ -258,6 +261,27 @@ def test_a_damaged_state_is_not_served_and_stops_the_member(path, request_):
 
 def test_all_methods_have_handlers():
     assert set(World().router.routes) == set(METHODS)
+
+
+def test_a_handler_is_annotated_with_the_request_of_its_method(monkeypatch):
+    """mypy believes the annotation, since a path is only a string to it."""
+    if not inspect.isfunction(Methods.unary):
+        pytest.skip("compiled functions have no annotations")
+    registered, register = {}, Methods.unary
+
+    def record(methods, path, handler, *others, **options):
+        registered[path] = handler
+        register(methods, path, handler, *others, **options)
+
+    monkeypatch.setattr(Methods, "unary", record)
+    World()
+    checked = set()
+    for path, handler in registered.items():
+        for function in (handler, *getattr(handler, "args", ())):  # A `partial` has the function for the request.
+            if (annotation := getattr(function, "__annotations__", {}).get("ask", "")).startswith("etcd."):
+                assert annotation == f"etcd.{METHODS[path].request.__name__}", path
+                checked.add(path)
+    assert len(checked) > len(registered) / 2
 
 
 def test_calls_are_counted_by_method_and_outcome():

@@ -169,7 +169,7 @@ class _Run:
             self._call.pause()
             self._calls.in_background(self._serve(ask))
 
-    async def _serve(self, ask: Any) -> None:
+    async def _serve(self, ask: etcd.RunRequest) -> None:
         call, number = self._call, ask.commit.number
         field, path = ("commit", COMMIT) if ask.HasField("commit") else ("range", RANGE)
         metadata = {**call.metadata, "ostraka-request": str(number), "ostraka-acked": str(number - 1)}
@@ -252,7 +252,7 @@ class _Watches:
 
     def on_message(self, message: bytes) -> None:
         """Handle a request, as `server.services.watch.service` does."""
-        ask = parsed(self._call, message)
+        ask: etcd.WatchRequest | None = parsed(self._call, message)
         if ask is None:
             self.on_cancel()
         elif ask.HasField("create_request"):
@@ -267,7 +267,7 @@ class _Watches:
             for watch in self._watches.values():
                 watch.send(message)
 
-    def _create(self, ask: Any) -> None:
+    def _create(self, ask: etcd.WatchCreateRequest) -> None:
         objection = watch_error(ask, self._watches)
         if objection is not None:
             self._call.send(refused_watch(self._calls.packer.header(0), objection))

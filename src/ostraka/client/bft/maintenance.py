@@ -74,7 +74,7 @@ class Maintenance:
     def _packed(self, revision: int, response: Any) -> bytes:
         return self._calls.packer.header(revision) + bytes(response.SerializeToString())
 
-    async def _health(self, ask: Any, timeout: float) -> bytes:
+    async def _health(self, ask: etcd.HealthCheckRequest, timeout: float) -> bytes:
         kind = etcd.HealthCheckResponse
         try:
             await self._describe(timeout)
@@ -82,7 +82,7 @@ class Maintenance:
             return bytes(kind(status=kind.NOT_SERVING).SerializeToString())
         return bytes(kind(status=kind.SERVING).SerializeToString())
 
-    async def _status(self, ask: Any, timeout: float) -> bytes:
+    async def _status(self, ask: etcd.StatusRequest, timeout: float) -> bytes:
         found = await self._describe(timeout)
         voters = Members(tuple([each.id for each in found.members if not each.learner]))
         response = etcd.StatusResponse(
@@ -95,7 +95,7 @@ class Maintenance:
         )
         return self._packed(found.revision, response)
 
-    async def _members(self, ask: Any, timeout: float) -> bytes:
+    async def _members(self, ask: etcd.MemberListRequest, timeout: float) -> bytes:
         """List the members, each with the gateway's URL. With their own URLs, a client would believe a single one."""
         members = [
             etcd.Member(
@@ -105,7 +105,7 @@ class Maintenance:
         ]
         return self._packed(0, etcd.MemberListResponse(members=members))
 
-    async def _alarm(self, ask: Any, timeout: float) -> bytes:
+    async def _alarm(self, ask: etcd.AlarmRequest, timeout: float) -> bytes:
         raises = ask.action == etcd.AlarmRequest.ACTIVATE
         if ask.action == etcd.AlarmRequest.GET:
             found = await self._describe(timeout)
@@ -119,7 +119,7 @@ class Maintenance:
         listed = [etcd.AlarmMember(memberID=member, alarm=kind) for kind, member in alarms]
         return self._packed(revision, etcd.AlarmResponse(alarms=listed))
 
-    async def _defragment(self, ask: Any, timeout: float) -> bytes:
+    async def _defragment(self, ask: etcd.DefragmentRequest, timeout: float) -> bytes:
         """Ask all members. They serve meanwhile."""
 
         async def failure_of(endpoint: Endpoint) -> str:

@@ -117,7 +117,7 @@ class QuorumWatch:
         """The keys of the members that have answered the progress request; None: no request is pending."""
         self._caller: Final = caller
         self._members: list[MemberWatch] = []
-        self._request: Any = None  # `etcd.WatchCreateRequest`.
+        self._request = etcd.WatchCreateRequest()
         self._beginning: asyncio.Task[None] | None = None
         self._begun: Final = asyncio.Event()  # Set when f + 1 members have created the watch.
         self._created = False  # True once the caller was notified that the watch is created.

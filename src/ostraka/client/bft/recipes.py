@@ -55,9 +55,9 @@ class Recipes:
 
         call.on_cancel = cancel
 
-    async def _acquire(self, call: ServerCall, ask: Any) -> None:
+    async def _acquire(self, call: ServerCall, ask: etcd.LockRequest | etcd.CampaignRequest) -> None:
         calls = self._calls
-        value = ask.value if call.path == CAMPAIGN else b""
+        value = ask.value if isinstance(ask, etcd.CampaignRequest) else b""
         try:
             # As in etcd, a lease that is created here lives for a minute, and is not renewed.
             lease = ask.lease or (await calls.unary(GRANT, etcd.LeaseGrantRequest(TTL=SESSION_TTL))).ID
@@ -86,7 +86,7 @@ class Observer:
 
     def on_message(self, message: bytes) -> None:
         """Observe the election that the request names."""
-        ask = parsed(self._call, message)
+        ask: etcd.LeaderRequest | None = parsed(self._call, message)
         if ask is not None and self._observing is None:
             self._observing = self._calls.in_background(self._observe(ask.name))
 

@@ -34,6 +34,30 @@ class Translation(NamedTuple):
     refused_as: Status | None = None  # The gRPC status of all refusals; None: each refusal has its own.
 
 
+def _compact(ask: etcd.CompactionRequest) -> Command:
+    return Compact(ask.revision)
+
+
+def _leader(ask: etcd.LeaderRequest) -> Command:
+    return owner_query(ask.name)
+
+
+def _grant(ask: etcd.LeaseGrantRequest) -> Command:
+    return LeaseGrant(ask.ID or secrets.randbits(62) + 1, ask.TTL)
+
+
+def _revoke(ask: etcd.LeaseRevokeRequest) -> Command:
+    return LeaseRevoke(ask.ID)
+
+
+def _time_to_live(ask: etcd.LeaseTimeToLiveRequest) -> Command:
+    return LeaseTimeToLive(ask.ID, ask.keys)
+
+
+def _renew(ask: etcd.LeaseKeepAliveRequest) -> Command:
+    return LeaseRenew((ask.ID,))
+
+
 def _renewed(packer: Packer, done: LeaseRenewed, asked: LeaseRenew) -> bytes:
     response = etcd.LeaseKeepAliveResponse(ID=asked.ids[0], TTL=done.ttls[0])
     return packer.header(done.revision) + bytes(response.SerializeToString())
@@ -58,19 +82,11 @@ TRANSLATIONS: Final[Mapping[str, Translation]] = {
     "/etcdserverpb.KV/Txn": Translation(
         operations.txn_of, lambda packer, done, _: operations.txn_response(packer, done)
     ),
-    "/etcdserverpb.KV/Compact": Translation(
-        lambda ask: Compact(ask.revision), lambda packer, done, _: packer.header(done.revision)
-    ),
-    "/etcdserverpb.Lease/LeaseGrant": Translation(
-        lambda ask: LeaseGrant(ask.ID or secrets.randbits(62) + 1, ask.TTL), leases.grant_response
-    ),
-    "/etcdserverpb.Lease/LeaseRevoke": Translation(
-        lambda ask: LeaseRevoke(ask.ID), lambda packer, done, _: packer.header(done.revision)
-    ),
-    "/etcdserverpb.Lease/LeaseKeepAlive": Translation(lambda ask: LeaseRenew((ask.ID,)), _renewed),
-    "/etcdserverpb.Lease/LeaseTimeToLive": Translation(
-        lambda ask: LeaseTimeToLive(ask.ID, ask.keys), leases.time_to_live_response
-    ),
+    "/etcdserverpb.KV/Compact": Translation(_compact, lambda packer, done, _: packer.header(done.revision)),
+    "/etcdserverpb.Lease/LeaseGrant": Translation(_grant, leases.grant_response),
+    "/etcdserverpb.Lease/LeaseRevoke": Translation(_revoke, lambda packer, done, _: packer.header(done.revision)),
+    "/etcdserverpb.Lease/LeaseKeepAlive": Translation(_renew, _renewed),
+    "/etcdserverpb.Lease/LeaseTimeToLive": Translation(_time_to_live, leases.time_to_live_response),
     COMMIT: Translation(transactions.commit_of, lambda packer, done, _: packer.header(done.revision)),
     RESERVE: Translation(transactions.reserve_of, lambda packer, done, _: transactions.reserve_response(packer)),
     **{
@@ -82,6 +98,6 @@ TRANSLATIONS: Final[Mapping[str, Translation]] = {
     locks.UNLOCK: Translation(locks.unlock_command, locks.unlock_response, Status.UNKNOWN),
     elections.PROCLAIM: Translation(elections.proclaim_command, elections.proclaim_response, Status.UNKNOWN),
     elections.RESIGN: Translation(elections.resign_command, elections.resign_response, Status.UNKNOWN),
-    elections.LEADER: Translation(lambda ask: owner_query(ask.name), elections.leader_or_refusal, Status.UNKNOWN),
+    elections.LEADER: Translation(_leader, elections.leader_or_refusal, Status.UNKNOWN),
 }
 """The translation of each method, by path. All correct members send the same reply to these methods."""

@@ -120,7 +120,7 @@ class DefaultKeyspace(ServedKeyspace):
         propose_write(rpc, self._reservations, command, request, CommitDone)
         return None
 
-    def reserve(self, rpc: Rpc, ask: Any, command: ReserveKeys) -> Steps[Result]:
+    def reserve(self, rpc: Rpc, ask: etcd.ReserveRequest, command: ReserveKeys) -> Steps[Result]:
         self._require_version()
         done = yield from execute(rpc, command)
         if isinstance(done, Failure):

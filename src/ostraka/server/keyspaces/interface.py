@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from ostraka.api import etcd
 from ostraka.api.packing import Packer
 from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.database.commands import (
@@ -109,7 +110,7 @@ class ServedKeyspace(ABC):
         """Commit an interactive transaction if the keys that it has read are unchanged."""
 
     @abstractmethod
-    def reserve(self, rpc: Rpc, ask: Any, command: ReserveKeys) -> Result | Steps[Result]:
+    def reserve(self, rpc: Rpc, ask: etcd.ReserveRequest, command: ReserveKeys) -> Result | Steps[Result]:
         """Reserve the keys of a transaction, and answer when it may read them."""
 
     @abstractmethod

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from ostraka.api import etcd
 from ostraka.database.commands import (
@@ -88,7 +88,7 @@ class KV:
             return _NO_ORDERS
         return _NO_FILTERS if is_filtered(query) else rpc.keyspace.kv.stream(rpc, read)
 
-    def delete_range(self, rpc: Rpc, ask: Any) -> Result | Steps[Result]:
+    def delete_range(self, rpc: Rpc, ask: etcd.DeleteRangeRequest) -> Result | Steps[Result]:
         """Delete one key or many."""
         if not ask.key:
             return EMPTY_KEY
@@ -111,7 +111,7 @@ class KV:
         rpc.check_size()
         return rpc.keyspace.kv.write(rpc, command)
 
-    def compact(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def compact(self, rpc: Rpc, ask: etcd.CompactionRequest) -> Steps[Result]:
         """Remove the history before a revision."""
         return rpc.keyspace.kv.compact(rpc, ask.revision, ask.physical)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import partial
-from typing import Any, Final, cast
+from typing import Final, cast
 
 from google.protobuf.message import DecodeError
 
@@ -103,7 +103,7 @@ class Transactions:
         rpc.check_size()
         return rpc.keyspace.commit(rpc, message)
 
-    def reserve(self, rpc: Rpc, ask: Any) -> Result | Steps[Result]:
+    def reserve(self, rpc: Rpc, ask: etcd.ReserveRequest) -> Result | Steps[Result]:
         """Reserve the keys of a transaction that has had conflicts, before it reads them."""
         rpc.check_size()
         _check_attempt(ask)
@@ -129,7 +129,7 @@ def commit_sharded(rpc: Rpc, message: bytes) -> Result | Steps[Result]:
     return _coordinate_commit(rpc, ask)
 
 
-def reserve_sharded(rpc: Rpc, ask: Any, command: ReserveKeys) -> Result | Steps[Result]:
+def reserve_sharded(rpc: Rpc, ask: etcd.ReserveRequest, command: ReserveKeys) -> Result | Steps[Result]:
     reads, writes = _reserved(ask)
     if ask.without_locks and not Feature.RESERVATIONS_WITHOUT_LOCKS.is_in(rpc.sharded.version()):
         return reserve_response(rpc.keyspace.packer, reservation=0)
@@ -145,17 +145,17 @@ def reserve_sharded(rpc: Rpc, ask: Any, command: ReserveKeys) -> Result | Steps[
     return coordinate(rpc, partial(_needs, reads, writes), begin, _reserve_response)
 
 
-def _reserved(ask: Any) -> tuple[list[KeyRange], list[Write]]:
+def _reserved(ask: etcd.ReserveRequest) -> tuple[list[KeyRange], list[Write]]:
     return [*map(_key_range, ask.reads)], [Write(key, b"", 0) for key in ask.writes]
 
 
-def check_commit(ask: Any) -> None:
+def check_commit(ask: CommitFields | etcd.CommitRequest) -> None:
     _check_attempt(ask)
     if ask.revision < 0 or ask.reservation < 0 or (not ask.revision and ask.reads):
         raise CallRefused(INVALID_REVISION)
 
 
-def _check_attempt(ask: Any) -> None:
+def _check_attempt(ask: CommitFields | etcd.CommitRequest | etcd.ReserveRequest) -> None:
     """Raise CallRefused if a request to commit or to reserve has an invalid id or age."""
     if len(ask.request) != REQUEST_ID_BYTES:
         raise CallRefused(INVALID_REQUEST_ID)
@@ -250,7 +250,7 @@ class _Run:
             return
         found = parse_run_request(message)
         if found is None:
-            ask = parse_message(etcd.RunRequest, message, self.end)
+            ask = parse_message(etcd.RunRequest.FromString, message, self.end)
             if ask is None:
                 return
             name = ask.WhichOneof("request")
@@ -341,20 +341,20 @@ class _RunRequest(ServerCall):
             self._run.respond(bytes((field << 3 | 2,)) + varint(len(message)) + message)
 
 
-def _fields(ask: Any) -> CommitFields:
+def _fields(ask: etcd.CommitRequest) -> CommitFields:
     """The fields of an `ostraka.v1.CommitRequest` that protobuf has parsed."""
     reads, writes = [*map(_key_range, ask.reads)], [*map(_write, ask.writes)]
     return CommitFields(ask.revision, ask.first_revision, ask.request, reads, writes, ask.reservation)
 
 
-def _key_range(ask: Any) -> KeyRange:
+def _key_range(ask: etcd.KeyRange) -> KeyRange:
     """The range of an `ostraka.v1.KeyRange`, which has the form of etcd's ranges."""
     if not ask.range_end:
         return KeyRange(ask.key, ask.key + b"\0")
     return KeyRange(ask.key, b"" if ask.range_end == b"\0" else ask.range_end)
 
 
-def _write(ask: Any) -> Write | DeleteRange:
+def _write(ask: etcd.Write) -> Write | DeleteRange:
     if ask.add:
         raise CallRefused(ONLY_IN_DEFAULT)
     if ask.range_end and ask.delete:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from google.protobuf.message import DecodeError
 
@@ -53,6 +53,9 @@ if TYPE_CHECKING:
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10  # Bytes of a message beyond the largest request, as in etcd.
 MAX_DETAIL_LENGTH: Final = 1024  # Characters of the trailer `ostraka-detail`. Clients limit the size of trailers.
 CANCELLED: Final[Refusal] = (Status.CANCELLED, "context canceled")
+
+
+Parsed = TypeVar("Parsed")
 
 
 class Call(Protocol):
@@ -247,10 +250,10 @@ def refusal_for_error(error: OstrakaError, failed: OstrakaError | None) -> Refus
             return Status.UNAVAILABLE, f"ostraka: the request may have been executed: {error}"
 
 
-def parse_message(kind: Any, message: bytes, end: Callable[[Refusal], None]) -> Any:
+def parse_message(parse: Callable[[bytes], Parsed], message: bytes, end: Callable[[Refusal], None]) -> Parsed | None:
     """The parsed message of a stream, or None after `end` was called because it is malformed."""
     try:
-        return kind.FromString(message)
+        return parse(message)
     except DecodeError as error:
         end(malformed(error))
         return None

@@ -92,7 +92,7 @@ class Auth:
         for name, respond in reads.items():
             methods.unary(PATH + name, partial(self._read, respond))
 
-    def status(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def status(self, rpc: Rpc, ask: etcd.AuthStatusRequest) -> Steps[Result]:
         """Return the status of authentication and the auth revision. `--require-users` gets time to enable it."""
         yield from wait_for_version(rpc, lambda: self.member.access.is_required and not self.member.access.enabled)
         state = self.member.access.state
@@ -113,7 +113,7 @@ class Auth:
         yield from wait_for_version(rpc, self._is_too_early)
         if self.member.access.is_required and isinstance(ask, etcd.AuthDisableRequest):
             return USERS_REQUIRED
-        if getattr(ask, "password", ""):
+        if isinstance(ask, etcd.AuthUserAddRequest | etcd.AuthUserChangePasswordRequest) and ask.password:
             if len(ask.password.encode()) > MAX_PASSWORD_BYTES:
                 return PASSWORD_TOO_LONG
             hash_password = partial(self.member.access.passwords.hash, ask.password)
@@ -139,7 +139,7 @@ class Auth:
         user = state.user(command.name) if isinstance(command, commands.UserChangePassword) else None
         if user and user.no_password and (refused := feature_refusal(self.member, Feature.LATE_PASSWORDS)):
             return refusal_of(refused)
-        if isinstance(command, commands.UserAdd | commands.RoleAdd) and len(ask.name.encode()) > MAX_NAME_BYTES:
+        if isinstance(command, commands.UserAdd | commands.RoleAdd) and len(command.name.encode()) > MAX_NAME_BYTES:
             return NAME_TOO_LONG
         if isinstance(command, commands.RoleGrantPermission) and _role_size_after(state, command) > MAX_ROLE_BYTES:
             return ROLE_TOO_LARGE
@@ -161,7 +161,7 @@ class Auth:
 
     # Logins.
 
-    def authenticate(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def authenticate(self, rpc: Rpc, ask: etcd.AuthenticateRequest) -> Steps[Result]:
         """Check a user's password or an administrator's certificate, and answer with a new token."""
         if self.member.group.byzantine and self.member.access.enabled:
             return error_messages.NO_PASSWORDS_WITH_PBFT
@@ -220,7 +220,7 @@ def _role_size_after(state: AuthState, grant: commands.RoleGrantPermission) -> i
     return sum([len(each.key) + len(each.range_end) for each in (grant.permission, *role.permissions, *others)])
 
 
-def _get_user(state: AuthState, caller: Caller, ask: Any, _keyspace: str) -> Any:
+def _get_user(state: AuthState, caller: Caller, ask: etcd.AuthUserGetRequest, _keyspace: str) -> Any:
     """The roles of a user. Every user may read its own roles."""
     if (error := state.root_error(caller)) and (not caller.revision or caller.user != ask.name):
         return error
@@ -232,7 +232,7 @@ def _list_users(state: AuthState, caller: Caller, _ask: Any, _keyspace: str) -> 
     return state.root_error(caller) or etcd.AuthUserListResponse(users=[user.name for user in state.users()])
 
 
-def _get_role(state: AuthState, caller: Caller, ask: Any, keyspace: str) -> Any:
+def _get_role(state: AuthState, caller: Caller, ask: etcd.AuthRoleGetRequest, keyspace: str) -> Any:
     """The permissions of a role for a keyspace. Every user may read those of its own roles."""
     user = state.user(caller.user)
     if (error := state.root_error(caller)) and (user is None or ask.role not in user.roles):

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from ostraka.api import etcd
 from ostraka.buckets.causality import Seen
@@ -80,6 +80,8 @@ _NO_SPACE: Final = (
     "with `etcdctl defrag`; nothing was done",
 )
 
+ValuesRequest: TypeAlias = "etcd.BucketGetRequest | etcd.BucketChangeRequest | etcd.BucketScanRequest"
+
 MakeRequest = Callable[[Bucket, Any], BucketRequest]
 """Makes the request to the replica from a call's message. Raises Refused."""
 
@@ -98,7 +100,7 @@ class Buckets:
 
     def register(self, methods: Methods) -> None:
         methods.unary(f"{_SERVICE}/Create", partial(self._execute, self.create))
-        methods.unary(f"{_SERVICE}/Delete", partial(self._execute, lambda ask: DeleteBucket(_short(ask.name))))
+        methods.unary(f"{_SERVICE}/Delete", partial(self._execute, self.delete))
         methods.unary(f"{_SERVICE}/ChangeRing", partial(self._execute, self.change_ring))
         methods.unary(f"{_SERVICE}/List", self.list, ServedBy.LEARNERS)
         for name, make, pack in (
@@ -106,7 +108,7 @@ class Buckets:
             ("Change", self._change, self._found),
             ("Scan", self._scan, self._scanned),
         ):
-            methods.unary(f"{_SERVICE}/{name}", partial(self._serve_values, name, make, pack), ServedBy.LEARNERS)
+            methods.unary(f"{_SERVICE}/{name}", partial(self._serve_values, make, pack), ServedBy.LEARNERS)
 
     # The buckets and their ring.
 
@@ -133,7 +135,7 @@ class Buckets:
             response = etcd.BucketCreateResponse(bucket=bucket_message(done.bucket)).SerializeToString()
         return member.packer.header(0) + response
 
-    def create(self, ask: Any) -> Command:
+    def create(self, ask: etcd.BucketCreateRequest) -> Command:
         """The command that creates a bucket. Quorums that are missing in the request are majorities."""
         voters = self.member.group.meta.members.voters
         replicas = ask.replicas or min(DEFAULT_REPLICAS, len(candidates(self.member.read(ListNodes()), voters)))
@@ -142,7 +144,10 @@ class Buckets:
         kind = type_named(ask.type) if ask.type else ValueType.MULTI_VALUE_REGISTER
         return CreateBucket(_short(ask.name), kind, *quorums, not ask.strict, voters)
 
-    def change_ring(self, ask: Any) -> Command:
+    def delete(self, ask: etcd.BucketDeleteRequest) -> Command:
+        return DeleteBucket(_short(ask.name))
+
+    def change_ring(self, ask: etcd.BucketChangeRingRequest) -> Command:
         """The command that adds a member to the ring, or removes it."""
         ring = _known(self.member).ring
         if ring is None:
@@ -162,7 +167,7 @@ class Buckets:
         what = "member of the cluster" if ask.action == etcd.BucketChangeRingRequest.JOIN else "member of the ring"
         raise Refused(f"{ask.member:x} is no {what}: see `ostraka bucket ring`; nothing was done")
 
-    def list(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def list(self, rpc: Rpc, ask: etcd.BucketListRequest) -> Steps[Result]:
         """List the buckets and the ring: the newest state, or without a leader the last one that this member knew."""
         member = self.member
         if member.group.leader:
@@ -198,30 +203,32 @@ class Buckets:
 
     # Values.
 
-    def _serve_values(self, method: str, make: MakeRequest, pack: PackReply, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def _serve_values(self, make: MakeRequest, pack: PackReply, rpc: Rpc, ask: ValuesRequest) -> Steps[Result]:
         """Pass a request about the values of one bucket to the replica."""
         member, most = self.member, self.member.max_request_bytes
         if refused := Feature.BUCKETS.engine_refusal(member.group.byzantine):
             return refused
         if self._announced.is_outdated:
             yield from self._update_permissions()
-        if member.access.enabled and _permission_error(member, method, rpc.call, ask) is not None:
-            yield from self._check_permission_again(method, rpc, ask)
-        if member.served.default.refusal() is not None and not (method == "Change" and ask.restores):
+        if member.access.enabled and _permission_error(member, rpc.call, ask) is not None:
+            yield from self._check_permission_again(rpc, ask)
+        if member.served.default.refusal() is not None and not (
+            isinstance(ask, etcd.BucketChangeRequest) and ask.restores
+        ):
             yield ReadIndex()  # The restore may just have ended.
             if (restoring := member.served.default.refusal()) is not None:
                 return restoring
-        if rpc.size > most and _content_size(method, ask) > most:
+        if rpc.size > most and _content_size(ask) > most:
             return TOO_LARGE
-        if method == "Change":
+        if isinstance(ask, etcd.BucketChangeRequest):
             rpc.begin_write()
-        if rpc.writes and _needs_space(ask.operation) and member.buckets_lack_space(rpc.call, rpc.size):
-            raise CallRefused(_NO_SPACE, error=NoSpace.__name__)
+            if _needs_space(ask.operation) and member.buckets_lack_space(rpc.call, rpc.size):
+                raise CallRefused(_NO_SPACE, error=NoSpace.__name__)
         try:
             bucket = self._open_bucket(ask.bucket)
             if bucket is None:
                 bucket = yield from self._find_bucket(ask.bucket)
-                self._check_caller(method, rpc, ask)
+                self._check_caller(rpc, ask)
             try:
                 request = make(bucket, ask)
             except Refused as refused:
@@ -237,7 +244,7 @@ class Buckets:
             raise CallRefused((status, f"ostraka: {error}"), error=type(error).__name__) from None
         if self._announced.is_outdated and not rpc.writes:  # The values may have come over a new link.
             yield from self._update_permissions()
-            self._check_caller(method, rpc, ask)
+            self._check_caller(rpc, ask)
         return member.packer.header(0) + pack(bucket, reply)
 
     def _update_permissions(self) -> Steps[None]:
@@ -249,20 +256,20 @@ class Buckets:
         if self._announced.heard == heard:  # If it is still higher, the members have gone back to an older state.
             self._announced.heard = self.member.access.state.version
 
-    def _check_permission_again(self, method: str, rpc: Rpc, ask: Any) -> Steps[None]:
+    def _check_permission_again(self, rpc: Rpc, ask: ValuesRequest) -> Steps[None]:
         """A member that is cut off decides by the permissions that it knew last. With a leader, it is only slow."""
         late: Refusal | None = None
         try:
             yield Wait(partial(self._try_read_index, lambda: not self.member.group.leader))
         except CallTimedOut as error:
             late = error.refusal
-        self._check_caller(method, rpc, ask)
+        self._check_caller(rpc, ask)
         if late is not None:
             raise CallRefused(late)
 
-    def _check_caller(self, method: str, rpc: Rpc, ask: Any) -> None:
+    def _check_caller(self, rpc: Rpc, ask: ValuesRequest) -> None:
         """After a wait, raise CallRefused if the caller lacks the permission or is gone."""
-        refusal = _permission_error(self.member, method, rpc.call, ask) if self.member.access.enabled else None
+        refusal = _permission_error(self.member, rpc.call, ask) if self.member.access.enabled else None
         if refusal is not None or rpc.call.over:
             raise CallRefused(refusal or CANCELLED)
 
@@ -287,11 +294,11 @@ class Buckets:
     def _ask(self, call: ServerCall, request: BucketRequest, done: Callable[..., None]) -> None:
         call.on_cancel = self.member.buckets.ask(request, done)
 
-    def _get(self, bucket: Bucket, ask: Any) -> Get:
+    def _get(self, bucket: Bucket, ask: etcd.BucketGetRequest) -> Get:
         _check_quorum(bucket, "read", ask.read)
         return Get(bucket.number, _key(ask), ask.read, self._session(ask))
 
-    def _change(self, bucket: Bucket, ask: Any) -> Change:
+    def _change(self, bucket: Bucket, ask: etcd.BucketChangeRequest) -> Change:
         _check_quorum(bucket, "write", ask.write)
         write = ask.write or bucket.write
         durable_write = ask.durable_write or min(bucket.durable_write, write)
@@ -323,7 +330,7 @@ class Buckets:
             return None  # It is from a deleted bucket, or another cluster. So the client has observed nothing here.
         return observed
 
-    def _scan(self, bucket: Bucket, ask: Any) -> Scan:
+    def _scan(self, bucket: Bucket, ask: etcd.BucketScanRequest) -> Scan:
         _check_quorum(bucket, "read", ask.read)
         if ask.part >= PARTITIONS:
             raise Refused(f"a bucket has the parts 0 to {PARTITIONS - 1}, and no part {ask.part}; nothing was done")
@@ -336,7 +343,7 @@ class Buckets:
             read = self.member.buckets.owners_of(bucket)
         return Scan(bucket.number, ask.part, ask.after or None, limit, read, ask.complete, self._session(ask))
 
-    def _session(self, ask: Any) -> Session | None:
+    def _session(self, ask: ValuesRequest) -> Session | None:
         key, buckets = self._session_key(), self.member.buckets
         session: Session | None = self._sessions.unpack(ask.session, 0, key)
         if session is None:
@@ -378,18 +385,22 @@ class Buckets:
         return bytes(response.SerializeToString())
 
 
-def _permission_error(member: Member, method: str, call: ServerCall, ask: Any) -> Refusal | None:
+def _permission_error(member: Member, call: ServerCall, ask: ValuesRequest) -> Refusal | None:
     """The reason why the caller may not make this call, or None.
 
     The key `k` of the bucket `cart` has the permissions of the key `/buckets/cart/k` in the default keyspace.
     """
     access, (prefix, end) = member.access, _permission_range(ask.bucket)
-    if method == "Scan":
+    if isinstance(ask, etcd.BucketScanRequest):
         return access.read_refusal(call, prefix, end)
-    if method == "Change" and ask.restores:
+    if isinstance(ask, etcd.BucketChangeRequest) and ask.restores:
         return access.root_refusal(call)
     refusal = access.read_refusal(call, prefix + ask.key)  # A change returns the new value.
-    return access.command_refusal(call, Put(prefix + ask.key)) if refusal is None and method == "Change" else refusal
+    return (
+        access.command_refusal(call, Put(prefix + ask.key))
+        if refusal is None and isinstance(ask, etcd.BucketChangeRequest)
+        else refusal
+    )
 
 
 def _permission_range(bucket: str) -> tuple[bytes, bytes]:
@@ -406,11 +417,11 @@ def _is_visible(member: Member, call: ServerCall, bucket: str) -> bool:
     return isinstance(caller, Caller) and bool(access.state.readable_parts(caller, *_permission_range(bucket)))
 
 
-def _content_size(method: str, ask: Any) -> int:
+def _content_size(ask: ValuesRequest) -> int:
     """The size of a request without its tokens and the bucket's name. So each value can be removed, and restored."""
-    if method == "Scan":
+    if isinstance(ask, etcd.BucketScanRequest):
         return len(ask.after)
-    size: int = len(ask.key) + (ask.operation.ByteSize() if method == "Change" else 0)
+    size: int = len(ask.key) + (ask.operation.ByteSize() if isinstance(ask, etcd.BucketChangeRequest) else 0)
     return size
 
 
@@ -421,7 +432,7 @@ def _short(name: str) -> str:
     return name
 
 
-def _needs_space(operation: Any) -> bool:
+def _needs_space(operation: etcd.BucketOperation) -> bool:
     """False if a `BucketOperation` only removes something. A full member accepts it."""
     match operation.WhichOneof("operation"):
         case "delete":
@@ -452,7 +463,7 @@ def _members(ring: Ring) -> list[Any]:
     ]
 
 
-def _key(ask: Any) -> bytes:
+def _key(ask: etcd.BucketGetRequest | etcd.BucketChangeRequest) -> bytes:
     if not ask.key:
         raise Refused("the key is empty; nothing was done")
     key: bytes = ask.key

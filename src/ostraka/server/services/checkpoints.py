@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from ostraka.api import etcd
 from ostraka.database.commands import encode
@@ -15,7 +15,7 @@ from ostraka.transport.http2.errors import Status
 _RELEASED: Final[Refusal] = (Status.UNAVAILABLE, "ostraka: this member does not hold that checkpoint: try again")
 
 
-def send_checkpoint(rpc: Rpc, ask: Any) -> Steps[Result]:
+def send_checkpoint(rpc: Rpc, ask: etcd.CheckpointRequest) -> Steps[Result]:
     """Reply with a certificate and the list of pieces, or with rows. An empty reply: the client must ask again."""
     group, reply = rpc.member.group, etcd.CheckpointReply()
     if ask.after:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from ostraka.api import etcd
 from ostraka.server.rpc.calls import Rpc, parse_message
@@ -31,7 +31,7 @@ class Health:
         methods.unary(_CHECK, self.check)
         methods.stream(_WATCH, partial(_Watcher, self), ServedBy.ALL)
 
-    def check(self, rpc: Rpc, ask: Any) -> Result:
+    def check(self, rpc: Rpc, ask: etcd.HealthCheckRequest) -> Result:
         """The status of the whole server, whose service name is empty. It serves unless it has failed, or stalls."""
         if ask.service:
             return Status.NOT_FOUND, "unknown service"
@@ -63,7 +63,7 @@ class _Watcher:
 
     def on_message(self, message: bytes) -> None:
         """Send the status of the service that the client has named."""
-        ask = parse_message(etcd.HealthCheckRequest, message, self._rpc.refuse)
+        ask = parse_message(etcd.HealthCheckRequest.FromString, message, self._rpc.refuse)
         if ask is None:
             return
         self.say(_KIND.SERVICE_UNKNOWN if ask.service else self._health.status)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from ostraka.api import etcd
 from ostraka.api.services import HOLD_HISTORY
 from ostraka.database.commands import ReadStatus, TimeFound
@@ -20,12 +18,12 @@ class History:
         methods.unary("/ostraka.v1.History/Find", self.find)
         methods.unary(HOLD_HISTORY, self.hold)
 
-    def find(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def find(self, rpc: Rpc, ask: etcd.HistoryFindRequest) -> Steps[Result]:
         found = TimeFound(0, 0)
         if rpc.member.read(ReadStatus()).knows(Feature.TIME_MARKS):
             found = yield from rpc.keyspace.find_time(rpc, ask.time)
         return bytes(etcd.HistoryFindResponse(revision=found.revision, time=found.time).SerializeToString())
 
-    def hold(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def hold(self, rpc: Rpc, ask: etcd.HistoryHoldRequest) -> Steps[Result]:
         revision = yield from rpc.keyspace.hold_history(rpc, ask.id, None if ask.ends else max(ask.revision, 0))
         return bytes(etcd.HistoryHoldResponse(revision=revision).SerializeToString())

@@ -109,7 +109,7 @@ class Keyspaces:
         ):
             methods.unary(f"{_SERVICE}/{name}", partial(self._coordinate, work_of, pack))
 
-    def create(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def create(self, rpc: Rpc, ask: etcd.KeyspaceCreateRequest) -> Steps[Result]:
         """Create a sharded keyspace."""
         if not ask.sharded:
             return NOT_SHARDED
@@ -125,7 +125,7 @@ class Keyspaces:
         response = etcd.KeyspaceCreateResponse(keyspace=_message(self.member, done.keyspace))
         return self.member.packer.header(0) + bytes(response.SerializeToString())
 
-    def _creation(self, ask: Any) -> CreateKeyspace | CreatePlacedKeyspace:
+    def _creation(self, ask: etcd.KeyspaceCreateRequest) -> CreateKeyspace | CreatePlacedKeyspace:
         member, groups, replicas = self.member, ask.data_groups or DEFAULT_DATA_GROUPS, ask.replicas or DEFAULT_REPLICAS
         if not ask.replicas and not member.read(ReadStatus()).knows(Feature.PLACEMENT):
             if len(member.group.meta.members.voters) == 2:
@@ -145,7 +145,7 @@ class Keyspaces:
         kind = CreateMirrorKeyspace if ask.mirror else CreatePlacedKeyspace
         return kind(ask.name, tuple(ask.splits), replicas, tuple(nodes))
 
-    def set_replicas(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def set_replicas(self, rpc: Rpc, ask: etcd.KeyspaceSetReplicasRequest) -> Steps[Result]:
         """Change the number of a keyspace's replicas."""
         member = self.member
         yield from read_index_for_root(rpc)
@@ -156,7 +156,7 @@ class Keyspaces:
         done = yield Propose(SetReplicas(ask.name, ask.replicas, members.voters, members.learners))
         return done if isinstance(done, Failure) else member.packer.header(0)
 
-    def set_leader_zones(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def set_leader_zones(self, rpc: Rpc, ask: etcd.KeyspaceSetLeaderZonesRequest) -> Steps[Result]:
         """Name the zones that should have a keyspace's leaders."""
         if refused := (yield from wait_for_feature(rpc, Feature.LEADER_ZONES)):
             return refused
@@ -164,7 +164,7 @@ class Keyspaces:
         done = yield Propose(SetLeaderZones(ask.name, tuple(ask.zones)))
         return done if isinstance(done, Failure) else self.member.packer.header(0)
 
-    def configure(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def configure(self, rpc: Rpc, ask: etcd.KeyspaceConfigureRequest) -> Steps[Result]:
         """Change an optional setting of a keyspace."""
         if refused := (yield from wait_for_feature(rpc, Feature.KEYSPACE_SETTINGS)):
             return refused
@@ -172,7 +172,7 @@ class Keyspaces:
         done = yield Propose(ConfigureKeyspace(ask.name, ask.setting, ask.value))
         return done if isinstance(done, Failure) else self.member.packer.header(0)
 
-    def delete(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def delete(self, rpc: Rpc, ask: etcd.KeyspaceDeleteRequest) -> Steps[Result]:
         """Delete a sharded keyspace."""
         member = self.member
         if refused := feature_refusal(member, Feature.SHARDED_KEYSPACES):
@@ -199,7 +199,7 @@ class Keyspaces:
         yield Wait(partial(member.keyspaces.delete, keyspace, force=ask.force))
         return member.packer.header(0)
 
-    def list(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def list(self, rpc: Rpc, ask: etcd.KeyspaceListRequest) -> Steps[Result]:
         """List the sharded keyspaces by name: after a read index, or at once at the level eventual."""
         if not _is_eventual(rpc):
             yield from read_index_for_root(rpc)
@@ -208,7 +208,7 @@ class Keyspaces:
         response = etcd.KeyspaceListResponse(keyspaces=keyspaces)
         return self.member.packer.header(0) + bytes(response.SerializeToString())
 
-    def _raise(self, coordinator: Coordinator, ask: Any) -> Work[Timestamp]:
+    def _raise(self, coordinator: Coordinator, ask: etcd.KeyspaceRaiseRequest) -> Work[Timestamp]:
         """Raise the revision of a keyspace, and compact its history. Returns the new revision."""
         overview: DatabaseStatus | None = self.member.query(ReadStatus())
         if overview is None or not overview.knows(Feature.RAISED_REVISIONS):
@@ -247,16 +247,16 @@ def _check_split_keys(keys: Iterable[bytes]) -> None:
         raise CallRefused(SPLIT_KEY_TOO_LONG)
 
 
-def _split(coordinator: Coordinator, ask: Any) -> Work[RangeChanged]:
+def _split(coordinator: Coordinator, ask: etcd.KeyspaceSplitRequest) -> Work[RangeChanged]:
     _check_split_keys([ask.key])
     return coordinator.change_ranges(Split(ask.key))
 
 
-def _merge(coordinator: Coordinator, ask: Any) -> Work[RangeChanged]:
+def _merge(coordinator: Coordinator, ask: etcd.KeyspaceMergeRequest) -> Work[RangeChanged]:
     return coordinator.change_ranges(Merge(ask.key))
 
 
-def _move(coordinator: Coordinator, ask: Any) -> Work[RangeChanged]:
+def _move(coordinator: Coordinator, ask: etcd.KeyspaceMoveRequest) -> Work[RangeChanged]:
     snapshot = yield from coordinator.snapshot()
     owned = next((each for each in snapshot.ranges if each.start == ask.key), None)
     if owned is None:
@@ -267,7 +267,7 @@ def _move(coordinator: Coordinator, ask: Any) -> Work[RangeChanged]:
     return (yield from coordinator.change_ranges(BeginMove(owned.start, owned.epoch, ask.group)))
 
 
-def _message(member: Member, keyspace: Keyspace) -> Any:
+def _message(member: Member, keyspace: Keyspace) -> etcd.Keyspace:
     message = etcd.Keyspace(name=keyspace.name, id=keyspace.number, data_groups=len(keyspace.data))
     if (settings := member.read(ListPlacements()).keyspaces.get(keyspace.number)) is not None:
         message.replicas = settings.replicas

@@ -46,7 +46,7 @@ class Mirror:
         methods.unary(MIRROR_STATUS, self.status)
         methods.unary(MIRROR_STEP, self.step)
 
-    def status(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def status(self, rpc: Rpc, ask: etcd.MirrorStatusRequest) -> Steps[Result]:
         """Read the state. Any user may, so it has no key, and names keyspaces and buckets only to root."""
         if rpc.keyspace.name:
             return (yield from _sharded_status(rpc))
@@ -54,7 +54,7 @@ class Mirror:
         access = self.member.access
         return self._pack(b"", hides_names=access.enabled and access.root_refusal(rpc.call) is not None)
 
-    def step(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def step(self, rpc: Rpc, ask: etcd.MirrorStepRequest) -> Steps[Result]:
         """Execute a step of a copier."""
         member = self.member
         if not ask.action:

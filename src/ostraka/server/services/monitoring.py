@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -30,11 +30,11 @@ class Monitoring:
         methods.unary(SAMPLES, partial(_answer, records.samples), ServedBy.ALL)
         methods.unary(LOADS, partial(_answer, records.loads), ServedBy.ALL)
 
-    def nodes(self, rpc: Rpc, ask: Any) -> Result:
+    def nodes(self, rpc: Rpc, ask: etcd.MonitoringRequest) -> Result:
         access = self.member.access
         for_root = not access.enabled or access.root_refusal(rpc.call) is None
         return _answer(partial(node_statuses, self.member, for_root), rpc, ask)
 
 
-def _answer(read: Callable[[], object], rpc: Rpc, ask: Any) -> Result:
-    return bytes(etcd.MonitoringResponse(json=msgspec.json.encode(read())).SerializeToString())
+def _answer(read: Callable[[], object], rpc: Rpc, ask: etcd.MonitoringRequest) -> Result:
+    return bytes(etcd.MonitoringResponse(json=msgspec.json.encode(read()).decode()).SerializeToString())

@@ -31,7 +31,7 @@ class _ReflectionStream:
         self._method: Final = METHODS[rpc.call.path]
 
     def on_message(self, message: bytes) -> None:
-        ask = parse_message(self._method.request, message, self._rpc.refuse)
+        ask = parse_message(self._method.request.FromString, message, self._rpc.refuse)
         if ask is None:
             return
         response = self._method.response(valid_host=ask.host, original_request=ask)

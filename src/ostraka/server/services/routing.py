@@ -5,7 +5,6 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Sequence
 from operator import itemgetter
-from typing import Any
 
 from ostraka.api import etcd
 from ostraka.api.services import LOCAL_KEYS
@@ -24,7 +23,7 @@ class Routing:
     def register(self, methods: Methods) -> None:
         methods.unary(LOCAL_KEYS, self.local_keys)
 
-    def local_keys(self, rpc: Rpc, ask: Any) -> Result:
+    def local_keys(self, rpc: Rpc, ask: etcd.LocalKeysRequest) -> Result:
         # With all replicas, a node saves nothing by being the leader, and few leaders would get all calls.
         if not rpc.keyspace.name or rpc.sharded.has_all_replicas:
             return bytes(etcd.LocalKeysResponse(reads=[b""], writes=[b""]).SerializeToString())

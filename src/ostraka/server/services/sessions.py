@@ -5,8 +5,7 @@ The session itself is replicated state: `database.sessions`. It belongs to the k
 
 from __future__ import annotations
 
-from typing import Any
-
+from ostraka.api import etcd
 from ostraka.api.packing import varint
 from ostraka.database.commands import Failure, RegisterSession
 from ostraka.server.rpc.calls import Rpc
@@ -20,7 +19,7 @@ class Sessions:
     def register(self, methods: Methods) -> None:
         methods.unary("/ostraka.v1.Sessions/Register", self.begin)
 
-    def begin(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def begin(self, rpc: Rpc, ask: etcd.RegisterRequest) -> Steps[Result]:
         """Begin a session. A repeated call begins another one, which does no harm."""
         done = yield from rpc.keyspace.execute(rpc, RegisterSession(ask.nonce))
         return done if isinstance(done, Failure) else rpc.keyspace.packer.header(0) + b"\x10" + varint(done.client)

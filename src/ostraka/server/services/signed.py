@@ -90,7 +90,7 @@ class Signed:
             raise CallRefused(_NOTHING_SIGNED)
         return self._watches.begin(SignedStream(self._watches, rpc.call))
 
-    def members(self, rpc: Rpc, ask: Any) -> Result:
+    def members(self, rpc: Rpc, ask: etcd.SignedRequest) -> Result:
         """Describe the members, with the certificates of all changes: see `client.bft.trusted_members`."""
         member, group = self.member, self.member.group
         if not group.meta.members.keys:
@@ -222,7 +222,7 @@ class SignedStream(WatchStream):
         size = super().deliver(watcher, batch)
         return size + SIGNING_COST_BYTES if size else size
 
-    def _create(self, ask: Any) -> None:
+    def _create(self, ask: etcd.WatchCreateRequest) -> None:
         if self._created:
             self.end(_ONE_WATCH)
         else:

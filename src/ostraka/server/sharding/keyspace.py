@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import Any, Final
 
+from ostraka.api import etcd
 from ostraka.api.packing import Packer
 from ostraka.api.services import AT_REVISION
 from ostraka.database.commands import (
@@ -124,7 +125,7 @@ class ShardedKeyspace(ServedKeyspace):
     def commit(self, rpc: Rpc, message: bytes) -> Result | Steps[Result]:
         return commit_sharded(rpc, message)
 
-    def reserve(self, rpc: Rpc, ask: Any, command: ReserveKeys) -> Result | Steps[Result]:
+    def reserve(self, rpc: Rpc, ask: etcd.ReserveRequest, command: ReserveKeys) -> Result | Steps[Result]:
         return reserve_sharded(rpc, ask, command)
 
     def lacks_space(self, rpc: Rpc, size: int) -> bool:

@@ -92,7 +92,7 @@ def ring(arguments: Sequence[str]) -> int:
     return send_request(options, LIST, etcd.BucketListRequest(), lambda reply: [], table)
 
 
-def _change_ring(options: argparse.Namespace, request: Any) -> int:
+def _change_ring(options: argparse.Namespace, request: etcd.BucketChangeRingRequest) -> int:
     lines = [f"the ring has changed; ostraka bucket ring shows when member {request.member:x} is done"]
     return send_request(options, "/ostraka.v1.Buckets/ChangeRing", request, lambda reply: lines, _NO_TABLE)
 

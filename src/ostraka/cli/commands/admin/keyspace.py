@@ -86,6 +86,7 @@ def update(arguments: Sequence[str]) -> int:
         "--leader-zones", metavar="ZONE,...", help="zones that should have the leaders, the best one first; '': any"
     )
     options = parser.parse_args(arguments)
+    request: object
     if options.replicas is not None:
         method, column, value = "SetReplicas", "replicas", options.replicas
         request = etcd.KeyspaceSetReplicasRequest(name=options.name, replicas=value)

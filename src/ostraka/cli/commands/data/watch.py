@@ -85,13 +85,13 @@ def print_event(event: Event, output_format: str | None, in_hex: bool) -> None:
     sys.stdout.flush()
 
 
-def _message(event: Event) -> object:
+def _message(event: Event) -> etcd.Event:
     """The event as `etcd.Event`."""
     previous = None if event.previous is None else _key_value(event.previous)
     return etcd.Event(type=int(event.kind), kv=_key_value(event.kv), prev_kv=previous)
 
 
-def _key_value(kv: KeyValue) -> object:
+def _key_value(kv: KeyValue) -> etcd.KeyValue:
     return etcd.KeyValue(
         key=kv.key,
         create_revision=kv.create_revision,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from ostraka.api import etcd
 from ostraka.database.commands import AddNode, Failure, ListNodes, Node, ReadStatus
@@ -34,7 +34,7 @@ class Joining:
     def _version(self) -> int:
         return int(self.member.read(ReadStatus()).cluster_version)
 
-    def join(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def join(self, rpc: Rpc, ask: etcd.JoinRequest) -> Steps[Result]:
         """Add a data node."""
         if refused := (yield from wait_for_feature(rpc, Feature.DATA_NODES)):
             return Status.FAILED_PRECONDITION, refused.message
@@ -51,7 +51,7 @@ class Joining:
         return self.member.packer.header(0) + bytes(etcd.JoinResponse(member_urls=urls).SerializeToString())
 
 
-def _node_of(rpc: Rpc, ask: Any) -> Node:
+def _node_of(rpc: Rpc, ask: etcd.JoinRequest) -> Node:
     """The node of a request. Raises ConfigurationError."""
     if rpc.size > MAX_JOIN_BYTES or not ask.name or not ask.disk:
         raise ConfigurationError(f"give a node a name, a disk, and at most {MAX_JOIN_BYTES} bytes of attributes")

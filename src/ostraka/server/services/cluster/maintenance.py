@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 from urllib.parse import quote
 
 from ostraka import __version__
@@ -91,7 +91,7 @@ class Maintenance:
         methods.unary(f"{_SERVICE}/Defragment", self.defragment)
         methods.unary(f"{_SERVICE}/Downgrade", self.downgrade)
 
-    def status(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def status(self, rpc: Rpc, ask: etcd.StatusRequest) -> Steps[Result]:
         """Answer with the status. etcd's reply has no fields for build, engine and version: the trailers name them."""
         trailers = [(BUILD, BUILD_NAME), (ENGINE, self.member.group.engine_name), (VERSION, __version__)]
         own = self.member.query(FindNode(self.member.id)) if DATA_NODE in rpc.call.metadata else None
@@ -128,7 +128,7 @@ class Maintenance:
         )
         return rpc.keyspace.packer.header(status.revision) + bytes(response.SerializeToString())
 
-    def move_leader(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def move_leader(self, rpc: Rpc, ask: etcd.MoveLeaderRequest) -> Steps[Result]:
         """Transfer leadership to another voter. Only the leader accepts this call."""
         group = self.member.group
         if KEYSPACE_PORT in rpc.call.metadata:
@@ -162,7 +162,7 @@ class Maintenance:
             yield Pause(self.member.request_timeout // 50)
         return None
 
-    def alarm(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def alarm(self, rpc: Rpc, ask: etcd.AlarmRequest) -> Steps[Result]:
         """List, raise or clear alarms. A member without disk space raises its alarm again after it was cleared."""
         member = self.member
         if ask.action == etcd.AlarmRequest.GET:
@@ -193,7 +193,7 @@ class Maintenance:
         revision, found = (done.revision, done.found) if isinstance(done, AlarmSet) else (0, True)
         return member.packer.header(revision) + _alarms([alarm] if raises or found else [])
 
-    def downgrade(self, rpc: Rpc, ask: Any) -> Result:
+    def downgrade(self, rpc: Rpc, ask: etcd.DowngradeRequest) -> Result:
         """Check if the members can be downgraded to the previous version. ENABLE has no further effect.
 
         A downgrade is possible until all members have the new version, and needs no preparation: see
@@ -211,7 +211,7 @@ class Maintenance:
         response = etcd.DowngradeResponse(version=CLUSTER_VERSION)
         return self.member.packer.header(overview.revision) + bytes(response.SerializeToString())
 
-    def defragment(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def defragment(self, rpc: Rpc, ask: etcd.DefragmentRequest) -> Steps[Result]:
         """Return the space of overwritten and deleted data to the disk, however long it takes.
 
         Unlike in etcd, the member serves meanwhile. Any of a server's processes may get the call at their shared port.

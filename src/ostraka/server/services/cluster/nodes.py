@@ -48,7 +48,7 @@ class NodesService:
         methods.unary(f"{_SERVICE}/Drain", self.drain)
         methods.unary(f"{_SERVICE}/Remove", self.remove)
 
-    def list(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def list(self, rpc: Rpc, ask: etcd.NodeListRequest) -> Steps[Result]:
         """List the nodes, the placed groups, and all findings."""
         if ask.linearizable:
             yield from read_index_for_root(rpc)
@@ -61,7 +61,7 @@ class NodesService:
         )
         return self.member.packer.header(0) + bytes(response.SerializeToString())
 
-    def drain(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def drain(self, rpc: Rpc, ask: etcd.NodeDrainRequest) -> Steps[Result]:
         """Begin or cancel the draining of a node."""
         node = yield from self._find(rpc, ask.node)
         first = overview_of(self.member).nodes.get(node.machine)
@@ -69,7 +69,7 @@ class NodesService:
             return refusal(f"its whole server drains: cancel the draining of {first.name}")
         return (yield from self._set_state(node, NodeState.ACTIVE if ask.cancel else NodeState.DRAINING))
 
-    def remove(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def remove(self, rpc: Rpc, ask: etcd.NodeRemoveRequest) -> Steps[Result]:
         """Remove a data node, or begin to drain it."""
         node = yield from self._find(rpc, ask.node)
         if node.is_member:

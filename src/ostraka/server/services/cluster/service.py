@@ -52,11 +52,16 @@ class Cluster:
 
     def register(self, methods: Methods) -> None:
         methods.unary(f"{_SERVICE}/MemberList", self.member_list)
-        changes = {"Add": self._add, "Remove": self._remove, "Update": self._update, "Promote": self._promote}
+        changes: dict[str, MakeChange] = {
+            "Add": self._add,
+            "Remove": self._remove,
+            "Update": self._update,
+            "Promote": self._promote,
+        }
         for name, make in changes.items():
             methods.unary(f"{_SERVICE}/Member{name}", partial(self._change, make))
 
-    def member_list(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def member_list(self, rpc: Rpc, ask: etcd.MemberListRequest) -> Steps[Result]:
         """List the members by id. One that has not registered yet has no name and no client URLs."""
         if self.member.id in self.member.host.health.avoided:  # The Python client probes endpoints with this call.
             rpc.call.reply_trailers = partial(metadata_block, [(SICK, "true")])
@@ -88,7 +93,7 @@ class Cluster:
             response.member.CopyFrom(added)
         return rpc.keyspace.packer.header(0) + bytes(response.SerializeToString())
 
-    def _add(self, call: ServerCall, ask: Any) -> MemberChange:
+    def _add(self, call: ServerCall, ask: etcd.MemberAddRequest) -> MemberChange:
         host = self.member.host
         urls = _urls(ask.peerURLs)
         change: MemberAdd
@@ -103,16 +108,16 @@ class Cluster:
         change.max_learners, change.is_strict = self.member.max_learners, self.member.checks_additions
         return change
 
-    def _remove(self, call: ServerCall, ask: Any) -> MemberChange:
+    def _remove(self, call: ServerCall, ask: etcd.MemberRemoveRequest) -> MemberChange:
         change = MemberRemove(self.member.host, self.member.group, ask.ID)
         change.obstacle = partial(self.member.buckets.removal_refusal, ask.ID)
         return change
 
-    def _update(self, call: ServerCall, ask: Any) -> MemberChange:
+    def _update(self, call: ServerCall, ask: etcd.MemberUpdateRequest) -> MemberChange:
         kind = DataNodeUpdate if ask.ID in self.member.host.links.directory.data_nodes else MemberUpdate
         return kind(self.member.host, self.member.group, ask.ID, _urls(ask.peerURLs))
 
-    def _promote(self, call: ServerCall, ask: Any) -> MemberChange:
+    def _promote(self, call: ServerCall, ask: etcd.MemberPromoteRequest) -> MemberChange:
         return MemberPromote(self.member.host, self.member.group, ask.ID)
 
 

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
+from ostraka.api import etcd
 from ostraka.api.packing import pack_snapshot_part
 from ostraka.api.services import LEFT_OUT, LEFT_OUT_BUCKETS, UNCONFIRMED, WITH_MOMENT, WITHOUT_HISTORY
 from ostraka.backup.bbolt import size_of
@@ -82,7 +83,7 @@ class Snapshots:
     def register(self, methods: Methods) -> None:
         methods.unary(_SNAPSHOT, self.snapshot, ServedBy.LEARNERS)
 
-    def snapshot(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def snapshot(self, rpc: Rpc, ask: etcd.SnapshotRequest) -> Steps[Result]:
         """Stream a backup. That of a sharded keyspace has one revision of all its groups."""
         if self.member.start_backup is None:
             return _NOT_HERE

@@ -7,7 +7,7 @@ Departs: LeaseKeepAlive and LeaseTimeToLive are ordered like writes, so every me
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from ostraka.api import etcd
 from ostraka.api.packing import Packer, varint
@@ -57,10 +57,10 @@ class Lease:
         methods.unary(f"{PATH}LeaseLeases", self._leases)
         methods.stream(f"{PATH}LeaseKeepAlive", KeepAlives)
 
-    def _grant(self, ask: Any) -> Command:
+    def _grant(self, ask: etcd.LeaseGrantRequest) -> Command:
         return LeaseGrant(ask.ID or new_id(self.member.host.dice), max(ask.TTL, self._min_ttl))
 
-    def _leases(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def _leases(self, rpc: Rpc, ask: etcd.LeaseLeasesRequest) -> Steps[Result]:
         found = yield from rpc.keyspace.leases(rpc)
         if isinstance(found, Failure):
             return found
@@ -89,7 +89,7 @@ class KeepAlives:
 
     def on_message(self, message: bytes) -> None:
         """Renew a lease."""
-        ask = parse_message(etcd.LeaseKeepAliveRequest, message, self.end)
+        ask = parse_message(etcd.LeaseKeepAliveRequest.FromString, message, self.end)
         if ask is not None:
             self._pending += 1
             self._check(ask.ID)
@@ -193,7 +193,7 @@ def new_id(dice: Dice) -> LeaseId:
     return drawn
 
 
-def _revoke(ask: Any) -> Command:
+def _revoke(ask: etcd.LeaseRevokeRequest) -> Command:
     return LeaseRevoke(ask.ID)
 
 
@@ -201,5 +201,5 @@ def _revoked(packer: Packer, done: LeaseRevoked, ask: LeaseRevoke) -> bytes:
     return packer.header(done.revision)
 
 
-def _time_to_live(ask: Any) -> Command:
+def _time_to_live(ask: etcd.LeaseTimeToLiveRequest) -> Command:
     return LeaseTimeToLive(ask.ID, ask.keys)

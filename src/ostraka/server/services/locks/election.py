@@ -7,8 +7,9 @@ database ends with the status Unknown and the database's text.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
+from ostraka.api import etcd
 from ostraka.api.packing import Packer
 from ostraka.api.services import METHODS
 from ostraka.database.access.users import NOBODY, Caller
@@ -67,7 +68,7 @@ class Election:
         methods.unary(LEADER, self._leader)
         methods.stream(OBSERVE, self.observe)
 
-    def campaign(self, rpc: Rpc, ask: Any) -> None:
+    def campaign(self, rpc: Rpc, ask: etcd.CampaignRequest) -> None:
         """Campaign for leadership. The call is answered when the caller leads."""
 
         def elected(packer: Packer, waiter: LockWaiter) -> bytes:
@@ -84,7 +85,7 @@ class Election:
         rpc.keyspace.streams[rpc.call] = observer.end
         return observer
 
-    def _leader(self, rpc: Rpc, ask: Any) -> Steps[Result]:
+    def _leader(self, rpc: Rpc, ask: etcd.LeaderRequest) -> Steps[Result]:
         found = yield from rpc.keyspace.read(rpc, owner_query(ask.name))
         if isinstance(found, Failure):
             return Status.UNKNOWN, found.message
@@ -135,7 +136,7 @@ class Observer:
 
     def on_message(self, message: bytes) -> None:
         """Begin to observe the name in the client's first message."""
-        ask = parse_message(METHODS[OBSERVE].request, message, self.end)
+        ask = parse_message(etcd.LeaderRequest.FromString, message, self.end)
         if ask is None:
             return
         if self._name is None:

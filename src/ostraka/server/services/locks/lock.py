@@ -7,8 +7,9 @@ one.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
+from ostraka.api import etcd
 from ostraka.api.packing import Packer, varint
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import command_handler
@@ -29,7 +30,7 @@ class Lock:
         methods.unary(LOCK, self.lock)
         methods.unary(UNLOCK, command_handler(unlock_command, unlock_response, Status.UNKNOWN))
 
-    def lock(self, rpc: Rpc, ask: Any) -> None:
+    def lock(self, rpc: Rpc, ask: etcd.LockRequest) -> None:
         """Acquire a lock. The call is answered when the caller holds it."""
         LockCall(self.queue, rpc, _locked).acquire(ask.name, ask.lease, b"")
 

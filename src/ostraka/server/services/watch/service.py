@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from ostraka.api import etcd
 from ostraka.api.packing import (
@@ -225,7 +225,7 @@ class StreamWatch(Watcher):
         start: int,
         revision: int,
         stream: WatchStream,
-        ask: Any,
+        ask: etcd.WatchCreateRequest,
         size: int,
         user: Caller,
     ) -> None:
@@ -256,7 +256,7 @@ class WatchStream:
 
     def on_message(self, message: bytes) -> None:
         """Handle a request. An empty one is ignored, as in etcd."""
-        ask = parse_message(etcd.WatchRequest, message, self.end)
+        ask = parse_message(etcd.WatchRequest.FromString, message, self.end)
         if ask is None:
             return
         match ask.WhichOneof("request_union"):
@@ -305,7 +305,7 @@ class WatchStream:
         for watch in list(self.watches.values()):
             self._remove_watch(watch)
 
-    def _create(self, ask: Any) -> None:
+    def _create(self, ask: etcd.WatchCreateRequest) -> None:
         revision = self._service.newest_revision
         number = ask.watch_id
         access = self._member.access

@@ -344,6 +344,7 @@ class ShardedCalls(KeyspaceCalls):
         known = await client.call(f"{_SERVICE}/Describe", etcd.KeyspaceDescribeRequest(name=name))
         owned = pick(dice, known.ranges)
         key, group = owned.key, pick(dice, [each.id for each in known.groups if each.id != owned.group] or [0])
+        request: Any
         method, request = pick(
             dice,
             (

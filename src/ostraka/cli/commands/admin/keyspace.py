@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import sys
 from collections.abc import Sequence
@@ -201,11 +202,14 @@ def _change(options: argparse.Namespace, method: str, text: str, **fields: int) 
     return send_request(options, path, request, lambda reply: [text.format(key=options.key)], _REVISION_TABLE)
 
 
-def _status_lines(reply: Any) -> list[object]:
+def _status_lines(reply: etcd.KeyspaceDescribeResponse) -> list[object]:
     """A line for each group, followed by the lines of its ranges."""
     lines: list[object] = [f"keyspace {reply.keyspace.name}, revision {reply.header.revision}"]
     if reply.keyspace.leader_zones:
         lines.append(f"leaders prefer the zones {', '.join(reply.keyspace.leader_zones)}")
+    for setting, value in json.loads(reply.keyspace.settings or "{}").items():
+        if setting != "leader_zones":
+            lines.append(f"{setting}: {json.dumps(value, ensure_ascii=False)}")
     for group in reply.groups:
         role = "ledger and data" if group.ledger else "data"
         leader = f"leader {group.leader:x}" if group.leader else "no leader"

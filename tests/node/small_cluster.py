@@ -66,7 +66,11 @@ class Disk(ManualDisk):
         return File(self, self.files[name])
 
     def load(self, name, offset, size, done):
-        self.loop.call_soon(lambda: done(bytes(self.files[name][offset : offset + size]), None))
+        def read():
+            error = None if name in self.files else FileNotFoundError(name)
+            done(bytes(self.files.get(name, b"")[offset : offset + size]), error)
+
+        self.loop.call_soon(read)
 
     def sync_dir(self, done, point):
         self.loop.call_at(self.loop.time + MILLISECOND // 10, lambda: self.process_ended or done(None))

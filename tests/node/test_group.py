@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import ANY
+
 import msgspec
 import pytest
 
@@ -482,38 +484,6 @@ def test_a_table_error_during_a_snapshot_stops_the_node(frame: wire.AskChunk | s
     assert scene.failures == [scene.host.failed] and scene.host.failed is not None
 
 
-def test_the_log_after_a_snapshot_is_kept_while_a_follower_pulls_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    """If the log were compacted, a pull that takes longer than the log's tail lasts would start again and again."""
-    monkeypatch.setattr("ostraka.node.snapshots.group_snapshots.MAX_LOG_FOR_PULL_BYTES", 200)
-    scene = Scene(flush_interval=SECOND, check_interval=SECOND)
-
-    def forgettable() -> int:
-        return max(event.flushed for event in scene.happened(events.Applied))
-
-    def goes_on_for(seconds: int, index: int) -> None:
-        scene.clock.advance(scene.clock.time + seconds * SECOND)
-        scene.does(effects.Commit((entry(index, b"x"),)))
-        scene.does()
-
-    scene.does(effects.Commit((entry(1, b"x"),)), effects.TakeSnapshot(1))
-    meta = scene.happened(events.SnapshotTaken)[0].meta
-    for index in range(2, 6):
-        scene.host.links.received(2, wire.encode(wire.AskChunk(1, 9, meta.index, meta.epoch, None)))
-        goes_on_for(10, index)
-    assert scene.group.flushed > 1 == forgettable()
-    goes_on_for(20, 6)  # The follower has requested nothing for 20 seconds.
-    goes_on_for(2, 7)
-    assert forgettable() > 5
-
-    scene.does(effects.TakeSnapshot(7))
-    before = forgettable()
-    goes_on_for(2, 8)
-    assert forgettable() == max(before, 7)
-    scene.does(effects.Commit((entry(9, b"x" * 300),)))  # The size is above the log's limit for followers that pull.
-    goes_on_for(2, 10)
-    assert forgettable() >= 9
-
-
 def test_an_operation_ends_once_with_the_engines_result() -> None:
     scene = Scene()
     ends: list[OstrakaError | None] = []
@@ -553,11 +523,11 @@ def test_the_engine_learns_which_entries_are_flushed() -> None:
     scene = Scene(flush_interval=20 * SECOND, check_interval=SECOND)
     scene.does(effects.Commit((entry(1, b"x"), entry(2, b"y"))))
     scene.does()
-    assert scene.happened(events.Applied) == [events.Applied(2, 0)]
+    assert scene.happened(events.Applied) == [events.Applied(2, 0, ANY)]
     scene.host.flusher.flush(lambda: None)
     scene.does(effects.Commit((entry(3, b"z"),)))
     scene.does()
-    assert scene.happened(events.Applied)[-1] == events.Applied(3, 2)
+    assert scene.happened(events.Applied)[-1] == events.Applied(3, 2, ANY)
 
 
 def test_changes_that_took_long_are_flushed_soon(monkeypatch: pytest.MonkeyPatch) -> None:

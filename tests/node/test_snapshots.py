@@ -208,7 +208,7 @@ def test_only_two_unused_snapshots_are_held() -> None:
         if index == 2:
             answers(source, wire.AskChunk(1, 1, 2, 1, None))
     assert [index for index in range(1, 6) if snapshots.held_at(index)] == [2, 4, 5]
-    assert snapshots.compactable_index() == 2
+    assert snapshots.in_use() == [2]
 
 
 def certified(monkeypatch: pytest.MonkeyPatch) -> tuple[HeldSnapshot, SnapshotMeta, dict[bytes, bytes]]:

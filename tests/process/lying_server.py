@@ -53,7 +53,7 @@ def shrink(compacts: bool) -> None:
     serve: Any = program.serve
     often = {"flush_interval": 50 * MILLISECOND, "check_interval": 20 * MILLISECOND} if compacts else {}
     patched: Any = flush_policy
-    patched.FlushPolicy = partial(flush_policy.FlushPolicy, segment_size=SEGMENT_SIZE, **often)
+    patched.FlushPolicy = partial(flush_policy.FlushPolicy, segment_size=SEGMENT_SIZE, log_per_snapshot=0, **often)
 
     def serve_small(config: ServerConfig, *arguments: Any) -> Any:
         settings = config.settings

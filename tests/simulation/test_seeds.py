@@ -43,6 +43,7 @@ MUST_SEE = (
     "a chunk before the last one",
     "a read across a change of leader",
     "entries loaded from the log",
+    "entries loaded from a retained segment",
     "a member added",
     "a member removed",
     "a learner promoted",
@@ -72,6 +73,7 @@ def test_a_scenario_that_failed_once_passes(name: str) -> None:
 
 OTHER_ENGINES = [name for name in ENGINE_JUDGES if name != "raft"]
 OTHERS_MUST_SEE = (
+    "entries loaded from a retained segment",
     "a snapshot install",
     "an election under load",
     "a read across a change of leader",

@@ -26,7 +26,7 @@ class ThinLinks(World):
         settings = Settings() if keeps_log else Settings(tail=1, tail_bytes=1, compact_every=1, checkpoint_every=8)
         nodes = nodes or (4 if consensus.signs else 3)
         super().__init__(1, consensus=consensus, nodes=nodes, faults=[], workload=no_clients, settings=settings)
-        self.config.flush_policy = FlushPolicy()
+        self.config.flush_policy = FlushPolicy(log_per_snapshot=1.0 if keeps_log else 0.0)
         self.start()
         self.wait_until(self._all_know_the_leader, "nodes know the leader")
         self.run_for(SECOND)

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from ostraka.errors import Corruption, StorageError
+from ostraka.storage.log import segment_index
 from ostraka.storage.log import wal as wals
 from ostraka.storage.log.wal import Wal
 
@@ -128,7 +129,7 @@ def test_released_entries_are_gone() -> None:
     assert told == [([], None)], "entries released during the read are not returned"
     assert logs.load(1, 1, 40) == ([], None)
     assert logs.check(1, 35, 40, 1)
-    assert len(logs.wal._spots[1]) < 10
+    assert len(logs.wal._index[0].groups[1].spans()) < 10
 
 
 @pytest.mark.parametrize("damage", ["rotten", "short", "unreadable"])
@@ -155,7 +156,7 @@ def test_a_damaged_entry_is_reported_and_not_returned(damage: str) -> None:
 def test_random_appends_truncations_releases_and_restarts_are_consistent(
     stride: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(wals, "_STRIDE", stride)
+    monkeypatch.setattr(segment_index, "SPAN_BYTES", stride)
     read = 0
     for seed in range(60):
         dice = Random(seed)

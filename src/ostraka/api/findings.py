@@ -48,7 +48,7 @@ KINDS: Final = {
 }
 """The kinds of findings. Each has a text without names of keyspaces, keys and files, for users other than root."""
 
-MAX_LAG: Final = 5000  # Unapplied log entries. A replica that lags further behind may need a snapshot.
+MAX_LAG: Final = 5000  # Unapplied log entries.
 MAX_NAMED_LINKS: Final = 8
 SETTLING_TIME: Final = 3  # Seconds that an election may take, or for which two nodes' reports may disagree.
 

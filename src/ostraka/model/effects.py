@@ -59,6 +59,18 @@ class Load(Effect, frozen=True, gc=False):
     size: int
 
 
+class LoadRetained(Effect, frozen=True, gc=False):
+    """Read the records of compacted entries for a lagging peer, and answer `RetainedLoaded`.
+
+    The answer may end after about `size` bytes. Only a driver that has set `Applied.retained` gets this effect.
+    """
+
+    peer: NodeId
+    first: Index
+    last: Index
+    size: int
+
+
 class Send(Effect, frozen=True, gc=False):
     """Send the message to these members once save `after` is durable; 0: at once.
 
@@ -170,7 +182,7 @@ class InstallSnapshot(Effect, frozen=True, gc=False):
 
 
 class Compact(Effect, frozen=True, gc=False):
-    """Records of indexes below this one are no longer needed."""
+    """This replica no longer needs the records of indexes below this one. A driver may retain them for others."""
 
     below: Index
 

@@ -5,6 +5,8 @@ A driver collects the events of one turn of its loop and passes them to `Engine.
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 
 from ostraka.model.ids import Duration, Index, NodeId, SaveToken, Token
@@ -103,11 +105,23 @@ class Loaded(Event, frozen=True, gc=False):
     entries: tuple[Entry, ...]
 
 
+class RetainedLoaded(Event, frozen=True, gc=False):
+    """The answer to `LoadRetained`: the records of consecutive indexes from `first` on, or none if they are gone.
+
+    Each index has its newest record, which is that of the decided entry. An engine that signs gets all its records.
+    """
+
+    peer: NodeId
+    first: Index
+    records: tuple[Any, ...]
+
+
 class Applied(Event, frozen=True, gc=False):
     """The state machine has executed all entries up to `index`, and is durable up to `flushed`."""
 
     index: Index
     flushed: Index
+    retained: Index = 0  # Compacted entries from this index on can be read with `LoadRetained`. 0: none.
 
 
 class SnapshotTaken(Event, frozen=True, gc=False):

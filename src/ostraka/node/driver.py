@@ -36,6 +36,7 @@ class Driver(ABC):
         self.unflushed_bytes = 0  # Size of the changes to the table since the last flush began.
         self.unflushed_time: Duration = 0  # The time that these changes took.
         self.log_damage = ""  # The reason why the replica recovers its log. "": the log is undamaged.
+        self.retains_log = False  # True while compacted entries stay on disk for a lagging member.
         self.unsent: deque[tuple[SaveToken, tuple[NodeId, ...], bytes]] = deque()  # Messages that wait for a save.
         self.saved: SaveToken = 0  # The last save that is durable.
         self.unsaved: deque[tuple[int, SaveToken]] = deque()  # (sequence number in the log, save)

@@ -90,6 +90,7 @@ class DurableLog:
         """Release all records of a deleted group."""
         self.hard_states.forget(group_id)
         self._replay.pop(group_id, None)
+        self.wal.retain(group_id, None)
         self.wal.release(group_id, _AFTER_ALL_ENTRIES)
 
     # Effects of the replicas.
@@ -119,14 +120,15 @@ class DurableLog:
         ids, era, applied = driver.ids, driver.eras.last, driver.applied
         to = ids.nodes_of(effect.to) if ids.added else effect.to
         earlier = driver.eras.earlier_for(to)
+        retains = driver.retains_log
         if ids.added:
             log = own.life, own.generation, own.began, durable
             frame = wire.encode_for_replicas(
-                driver.id, effect.message, log, ids.since, effect.to, era, applied, earlier
+                driver.id, effect.message, log, ids.since, effect.to, era, applied, earlier, retains
             )
         else:
             frame = wire.encode_message(
-                driver.id, effect.message, own.life, own.generation, own.began, durable, era, applied, earlier
+                driver.id, effect.message, own.life, own.generation, own.began, durable, era, applied, earlier, retains
             )
         if effect.after > driver.saved:
             place = len(driver.unsent)

@@ -36,6 +36,7 @@ from ostraka.node.refresher import Refresher
 from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE, rejection_error, stopped_error, stranded_error
 from ostraka.node.signing import GroupSigner
 from ostraka.node.snapshots.group_snapshots import GroupSnapshots
+from ostraka.node.snapshots.log_retention import LogRetention
 from ostraka.node.snapshots.state_location import APPLIED, decode_meta, record_decoder, stored_descriptor
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits
@@ -119,6 +120,7 @@ class Group(Driver):
         self._operations: dict[Token, OperationDone] = {}
         self.read_waiters: Final = ReadWaiters()
         self.snapshots: Final = GroupSnapshots(host, flusher, self, self.byzantine)
+        self.retention: Final = LogRetention(host, log.wal, self, self.snapshots, self.byzantine)
         self._handlers: Final = self._effect_handlers()
         self.refresh_copies: Final = Refresher(host, self, lambda: self.table).begin
 
@@ -144,6 +146,10 @@ class Group(Driver):
         # A group without a log has shown nothing yet.
         self.read_waiters.is_behind = status.last > 0 or status.recovering_log
         self.log_damage = log_damage or ("the log was damaged" if status.recovering_log else "")
+        self.retention.begin(status)
+        self.retention.update(self.status())
+        if self.retention.first < status.first:  # A lagging member may ask before the next entry is applied.
+            self.inbox.append(events.Applied(self.applied, self.flushed, self.retention.first))
 
     # Requests of the server.
 
@@ -260,6 +266,7 @@ class Group(Driver):
     def recover_log(self, damage: str) -> None:
         """Recover the log of the running replica from the other members, since it has lost records."""
         self.log_damage = damage
+        self.retention.distrust_log()
         self.add_event(events.LogLost())
         self.catch_up()
 
@@ -395,7 +402,7 @@ class Group(Driver):
     def on_flushed(self, index: Index) -> None:
         """Tell the engine that the table is durable up to this index."""
         self.flushed = max(self.flushed, index)  # A snapshot may have replaced the table during the flush.
-        self.add_event(events.Applied(self.applied, self.snapshots.compactable_index()))
+        self.add_event(events.Applied(self.applied, self.flushed, self.retention.first))
 
     def end(self, failure: StorageError) -> None:
         """Stop the engine after a failed disk or a removal, and answer all open requests."""
@@ -423,6 +430,7 @@ class Group(Driver):
             effects.Save: self._save,
             effects.Send: self._send,
             effects.Load: self._load,
+            effects.LoadRetained: self._load_retained,
             effects.Commit: self._commit,
             effects.ReadAt: self._read_at,
             effects.Done: self._done,
@@ -455,6 +463,13 @@ class Group(Driver):
 
         self._log.load(self, effect.first, effect.last, effect.size, loaded)
 
+    def _load_retained(self, effect: effects.LoadRetained) -> None:
+        def loaded(payloads: list[bytes]) -> None:
+            records = tuple([self._decode_record(payload) for payload in payloads])
+            self.add_event(events.RetainedLoaded(effect.peer, effect.first, records))
+
+        self.retention.load(effect, loaded)
+
     def _commit(self, effect: effects.Commit) -> None:
         awaited: dict[Index, dict[int, tuple[Token, ...]]] = {}
         for named in effect.named:
@@ -475,7 +490,6 @@ class Group(Driver):
             self.meta = SnapshotMeta(entry.epoch, entry.index, entry.stamp, members, ledger=effect.ledger)
             size = entry.size()
             self.unflushed_bytes += size
-            self.snapshots.applied_bytes += size
             self._host.metrics.proposals_applied += sum(map(len, outcome.replies))
             self._uncommitted += 1 + size
             for observer in self.observers:
@@ -495,7 +509,7 @@ class Group(Driver):
             self._host.clock.call_soon(partial(self._host.attempt, self.commit_table))
         self._flusher.commit_later(self)  # In any case, so that `Flusher.commit_tables` includes this table.
         # This event can wait for the next turn, so it does not schedule one.
-        self.inbox.append(events.Applied(self.applied, self.snapshots.compactable_index()))
+        self.inbox.append(events.Applied(self.applied, self.flushed, self.retention.first))
 
     def _answer(self, callers: dict[int, tuple[Token, ...]], outcome: Outcome) -> None:
         """Pass an entry's replies to their callers. `callers`: their tokens, by the position of their batch."""
@@ -564,6 +578,7 @@ class Group(Driver):
         self.meta = decode_meta(applied)
         self.flushed = self.meta.index
         self.eras.load(self.table, self.meta.index)
+        self.retention.distrust_log()
         self._host.metrics.snapshots_installed += 1
         self._load_state()
         self.add_event(events.SnapshotInstalled(self.meta))
@@ -593,6 +608,7 @@ class Group(Driver):
         self.signer.convict(effect, self.meta.members, self._host.disk)
 
     def _compact(self, effect: effects.Compact) -> None:
+        self.retention.update(self.status())
         self._log.wal.release(self.log_id, effect.below)
 
     def _activate_members(self, effect: effects.MembersActive) -> None:
@@ -604,6 +620,8 @@ class Group(Driver):
             self._host.metrics.leader_changes += 1
         moved = leader != self.leader
         self.role, self.epoch, self.leader = effect.role, effect.epoch, leader
+        if moved:
+            self.retention.follow(leader)
         for changed in self.on_role_changed:
             changed()
         if moved:

@@ -26,6 +26,7 @@ from ostraka.node.metrics import NodeMetrics
 from ostraka.node.recovery.log_damage import RECOVERS, require_other_quorum
 from ostraka.node.recovery.rollback_recovery import RollbackRecovery
 from ostraka.node.signing import GroupSigner, NoSigner, Signer
+from ostraka.node.snapshots.log_retention import limit_retained
 from ostraka.node.snapshots.state_location import claim_state, group_prefix, record_decoder
 from ostraka.node.snapshots.transfer import UNUSED_TIMEOUT
 from ostraka.node.tasks.runner import Task
@@ -138,6 +139,7 @@ class Host(HostCore):
         group = self.groups.pop(group_id, None)
         if group is not None:
             group.snapshots.release()
+            group.snapshots.guard.withdraw()
             group.end(StorageError("the replica was moved away, or its keyspace was deleted"))
             group.commit_table()
             del self.drivers[group_id]
@@ -205,6 +207,9 @@ class Host(HostCore):
         now = self.clock.now()
         for group in self.groups.values():
             group.snapshots.release(unused_since=now - UNUSED_TIMEOUT)
+            group.snapshots.check_progress()
+            group.retention.check(group.status())
+        limit_retained(self, self.log.wal, [group.retention for group in self.groups.values()])
         self.log.mark_durable()
         if len(self.drivers) > 1:
             self.log.shorten()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final, NamedTuple
@@ -62,6 +63,8 @@ class HostCore:
         self.health: Final = NodeHealth()
         self.backlogs: Final = Backlogs()
         self.room: Callable[[], int | None] = lambda: None  # The bytes by which the groups' `live_size` may still grow.
+        # The free bytes that retained segments and pulled snapshots may take. Negative: the disk is nearly full.
+        self.disk_room: Callable[[], int] = lambda: sys.maxsize
         self.task_keys: Final[set[object]] = set()  # See `tasks.runner.spawn`.
         self.resting_tasks = 0  # See `tasks.runner.rest`.
         self.drivers: Final[dict[GroupId, Driver]] = {}  # The drivers of all groups, and that of the buckets.

@@ -182,13 +182,15 @@ class Links:
         """Pass on a message, unless it is for an earlier or a later replica of its group on this node."""
         if not self._has_same_lineage(driver, sender, said):
             return
-        ids = driver.ids
+        ids, node = driver.ids, sender
         if type(said) is wire.ReplicaMessage:
             sender, is_addressed = ids.learn(sender, said.since), ids.own in said.to
         else:
             is_addressed = not ids.since
         if is_addressed:
             driver.received(sender, said.message)
+            if (group := self._groups.get(driver.id)) is not None:
+                group.retention.heard(node, said.applied, said.retains)
         else:
             self._host.metrics.messages_discarded += 1
 

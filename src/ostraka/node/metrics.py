@@ -84,6 +84,7 @@ class NodeMetrics:
     frames_undecodable: int = 0
     snapshots_taken: int = 0
     snapshots_installed: int = 0
+    retained_bytes_read: int = 0
     flushes: int = 0
     backups_saved: int = 0
     backups_failed: int = 0

@@ -132,6 +132,7 @@ class ConsensusMessage(Frame, frozen=True, gc=False, tag=1):
     era: Era | None = None  # The era of the entry `applied`. None: unknown.
     applied: Index = 0
     earlier: tuple[Era, ...] = ()  # The eras before `era`, if the receiver needs them. Earlier releases ignore them.
+    retains: bool = False  # True if the sender keeps its log for a lagging member: see `log_retention`.
 
 
 class ReplicaMessage(ConsensusMessage, frozen=True, gc=False, tag=40):
@@ -164,6 +165,7 @@ class AskChunk(Frame, frozen=True, gc=False, tag=2):
     epoch: int
     after: bytes | None  # The piece begins after this key. None: at the beginning.
     pieces: int = 1  # The maximum number of pieces in the answer. Releases up to 0.4.0 always send one.
+    room: int | None = None  # The free bytes of the requester, in its first request. Releases up to 0.5.0 ignore them.
 
 
 class Chunk(Frame, frozen=True, gc=False, tag=3):
@@ -179,10 +181,11 @@ class Chunk(Frame, frozen=True, gc=False, tag=3):
 
 
 class NoChunk(Frame, frozen=True, gc=False, tag=4):
-    """The answer to `AskChunk` if the sender doesn't have this snapshot, or no longer."""
+    """The answer to `AskChunk` if the sender doesn't have this snapshot, or if it would not fit."""
 
     group: GroupId
     pull: int
+    needed: int = 0  # The approximate size of the snapshot's files, if it exceeds `AskChunk.room`.
 
 
 NEWCOMER: Final = 0xFF
@@ -372,10 +375,11 @@ def encode_message(
     era: Era | None = None,
     applied: Index = 0,
     earlier: tuple[Era, ...] = (),
+    retains: bool = False,
 ) -> bytes:
     """Encode a message as `ConsensusMessage`, once for all its receivers."""
     fields = _MESSAGE_TAG, group, message, life, generation, began, durable, 0, (), era, applied
-    return _encode_fields(fields, earlier)
+    return _encode_fields(fields, earlier, retains)
 
 
 def encode_for_replicas(
@@ -387,13 +391,16 @@ def encode_for_replicas(
     era: Era | None,
     applied: Index,
     earlier: tuple[Era, ...] = (),
+    retains: bool = False,
 ) -> bytes:
     """Encode a message as `ReplicaMessage`. `log`: its fields from `life` to `durable`."""
-    return _encode_fields((_REPLICA_MESSAGE_TAG, group, message, *log, since, to, era, applied), earlier)
+    return _encode_fields((_REPLICA_MESSAGE_TAG, group, message, *log, since, to, era, applied), earlier, retains)
 
 
-def _encode_fields(fields: tuple[object, ...], earlier: tuple[Era, ...]) -> bytes:
-    """Encode the fields of a consensus message. Unlike a struct, they can leave out an empty `earlier`."""
+def _encode_fields(fields: tuple[object, ...], earlier: tuple[Era, ...], retains: bool) -> bytes:
+    """Encode the fields of a consensus message. Unlike a struct, they can leave out the defaults at the end."""
+    if retains:
+        return _encode((*fields, earlier, retains))
     return _encode((*fields, earlier) if earlier else fields)
 
 

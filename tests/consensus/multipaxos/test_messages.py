@@ -18,7 +18,7 @@ META = SnapshotMeta(5, 7, 9, THREE)
 SCHEDULE = ((0, THREE), (40, Members((1,), (2,))))
 
 GOLDEN = {
-    m.Canvass(BALLOT): "9201920502",
+    m.Canvass(BALLOT): "9301920502c0",
     m.Support(BALLOT): "9202920502",
     m.Prepare(BALLOT, 7): "940392050207c2",
     m.Accepted(BALLOT, 1, 3, 2, 4): "97069205020103020400",

@@ -15,6 +15,7 @@ from ostraka.client.diagnosis import fetch
 from ostraka.dashboard.application import Dashboard
 from ostraka.database.mirror.actions import MirrorState, Phase
 from ostraka.model.ids import SECOND
+from ostraka.model.requests import Members
 from ostraka.node.host_core import Problem
 from ostraka.node.metrics import NodeMetrics
 from ostraka.server.monitoring.checks import Checks
@@ -39,7 +40,7 @@ class Checked:
         self.time, self.size, self.quota, self.disk_headroom = time.time(), GIB, 0, 9 * GIB
         self.mirror, self.problems, self.buckets = MirrorState(), {}, SimpleNamespace(status=lambda: None)
         clock = SimpleNamespace(now=lambda: int(self.time * SECOND))
-        self.host = SimpleNamespace(clock=clock, metrics=NodeMetrics(), report=self.problems.__setitem__)
+        self.host = SimpleNamespace(clock=clock, metrics=NodeMetrics(), report=self.problems.__setitem__, groups={})
         self.group, self.query = SimpleNamespace(leader=1), lambda query: self.mirror
         self.sharded, self.keyspaces = [], SimpleNamespace(open=lambda: self.sharded)
         self.state_size = self.size_in_use = lambda: self.size
@@ -58,6 +59,14 @@ def test_a_nearly_full_disk_or_quota():
     assert node.found(size=33 * GIB) and not node.found(size=GIB), "it does not flap"
     assert "disk is nearly full" in node.found(size=0, disk_headroom=GIB), "other files fill it"
     assert not node.found(size=79, quota=100, disk_headroom=9 * GIB) and "quota is nearly full" in node.found(size=81)
+
+
+def test_a_disk_without_room_for_a_snapshot():
+    node, status = Checked(volume=20 * GIB), SimpleNamespace(id=1, members=Members((1, 2, 3)))
+    node.host.groups[1] = SimpleNamespace(live_size=lambda: node.size, status=lambda: status)
+    assert not node.found(size=8 * GIB) and "no room for a snapshot" in node.found(size=10 * GIB)
+    status.members = Members((1,))
+    assert not node.found(), "a single member never lags"
 
 
 def test_certificates_count_while_they_are_in_use(tmp_path):

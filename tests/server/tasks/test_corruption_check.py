@@ -101,7 +101,7 @@ def test_no_table_is_given_up_while_another_of_its_groups_lacks_a_replica():
 
 def with_a_copy_of_node_4(before=lambda cluster: None):
     """The second group moves from node 6 to the spare one, which gets a snapshot."""
-    cluster = Placed(settings=Settings(tail=1, compact_every=1), flush_interval=SECOND // 10)
+    cluster = Placed(settings=Settings(tail=1, compact_every=1), flush_interval=SECOND // 10, log_per_snapshot=0)
     before(cluster)
     cluster.wait(2)
     group = cluster.orders.data[1]

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from ostraka.consensus.multipaxos import election
+from ostraka.consensus.multipaxos.messages import Canvass
+
 from .scenes import led_by, replica, scene
 
 
@@ -94,8 +97,9 @@ def test_a_promise_of_an_earlier_ballot_is_ignored() -> None:
     assert s.role(1) == "leader"
 
 
-def test_compacted_values_are_learnt_and_not_proposed_again() -> None:
+def test_compacted_values_are_learnt_and_not_proposed_again(monkeypatch) -> None:
     """n3 missed all values, and the others have compacted them. n3 learns from them that they were chosen. (Trap T1)"""
+    monkeypatch.setattr(election, "Canvass", lambda ballot, chosen: Canvass(ballot))  # As release 0.5.0 sends it.
     s = scene(3, tail=1, compact_every=1)
     s.elect(1)
     s.only(1, 2)

@@ -121,15 +121,20 @@ def canvass(replica: Replica) -> None:
     if membership.promised_by_enough(replica, {replica.id}):
         prepare(replica)
     else:
-        replica.send_now(membership.electorate(replica), Canvass(ballot))
+        replica.send_now(membership.electorate(replica), Canvass(ballot, replica.chosen))
 
 
 def on_canvass(replica: Replica, sender: NodeId, message: Canvass) -> None:
-    """Answer whether this replica would promise the ballot. Logs are not compared: a new leader learns what it lacks.
+    """Answer whether this replica would promise the ballot.
+
+    A new leader learns what it lacks, but serves nobody meanwhile. So a voter refuses a member that lacks compacted
+    slots, which may be gigabytes. No voter refuses the member with the longest chosen prefix.
 
     A refusal is sent, too: a new member may take part only after it has heard from others. (`Links.probation`)
     """
-    if may_promise(replica, message.ballot) and not has_live_leader(replica) and replica.recovery is None:
+    if replica.decides and message.chosen is not None and message.chosen < replica.log.base:
+        replica.send_now((sender,), Nack(replica.promised))
+    elif may_promise(replica, message.ballot) and not has_live_leader(replica) and replica.recovery is None:
         if failover.give_way(replica, sender) and isinstance(replica.role, Canvasser):
             replica.become(Follower(), 0)
         replica.send_now((sender,), Support(message.ballot))

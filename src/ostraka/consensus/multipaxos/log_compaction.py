@@ -27,6 +27,7 @@ def on_applied(replica: Replica, event: Applied) -> None:
     """Remove slots that the state machine has made durable, except for a tail for slow members. (PMMC §4.2)"""
     replica.applied = max(replica.applied, min(event.index, replica.delivered))
     replica.flushed = max(replica.flushed, min(event.flushed, replica.applied))
+    replica.retained.first = event.retained
     if isinstance(replica.role, Stopped):
         return
     tail = replica.settings.tail if replica.log.size <= 2 * replica.settings.tail_bytes else 0
@@ -40,8 +41,9 @@ def on_applied(replica: Replica, event: Applied) -> None:
 
 def offer(replica: Replica, peer: NodeId) -> None:
     """Offer the last snapshot if the log continues from it; otherwise take a new snapshot first."""
-    if replica.states.snapshot is not None and replica.states.snapshot.index >= replica.log.base:
-        replica.send_now((peer,), SnapshotOffer(replica.promised, replica.states.snapshot, tuple(replica.schedule)))
+    snapshot = replica.states.snapshot
+    if snapshot is not None and (snapshot.index >= replica.log.base or replica.retained.has(snapshot.index + 1)):
+        replica.send_now((peer,), SnapshotOffer(replica.promised, snapshot, tuple(replica.schedule)))
         return
     replica.states.offer_to.add(peer)
     if not replica.states.taking:

@@ -66,6 +66,8 @@ class PaxosMessage(Message, frozen=True, array_like=True, gc=False):
 class Canvass(PaxosMessage, frozen=True, gc=False, tag=1):
     """A canvasser asks whether an acceptor would promise this ballot. The message changes no promise."""
 
+    chosen: Slot | None = None  # The end of the sender's chosen prefix. Releases up to 0.5.0 don't send it.
+
 
 class Support(PaxosMessage, frozen=True, gc=False, tag=2):
     """The positive answer to Canvass. It promises nothing. The negative answer is a Nack."""

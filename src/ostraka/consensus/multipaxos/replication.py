@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import partial
+from itertools import takewhile
 from typing import Final
 
 import msgspec
@@ -34,14 +35,15 @@ from ostraka.consensus.multipaxos.messages import (
     Prepare,
     PValue,
     Slot,
+    Voted,
 )
 from ostraka.consensus.multipaxos.replica import Replica
-from ostraka.consensus.multipaxos.roles import Follower, Leader
+from ostraka.consensus.multipaxos.roles import Follower, Leader, Stopped
 from ostraka.consensus.shared import failover, first_election
 from ostraka.consensus.shared.log_recovery import life
 from ostraka.consensus.shared.transfer import Transfer
 from ostraka.model.effects import Commit
-from ostraka.model.events import LinkDown, LinkUp
+from ostraka.model.events import LinkDown, LinkUp, RetainedLoaded
 from ostraka.model.ids import NodeId
 from ostraka.model.requests import Entry, Kind
 
@@ -151,12 +153,28 @@ def close(role: Leader, slot: Slot) -> None:
         role.batches.undecided -= proposal.size
 
 
+def receivers(replica: Replica, role: Leader) -> tuple[NodeId, ...]:
+    """Return the members that get proposals. One that lacks compacted slots gets them only if the quorum needs it.
+
+    It could not apply them, and would hold all in memory until it has caught up.
+    """
+    current = tuple([peer for peer, each in role.progress.items() if each.chosen >= replica.log.base])
+    if len(current) == len(role.progress):
+        return current
+    recently = replica.now - 2 * replica.settings.heartbeat
+    answering = {replica.id, *[peer for peer in current if role.progress[peer].last_contact >= recently]}
+    oldest = role.open.get(replica.chosen + 1)
+    is_stalled = oldest is not None and replica.now >= oldest.proposed + replica.settings.election_timeout
+    has_quorum = membership.phase2(replica, replica.chosen + 1)(answering) and not is_stalled
+    return current if has_quorum else tuple(role.progress)
+
+
 def send_to_followers(replica: Replica, role: Leader) -> None:
     """Send new proposals to all members, repeat unaccepted ones, and send heartbeats that are due.
 
     The messages don't wait for the leader's own disk, since they promise nothing about it.
     """
-    peers = tuple(role.progress)
+    peers = receivers(replica, role)
     if replica.now >= role.heartbeat_at:
         role.heartbeat_due = True
     told: set[NodeId] = set()
@@ -165,11 +183,11 @@ def send_to_followers(replica: Replica, role: Leader) -> None:
         for values in parts(fresh, replica.settings.max_append):
             send_accept(replica, role, peers, values)
         told.update(peers)
-        for progress in role.progress.values():
-            progress.resend_at = replica.now + 2 * replica.settings.heartbeat
+        for peer in peers:
+            role.progress[peer].resend_at = replica.now + 2 * replica.settings.heartbeat
     role.unsent = 0
     for peer, progress in role.progress.items():
-        if peer in told:
+        if peer in told or peer not in peers:
             continue
         if replica.now >= progress.resend_at and (
             missing := [s for s, p in role.open.items() if peer not in p.accepted]
@@ -191,7 +209,7 @@ def send_to_followers(replica: Replica, role: Leader) -> None:
     )
     if quiet:
         send_accept(replica, role, quiet, ())
-    if role.heartbeat_due or len(told) == len(peers):
+    if role.heartbeat_due or len(told) == len(role.progress):
         role.heartbeat_at = replica.settings.next_heartbeat(replica.now)
     role.heartbeat_due = False
 
@@ -340,19 +358,39 @@ def ask_to_learn(replica: Replica, source: NodeId) -> None:
 
 
 def on_learn(replica: Replica, sender: NodeId, message: Learn) -> None:
-    """Send chosen values, or offer a snapshot if they were removed from the log. (PMS §2.3)"""
+    """Send chosen values, or offer a snapshot if they are no longer on disk. (PMS §2.3)"""
     transfer = replica.teaching.setdefault(sender, Transfer())
     if not transfer.may_send(message.first - 1, replica.now):
         replica.discard(sender, "a request for values that are under way")
     elif message.first > replica.chosen:
         replica.discard(sender, "a request for slots that are not known as chosen")
-    elif message.first < replica.log.first:
-        log_compaction.offer(replica, sender)
-    else:
+    elif message.first >= replica.log.first:
         values = list(replica.log.values(message.first, min(replica.chosen, message.first + MAX_SLOTS_PER_ANSWER)))
-        part, size = next_part(replica, transfer, values)
-        transfer.sent(message.first - 1, part[-1].index, size, replica.now)
-        replica.send_now((sender,), Learned(replica.promised, tuple(part)))
+        teach(replica, sender, values)
+    elif replica.retained.has(message.first):
+        replica.retained.load(replica.effects, sender, message.first, replica.log.base, transfer.window.size)
+    else:
+        log_compaction.offer(replica, sender)
+
+
+def on_retained_loaded(replica: Replica, event: RetainedLoaded) -> None:
+    """Answer a Learn with values from the disk. The last value accepted in an applied slot is the chosen one."""
+    values = [record.pvalue.value for record in takewhile(lambda each: isinstance(each, Voted), event.records)]
+    replica.retained.loaded(event, bool(values))
+    if isinstance(replica.role, Stopped):
+        return
+    if values:
+        teach(replica, event.peer, values)
+    else:
+        log_compaction.offer(replica, event.peer)
+
+
+def teach(replica: Replica, peer: NodeId, values: list[Entry]) -> None:
+    """Send the first of these chosen values."""
+    transfer = replica.teaching.setdefault(peer, Transfer())
+    part, size = next_part(replica, transfer, values)
+    transfer.sent(part[0].index - 1, part[-1].index, size, replica.now)
+    replica.send_now((peer,), Learned(replica.promised, tuple(part)))
 
 
 def on_learned(replica: Replica, sender: NodeId, message: Learned) -> None:

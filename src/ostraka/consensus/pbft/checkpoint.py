@@ -5,8 +5,8 @@ Words:    a checkpoint is a snapshot that all replicas take after the same entry
           its digest. The low water mark is the last stable checkpoint. The high water mark is two checkpoints later.
 Departs:  execution continues after a checkpoint only when its digest is durable. Otherwise the digest could be lost in
           a crash of all replicas. A replica signs a checkpoint only if it can rebuild the state after a crash. A
-          replica that waits for a snapshot still votes on entries. Snapshots are held in memory only, so after a crash
-          of all replicas there may be none.
+          replica that waits for a snapshot still votes on entries, while it has memory for them. Snapshots are held
+          in memory only, so after a crash of all replicas there may be none.
 Evidence: tests/consensus/pbft/test_checkpoint.py, tests/consensus/test_engine_contract.py, invariants.OneState.
 """
 
@@ -19,7 +19,7 @@ from ostraka.consensus.pbft.certificates import Kind, digest_of, statement
 from ostraka.consensus.pbft.membership import has_left
 from ostraka.consensus.pbft.messages import Certified, Checkpoint, Checkpointed, SnapshotOffer, Stable
 from ostraka.consensus.pbft.replica import Replica
-from ostraka.consensus.pbft.roles import Stopped
+from ostraka.consensus.pbft.roles import Backup, Stopped
 from ostraka.consensus.pbft.state import (
     ExecutedBatches,
 )
@@ -122,6 +122,7 @@ def on_stable(replica: Replica, proof: Stable) -> None:
     """Move the window to a new stable checkpoint. This replica may not have reached it yet. (§4.3)"""
     if proof.index > replica.low:
         replica.stable = proof
+        replica.states.passive_view = replica.view
         replica.save_stable()
         replica.states.votes = {index: votes for index, votes in replica.states.votes.items() if index > proof.index}
         check_own_state(replica)
@@ -144,6 +145,19 @@ def check_own_state(replica: Replica) -> None:
     replica.states.own = {index: each for index, each in replica.states.own.items() if index >= replica.low}
 
 
+def is_passive(replica: Replica) -> bool:
+    """True if this backup ignores proposals and votes: it lags far behind, and its memory for entries is full.
+
+    If the others need its votes, they change the view. Then it takes part until the next checkpoint is stable.
+    """
+    return (
+        replica.executed + replica.window < replica.low
+        and replica.log.size > replica.settings.tail_bytes
+        and replica.view == replica.states.passive_view
+        and isinstance(replica.role, Backup)
+    )
+
+
 def needs_a_state(replica: Replica) -> bool:
     """True if this replica executed nothing during the last two heartbeats, and waits for no checkpoint or snapshot."""
     return (
@@ -161,6 +175,7 @@ def on_applied(replica: Replica, event: Applied) -> None:
     """Delete entries that the state machine has made durable."""
     replica.applied = max(replica.applied, min(event.index, replica.executed))
     replica.flushed = max(replica.flushed, min(event.flushed, replica.applied))
+    replica.log.retained.first = event.retained
     if not isinstance(replica.role, Stopped):
         forget(replica)
 

@@ -121,6 +121,9 @@ def on_receive(replica: Replica, event: events.Receive) -> None:
     if sender not in replica.peers and type(message) not in FROM_OUTSIDERS:
         replica.discard(sender, "not a member")
         return
+    if checkpoint.is_passive(replica) and isinstance(message, (messages.PrePrepare, messages.Prepare, messages.Commit)):
+        replica.discard(sender, "this replica first catches up")
+        return
     late = LATE.get(type(message))
     other = agreement.contradicting_vote(replica, sender, message) if isinstance(message, Vote) else None
     if other is not None:
@@ -258,6 +261,7 @@ ON_EVENT: dict[type[Event], Callable[[Replica, Any], None]] = {
     events.SnapshotInstalled: checkpoint.on_installed,
     events.LinkUp: retransmission.on_link_up,
     events.LinkDown: ignore,
+    events.RetainedLoaded: retransmission.on_retained_loaded,
     events.Loaded: ignore,
 }
 

@@ -23,6 +23,7 @@ from ostraka.consensus.pbft.messages import (
     Signatures,
     Vote,
 )
+from ostraka.consensus.retained_log import RetainedLog
 from ostraka.model.ids import Index, NodeId, SaveToken
 from ostraka.model.requests import Entry
 
@@ -53,7 +54,7 @@ class Slot:
 class Log:
     """The slots in memory, by index."""
 
-    __slots__ = ("base", "early", "last", "size", "slots")
+    __slots__ = ("base", "early", "last", "retained", "size", "slots")
 
     def __init__(self, base: Index) -> None:
         self.slots: dict[Index, Slot] = {}
@@ -61,6 +62,7 @@ class Log:
         self.last = base  # The highest index with a slot, or the base.
         self.size = 0  # Bytes of the requests in all entries.
         self.early = 0  # Bytes in early proposals.
+        self.retained = RetainedLog()
 
     def get(self, index: Index) -> Slot | None:
         return self.slots.get(index)

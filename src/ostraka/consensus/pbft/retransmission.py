@@ -18,19 +18,21 @@ from ostraka.consensus.pbft.log import Slot
 from ostraka.consensus.pbft.membership import VIEWS_PER_CONFIGURATION
 from ostraka.consensus.pbft.messages import (
     AskEntries,
+    Committed,
     Decided,
     Digest,
     Entries,
+    Kept,
     NewView,
     PrePrepare,
     Report,
     ViewChange,
 )
 from ostraka.consensus.pbft.replica import Replica
-from ostraka.consensus.pbft.roles import Changing, Primary
+from ostraka.consensus.pbft.roles import Changing, Primary, Stopped
 from ostraka.consensus.pbft.state import Transfers
 from ostraka.consensus.shared.transfer import Transfer
-from ostraka.model.events import LinkUp
+from ostraka.model.events import LinkUp, RetainedLoaded
 from ostraka.model.ids import Index, NodeId
 from ostraka.model.requests import Entry
 from ostraka.model.window import SMALL_MESSAGE_BYTES
@@ -165,7 +167,32 @@ def catch_up(replica: Replica, peer: NodeId, number: int, executed: Index) -> No
     transfer, timeout = replica.reports.transfers[peer].decided, replica.settings.election_timeout
     if not transfer.may_send(executed, replica.now, timeout):
         return
-    entries = replica.log.decided(executed + 1, min(transfer.window.size, replica.settings.max_append))
+    size = min(transfer.window.size, replica.settings.max_append)
+    entries = replica.log.decided(executed + 1, size)
+    if not entries and executed < replica.flushed and replica.log.retained.has(executed + 1):
+        replica.log.retained.load(replica.effects, peer, executed + 1, replica.flushed, size)
+    else:
+        send_decided(replica, peer, number, executed, entries)
+
+
+def on_retained_loaded(replica: Replica, event: RetainedLoaded) -> None:
+    """Continue `catch_up` with records from the disk. An entry is decided if a certificate names its digest."""
+    kept = {digest_of(record.entry): record.entry for record in event.records if isinstance(record, Kept)}
+    proofs = {record.index: record for record in event.records if isinstance(record, Committed)}
+    entries: list[tuple[Entry, Committed]] = []
+    while (proof := proofs.get(event.first + len(entries))) is not None and proof.digest in kept:
+        entries.append((kept[proof.digest], proof))
+    replica.log.retained.loaded(event, bool(entries))
+    report = replica.reports.latest.get(event.peer)
+    if report is not None and report.executed == event.first - 1 and not isinstance(replica.role, Stopped):
+        send_decided(replica, event.peer, report.view // VIEWS_PER_CONFIGURATION, report.executed, entries)
+
+
+def send_decided(
+    replica: Replica, peer: NodeId, number: int, executed: Index, entries: list[tuple[Entry, Committed]]
+) -> None:
+    """Send these entries to a peer in the configuration `number`. If it can use none, offer a snapshot."""
+    transfer, timeout = replica.reports.transfers[peer].decided, replica.settings.election_timeout
     # The peer can't verify certificates of another configuration than its own.
     told = tuple(takewhile(lambda entry: entry[1].view // VIEWS_PER_CONFIGURATION == number, entries))
     if not told:

@@ -153,6 +153,7 @@ class States:
     fetches: int = 0  # Number of failed pulls. It selects the next source.
     installing: tuple[Certified, ...] | None = None  # The states of an offer. The last one is being installed.
     install_after: SaveToken = 0  # The save that must be durable before the installation begins.
+    passive_view: View = -1  # See `checkpoint.is_passive`.
 
 
 @dataclass(slots=True)

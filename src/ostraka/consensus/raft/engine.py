@@ -201,6 +201,7 @@ ON_EVENT: dict[type[Event], Callable[[Replica, Any], None]] = {
     events.SnapshotInstalled: log_compaction.on_installed,
     events.LinkUp: replication.on_link,
     events.LinkDown: replication.on_link,
+    events.RetainedLoaded: replication.on_retained_loaded,
     events.Loaded: replication.on_loaded,
 }
 

@@ -14,15 +14,11 @@ by a truncation. Checksums of the write-ahead log protect its bytes.
 
 from __future__ import annotations
 
-from typing import Final
-
 from ostraka.consensus.raft.replica import Replica
-from ostraka.consensus.raft.roles import Leader
+from ostraka.consensus.raft.roles import Leader, Progress
+from ostraka.consensus.retained_log import LOAD_BYTES
 from ostraka.model.effects import Load
-from ostraka.model.ids import Index, NodeId, Token
-
-LOAD_BYTES: Final = 1 << 20
-"""Maximum size of one load, in bytes. All other work waits while the driver reads and verifies the entries."""
+from ostraka.model.ids import Index, NodeId, Position, Token
 
 
 def evict(replica: Replica) -> None:
@@ -45,10 +41,34 @@ def load_for_followers(replica: Replica, role: Leader) -> None:
     for peer, progress in role.progress.items():
         if base < progress.next <= evicted and not progress.loading and progress.may_send(replica.settings):
             lacking.setdefault(progress.next, []).append(peer)
+        elif progress.next <= base and is_retained(replica, progress.next):
+            load_retained(replica, peer, progress)
     for first, peers in lacking.items():
         token = load(replica, first, evicted)
         for peer in peers:
             role.progress[peer].loading = token
+
+
+def is_retained(replica: Replica, first: Index) -> bool:
+    """Return whether the driver has the compacted entries from `first` on, and the one before them, for its term."""
+    return replica.retained.has(first - 1)
+
+
+def position_before(replica: Replica, progress: Progress) -> Position | None:
+    """Return `prev` for a follower's next message. None: that entry is compacted, and was not loaded."""
+    prev = replica.log.position_at(progress.next - 1)
+    if prev is not None or not is_retained(replica, progress.next):
+        return prev
+    return progress.retained if progress.retained.index == progress.next - 1 else None
+
+
+def load_retained(replica: Replica, peer: NodeId, progress: Progress) -> None:
+    """Load compacted entries for a follower. A probe needs only the term of the entry before them."""
+    if position_before(replica, progress) is None:
+        replica.retained.load(replica.effects, peer, progress.next - 1, progress.next - 1, 1)
+    elif not progress.probing and progress.may_send(replica.settings):
+        size = progress.message_bytes(replica.settings)
+        replica.retained.load(replica.effects, peer, progress.next, replica.log.base.index, size)
 
 
 def load_for_state_machine(replica: Replica, last: Index) -> None:

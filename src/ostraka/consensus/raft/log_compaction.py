@@ -10,7 +10,7 @@ A snapshot's `meta` has the paper's lastIncludedIndex and lastIncludedTerm, and 
 
 from __future__ import annotations
 
-from ostraka.consensus.raft import delayed_followers, leader_lease
+from ostraka.consensus.raft import delayed_followers, leader_lease, log_cache
 from ostraka.consensus.raft.log import Log
 from ostraka.consensus.raft.messages import Appended, Installed, SnapshotOffer
 from ostraka.consensus.raft.replica import Replica
@@ -26,6 +26,7 @@ def on_applied(replica: Replica, event: Applied) -> None:
     """Remove entries that the state machine no longer needs, except a tail for slow followers. (§7)"""
     replica.applied = max(replica.applied, min(event.index, replica.delivered))
     replica.flushed = max(replica.flushed, min(event.flushed, replica.applied))
+    replica.retained.first = event.retained
     if isinstance(replica.role, Stopped):
         return
     settings = replica.settings
@@ -49,9 +50,14 @@ def compactable(log: Log, flushed: Index, settings: Settings) -> Index:
     return upto
 
 
+def can_send(replica: Replica, first: Index) -> bool:
+    """Return whether the entries from `first` on are in the log, or retained on disk."""
+    return first >= replica.log.first or log_cache.is_retained(replica, first)
+
+
 def offer(replica: Replica, peer: NodeId) -> None:
     """Offer the last snapshot if the log continues from it; otherwise take a new snapshot first."""
-    if replica.snapshot is not None and replica.snapshot.index >= replica.log.base.index:
+    if replica.snapshot is not None and can_send(replica, replica.snapshot.index + 1):
         replica.send_now((peer,), SnapshotOffer(replica.term, replica.snapshot, replica.leases.longest))
     elif not replica.taking:
         replica.taking = True
@@ -64,7 +70,7 @@ def on_taken(replica: Replica, event: SnapshotTaken) -> None:
     replica.snapshot = event.meta
     if isinstance(replica.role, Leader):
         for peer, progress in replica.role.progress.items():
-            if progress.next < replica.log.first:
+            if not can_send(replica, progress.next):
                 offer(replica, peer)
 
 

@@ -12,6 +12,7 @@ Evidence: tests/consensus/raft/test_replication.py, invariants.LogMatching, inva
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import takewhile
 
 from ostraka.consensus.quorum import Quorum, reached
 from ostraka.consensus.raft import (
@@ -21,12 +22,12 @@ from ostraka.consensus.raft import (
     log_compaction,
 )
 from ostraka.consensus.raft.log import Log
-from ostraka.consensus.raft.messages import Append, Appended, End, Term
+from ostraka.consensus.raft.messages import Append, Appended, End, Logged, Term
 from ostraka.consensus.raft.replica import Replica
 from ostraka.consensus.raft.roles import Follower, Leader, Progress
 from ostraka.consensus.shared import failover, first_election, log_recovery
 from ostraka.model.effects import Commit
-from ostraka.model.events import LinkDown, LinkUp, Loaded
+from ostraka.model.events import LinkDown, LinkUp, Loaded, RetainedLoaded
 from ostraka.model.ids import ORIGIN, Index, NodeId, Position
 from ostraka.model.requests import Entry
 from ostraka.model.window import SMALL_MESSAGE_BYTES
@@ -128,7 +129,7 @@ def send_entries(replica: Replica, role: Leader, first: Index, peers: list[NodeI
 
 def send_append(replica: Replica, role: Leader, entries: tuple[Entry, ...], peers: list[NodeId]) -> None:
     """Send as many of these entries as fit into one message. A probe has none if the first one is large."""
-    prev = replica.log.position_at(entries[0].index - 1)
+    prev = log_cache.position_before(replica, role.progress[peers[0]])
     assert prev is not None
     entries, size = fit_message(entries, min([role.progress[peer].message_bytes(replica.settings) for peer in peers]))
     if size > SMALL_MESSAGE_BYTES and (probed := [peer for peer in peers if role.progress[peer].probing]):
@@ -165,13 +166,14 @@ def send_empty(replica: Replica, role: Leader, first: Index, peers: list[NodeId]
     The follower compares its log with `prev`, which also shows whether entries were lost. So the commit index in this
     message may be higher than the last index that the follower has acknowledged.
     """
-    prev, commit = replica.log.position_at(first - 1), min(replica.commit, first - 1)
+    prev = log_cache.position_before(replica, role.progress[peers[0]])
+    commit = min(replica.commit, first - 1)
     replica.send_now(tuple(peers), Append(replica.term, prev or ORIGIN, (), commit, role.round, replica.leases.longest))
     for peer in peers:
         # If the follower lacks entries, this message has a lower commit index. Later ones with entries will raise it.
         role.progress[peer].commit_sent = replica.commit
-        if prev is None:
-            log_compaction.offer(replica, peer)  # The entries that this follower needs were compacted.
+        if prev is None and not log_cache.is_retained(replica, first):
+            log_compaction.offer(replica, peer)  # The entries that this follower needs are gone.
 
 
 def on_appended(replica: Replica, sender: NodeId, answer: Appended) -> None:
@@ -202,6 +204,9 @@ def on_appended(replica: Replica, sender: NodeId, answer: Appended) -> None:
         replica.discard(sender, "a rejection of what was since resolved")
     else:
         progress.probe(next_after_conflict(replica.log, answer.match, answer.conflict))
+        if answer.conflict.epoch and progress.next <= replica.retained.first < min(answer.match, replica.log.first):
+            # Skipping a whole term would lead to a snapshot, but the logs may still match at the oldest retained entry.
+            progress.probe(replica.retained.first + 1)
         # A follower that lost acknowledged entries without reporting it is probed again only with the heartbeats.
         progress.awaiting = progress.next > answer.match
 
@@ -355,3 +360,23 @@ def on_loaded(replica: Replica, event: Loaded) -> None:
     ]
     if ready:
         send_append(replica, role, entries, ready)
+
+
+def on_retained_loaded(replica: Replica, event: RetainedLoaded) -> None:
+    """Send compacted entries to a follower, if it still needs them. They are committed, so any leader may send them."""
+    entries = tuple([record.entry for record in takewhile(lambda each: isinstance(each, Logged), event.records)])
+    replica.retained.loaded(event, bool(entries))
+    role = replica.role
+    if not entries or not isinstance(role, Leader) or (progress := role.progress.get(event.peer)) is None:
+        return
+    if event.first == progress.next - 1:
+        progress.retained = entries[0].position
+        send_empty(replica, role, progress.next, [event.peer])
+        return
+    if event.first != progress.next or progress.probing or log_cache.position_before(replica, progress) is None:
+        return
+    while entries and progress.may_send(replica.settings):
+        send_append(replica, role, entries, [event.peer])
+        sent = progress.next - entries[0].index
+        progress.retained = entries[sent - 1].position
+        entries = entries[sent:]

@@ -15,7 +15,7 @@ from typing import Final
 from ostraka.consensus.batching import BatchQueue
 from ostraka.consensus.shared.state import MembershipChange
 from ostraka.model.engine import Settings
-from ostraka.model.ids import ClusterTime, Index, Instant, NodeId, SaveToken, Token
+from ostraka.model.ids import ORIGIN, ClusterTime, Index, Instant, NodeId, Position, SaveToken, Token
 from ostraka.model.window import SMALL_MESSAGE_BYTES, Window
 
 MESSAGES_PER_WINDOW: Final = 4  # So the follower saves one message while the next ones travel.
@@ -71,6 +71,7 @@ class Progress:
     reconnected: bool = False  # The member may have been restarted since its last acknowledgement.
     round: int = 0  # The last read round that the member acknowledged.
     loading: Token = 0  # The load from disk that the member waits for; 0: none.
+    retained: Position = ORIGIN  # The last compacted entry that was sent to the member, or loaded as its `prev`.
     commit_sent: Index = 0  # The commit index that was last sent to the member.
     has_clients_until: Instant = 0  # The member has active clients, and is not delayed, until this time.
     # The last index, the bytes and the time of each message.

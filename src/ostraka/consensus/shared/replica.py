@@ -10,6 +10,7 @@ from abc import abstractmethod
 from collections import deque
 
 from ostraka.consensus.pending_requests import PendingRequests
+from ostraka.consensus.retained_log import RetainedLog
 from ostraka.consensus.shared.disk_stall import SLOW_SAVES_PER_TIMEOUT, stall_timeout
 from ostraka.consensus.shared.messages import Forward, ForwardChange
 from ostraka.consensus.shared.state import (
@@ -48,6 +49,7 @@ class BaseReplica:
         self.peers: frozenset[NodeId] = frozenset()
         self.delivered: Index = applied.index  # The last entry that was passed to the state machine.
         self.applied = self.flushed = applied.index
+        self.retained = RetainedLog()
         self.pending = PendingRequests(own_id, self.life, settings, self.effects)  # Requests of its own clients.
         self.forwards = ReceivedForwards()
         self.recovery: LogRecovery | None = None  # The state of log recovery; None: the log is not damaged.

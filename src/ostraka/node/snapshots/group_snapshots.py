@@ -18,6 +18,7 @@ from ostraka.model.requests import SnapshotMeta
 from ostraka.node.driver import Driver
 from ostraka.node.flushing import Flusher
 from ostraka.node.host_core import HostCore
+from ostraka.node.snapshots.pull_guard import PullGuard
 from ostraka.node.snapshots.state_location import APPLIED, decode_meta, store_descriptor, stored_descriptor
 from ostraka.node.snapshots.transfer import PULL_TIMEOUT, CertifiedPull, HeldSnapshot, SnapshotPull
 from ostraka.node.tasks.runner import Task, spawn
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
     from ostraka.storage.table.table import Table
 
 MOVE_BYTES_PER_SECOND = 8 << 20  # Maximum speed at which an added replica pulls its state.
-MAX_LOG_FOR_PULL_BYTES = 256 << 20  # Maximum size of the entries kept for a member that pulls a snapshot.
 
 
 class GroupSnapshots:
@@ -37,8 +37,8 @@ class GroupSnapshots:
 
     def __init__(self, host: HostCore, flusher: Flusher, group: Driver, certified: bool) -> None:
         """`certified`: True if snapshots have certified digests."""
-        self.applied_bytes = 0  # Size of the entries that were applied since the last snapshot for other members.
         self.pulled_pieces = 0
+        self.guard: Final = PullGuard(host, group)
         self._host: Final = host
         self._flusher: Final = flusher
         self._group: Final = group
@@ -72,12 +72,23 @@ class GroupSnapshots:
         """Handle a frame about a snapshot. `meta` describes the group's applied state."""
         match frame:
             case wire.AskChunk():
+                if frame.room is not None and frame.room < (needed := self._host.store.live_size(self.prefix)):
+                    refusal = wire.NoChunk(frame.group, frame.pull, needed)
+                    self._host.network.send(sender, wire.encode(refusal), Channel.BULK)
+                    return
                 self._asked[sender] = frame
                 spawn(self._host, self._answer(sender, frame))
                 if not self._held and not self._certified:
                     self.hold(meta)  # The old one was released; the engine can offer a newer one now.
             case wire.Chunk() | wire.NoChunk():
-                if self._pull is not None:
+                if self._pull is None or self._pull.complete:
+                    return
+                if needed := self.guard.missing_room(sender, frame):
+                    self.stop_pull()
+                    self._pulling = Task(self._host, partial(self._abandon, self._pull.meta, needed))
+                    self._pull = None
+                    self._pulling.start()
+                else:
                     self.pulled_pieces += isinstance(frame, wire.Chunk)
                     self._pull.received(sender, frame)
 
@@ -109,7 +120,6 @@ class GroupSnapshots:
         self._let_go(list(self._held) if pieces is None else [each for each in self._held[:-1] if not each.in_use(now)])
         asked = now if pieces is None else now - PULL_TIMEOUT  # A checkpoint's snapshot has had no request yet.
         self._held.append(HeldSnapshot(meta, stored, self._host.upkeep.chunk_bytes, asked, pieces))
-        self.applied_bytes = 0
         self._host.metrics.snapshots_taken += 1
         self._group.add_event(events.SnapshotTaken(meta))
 
@@ -127,16 +137,15 @@ class GroupSnapshots:
             each.release()
             self._held.remove(each)
 
-    def compactable_index(self) -> Index:
-        """The index up to which the log may be compacted: flushed entries, except those after a snapshot being pulled.
-
-        Otherwise a slow pull would end with a snapshot that the log no longer continues, and would start again for
-        ever.
-        """
-        if not self._held or self.applied_bytes > MAX_LOG_FOR_PULL_BYTES:
-            return self._group.flushed
+    def in_use(self) -> list[Index]:
+        """The indexes of the snapshots that members are pulling."""
         now = self._host.clock.now()
-        return min([self._group.flushed, *[each.meta.index for each in self._held if each.in_use(now)]])
+        asked = [ask.index for ask in self._asked.values()]
+        return [each.meta.index for each in self._held if each.in_use(now) and each.meta.index in asked]
+
+    def asked_by(self, member: NodeId) -> Index:
+        """The index of the last snapshot that this member has requested, or 0."""
+        return self._asked[member].index if member in self._asked else 0
 
     # A snapshot from another member.
 
@@ -148,6 +157,7 @@ class GroupSnapshots:
         # A certified pull rebuilds the present rows. Any other stores them exactly as they arrive.
         store = self._host.store
         table = MvccTable(store, prefix, is_plain=True) if effect.meta.digest else store.table(prefix)
+        self.guard.begin(effect.sources)
         wanted = self._host, self._group.id, effect, table
         self._pull = CertifiedPull(*wanted, make_machine) if effect.meta.digest else SnapshotPull(*wanted)
         self._pulling = Task(self._host, partial(self._run_pull, self._pull, effect.sources)).start()
@@ -167,7 +177,30 @@ class GroupSnapshots:
         ok = pull.complete and applied is not None and decode_meta(applied).position == meta.position
         # A leader may offer its snapshot before it has heard this replica, whose state may be the last of its lineage.
         ok = ok and group.eras.admits_snapshot(sources[0], pull.table, meta.index, group.applied)
+        self._pulling = None
+        if not ok:
+            self._pull = None
+            self._drop_pulled()
         group.add_event(events.SnapshotFetched(meta, ok))
+
+    def check_progress(self) -> None:
+        """Delete a pulled snapshot that the log has overtaken, since the engine will never install it."""
+        self.guard.check_progress()
+        if self._pull is not None and self._pulling is None and self._pull.meta.index <= self._group.applied:
+            self._pull = None
+            self._drop_pulled()
+
+    def _abandon(self, meta: SnapshotMeta, needed: int) -> Waits[None]:
+        """End a pull that has no room. The engine is told later, since it would begin the next one at once."""
+        self._drop_pulled()
+        yield from self.guard.wait_for_room(needed)
+        self._group.add_event(events.SnapshotFetched(meta, False))
+
+    def _drop_pulled(self) -> None:
+        prefix = self._descriptor.next().prefix(self._group.id)
+        if next(self._host.store.table(prefix).scan(b"", None), None) is not None:
+            self._host.store.drop(prefix)
+            self._flusher.flush_after_turn()  # The store frees the space only after a flush.
 
     def install(self, effect: effects.InstallSnapshot, use: Callable[[bytes], None]) -> None:
         """Make the pulled snapshot the group's state. `use` gets its prefix once this is durable."""
@@ -186,3 +219,4 @@ class GroupSnapshots:
         self._host.store.drop(self.prefix)
         self._descriptor, self._pull, self._pulling = self._descriptor.next(), None, None
         use(self.prefix)
+        self.guard.installed()

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from ostraka.errors import NewerFormat
-from ostraka.model.ids import GroupId
+from ostraka.model.ids import GroupId, Index
 from ostraka.model.machine import TableView
 from ostraka.model.requests import Members, SnapshotMeta
 
@@ -90,6 +90,24 @@ def note_checked(descriptors: Table, group: GroupId, generation: int) -> None:
 
 def _checked_key(group: GroupId) -> bytes:
     return group.to_bytes(8, "big") + b"checked"
+
+
+def stored_log_start(descriptors: TableView, group: GroupId, generation: int) -> Index | None:
+    """The index after which this generation of the state has applied all entries from the node's own log.
+
+    None: unknown, since the process ended right after the installation, or an earlier release installed the state.
+    """
+    stored, index = (descriptors.get(_log_start_key(group)) or b"0 0").split()
+    return int(index) if int(stored) == generation else None
+
+
+def store_log_start(descriptors: Table, group: GroupId, generation: int, index: Index) -> None:
+    descriptors.put(_log_start_key(group), b"%d %d" % (generation, index))
+    descriptors.commit()
+
+
+def _log_start_key(group: GroupId) -> bytes:
+    return group.to_bytes(8, "big") + b"log start"
 
 
 def members_stored(store: Store, group: GroupId, descriptor: Descriptor) -> Members | None:

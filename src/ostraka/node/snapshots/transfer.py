@@ -187,7 +187,8 @@ class SnapshotPull:
         """Request the next pieces, from the present source or from all."""
         self._arrived.clear()
         pieces = self._window.size // MIN_WINDOW_BYTES if self._answers else 1
-        ask = wire.AskChunk(self._group, self._number, self.meta.index, self.meta.epoch, self._after, pieces)
+        room = self._host.disk_room() if self._after is None else None
+        ask = wire.AskChunk(self._group, self._number, self.meta.index, self.meta.epoch, self._after, pieces, room)
         for source in self._sources if everybody else self._sources[:1]:
             self._host.network.send(source, wire.encode(ask), Channel.BULK)
 

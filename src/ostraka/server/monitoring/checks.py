@@ -12,6 +12,7 @@ from typing import Final
 from ostraka.database.mirror.actions import CLOSED, MirrorState, Phase, ReadMirror
 from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import Problem
+from ostraka.node.recovery.log_damage import has_quorum_without
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.rpc.member import Member
@@ -62,9 +63,17 @@ class Checks:
         needed = max(MIN_FREE_SHARE * reachable, min(MIN_FREE_BYTES, self._vitals.volume // 20))
         if self._is_low("space disk", member.disk_headroom, needed):
             yield "space disk", Problem("its disk is nearly full", f"enlarge it; or {advice}")
+        elif (size := self._largest_snapshot()) and self._is_low("space snapshot", member.disk_headroom, size):
+            what = "its disk has no room for a snapshot, so it could not catch up after a long absence"
+            yield "space snapshot", Problem(what, f"enlarge it to over twice the data; or {advice}")
         quota = member.quota
         if quota and self._is_low("space quota", quota - member.size_in_use(), MIN_FREE_SHARE * quota):
             yield "space quota", Problem("its quota is nearly full", f"raise --quota-backend-bytes; or {advice}")
+
+    def _largest_snapshot(self) -> int:
+        """The size of the largest group that can go on without this node."""
+        groups = [(each, each.status()) for each in self._member.host.groups.values()]
+        return max([each.live_size() for each, it in groups if has_quorum_without(it.members, it.id)], default=0)
 
     def _is_low(self, key: str, room: int, needed: float) -> bool:
         return room <= needed * (SPACE_RECOVERY if key in self._found else 1)

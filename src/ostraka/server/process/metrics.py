@@ -112,6 +112,7 @@ class NodeCollector(Collector):
         )
         yield _counter("ostraka_snapshots_taken", "Snapshots held for peers.", counts.snapshots_taken)
         yield _counter("ostraka_snapshots_installed", "Snapshots installed here.", counts.snapshots_installed)
+        yield _counter("ostraka_retained_log_read_bytes", "Bytes read for lagging peers.", counts.retained_bytes_read)
         yield _counter("ostraka_backups_saved", "Regular backups saved.", counts.backups_saved)
         yield _counter("ostraka_backups_failed", "Regular backups that failed.", counts.backups_failed)
         yield _gauge("ostraka_last_backup_seconds", "Time of the last regular backup.", counts.last_backup)
@@ -197,6 +198,7 @@ class NodeCollector(Collector):
         found = Counter((each.kind, levels[each.outage]) for each in find(node_statuses(member, for_root=True)))
         counts = [([kind, level], found[kind, level]) for kind in KINDS for level in levels]
         yield _labelled(GaugeMetricFamily, "ostraka_findings", "Problems of the cluster.", ["kind", "level"], counts)
+        yield _gauge("ostraka_retained_log_bytes", "Log kept for lagging peers.", member.host.log.wal.retained_size())
         yield _gauge("ostraka_disk_free_bytes", "Bytes until the disk counts as full.", member.disk_headroom)
         ends = [([flag], end) for flag, end in member.host.metrics.certificate_ends.items()]
         yield _labelled(GaugeMetricFamily, "ostraka_certificate_end_seconds", "Time of expiry.", ["flag"], ends)

@@ -31,6 +31,7 @@ from ostraka.model.requests import Entry
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Wait, Waits, proposal
 from ostraka.server.rpc.member import Member
+from ostraka.storage.log.retained import retained_files
 from ostraka.storage.log.wal import NEW_SEGMENT
 
 MIN_FREE_BYTES: Final = 96 << 20
@@ -107,6 +108,7 @@ class DiskSpaceMonitor:
         self._removals = 0  # See `OpenKeyspace.removals`.
         self._refused = 0, 0  # The size of the request that did not fit into the quota, and the size of the data then.
         self._held_until: Instant = 0  # Until then, the data counts with at least that size.
+        self._has_proposed = False  # True if the last proposal raised the alarm. A lagging state does not show it.
         self._was_raised = False  # True if this member's alarm was raised at the last check, or since.
 
     def start(self) -> None:
@@ -114,6 +116,7 @@ class DiskSpaceMonitor:
         self._member.served.observe_replicas(lambda _, group: group.observers.append(self._applied))
         self._member.group.notice_observers.append(self._note_cleared_alarms)
         self._member.host.room = self._room_in_files
+        self._member.host.disk_room = lambda: self._free() - self._recovered_free
         self._member.on_quota_reached.append(self._check_request)
         self._task.start()
 
@@ -157,7 +160,8 @@ class DiskSpaceMonitor:
         member = self._member
         overview: DatabaseStatus = member.group.query(ReadStatus())
         full = tuple([each for kind, each in overview.alarms if kind == AlarmKind.NOSPACE])
-        headroom = max(self._free() - self.min_free, 0)
+        # Retained segments count as free, since they are deleted as the data grows.
+        headroom = max(self._free() + member.host.log.wal.retained_size() - self.min_free, 0)
         keyspaces = member.keyspaces
         member.raises_alarms = keyspaces.is_member
         said = member.id in overview.full_members if member.raises_alarms else self._was_raised
@@ -186,7 +190,10 @@ class DiskSpaceMonitor:
             checked(reason != "")
         if not reason and not is_low:
             self._reserves.keep()
-        if bool(reason) != said:
+        if member.group.snapshots.guard.lacks_room:
+            if said or self._has_proposed:
+                spawn(member.host, self._withdraw_alarm(), key="space alarm")
+        elif bool(reason) != said:
             spawn(member.host, self._change_alarm(reason), key="space alarm")
 
     def _note_removals(self) -> None:
@@ -200,8 +207,13 @@ class DiskSpaceMonitor:
 
     def _change_alarm(self, reason: str) -> Waits[None]:
         log.warning("%s", reason or "there is disk space again: puts are accepted")
+        self._has_proposed = bool(reason)
         yield proposal(self._member.group, Alarm(self._member.id, bool(reason)))
         self._task.wake()
+
+    def _withdraw_alarm(self) -> Waits[None]:
+        """A member that can't catch up stores no puts, so they need not stop. It never sees the result, and repeats."""
+        yield proposal(self._member.group, Alarm(self._member.id, False))
 
     def _space(self, headroom: int) -> tuple[int, int]:
         """The size of this node's data, and its room."""
@@ -320,7 +332,10 @@ def release_reserve(directory: Path) -> None:
 
 
 def release_reserve_if_full(directory: Path) -> None:
-    """Delete the reserve file if the disk is full. A member calls this when it starts."""
+    """Delete the retained segments and the reserve file if the disk is full. A member calls this when it starts."""
+    for retained in sorted(retained_files(directory)):
+        if free_bytes(directory) < _reserve_bytes(directory):
+            retained.unlink()
     path = directory / RESERVE_FILE
     if path.exists() and free_bytes(directory) < _reserve_bytes(directory):
         free = free_bytes(directory) >> 20
@@ -331,10 +346,11 @@ def release_reserve_if_full(directory: Path) -> None:
 def wait_for_space(directory: Path, sleep: Callable[[float], None] = time.sleep) -> None:
     """Wait until there is enough space to start.
 
-    The space of the reserve file counts as free, and so does that of the log's spare file, because a starting member
-    deletes both.
+    The space of the reserve file counts as free, and so does that of the log's spare file and retained segments,
+    because a starting member deletes them.
     """
-    paths, needed = (directory / RESERVE_FILE, directory / NEW_SEGMENT), _reserve_bytes(directory)
+    paths = [directory / RESERVE_FILE, directory / NEW_SEGMENT, *retained_files(directory)]
+    needed = _reserve_bytes(directory)
     logged = False
     while free_bytes(directory) + sum(path.stat().st_size for path in paths if path.exists()) < needed:
         if not logged:

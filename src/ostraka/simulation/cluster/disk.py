@@ -127,6 +127,8 @@ class SimulatedDisk:
             done(b"", failure)
         else:
             self._computer.count("entries loaded from the log")
+            if name.startswith("wal.retained-"):
+                self._computer.count("entries loaded from a retained segment")
             done(data, None)
 
     def _readable(self, name: str, offset: int, size: int) -> bytes:

@@ -117,4 +117,5 @@ def draw_flush_policy(dice: Dice, pieces: Dice) -> FlushPolicy:
         check_interval=(10, 50)[roll(dice, 2)] * MILLISECOND,
         segment_size=(1000, 4000, 30_000)[roll(dice, 3)],
         chunk_bytes=(1, 300, 256 << 10)[roll(pieces, 3)],
+        log_per_snapshot=(0.0, 0.0, 1.0)[roll(pieces, 3)],
     )

@@ -13,6 +13,7 @@ from typing import Final
 from ostraka.errors import ConfigurationError
 from ostraka.storage import identity
 from ostraka.storage.disk import Disk, Done, File, Loaded, make_directories
+from ostraka.storage.log.retained import retained_files
 from ostraka.storage.log.wal import NEW_SEGMENT, SEGMENT_NAME, owner_of_log
 
 log = logging.getLogger("ostraka.server")
@@ -84,6 +85,8 @@ def remember_log_directory(disk: Disk, data_dir: Path, wal_dir: Path) -> None:
         make_directories(wal_dir)
         if (data_dir / NEW_SEGMENT).exists():  # The log was moved without its spare file.
             disk.remove(NEW_SEGMENT)
+        for path in retained_files(data_dir):
+            disk.remove(path.name)
         file = disk.create(f"{FILE}.new")
         file.append(f"{wal_dir}\n".encode())
         file.flush(f"{FILE}.content")

@@ -20,8 +20,8 @@ failed sync, the kernel may treat unwritten pages of the file as written.
 
 A group with few writes would keep old segments for a few entries. So its entries can be appended again (`replace`).
 
-Entries can be read back by their marks. A record replaces all earlier ones of its group whose marks are not smaller.
-Memory holds an index with one position for about 64 KiB of a group's records.
+Entries can be read back by their marks: see `segment_index`. A released segment that other members still need is
+renamed instead of deleted, and can still be read: see `retained`.
 
 A sync without new records marks all earlier records as durable. From then on, damage to the last batch can't be
 mistaken for a torn write. Request it when the log has been quiet for a while, and before a shutdown.
@@ -31,7 +31,6 @@ from __future__ import annotations
 
 import contextlib
 import re
-from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -42,6 +41,7 @@ from ostraka.errors import Corruption, StorageError
 from ostraka.storage import identity as identities
 from ostraka.storage.disk import Disk, File, Files, read_around_errors, read_whole
 from ostraka.storage.identity import Identity, read_identity, write_identity
+from ostraka.storage.log.retained import encode_index, index_name, open_retained, retained_name, retained_names
 from ostraka.storage.log.segment import (
     BATCH_SIZE,
     HEADER_SIZE,
@@ -57,6 +57,7 @@ from ostraka.storage.log.segment import (
     read_undamaged,
     require_known,
 )
+from ostraka.storage.log.segment_index import SegmentIndex, first_mark, locate
 
 SYNC_POINTS: Final = (
     "wal.batch",  # Syncs records before they are acknowledged.
@@ -87,18 +88,6 @@ NEW_SEGMENT: Final = "wal.new"
 SEGMENT_NAME: Final = re.compile(r"wal-\d{16}")  # A user's copies, such as `wal-….bak`, don't match.
 _ASIDE: Final = "damaged-"
 """Prefix of the names of damaged segments that were set aside."""
-_STRIDE = 64 << 10  # Distance in bytes between the positions in a group's index.
-
-
-class Spot:
-    """An index entry: records of a group in one segment, with marks from `mark` up to that of the next entry."""
-
-    __slots__ = ("end", "mark", "place")
-
-    def __init__(self, mark: int, place: Place) -> None:
-        self.mark = mark  # The lowest mark in the first batch.
-        self.place = place
-        self.end = place.offset  # Offset behind the last batch with records of the group.
 
 
 def segment_name(number: int) -> str:
@@ -135,9 +124,9 @@ class Wal:
         self._failure: OSError | None = None
         self._file: File
         self._number = self._end = self._seed = self._chain = 0  # Number, end and checksums of the current segment.
-        self._synced_end = 0  # Offset behind the last durable batch of the current segment.
-        self._spots: dict[int, list[Spot]] = {}  # The index of each group, in the order of marks and positions.
-        self._last_mark: dict[int, int] = {}
+        self._index: list[SegmentIndex] = []  # The retained segments, and then those of `_segments`.
+        self._retained_from: dict[int, int] = {}  # See `retain`.
+        self._max_retained: int | None = None  # See `limit_retained`.
 
     @classmethod
     def open(
@@ -177,7 +166,10 @@ class Wal:
             for name in [name for name in disk.names() if name.startswith(_ASIDE)]:
                 disk.remove(name)
             disk.flush_dir("wal.aside")
-        for name in _segment_names(disk):
+        damaged = _segment_names(disk)
+        for name in retained_names(disk):
+            disk.remove(name)
+        for name in damaged:
             disk.rename(name, _ASIDE + name)
         return cls._create(disk, identity, carry, segment_size)
 
@@ -202,31 +194,37 @@ class Wal:
         if not self._busy:
             self._start()
 
-    def load(self, group: int, first: int, last: int, size: int, done: Loaded) -> None:
-        """Read the group's durable records with the marks from `first` to `last`.
+    def load(self, group: int, first: int, last: int, size: int, done: Loaded, with_replaced: bool = False) -> None:
+        """Read the group's newest durable record of each mark from `first` to `last`, or `with_replaced` all of them.
 
-        `done` gets the first payloads, about `size` bytes and at least one; none if they were released meanwhile; or
+        `done` gets the first payloads, about `size` bytes and at least one; none if they were deleted meanwhile; or
         Corruption or another StorageError if durable records can't be read.
         """
-        spots = self._spots.get(group, [])
-        begin = bisect_right(spots, first, key=lambda spot: spot.mark) - 1
-        if begin < 0:
-            done([], None)
-            return
-        place, behind = spots[begin].place, begin + 1
-        while (
-            behind < len(spots)
-            and spots[behind].place.segment == place.segment
-            and spots[behind].place.offset < place.offset + size
-        ):
-            behind += 1
-        end = spots[behind - 1].end
-        if place.segment == self._number:
-            end = min(end, self._synced_end)
-        if behind < len(spots):
-            last = min(last, spots[behind].mark - 1)
-        found = partial(self._loaded, _Wanted(group, first, last, size, place, done))
-        self._disk.load(segment_name(place.segment), place.offset, end - place.offset, found)
+        parts, last = locate(self._index, group, first, last, size, with_replaced)
+        self._read_next(_Wanted(group, first, last, size, with_replaced, parts, [], done))
+
+    def first_mark(self, group: int, max_size: int | None = None) -> int | None:
+        """The group's lowest mark on disk, or in its newest `max_size` bytes. None: it has no records."""
+        return first_mark(self._index, group, max_size)
+
+    def retain(self, group: int, first: int | None) -> None:
+        """Keep the group's records from this mark on readable after their release. None: keep none."""
+        if first is None:
+            self._retained_from.pop(group, None)
+        else:
+            self._retained_from[group] = first
+
+    def limit_retained(self, size: int) -> None:
+        """Delete the retained segments that no group needs, and the oldest ones beyond this many bytes.
+
+        Those of the last process stay until the first call, so that all groups can `retain` them before.
+        """
+        self._max_retained = size
+        self._remove_oldest()
+
+    def retained_size(self) -> int:
+        """Bytes of the retained segments."""
+        return sum([each.size for each in self._index[: -len(self._segments)]])
 
     def release(self, group: int, below: int) -> None:
         """Release the group's entries with marks below `below`, so that old segments can be deleted."""
@@ -267,21 +265,24 @@ class Wal:
     def _write_batch(self) -> None:
         pending, self._pending = self._pending, []
         replaced, self._replaced = self._replaced, []
+        place = Place(self._number, self._end, self._seed, self._chain, self.durable + 1)
         if pending or self._marked < self.durable:
-            place = Place(self._number, self._end, self._seed, self._chain, self.durable + 1)
             data, self._chain = encode_batch(self._seed, self._chain, self.durable + 1, self.durable, pending)
             self._marked = self.durable
             self._end += len(data)
             self._file.append(data)
-            self._note(self._segments[-1][1], place, self._end, pending)
-        self._file.sync(partial(self._batch_written, self.durable + len(pending), replaced), "wal.batch")
+            self._note(self._segments[-1][1], pending)
+        self._file.sync(partial(self._batch_written, place, pending, replaced), "wal.batch")
 
-    def _batch_written(self, last: int, replaced: Sequence[int], error: OSError | None) -> None:
+    def _batch_written(
+        self, place: Place, records: list[Record], replaced: Sequence[int], error: OSError | None
+    ) -> None:
         if error is not None:
             self._die(error)
             return
+        last = self.durable + len(records)
         self.durable = last
-        self._synced_end = self._end
+        self._index[-1].add(place, self._end, records)
         if replaced:
             for _, marks in list(self._segments)[:-1]:
                 for group in replaced:
@@ -329,19 +330,29 @@ class Wal:
     def _adopt(self, file: File, number: int, seed: int, chain: int, end: int) -> None:
         self._segments.append((number, {}))
         self._file, self._number, self._seed, self._chain, self._end = file, number, seed, chain, end
-        self._marked, self._synced_end = self.durable, end
+        self._marked = self.durable
+        self._index.append(SegmentIndex(number, seed))
+
+    # Old segments are removed or retained one at a time, so that a crash leaves no gap.
 
     def _remove_oldest(self) -> None:
-        if self._removing or self._beginning or self._failure is not None or len(self._segments) < 2:
+        if self._removing or self._beginning or self._failure is not None:
+            return
+        has_retained = len(self._index) > len(self._segments)
+        if has_retained and self._max_retained is not None and not self._keeps_oldest():
+            self._remove_retained()
+            return
+        if len(self._segments) < 2:
             return
         if not any(self._released.values()):
             return  # There may be no table yet. With the first segment, a restart can tell that from a lost table.
         number, marks = self._segments[0]
         if all(mark < self._released[group] for group, mark in marks.items()):
             self._segments.popleft()
-            for spots in self._spots.values():
-                while spots and spots[0].place.segment == number:
-                    del spots[0]
+            if has_retained or self._keeps_oldest():
+                self._write_index()
+                return
+            del self._index[0]
             self._removing, self._has_spare = True, False
             self._disk.rename(segment_name(number), NEW_SEGMENT)
             self._disk.sync_dir(self._removed, "wal.removal")
@@ -352,6 +363,43 @@ class Wal:
             self._die(error)
         else:
             self._has_spare = not self._beginning
+            self._remove_oldest()
+
+    def _keeps_oldest(self) -> bool:
+        """True if a group retains records of the oldest segment on disk, and the retained segments have room."""
+        groups = self._index[0].groups
+        is_needed = any(each in groups and groups[each].highest >= mark for each, mark in self._retained_from.items())
+        return is_needed and (self._max_retained is None or self.retained_size() <= self._max_retained)
+
+    def _write_index(self) -> None:
+        """Begin to retain the segment that was just released."""
+        segment, successor = self._index[-len(self._segments) - 1], self._index[-len(self._segments)]
+        segment.pack()
+        self._removing = True
+        file = self._disk.create(index_name(segment.number))
+        file.append(encode_index(segment, successor))
+        file.sync(partial(self._index_written, file, segment.number), "wal.index")
+
+    def _index_written(self, file: File, number: int, error: OSError | None) -> None:
+        file.close()
+        if error is not None:
+            self._die(error)
+            return
+        self._disk.rename(segment_name(number), retained_name(number))
+        self._disk.sync_dir(self._retained_changed, "wal.removal")
+
+    def _remove_retained(self) -> None:
+        number = self._index.pop(0).number
+        self._removing = True
+        self._disk.remove(retained_name(number))
+        self._disk.remove(index_name(number))
+        self._disk.sync_dir(self._retained_changed, "wal.removal")
+
+    def _retained_changed(self, error: OSError | None) -> None:
+        self._removing = False
+        if error is not None:
+            self._die(error)
+        else:
             self._remove_oldest()
 
     def _die(self, error: OSError) -> None:
@@ -370,47 +418,47 @@ class Wal:
 
     # Reading.
 
-    def _note(self, marks: dict[int, int], place: Place, end: int, records: Sequence[Record]) -> None:
-        """Add a batch to the index, and the highest mark of each group to `marks`."""
-        lowest: dict[int, int] = {}
-        last: dict[int, int] = {}
+    def _note(self, marks: dict[int, int], records: Sequence[Record]) -> None:
+        """Add the highest mark of each group in a batch to `marks`."""
         for group, _, mark in records:
             if mark > marks.get(group, 0):
                 marks[group] = mark
             if group not in self._released:
                 self._released[group] = 0
-            if mark:
-                last[group] = mark
-                if mark < lowest.get(group, mark + 1):
-                    lowest[group] = mark
-        for group, mark in lowest.items():
-            spots = self._spots.setdefault(group, [])
-            replaces = mark <= self._last_mark.get(group, 0)
-            while spots and spots[-1].mark >= mark:
-                spots.pop()
-            if (
-                replaces
-                or not spots
-                or spots[-1].place.segment != place.segment
-                or place.offset >= spots[-1].place.offset + _STRIDE
-            ):
-                spots.append(Spot(mark, place))
-            spots[-1].end = end
-            self._last_mark[group] = last[group]
 
-    def _loaded(self, wanted: _Wanted, data: bytes, failure: OSError | None) -> None:
-        segment, offset = wanted.place.segment, wanted.place.offset
-        if self._segments[0][0] > segment:
+    def _read_next(self, wanted: _Wanted) -> None:
+        if wanted.parts:
+            self._read(wanted, segment_name(wanted.parts[0][0].segment))
+        else:
+            wanted.done(_payloads(wanted), None)
+
+    def _read(self, wanted: _Wanted, name: str) -> None:
+        place, end = wanted.parts[0]
+        self._disk.load(name, place.offset, end - place.offset, partial(self._loaded, wanted, name))
+
+    def _loaded(self, wanted: _Wanted, name: str, data: bytes, failure: OSError | None) -> None:
+        place, end = wanted.parts[0]
+        segment, offset = place.segment, place.offset
+        if self._index[0].number > segment:
             wanted.done([], None)  # The segment was deleted meanwhile.
             return
-        name = segment_name(segment)
+        if failure is not None and self._segments[0][0] > segment and name == segment_name(segment):
+            # Another thread renames the file at an unknown moment. Trying the names in this order always finds it.
+            self._read(wanted, retained_name(segment))
+            return
         if failure is not None:
             wanted.done([], StorageError(f"{name}, offset {offset}: what is durable there can't be read: {failure}"))
             return
         try:
-            wanted.done(_payloads(wanted, read_batches(name, data, wanted.place)), None)
+            records = read_batches(name, data, place)
+            if offset + len(data) < end:
+                raise Corruption(f"{name}, offset {offset + len(data)}: the file ends before its durable records")
         except Corruption as corruption:
             wanted.done([], corruption)
+            return
+        wanted.records.extend([each for each in records if each[0] == wanted.group])
+        del wanted.parts[0]
+        self._read_next(wanted)
 
     # Start-up.
 
@@ -447,15 +495,17 @@ class Wal:
         for contents in segments:
             marks: dict[int, int] = {}
             self._segments.append((contents.header.number, marks))
+            self._index.append(SegmentIndex(contents.header.number, contents.seed))
             for place, end, records in contents.batches:
-                self._note(marks, place, end, records)
+                self._note(marks, records)
+                self._index[-1].add(place, end, records)
             for group, payload, mark in contents.records:
                 self._released.setdefault(group, 0)
                 replay.setdefault(group, []).append((payload, mark))
+        self._index = open_retained(self._disk, self._index[0]) + self._index
         last = segments[-1]
         self._number, self._seed, self._chain = last.header.number, last.seed, last.chain
         self.torn, self._end = last.torn, last.end
-        self._synced_end = self._end
         self._last = self.durable = last.next - 1
         self._file = self._disk.create(NEW_SEGMENT, self._segment_size)
         self._file.append(last.data[: last.end])
@@ -470,31 +520,25 @@ class _Wanted(NamedTuple):
     first: int
     last: int
     size: int
-    place: Place  # Start of the read.
+    with_replaced: bool
+    parts: list[tuple[Place, int]]  # The beginning and the end of each part that is still to be read.
+    records: list[Record]  # The group's records in the earlier parts.
     done: Loaded
 
 
-def _payloads(wanted: _Wanted, records: Sequence[Record]) -> list[bytes]:
-    """The requested payloads. A record replaces earlier ones whose marks are not smaller. Raises Corruption."""
-    found: list[tuple[int, bytes]] = []
-    for group, payload, mark in records:
-        if group == wanted.group and mark:
-            while found and found[-1][0] >= mark:
-                found.pop()
-            found.append((mark, payload))
+def _payloads(wanted: _Wanted) -> list[bytes]:
+    """The requested payloads, in the order of their marks."""
+    by_mark: dict[int, list[bytes]] = {}
+    for _, payload, mark in wanted.records:
+        by_mark.setdefault(mark, []).append(payload)
     payloads: list[bytes] = []
     size = 0
-    for mark, payload in found:
-        if wanted.first <= mark <= wanted.last and size < wanted.size:
-            if mark != wanted.first + len(payloads):
-                break
-            payloads.append(payload)
-            size += len(payload)
-    if not payloads:
-        raise Corruption(
-            f"{segment_name(wanted.place.segment)}, offset {wanted.place.offset}: "
-            f"there is no record {wanted.first} of group {wanted.group}"
-        )
+    for mark in range(wanted.first, wanted.last + 1):
+        found = by_mark[mark] if wanted.with_replaced else by_mark[mark][-1:]
+        payloads += found
+        size += sum(map(len, found))
+        if size >= wanted.size:
+            break
     return payloads
 
 

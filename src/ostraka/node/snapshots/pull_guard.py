@@ -1,0 +1,101 @@
+"""The limits of a replica's pulls: a snapshot must fit on the disk, and must help. Otherwise the node says why.
+
+A pull never fills the disk, because the alarm NOSPACE of one lagging member would stop the puts of all.
+
+Evidence: tests/node/test_room_for_snapshots.py.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ostraka.model.ids import DEFAULT_GROUP, SECOND, Duration, Index, Instant, NodeId
+from ostraka.node.driver import Driver
+from ostraka.node.host_core import HostCore, Problem
+from ostraka.node.tasks.steps import Pause, Waits
+from ostraka.transport import wire
+
+MIN_ROOM_WAIT: Final[Duration] = 10 * SECOND  # Without room, a replica asks again after this time: data may shrink.
+ROOM_WAIT_FACTOR: Final = 10  # After an abandoned pull, it waits at least this multiple of the pull's time.
+MAX_FUTILE_PULLS: Final = 3  # Pulls in a row that no applied entry has followed, until that is reported.
+
+ROOM_ADVICE: Final = (
+    "enlarge its disk, which must hold the old and the new data at once; or replace the node by an empty one"
+)
+_OUTRUN_ADVICE: Final = "give the other nodes more disk space for their logs, or reduce the writes"
+
+
+class PullGuard:
+    """Watches the pulls of one replica."""
+
+    def __init__(self, host: HostCore, group: Driver) -> None:
+        self.lacks_room = False  # True from a pull that did not fit until the replica makes progress.
+        self._host: Final = host
+        self._group: Final = group
+        self._applied: Index = 0  # The applied index when the last pull began or was installed.
+        self._futile = 0
+        # Of the last pull:
+        self._sources: tuple[NodeId, ...] = ()
+        self._began: Instant = 0
+        self._received = 0  # Bytes.
+        self._refusals: Final[dict[NodeId, int]] = {}  # The room that each source has demanded.
+
+    def begin(self, sources: tuple[NodeId, ...]) -> None:
+        self.check_progress()
+        if self._received and not self.lacks_room:
+            self._futile += 1
+        self._applied = self._group.applied
+        self._sources = sources
+        self._began = self._host.clock.now()
+        self._received = 0
+        self._refusals.clear()
+        if self._futile >= MAX_FUTILE_PULLS and not self.lacks_room:
+            self._report("each snapshot is outdated or withdrawn before it has arrived", _OUTRUN_ADVICE)
+
+    def missing_room(self, sender: NodeId, frame: wire.Chunk | wire.NoChunk) -> int:
+        """Note an answer. Returns the free bytes that the pull needs if it must end now, and otherwise 0."""
+        if sender not in self._sources:
+            return 0
+        if isinstance(frame, wire.NoChunk):
+            if frame.needed > 0:
+                self._refusals[sender] = frame.needed
+            # With PBFT, some sources may lie.
+            return min(self._refusals.values()) if 2 * len(self._refusals) > len(self._sources) else 0
+        # The source's size is an estimate, earlier releases check nothing, and other writers share the disk.
+        self._received += len(frame.pairs)
+        if self._host.disk_room() < len(frame.pairs):
+            return 2 * self._received
+        if self.lacks_room:
+            self.withdraw()
+        return 0
+
+    def wait_for_room(self, needed: int) -> Waits[None]:
+        """Report the lack of room, and wait until another pull is worth trying."""
+        host = self._host
+        if not self.lacks_room:
+            self.lacks_room = True
+            self._report(f"its disk has no room for a snapshot of about {(needed >> 20) + 1} MiB", ROOM_ADVICE)
+        now = host.clock.now()
+        deadline = now + max(MIN_ROOM_WAIT, ROOM_WAIT_FACTOR * (now - self._began))
+        while True:
+            yield Pause(host.upkeep.check_interval)
+            if host.disk_room() >= needed or host.clock.now() >= deadline:
+                return
+
+    def installed(self) -> None:
+        self._applied = self._group.applied
+
+    def check_progress(self) -> None:
+        """End the report once the replica applies entries again."""
+        if self._sources and self._group.applied > self._applied:
+            self._applied = self._group.applied
+            self._futile = self._received = 0
+            self.withdraw()
+
+    def withdraw(self) -> None:
+        self.lacks_room = False
+        self._host.report(f"lag {self._group.id}", None)
+
+    def _report(self, reason: str, advice: str) -> None:
+        subject = "it" if self._group.id == DEFAULT_GROUP else f"its replica of the group {self._group.id}"
+        self._host.report(f"lag {self._group.id}", Problem(f"{subject} can't catch up: {reason}", advice))

@@ -1,0 +1,137 @@
+"""The log stays on disk for a lagging member while it is smaller than a snapshot, and there is room."""
+
+import pytest
+
+from ostraka.consensus.engines import ENGINES
+from ostraka.database import commands
+from ostraka.model.engine import Settings
+from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND, SECOND
+from ostraka.model.requests import Request
+from tests.node.absent_member import MISSED, VALUE, Absence, each_engine
+from tests.node.small_cluster import Cluster
+
+crash_engines = pytest.mark.parametrize("engine", ["raft", "multipaxos"])
+
+
+@each_engine
+def test_all_members_retain_the_log_through_restarts_until_the_absent_one_has_it(engine):
+    world = Absence(engine)
+    assert not any(world.retained())
+    world.miss()
+    for member in world.others:
+        world.restart(member)
+        assert member.group.status().first > world.absent.group.applied + 1, "a start replays no retained entries"
+    assert all(world.retained())
+    assert world.come_back() == 0
+    world.run_for(SECOND)
+    assert not any(world.retained())
+
+
+@each_engine
+def test_a_log_that_outgrows_a_snapshot_is_deleted(engine):
+    world = Absence(engine)
+    world.miss_more_than_a_snapshot()
+    assert not any(world.retained())
+    assert world.come_back() == 1
+
+
+def test_the_retained_log_takes_at_most_half_of_the_room():
+    world = Absence("raft")
+    wal = world.leader.host.log.wal
+    world.miss()
+    assert wal.retained_size() > 100_000
+    world.leader.host.disk_room = lambda: 100_000 - wal.retained_size()
+    world.run_for(SECOND)
+    assert wal.retained_size() <= 50_000
+    assert world.come_back() == 1
+
+
+@each_engine
+@pytest.mark.parametrize("files", ["wal.retained-", "wal.index-"])
+def test_damaged_retained_files_cost_only_a_snapshot(engine, files):
+    world = Absence(engine)
+    world.miss()
+    for member in world.others:
+        name = member.disk.durable_names(files)[-2]
+        member.disk.flip_bits(name, len(member.disk.durable(name)) // 2, 1)
+        world.restart(member)
+    hosts = [each.host for each in world.others]
+    assert world.come_back(30) == 1
+    assert not any(each.failed for each in hosts)
+
+
+@each_engine
+def test_the_log_after_a_snapshot_stays_during_its_pull(engine):
+    world = Absence(engine)
+    world.miss_more_than_a_snapshot()
+    world.narrow(300_000)
+    world.network.heal()
+    assert world.run_until(lambda: world.absent.group.snapshots.pulled_pieces > 1, 10 * SECOND)
+    world.write(size=10)
+    assert not world.absent.host.metrics.snapshots_installed
+    assert world.come_back(30) == 1
+
+
+def small_cluster(engine):
+    upkeep = {"flush_interval": 100 * MILLISECOND, "check_interval": 100 * MILLISECOND}
+    return Cluster(ENGINES[engine], Settings(tail=4, compact_every=1), segment_size=20_000, **upkeep)
+
+
+@crash_engines
+def test_the_groups_of_a_keyspace_catch_up_from_the_shared_log(engine):
+    cluster = small_cluster(engine)
+    keyspace = cluster.create()
+    for key in (b"a", b"z"):
+        cluster.put(1, key, bytes(500_000))
+    cluster.wait(1)
+    image = cluster.stop_and_copy(3)
+    cluster.until(lambda: all(cluster.leader(group) for group in keyspace.groups))
+    for number in range(2 * MISSED):
+        cluster.put(1, b"%c%d" % (b"az"[number % 2], number), bytes(VALUE))
+    cluster.wait(1)
+    cluster.restart(1)
+    cluster.wait(3)
+    groups = cluster.start_from(3, image).host.groups
+    cluster.until(
+        lambda: all(each.applied >= cluster.nodes[2].host.groups[each.id].applied for each in groups.values())
+    )
+    assert [each.snapshots.generation for each in groups.values() if each.live_size() > 500_000] == [0, 0]
+
+
+def deposed_leader(cluster):
+    """Cut the leader off with entries that will never be committed."""
+    cluster.do(commands.Put(b"large", bytes(500_000)))
+    cluster.wait(1)
+    old = cluster.leader(DEFAULT_GROUP)
+    cluster.disconnect(old.number)
+    old.default.propose(Request(commands.encode(commands.Put(b"undecided", b""))), lambda *_: None)
+    cluster.wait(5)
+    for number in range(MISSED):
+        cluster.do(commands.Put(b"k%d" % number, bytes(VALUE)))
+    cluster.wait(1)
+    return old
+
+
+@crash_engines
+def test_a_deposed_leader_needs_no_snapshot(engine):
+    cluster = small_cluster(engine)
+    old = deposed_leader(cluster)
+    cluster.connect(old.number)
+    cluster.until(lambda: old.default.applied > MISSED)
+    assert not old.host.metrics.snapshots_installed and not old.default.query(commands.Range(b"undecided")).kvs
+
+
+@crash_engines
+def test_records_before_an_installed_snapshot_are_never_sent(engine):
+    """They may be proposals that were never decided."""
+    cluster = small_cluster(engine)
+    old = deposed_leader(cluster)
+    undecided = old.default.status().last
+    cluster.leader(DEFAULT_GROUP).host.disk_room = lambda: 0
+    cluster.wait(1)
+    cluster.connect(old.number)
+    cluster.until(lambda: old.host.metrics.snapshots_installed)
+    for _ in range(2):
+        cluster.wait(1)
+        assert old.host.log.wal.first_mark(DEFAULT_GROUP) <= undecided < old.default.retention.first
+        old = cluster.restart(old.number)

@@ -1,0 +1,80 @@
+"""A member that can't catch up says why, and the others keep serving."""
+
+from ostraka.database.commands import DeleteRange, ReadStatus
+from ostraka.model.ids import SECOND
+from tests.node.absent_member import Absence, each_engine
+
+
+def without_room(engine, **settings):
+    world = Absence(engine, **settings)
+    world.miss_more_than_a_snapshot()
+    world.absent.host.disk_room = lambda: 100_000
+    world.network.heal()
+    assert world.run_until(lambda: "no room for a snapshot" in world.lag_report(), 5 * SECOND)
+    return world
+
+
+@each_engine
+def test_a_snapshot_that_does_not_fit_is_not_sent(engine):
+    world = without_room(engine)
+    world.write(5)
+    assert world.absent.group.snapshots.pulled_pieces == 0
+    world.absent.host.disk_room = lambda: 10_000_000
+    assert world.come_back() == 1
+    assert not world.lag_report()
+
+
+def test_a_pull_that_fills_the_disk_is_abandoned_and_deleted():
+    world = Absence("raft")
+    world.miss_more_than_a_snapshot()
+    member = world.absent
+    before = member.store.live_size(b"g")
+    member.host.disk_room = lambda: 10_000_000 if member.group.snapshots.pulled_pieces < 5 else 0
+    world.network.heal()
+    assert world.run_until(lambda: "no room" in world.lag_report(), 5 * SECOND)
+    assert member.store.live_size(b"g") == before
+
+
+def test_the_full_disk_of_a_member_that_cannot_catch_up_stops_no_puts():
+    world = Absence("raft")
+    world.miss_more_than_a_snapshot()
+    world.absent.low_space_until = world.now + 100 * SECOND
+    world.network.heal()
+    world.run_for(15 * SECOND)
+    assert "no room" in world.lag_report() and not world.leader.group.query(ReadStatus()).full_members
+    world.write(1)
+
+
+@each_engine
+def test_a_member_that_cannot_catch_up_collects_no_new_entries(engine):
+    world = without_room(engine, tail_bytes=10_000)
+    world.write()
+    assert world.absent.group.engine.log.size < 500_000
+    before = world.absent.group.engine.log.size
+    world.write()
+    assert world.absent.group.engine.log.size <= before
+
+
+def test_a_member_that_cannot_catch_up_is_not_elected():
+    """A leader of Multi-Paxos first learns what it lacks."""
+    world = without_room("multipaxos")
+    for _ in range(6):
+        world.restart(world.leader)
+        assert not world.leads(world.absent.node)
+    world.write(1)
+
+
+def test_a_member_says_that_the_log_outruns_its_snapshots():
+    world = Absence("raft", stored=100_000)
+    world.leader.host.disk_room = lambda: 0
+    world.miss()
+    world.narrow(600_000)
+    world.network.heal()
+    for _ in range(80):
+        world.do(DeleteRange(bytes(20_000)))
+        world.run_for(SECOND // 20)
+    assert "each snapshot is outdated" in world.lag_report()
+    world.come_back(30)
+    world.write(1)
+    world.run_for(SECOND)
+    assert not world.lag_report()

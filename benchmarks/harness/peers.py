@@ -56,7 +56,8 @@ def own_flags(cluster: Cluster, node: MemberProcess) -> list[str]:
 
 
 def description(name: str, nodes: Sequence[MemberProcess]) -> dict[str, object]:
-    return {"name": name, "ports": [{"client": node.address.client, "peer": node.address.peer} for node in nodes]}
+    ports = [{"client": node.address.client, "peer": node.address.peer} for node in nodes]
+    return {"name": name, "members": [node.name for node in nodes], "ports": ports}
 
 
 def find_system(name: str, program: Path) -> System:

@@ -23,7 +23,7 @@ const keySize, valueSize, ramp = 12, 256, 200 * time.Millisecond
 var (
 	flags    = flag.NewFlagSet("peers", flag.ExitOnError)
 	home     = flags.String("dir", "", "a directory on the members' disk")
-	systems  = flags.String("systems", "", "the name and the ports of each system, as JSON")
+	systems  = flags.String("systems", "", "the name, the members and the ports of each system, as JSON")
 	etcdctl  = flags.String("etcdctl", "", "tail: the command that saves a backup")
 	only     = flags.String("rows", "^put (1|256)$|hot", "a regular expression for the rows")
 	seconds  = flags.Float64("secs", 0.4, "measured seconds of a slice")

@@ -19,7 +19,8 @@ type ports struct{ Client, Peer int }
 
 type system struct {
 	Name    string
-	Ports   []ports // Of three members, and of a learner.
+	Members []string // Their names.
+	Ports   []ports  // Of three members, and of a learner.
 	pids    [3]int
 	commits int // Of the hot keys; doubts are those with an unknown outcome.
 	doubts  int
@@ -106,7 +107,7 @@ func (s *system) leads(i int) bool {
 		return bytes.Contains(b, []byte("Mode: leader"))
 	case "nats":
 		c := raw("$JS.API.STREAM.INFO.KV_b", nil)
-		return s.once(i, 2*time.Second, c) == nil && string(after(c.got, `"leader":"`, `"`)) == fmt.Sprint("n", i)
+		return s.once(i, 2*time.Second, c) == nil && string(after(c.got, `"leader":"`, `"`)) == s.Members[i]
 	case "floor":
 		return i == 0
 	}

@@ -25,9 +25,9 @@ def share(count: int) -> int:
 
 
 def until_enough(seeds: range, is_enough: Callable[[], bool] = lambda: True) -> Iterator[int]:
-    """The seeds to run. CI runs the first twelfth, and further ones until enough has happened."""
+    """The seeds to run. CI runs the first third, and further ones until enough has happened."""
     for done, seed in enumerate(seeds):
-        if not IS_SOAK and 12 * done >= len(seeds) and is_enough():
+        if done >= share(len(seeds)) and is_enough():
             return
         yield seed
 

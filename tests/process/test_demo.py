@@ -78,7 +78,7 @@ def read_until(demo: subprocess.Popen[str], text: str) -> str:
     raise AssertionError(f"no line with {text!r} in:\n{''.join(lines)}{demo.communicate()[1]}")
 
 
-def test_the_tour_shows_all_its_steps(temporary: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_tour_shows_all_its_steps(temporary: Path) -> None:
     began = time.monotonic()
     demo = begin(temporary)
     output, complaints = finish(demo)
@@ -89,8 +89,7 @@ def test_the_tour_shows_all_its_steps(temporary: Path, capsys: pytest.CaptureFix
         assert text in output, output
     assert output.count("is lost or doubled") == 2 and "follower" in output, output
     if took > WITHIN:
-        with capsys.disabled():
-            print(f"\nthe tour took {took:.1f} s, more than the {WITHIN:.0f} s that a machine at rest allows it")
+        pytest.skip(f"all steps are right, but took {took:.1f} s; an idle machine needs at most {WITHIN:.0f} s")
 
 
 def test_the_demo_names_commands_that_work_without_an_active_environment(temporary: Path) -> None:

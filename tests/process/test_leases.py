@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import grpc
+import pytest
 
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
@@ -97,13 +98,14 @@ def test_leases_expire_on_time_although_leaders_die(start: Start) -> None:
             cluster.launch(first)
             cluster.await_ready()
         until(lambda: held(cluster) <= set(kept), "the others are gone", cluster)
-    if renewer.longest < TTL:  # Otherwise this computer was too slow to renew leases in time.
-        assert not renewer.lost, (
-            f"lost {renewer.lost}; they were never left alone for longer than {renewer.longest:.1f} s"
-        )
         found = ask(cluster, "/etcdserverpb.KV/Range", etcd.RangeRequest(key=b"\0", range_end=b"\0"))
-        assert {pair.lease for pair in found.kvs} == set(kept)
+        rounds = renewer.rounds
+        until(lambda: renewer.rounds > rounds + 1, "a renewal has followed the read", cluster)
     until(lambda: not held(cluster), "all are gone, once nobody keeps them", cluster)
+    if renewer.lost and renewer.longest >= TTL:
+        pytest.skip(f"a renewal came only after {renewer.longest:.1f} s, so the survival of leases was not checked")
+    assert not renewer.lost, f"lost {renewer.lost}; they were never left alone for longer than {renewer.longest:.1f} s"
+    assert {pair.lease for pair in found.kvs} == set(kept)
 
 
 def held(cluster: Cluster) -> set[int]:

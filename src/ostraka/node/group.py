@@ -105,6 +105,7 @@ class Group(Driver):
         self.has_partial_entry = False  # True while an entry is being applied; stays true if an error interrupts it.
         self.turn_count = 0  # Number of turns so far. Reads use it to find other reads of the same turn.
         self._was_stranded = False
+        self._suspended_priority: int | None = None  # The priority that applies after `suspend_priority`.
         self._has_renounced = False
         self._make_machine: Final = machine
         self.engine_name: Final = consensus.name
@@ -222,8 +223,18 @@ class Group(Driver):
 
     def set_priority(self, priority: int) -> None:
         """Change this member's priority as leader: see `Settings.priority`."""
-        if self.engine.settings.priority != priority and not self._has_renounced:
+        if self._suspended_priority is not None:
+            self._suspended_priority = priority
+        elif self.engine.settings.priority != priority and not self._has_renounced:
             self.engine.settings = msgspec.structs.replace(self.engine.settings, priority=priority)
+
+    def suspend_priority(self, is_suspended: bool) -> None:
+        """Stop asking for the leadership, or ask for it again."""
+        priority = self.engine.settings.priority if self._suspended_priority is None else self._suspended_priority
+        self._suspended_priority = None
+        self.set_priority(0 if is_suspended else priority)
+        if is_suspended:
+            self._suspended_priority = priority
 
     def avoid(self, nodes: frozenset[NodeId]) -> None:
         """Give the leadership to none of these nodes for their priority: see `Settings.avoided`."""

@@ -35,6 +35,7 @@ STALL_MEMORY: Final = 10  # The same in a stalled node. Without any sync, it bec
 NEEDED_DISK_TIME: Final = 5  # The longest write that a leader waits for because too few voters are connected.
 QUESTION_INTERVAL: Final = 0.25
 TRANSFER_RETRY: Final = 3  # The pause after a failed leadership transfer. Requests wait during each transfer.
+CUT_OFF_TIME: Final = 2  # A member that knows no leader of the default group for this long may have been removed.
 
 KEPT_QUESTIONS: Final = 8
 """Number of the last questions whose answers count.
@@ -71,6 +72,8 @@ class HealthCheck:
         self._asked: Final[deque[Instant]] = deque(maxlen=KEPT_QUESTIONS)
         self._answers: dict[NodeId, Answer] = {}
         self._transfer_at: Final[dict[GroupId, Instant]] = {}  # The earliest time of the next attempt.
+        self._had_leader_at = self._ticked_at  # The last tick at which the default group had a leader.
+        self._is_cut_off = False
         peers.on_report.append(self._received)
 
     def tick(self, now: Instant, next_due: Instant) -> None:
@@ -84,6 +87,7 @@ class HealthCheck:
             self._enter(Condition.HEALTHY)
         for peer in self._peers.paused():
             self._health.avoid(peer, now)
+        self._yield_if_cut_off(now)
         if self._health.avoided:
             self._health.end_quarantines(now)
             self._tell_groups()
@@ -169,11 +173,35 @@ class HealthCheck:
         PBFT can't: its backups replace a primary that they avoid.
         """
         for group in self._host.groups.values():
-            if group.role == "leader" and group.can_transfer_leadership and now >= self._transfer_at.get(group.id, now):
-                faster = _quorum_among(group, self._faster())
-                if targets := [each for each in faster if each not in self._health.avoided] or faster:
-                    self._transfer_at[group.id] = now + TRANSFER_RETRY * self.unit
-                    group.transfer_leadership(targets[0], partial(self._transferred, group.id), tuple(targets[1:]))
+            if group.role == "leader" and group.can_transfer_leadership:
+                self._transfer(group, _quorum_among(group, self._faster()), now)
+
+    def _yield_if_cut_off(self, now: Instant) -> None:
+        """Give up the leaderships of placed groups while only other nodes reach the default group.
+
+        A group's leader must read the catalog to move a replica. A removed member can't, so it would keep its own
+        replica from moving away. Usually, it learns of its removal only after that move.
+        """
+        if self._member.group.leader:
+            self._had_leader_at = now
+        directory = self._host.links.directory
+        is_overdue = now >= self._had_leader_at + CUT_OFF_TIME * self.unit
+        successors = self._peers.with_leader() if is_overdue and self._member.id not in directory.data_nodes else set()
+        if not successors and not self._is_cut_off:
+            return
+        self._is_cut_off = bool(successors)
+        for number in sorted(self._member.keyspaces.placer.placements.groups.keys() & self._host.groups.keys()):
+            group = self._host.groups[number]
+            group.suspend_priority(self._is_cut_off)  # Otherwise the next leader would give the leadership back.
+            if group.role == "leader":
+                self._transfer(group, [each for each in group.status().members.voters if each in successors], now)
+
+    def _transfer(self, group: Group, voters: list[NodeId], now: Instant) -> None:
+        """Transfer a leadership to one of these voters, if possible to one that is not in quarantine."""
+        targets = [each for each in voters if each not in self._health.avoided] or voters
+        if targets and now >= self._transfer_at.get(group.id, now):
+            self._transfer_at[group.id] = now + TRANSFER_RETRY * self.unit
+            group.transfer_leadership(targets[0], partial(self._transferred, group.id), tuple(targets[1:]))
 
     def _transferred(self, group: GroupId, error: OstrakaError | None) -> None:
         if error is None:

@@ -62,6 +62,11 @@ class Peers:
         """The peers that keep their connections, but send nothing. They can't report that themselves."""
         return [peer for peer in self._paused if peer in self._member.host.connected]
 
+    def with_leader(self) -> set[NodeId]:
+        """The connected peers whose last reports name a leader of the default group."""
+        reported = {peer: record.health for peer, record in self._member.records.of.items()}
+        return {peer for peer in self._member.host.connected if (health := reported.get(peer)) and health.has_leader}
+
     def listen(self, nodes: Collection[NodeId]) -> None:
         """Count a tick for the links that this node keeps to any of these nodes."""
         network, connected, reporting = self._network, self._member.host.connected, self._network.reporting_peers()

@@ -14,7 +14,6 @@ from ostraka.model.faults import faulty
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Instant, NodeId, roll
 from ostraka.node.buckets import Buckets
 from ostraka.node.group import Group
-from ostraka.node.health import MAX_QUARANTINE
 from ostraka.node.host import Host
 from ostraka.simulation.cluster.base import MAX_EVENTS as MAX_EVENTS
 from ostraka.simulation.cluster.base import RECOVERY_TIMEOUT as RECOVERY_TIMEOUT
@@ -231,7 +230,6 @@ class World(Simulation):
             self.at(self.now + LAST_NOTICE_DELAY, partial(self.network.dial_again, node))
         self.workload.served.clear()
         self.wait_until(lambda: not self.member_churn.replacing, "lost nodes were replaced")
-        self.wait_until(self._removed_members_may_leave, "quarantines have ended", timeout=MAX_QUARANTINE)
         self.wait_until(self._removed_members_ended, "removed nodes have ended")
         self.data_nodes.stop_unreachable()
         self.wait_until(lambda: all(map(self.data_nodes.has_joined, self.data_nodes.ids)), "data nodes have joined")
@@ -250,11 +248,6 @@ class World(Simulation):
             None if group is None else group.leader for group in (self.members[node].group for node in self.nodes)
         }
         return len(leaders) == 1 and any(self.leads(node) for node in self.nodes if node in leaders)
-
-    def _removed_members_may_leave(self) -> bool:
-        """False while a removed member avoids a node as sick. It keeps its leaderships from that node, so it stays."""
-        hosts = [self.members[node].host for node in self.member_churn.removed]
-        return not any(host is not None and host.health.avoided for host in hosts) or self._removed_members_ended()
 
     def _removed_members_ended(self) -> bool:
         """True if all removed members have ended. A member that can't learn about its removal is stopped here."""

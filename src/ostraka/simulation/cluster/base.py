@@ -29,8 +29,11 @@ RECOVERY_TIMEOUT: Final[Duration] = MAX_ATTEMPTS * CHUNK_TIMEOUT + 3 * SECOND
 The longest step is the timeout of a snapshot transfer whose source has crashed unnoticed.
 """
 
-# Maximum events in ten virtual seconds. A busy run has a tenth of this, so a run with more events has an endless loop.
 MAX_EVENTS: Final = 500_000
+"""Maximum events in ten virtual seconds, besides those of successful operations. More mean an endless loop."""
+EVENTS_PER_OPERATION: Final = 200
+"""The further events that a successful operation may cause. Those of `sharded-leases` need this many: five entries."""
+EVENTS_PER_CHECK: Final = 1000  # The interval at which the limit is checked.
 
 _is_simulating: Final = ContextVar("is_simulating", default=False)
 # Simulated nodes and clients don't write to the log of the real process.
@@ -61,6 +64,7 @@ class BaseCluster(ABC):
         self.now: Instant = 0
         self.counts: Final[Counter[str]] = Counter()  # Counts of notable events, by kind, for the report.
         self.events = 0  # Count of processed events.
+        self.operations = 0  # Count of successful operations in a recorded history.
         self.epoch: Epoch = 0  # The highest epoch that had a leader.
         self.faults_ended = False  # True: no more faults occur, and the cluster must recover.
         self.trace: Final[Trace] = Trace(self, config.consensus, sink)
@@ -126,9 +130,13 @@ class BaseCluster(ABC):
                 self.now, _, callback = pop(heap)
                 self.events += 1
                 callback()
-        limit = MAX_EVENTS * (1 + self.now // (10 * SECOND))
-        assert self.events < limit, f"{self.events} events: some node is in an endless loop"
+                if not self.events % EVENTS_PER_CHECK:  # A loop that takes no virtual time never reaches `until`.
+                    self._check_events()
         self.now = until
+
+    def _check_events(self) -> None:
+        limit = MAX_EVENTS * (1 + self.now // (10 * SECOND)) + EVENTS_PER_OPERATION * self.operations
+        assert self.events < limit, f"{self.events} events: some node is in an endless loop"
 
     def wait_until(
         self,

@@ -248,7 +248,7 @@ class Judge:
     def _has_recovered(self, node: NodeId) -> bool:
         """True once, when a damaged node has recovered. After the loss of its table, it opens its keyspaces late."""
         member = self._world.members[node]
-        if member.host is None:
+        if member.host is None or member.host.failed is not None:  # The repair itself may have failed.
             return False
         members = [each for each in self._world.members.values() if each.host is not None and each.host.failed is None]
         running = [each.keyspaces for each in members if each.keyspaces is not None]

@@ -193,6 +193,7 @@ class RecordedWorkload:
         self._world.counts[f"{call.f}: {outcome}"] += 1
         if outcome is Type.OK:
             self.served[call.node] = self.served.get(call.node, 0) + 1
+            self._world.operations += 1
         self._end(call, outcome, result)
 
     def _give_up(self, call: Call) -> None:

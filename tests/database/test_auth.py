@@ -332,3 +332,21 @@ def test_users_of_a_backup_are_restored() -> None:
     assert (restored.enabled, restored.revision) == (True, source.revision)
     assert restored.users() == [User("root", b"hash", ("root",)), User("u", b"hash", ("r1", "r2"))]
     assert restored.roles() == [Role("r1", (GRANTS[0][1],)), Role("r2", tuple(each for _, each in GRANTS[1:]))]
+
+
+def test_the_reference_model_counts_permissions_in_a_sharded_keyspace() -> None:
+    """They raise the auth revision, too, so the model must expect the refusal of a put with the older one."""
+    store, replay, indexes = LocalDatabase(DictTable()), Replay(), iter(range(1, 20))
+
+    def execute(*commands: c.Command) -> c.Reply:
+        decided = entry(next(indexes), tuple(Request(c.encode(each)) for each in commands))
+        outcome = store.database.apply(decided, store.table)
+        replay.entry(decided, outcome)
+        return c.decode_reply(outcome.replies[0][-1])
+
+    execute(c.InitialMembers(((1, ("u",)),)), c.ClusterVersion(c.COMMAND_VERSION))
+    execute(c.CreateKeyspace("orders", 1, (), (1,)), c.RoleAdd("clerk"))
+    execute(c.UserAdd("root"), c.RoleAdd("root"), c.UserGrantRole("root", "root"), c.AuthEnable())
+    before = store.database.read(ReadAuth(), store.table).revision
+    execute(c.ForUser("root", before, c.InKeyspace("orders", c.RoleGrantPermission("clerk", c.Permission(b"k")))))
+    assert execute(c.ForUser("root", before, c.Put(b"k", b"v"))) == errors.AUTH_OLD_REVISION

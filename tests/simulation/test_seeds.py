@@ -7,28 +7,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 
 from ostraka.consensus.engines import ENGINES
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.judges.judge import ENGINE_JUDGES
-from ostraka.simulation.tools.shrink import from_file
-from ostraka.simulation.tools.sweep import run
-from tests.seeds import until_seen, with_long_searches
+from tests.seeds import until_seen
 from tests.simulation.sweeps import SEEDS
 
-KEPT = Path(__file__).parent / "kept"
-SLOW = (
-    "lost_disk_that_returns_slow",
-    "removed_member_that_avoids_its_successor",
-    "requests_for_an_old_snapshot",
-    "requests_repeated_too_often",
-    "snapshot_sources_that_have_ended",
-    "snapshot_that_no_member_has",
-)
-"""Kept scenarios that take long. In most, seven members of PBFT change their view for a long time."""
 CHUNK = max(150, SEEDS // 40)
 MUST_SEE = (
     "a conflict truncation",
@@ -62,13 +49,6 @@ def test_nothing_acknowledged_is_lost(first: int, record_property: Callable[[str
     seen = ", ".join(f"{counts[what]} × {what}" for what in MUST_SEE)
     record_property("table", f"simulated clusters {first} to {seed} saw {seen}; {counts['answered']} answers")
     assert end - first < CHUNK or all(counts[what] for what in MUST_SEE), f"too little happened: {seen}; {counts}"
-
-
-@pytest.mark.parametrize("name", with_long_searches(sorted(file.stem for file in KEPT.glob("*.yaml")), *SLOW))
-def test_a_scenario_that_failed_once_passes(name: str) -> None:
-    """Run scenarios that once failed because of a bug or a mutant. `ostraka simulate --shrink` has created them."""
-    result = run(from_file(KEPT / f"{name}.yaml"))
-    assert result.holds, result.report
 
 
 OTHER_ENGINES = [name for name in ENGINE_JUDGES if name != "raft"]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ostraka.consensus.multipaxos.messages import Ballot, HardState, Promise, Support
 from ostraka.consensus.multipaxos.roles import Leader
-from ostraka.model.effects import Rejected
+from ostraka.model.effects import Rejected, Why
 from ostraka.model.events import ChangeMembers
 from ostraka.model.requests import Members
 
@@ -25,3 +25,11 @@ def test_a_leader_that_is_to_be_a_learner_may_be_asked_to_stay() -> None:
     assert isinstance(role, Leader)
     lone.do(ChangeMembers(7, THREE))
     assert role.change is not None and role.change.target == THREE and not lone.all(Rejected)
+
+
+def test_a_new_leader_refuses_a_change_until_it_has_learned_all_chosen_values() -> None:
+    """One of them may have removed a member. A change that is based on the old members would add it again."""
+    lone = Lone()
+    role = lone.lead(chosen=5)
+    lone.do(ChangeMembers(7, Members((1, 2, 3), (4,)), THREE))
+    assert role.change is None and [each.why for each in lone.all(Rejected)] == [Why.CHANGING]

@@ -31,13 +31,9 @@ def test_data_nodes_follow_the_catalog_under_faults(engine):
     assert [each.zone for each in world.members[FIRST_ID].group.query(c.ListNodes())] == ["z2", "z3", "z1", "z2", "z3"]
 
 
-def test_new_members_call_a_data_node_that_has_missed_the_replacement_of_all_voters():
-    world = World(824_009, workload="set", nodes=3, data_nodes=3, zones=3, clients=2)
-    world.run()
-    assert world.counts["a zone cut off"] and world.counts["a member removed"]
-
-
-def test_a_data_node_finds_a_learner_that_has_replaced_all_voters():
+@pytest.mark.parametrize("knows_learner", [True, False])
+def test_a_data_node_meets_a_member_that_has_replaced_all_voters(knows_learner):
+    """If it has not even seen the new member as a learner, only that member can call."""
     world = World(1, nodes=1, data_nodes=1, calls=1, faults=[])
     world.start()
     away, churn = world.members[FIRST_ID], world.member_churn
@@ -51,9 +47,13 @@ def test_a_data_node_finds_a_learner_that_has_replaced_all_voters():
         raise AssertionError(f"{kind.__name__} has failed")
 
     assert world.run_until(lambda: world.data_nodes.has_joined(FIRST_ID), 5 * SECOND)
-    change(1, MemberAdd, 12, (peer_url(12),), True, until=lambda: away.group.meta.members.learners == (12,))
+    links = [link for node in (1, 12) for link in ((node, FIRST_ID), (FIRST_ID, node))]
+    if not knows_learner:
+        world.network.cut(links)
+    witness = away if knows_learner else world.members[1]
+    change(1, MemberAdd, 12, (peer_url(12),), True, until=lambda: witness.group.meta.members.learners == (12,))
     world.boot(12)
-    world.network.cut([link for node in (1, 12) for link in ((node, FIRST_ID), (FIRST_ID, node))])
+    world.network.cut(links)
     change(1, MemberPromote, 12, until=lambda: churn.members.voters == (1, 12))
     change(12, MemberRemove, 1, until=lambda: world.nodes == [12])
     world.network.heal()

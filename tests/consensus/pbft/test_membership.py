@@ -6,6 +6,7 @@ import pytest
 
 from ostraka.consensus.pbft.certificates import Kind as Said
 from ostraka.consensus.pbft.certificates import change_request_statement, digest_of, opening_of
+from ostraka.consensus.pbft.checkpoint import weakly_certified
 from ostraka.consensus.pbft.membership import VIEWS_PER_CONFIGURATION, Configuration, objection
 from ostraka.consensus.pbft.messages import (
     Certified,
@@ -230,6 +231,17 @@ def test_a_member_that_missed_a_change_votes_before_it_has_a_state() -> None:
     lone.propose(1)
     last = lone.said(PrePrepare).entry
     assert last.index == 5 and last.stamp >= later.stamp, "it now knows the cluster time"
+
+
+def test_a_state_with_other_members_is_offered_once_f_plus_1_have_signed_it() -> None:
+    """If n4 has ended, the quorum needs the signature of n3, which must get the state first."""
+    lone = changed()
+    (done,) = lone.all(Executed)
+    meta = SnapshotMeta(0, 1, 1, THREE, b"root", done.ledger)
+    lone.do(SnapshotTaken(meta))
+    lone.save()
+    lone.receive(1, checkpoint(meta, 1))
+    assert weakly_certified(lone.replica) == Certified(meta, stable(meta, (1, 2)))
 
 
 def test_a_member_that_is_behind_a_change_helps_to_certify_it() -> None:

@@ -6,7 +6,7 @@ import sys
 from enum import IntEnum
 from functools import reduce
 from operator import or_
-from typing import Annotated, Any, final
+from typing import Annotated, Any
 
 import msgspec
 
@@ -40,7 +40,6 @@ class Reply(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unkno
     """The result of a command."""
 
 
-@final
 class Failure(Reply, frozen=True, tag=0):
     """An error: gRPC's code and etcd's exact message, which clients compare.
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, final
+from typing import Annotated
 
 import msgspec
 
@@ -44,7 +44,6 @@ class PutDone(Reply, frozen=True, tag=1):
     previous: KeyValue | None = None
 
 
-@final
 class RangeDone(Reply, frozen=True, tag=2):
     """The result of a `Range`. `revision`: the store's current one, even for a read at an older revision.
 

@@ -199,7 +199,7 @@ class DefaultKV(KeyspaceKV):
         found = member.query(query)
         now = rpc.tally.now()
         member.count_ranges(now - began, type(found) is RangeDone)
-        if type(found) is not RangeDone:
+        if not isinstance(found, RangeDone):
             answer(rpc, found or SERVER_STOPPED)
         elif found.kvs and len(found.kvs[0].value) > LARGE_REPLY_BYTES and has_unread_reply(call.connection):
             self._ranges.answer(rpc, query)

@@ -489,7 +489,7 @@ class _TxnRead(_RangeRead):
         found = (yield from self._with_pages()) if is_paged else self._member.query(txn)
         if found is None:
             return SERVER_STOPPED
-        return refusal_of(found) if type(found) is Failure else txn_response(self._member.packer, found)
+        return refusal_of(found) if isinstance(found, Failure) else txn_response(self._member.packer, found)
 
     def _with_pages(self) -> Generator[None, None, Any]:
         """Execute the transaction without its partial ranges, and then read these at its revision."""

@@ -231,8 +231,8 @@ class Buckets:
                 self._check_caller(rpc, ask)
             try:
                 request = make(bucket, ask)
-            except Refused as refused:
-                return Status.INVALID_ARGUMENT, f"ostraka: {refused}"
+            except Refused as invalid:
+                return Status.INVALID_ARGUMENT, f"ostraka: {invalid}"
             reply = yield Wait(partial(self._ask, rpc.call, request))
         except CallTimedOut:
             done = "it may have been executed" if rpc.writes else "nothing was changed"

@@ -11,11 +11,13 @@ from ostraka.backup import bbolt
 from ostraka.client.connections.outcomes import error_of, is_temporary
 from ostraka.database import commands as c
 from ostraka.model.buckets import ValueType
+from ostraka.server.auth.jwt_tokens import JwtSettings, JwtTokens
 from ostraka.server.services.cluster import snapshot
 from ostraka.transport.http2.errors import Status
 from tests.server.machines import Machines
 from tests.server.ports import in_loop
 from tests.server.scripted import ME, URLS, Listening, World
+from tests.server.users import enable, log_in
 
 SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot"
 DATA = b"".join(bbolt.write(lambda: [(b"key", [(b"%06d" % number, bytes(1000)) for number in range(3000)])]))
@@ -50,9 +52,9 @@ class Backups(World):
         self.sources.append(Source(on_data, on_end))
         return self.sources[-1]
 
-    def ask(self) -> Listening:
+    def ask(self, **metadata: str) -> Listening:
         """Request a backup, and wait until it has started."""
-        listening = self.stream(SNAPSHOT, etcd.SnapshotRequest())
+        listening = self.stream(SNAPSHOT, etcd.SnapshotRequest(), **metadata)
         listening.call.half_close()
         self.deliver()
         self.clock.turn()
@@ -165,3 +167,22 @@ def test_a_member_without_files_has_no_backup():
     world.member.start_backup = None
     refused = world.ask()
     assert refused.outcome is not None and refused.outcome.status == Status.UNIMPLEMENTED
+
+
+@pytest.mark.parametrize("loses_role", [False, True])
+def test_a_backup_may_begin_after_its_token_has_ended_but_not_after_its_role(loses_role, tmp_path, monkeypatch):
+    """The process of a large table needs minutes for its first page."""
+    world = Backups()
+    enable(world)
+    world.execute(c.ForServer(c.UserGrantRole("ann", "root")))
+    (tmp_path / "secret").write_bytes(b"s" * 64)
+    world.member.access.tokens = tokens = JwtTokens(JwtSettings("HS512", private_key=tmp_path / "secret"))
+    listening = world.ask(token=log_in(world, "ann"))
+    world.settle()
+    if loses_role:
+        world.execute(c.ForServer(c.UserRevokeRole("ann", "root")))
+    else:
+        monkeypatch.setattr(tokens, "_now", lambda: float("inf"))
+    world.sources[0].send(DATA)
+    world.deliver()
+    assert bool(listening.heard) != loses_role == world.sources[0].stopped

@@ -150,6 +150,8 @@ class _Stream:
         self._remaining: int | None = None  # Bytes of the file that were not sent yet. None: its size is not known yet.
         self._paused = False
         self._moved_at = self._clock.now()  # The last time when the client took data, or none was waiting.
+        access = snapshots.member.access
+        self._permitted_at: Final = access.present_version() if access.root_refusal(call) is None else None
 
     def run(self, start: Callable[..., Source]) -> Steps[None]:
         """Start the backup, and end the call if the client takes no more data."""
@@ -195,8 +197,11 @@ class _Stream:
     def _send(self) -> None:
         data, self._unsent = self._unsent, []
         if self._remaining is None:
-            access = self._snapshots.member.access  # The process may have opened a later state than the call has seen.
-            if access.enabled and (refusal := access.root_refusal(self._call)) is not None:
+            # The process may have opened a later state than the call has seen. But it may also have counted its pages
+            # for longer than a token lasts. So the caller is checked again only if the users have changed.
+            access = self._snapshots.member.access
+            may_differ = access.enabled and access.present_version() != self._permitted_at
+            if may_differ and (refusal := access.root_refusal(self._call)) is not None:
                 self.end(refusal)
                 return
             self._remaining = size_of(b"".join(data))

@@ -18,7 +18,7 @@ from tests.database.large_deletions import filled, use_small_steps
 from tests.database.local_database import LocalDatabase
 
 
-@pytest.mark.parametrize("way", ["backup", "recover"])
+@pytest.mark.parametrize("way", ["backup", "regular backup", "recover"])
 def test_hidden_keys_stay_deleted(tmp_path, monkeypatch, way):
     use_small_steps(monkeypatch)
     old = tmp_path / "old"
@@ -32,8 +32,9 @@ def test_hidden_keys_stay_deleted(tmp_path, monkeypatch, way):
         database.table.commit()
     assert len(database.database.read(c.ListDeletions(), database.table)) == 2
     store.close()
-    if way == "backup":
-        (tmp_path / "backup.db").write_bytes(b"".join(backup(read_state(old / TABLE_DIRECTORY))))
+    if way != "recover":
+        state = read_state(old / TABLE_DIRECTORY)
+        (tmp_path / "backup.db").write_bytes(b"".join(backup(state, has_history=way == "backup")))
         new = restored(open_backup(tmp_path / "backup.db"))
     else:
         assert main(["recover", str(old), "--data-dir", str(tmp_path / "new")]) == 0

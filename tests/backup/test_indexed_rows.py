@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from ostraka.backup import export
 from ostraka.backup.contents import open_backup
 from ostraka.backup.export import backup, read_state
 from ostraka.cli.__main__ import main
@@ -54,3 +55,11 @@ def test_a_backup_has_the_newest_values_of_outdated_rows(with_outdated_rows, tmp
     file = tmp_path / "backup.db"
     file.write_bytes(b"".join(backup(read_state(with_outdated_rows / TABLE_DIRECTORY))))
     assert values(restored(open_backup(file))) == NEWEST
+
+
+@pytest.mark.parametrize("loads_index", [False, True])
+def test_a_backup_without_history_has_them_too(with_outdated_rows, tmp_path, monkeypatch, loads_index):
+    monkeypatch.setattr(export, "MAX_INDEX_BYTES", loads_index << 20)
+    state, file = read_state(with_outdated_rows / TABLE_DIRECTORY, wants_present_rows=True), tmp_path / "backup.db"
+    file.write_bytes(b"".join(backup(state, has_history=False)))
+    assert values(restored(open_backup(file))) == NEWEST and state.has_present_rows == loads_index

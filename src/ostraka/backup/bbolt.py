@@ -12,8 +12,8 @@ leaf pages, and branch pages above them. A page whose rows need more room contin
 from __future__ import annotations
 
 import mmap
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from hashlib import sha256
 from pathlib import Path
 from struct import Struct, pack
 from typing import Final
@@ -65,14 +65,26 @@ _MAX_DEPTH: Final = 64  # Levels of a tree. A file of etcd has less than ten.
 # ---- Writing ---------------------------------------------------------------------------------------------------------
 
 
+class SizedRows:
+    """The rows of a bucket whose sizes are cheaper to find than the rows themselves."""
+
+    def __iter__(self) -> Iterator[Row]:
+        raise NotImplementedError
+
+    def sizes(self) -> Iterator[tuple[bytes, int]]:
+        """For each row, a key of the same size, and the size of its value."""
+        raise NotImplementedError
+
+
 def write(buckets: Callable[[], Buckets]) -> Iterator[bytes]:
     """The content of a file, in pieces.
 
     The first pages contain the number of all pages. So the other pages are built first. If these exceed
-    `MAX_HELD_BYTES`, they are only counted, and `buckets` is called again. It must return the same rows each time.
+    `MAX_HELD_BYTES`, or have `SizedRows`, they are only counted, and `buckets` is called again. It must return the same
+    rows each time.
     """
     counted = _Pages(3)
-    for _ in _add_buckets(counted, buckets()):
+    for _ in _add_buckets(counted, buckets(), may_count=True):
         if counted.size > MAX_HELD_BYTES:
             counted.only_count()
     fields = (_MAGIC, _VERSION, PAGE_BYTES, 0, counted.last, 0, 2, counted.next)
@@ -85,7 +97,7 @@ def write(buckets: Callable[[], Buckets]) -> Iterator[bytes]:
     if not counted.counting:
         yield counted.take()
         return
-    for _ in _add_buckets(pages, buckets()):
+    for _ in _add_buckets(pages, buckets(), may_count=False):
         if pages.size >= PIECE_BYTES:
             yield pages.take()
     assert pages.next == counted.next, "the rows have changed since they were counted"
@@ -133,17 +145,21 @@ class _Pages:
         return taken
 
 
-def _add_buckets(pages: _Pages, buckets: Buckets) -> Iterator[None]:
+def _add_buckets(pages: _Pages, buckets: Buckets, may_count: bool) -> Iterator[None]:
     """Add the trees of all buckets, and the tree with their names, whose root is the last page."""
     names = _Level(pages, _LEAF, _IS_BUCKET)
     for name, rows in buckets:
         leaves = _Level(pages, _LEAF)
-        add = leaves.add
-        for key, value in rows:
-            if add(key, value):
-                yield
+        if may_count and isinstance(rows, SizedRows):
+            pages.only_count()
+            for key, size in rows.sizes():
+                leaves.add(key, b"", size)
+        else:
+            for key, value in rows:
+                if leaves.add(key, value, len(value)):
+                    yield
         leaves.finish()
-        names.add(name, _BUCKET.pack(pages.last, 0))
+        names.add(name, _BUCKET.pack(pages.last, 0), _BUCKET.size)
     names.finish()
 
 
@@ -159,9 +175,12 @@ class _Level:
         self._rows: list[Row] = []
         self._size = _PAGE.size
 
-    def add(self, key: bytes, value: bytes) -> bool:
-        """Add a row; in a branch, the value is a page number. Returns True if a page was completed for it."""
-        size = _ROW_BYTES + len(key) + (len(value) if self._kind == _LEAF else 0)
+    def add(self, key: bytes, value: bytes, value_bytes: int = 0) -> bool:
+        """Add a row. Returns True if a page was completed for it.
+
+        In a branch, the value is a page number. It is part of the row's header, so it has no bytes of its own.
+        """
+        size = _ROW_BYTES + len(key) + value_bytes
         completed = self._size + size > self._max_size and len(self._rows) > (0 if self._kind == _LEAF else 2)
         if completed and self._kind == _LEAF:
             self._complete_page()
@@ -171,7 +190,7 @@ class _Level:
             before = self._rows.pop()
             self._size -= _ROW_BYTES + len(before[0])
             self._complete_page()
-            self.add(*before)
+            self.add(before[0], before[1])
         self._rows.append((key, value))
         self._size += size
         return completed
@@ -212,7 +231,7 @@ class _Level:
                 data.append(key)
             offset += len(key) - _ROW_BYTES
         layout = "IIII" if self._kind == _LEAF else "II8s"
-        return pack("<" + layout * len(self._rows), *headers) + b"".join(data)
+        return b"".join([pack("<" + layout * len(self._rows), *headers), *data])
 
 
 def _fnv1a(data: bytes) -> bytes:
@@ -232,6 +251,7 @@ class BboltFile:
     def __init__(self, path: Path) -> None:
         """Open the file. Data after its last page is ignored. Raises Corruption, OSError."""
         self.path: Final = path
+        self._digest = b""
         with path.open("rb") as file:
             length = file.seek(0, 2)
             self.data: Final = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) if length else b""
@@ -257,10 +277,10 @@ class BboltFile:
         return dict(self.buckets()).get(bucket, iter(()))
 
     def last_key(self, bucket: bytes) -> bytes:
-        """The highest key of a bucket; empty if it has none. This decodes only one page."""
+        """The highest key of a bucket; empty if it has none. This reads only one leaf."""
         value = {name: value for name, _, value in self._tree(self._root)}[bucket]
         root, _ = _BUCKET.unpack_from(value)
-        number, page = deque(self._leaves(root, 0), 1)[0] if root else (0, value[_BUCKET.size :])
+        number, page = next(self._leaves(root, 0, reverse=True)) if root else (0, value[_BUCKET.size :])
         return max([key for key, _, _ in self._page_rows(number, page)], default=b"")
 
     def blocks(self) -> Iterator[memoryview]:
@@ -269,6 +289,15 @@ class BboltFile:
             for start in range(0, self.size, _BLOCK_BYTES):
                 with data[start : min(start + _BLOCK_BYTES, self.size)] as block:
                     yield block
+
+    def digest(self) -> bytes:
+        """The SHA-256 of all pages. Only the first call reads them."""
+        if not self._digest:
+            digest = sha256()
+            for block in self.blocks():
+                digest.update(block)
+            self._digest = digest.digest()
+        return self._digest
 
     def _bucket_rows(self, bucket: bytes) -> Iterator[Row]:
         root, _ = _BUCKET.unpack_from(bucket)
@@ -302,7 +331,7 @@ class BboltFile:
                 last = row[0]
                 yield row
 
-    def _leaves(self, number: int, depth: int) -> Iterator[tuple[int, bytes]]:
+    def _leaves(self, number: int, depth: int, reverse: bool = False) -> Iterator[tuple[int, bytes]]:
         """Number and content of each leaf page of a tree."""
         size = self._page_size
         header = self.data[number * size : number * size + _PAGE.size]
@@ -317,8 +346,9 @@ class BboltFile:
             return
         if len(page) < _PAGE.size + rows * _ROW_BYTES:
             raise self._damaged(number, "the page is too short for its rows")
-        for _, _, below in _BRANCH_ROW.iter_unpack(page[_PAGE.size : _PAGE.size + rows * _ROW_BYTES]):
-            yield from self._leaves(below, depth + 1)
+        branches = list(_BRANCH_ROW.iter_unpack(page[_PAGE.size : _PAGE.size + rows * _ROW_BYTES]))
+        for _, _, below in branches[::-1] if reverse else branches:
+            yield from self._leaves(below, depth + 1, reverse)
 
     def _page_rows(self, number: int, page: bytes) -> Iterator[tuple[bytes, int, bytes]]:
         """Key, flags and value of each row in a leaf page."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
-from hashlib import sha256
 from itertools import takewhile
 from pathlib import Path
 from typing import Any, Final
@@ -15,6 +14,7 @@ from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
 from ostraka.backup.bbolt import BboltFile, Buckets, Row
+from ostraka.backup.history import parse_change
 from ostraka.errors import Corruption, StorageError
 
 DIGEST_BYTES: Final = 32
@@ -51,24 +51,14 @@ def open_backup(path: Path, skip_hash_check: bool = False) -> BboltFile:
             f"{path} has no SHA-256 at its end: it is incomplete, or was copied from the data directory of an etcd; "
             "in the second case, give --skip-hash-check"
         )
-    digest = sha256()
-    for block in file.blocks():
-        digest.update(block)
-    if digest.digest() != file.data[-DIGEST_BYTES:]:
+    if file.digest() != file.data[-DIGEST_BYTES:]:
         raise Corruption(f"{path} is damaged: its SHA-256 is wrong; use another backup")
     return file
 
 
 def changes(file: BboltFile, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[KeyChange]:
     """The history in the bucket `key`, in order. Raises Corruption."""
-    for key, value in rows:
-        if len(key) not in (17, 18) or key[8:9] != b"_" or key[17:] not in (b"", b"t"):
-            raise Corruption(f"{file.path} is damaged: {key!r} is not a revision; use another backup")
-        try:
-            pair = etcd.KeyValue.FromString(value)
-        except DecodeError as error:
-            raise Corruption(f"{file.path} is damaged: the value of {key!r} is not a KeyValue: {error}") from error
-        yield KeyChange(int.from_bytes(key[:8], "big"), int.from_bytes(key[9:17], "big"), len(key) == 18, pair)
+    return (KeyChange(*parse_change(file, name, value)) for name, value in rows)
 
 
 def newest_pairs(file: BboltFile) -> Iterator[Any]:
@@ -80,9 +70,14 @@ def newest_pairs(file: BboltFile) -> Iterator[Any]:
 def without_history(buckets: Callable[[], Buckets], revision: int) -> Buckets:
     """The buckets of a backup with this revision, as after a compaction at it. Raises StorageError."""
     positions = _newest_positions(_bare_changes(dict(buckets())[b"key"]))
-    found, compacted = dict(buckets()), revision.to_bytes(8, "big") + b"_" + bytes(8)
+    return with_only(buckets(), _at_positions(dict(buckets())[b"key"], positions), revision)
+
+
+def with_only(buckets: Buckets, present: Iterable[Row], revision: int) -> Buckets:
+    """Like `without_history`, if the rows of the present keys are known."""
+    found, compacted = dict(buckets), revision.to_bytes(8, "big") + b"_" + bytes(8)
     meta = dict(found[b"meta"]) | {b"finishedCompactRev": compacted, b"scheduledCompactRev": compacted}
-    found[b"key"], found[b"meta"] = _at_positions(found[b"key"], positions), sorted(meta.items())
+    found[b"key"], found[b"meta"] = present, sorted(meta.items())
     return list(found.items())
 
 

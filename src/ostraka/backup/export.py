@@ -12,29 +12,34 @@ table. So a backup does not block the server's thread, even if the state is larg
 from __future__ import annotations
 
 import os
+import resource
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, suppress
 from functools import partial
 from hashlib import sha256
 from heapq import merge
+from itertools import accumulate
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
 from ostraka.api.packing import varint
 from ostraka.backup import bbolt
 from ostraka.backup.bbolt import Buckets, Row
-from ostraka.backup.contents import without_history
-from ostraka.backup.history import change_rows, up_to
-from ostraka.backup.low_priority import lower_priority, paced
+from ostraka.backup.contents import with_only, without_history
+from ostraka.backup.history import History
+from ostraka.backup.low_priority import lower_priority
 from ostraka.backup.own_buckets import own_buckets
 from ostraka.backup.pages import received_pages
+from ostraka.backup.present_keys import PresentKeys
 from ostraka.backup.users import auth_rows, role_rows, user_rows
 from ostraka.backup.whole.moment import MOMENT_BUCKET, Moment
-from ostraka.database import lease
+from ostraka.database import lease, mvcc
 from ostraka.database.access.auth import AuthState
 from ostraka.database.deletions.steps import Deletions
+from ostraka.database.deletions.view import without_hidden
 from ostraka.database.digest import TrackedTable
 from ostraka.database.mirror.actions import Phase
 from ostraka.database.mirror.steps import STILL_LOADING, stored_state
@@ -45,7 +50,16 @@ from ostraka.model.ids import DEFAULT_GROUP
 from ostraka.model.machine import Table, TableView
 from ostraka.model.requests import SnapshotMeta
 from ostraka.node.snapshots.state_location import APPLIED, DESCRIPTORS, decode_meta, stored_descriptor
+from ostraka.storage.index.key_index import INDEX_LOG
 from ostraka.storage.read_only import ReadOnlyStore
+from ostraka.storage.table.backing import successor
+
+BLOCK_CACHE_BYTES: Final = 512 << 10
+"""A backup reads its blocks in order. With a cache that is larger than the CPU's, a scan takes a third longer."""
+
+MAX_INDEX_BYTES = 64 << 20
+"""Maximum size of the log of a key index that a backup loads, for about 1.5 million keys. With a larger one, the
+process would double the member's memory. It then finds the present keys in the history."""
 
 
 class MemberState(NamedTuple):
@@ -53,20 +67,27 @@ class MemberState(NamedTuple):
 
     applied: SnapshotMeta
     database: DatabaseState
-    table: Table  # Its rows `c` may be stubs or outdated, unless it has hidden keys. Only then a backup needs them.
+    table: Table
+    has_present_rows: bool = True  # If false, the rows `c` may be stubs or outdated.
 
 
-def read_state(directory: Path) -> MemberState:
+def read_state(directory: Path, wants_present_rows: bool = False) -> MemberState:
     """The flushed state in the directory of a table. The server may be running. Raises StorageError."""
-    store = ReadOnlyStore(directory)
+    store = ReadOnlyStore(directory, cache_size=BLOCK_CACHE_BYTES)
     descriptor = stored_descriptor(store.table(DESCRIPTORS), DEFAULT_GROUP)
     table = store.table(descriptor.prefix(DEFAULT_GROUP))
-    if Deletions(TrackedTable(table)).pending:
+    has_present_rows = bool(Deletions(TrackedTable(table)).pending) or (wants_present_rows and _has_small_index(table))
+    if has_present_rows:
         table = MvccTable(store, descriptor.prefix(DEFAULT_GROUP))
     applied = table.get(APPLIED)
     if applied is None:
         raise StorageError(f"the table in {directory} is empty: this member has no data yet; ask another member")
-    return state_at(decode_meta(applied), table)
+    return state_at(decode_meta(applied), table)._replace(has_present_rows=has_present_rows)
+
+
+def _has_small_index(table: TableView) -> bool:
+    sizes = accumulate(len(record) for _, record in table.scan(INDEX_LOG, successor(INDEX_LOG)))
+    return all(size <= MAX_INDEX_BYTES for size in sizes)
 
 
 def state_at(applied: SnapshotMeta, table: Table) -> MemberState:
@@ -79,8 +100,26 @@ def backup(state: MemberState, moment: bytes = b"", has_history: bool = True) ->
     if stored_state(state.table).phase is Phase.LOADING:  # The file would look complete, and might replace a good one.
         raise StorageError(STILL_LOADING.message.removeprefix("ostraka: "))
     more = [(MOMENT_BUCKET, [(b"moment", moment)])] if moment else []
-    compacted_at = 0 if has_history else state.database.revision
-    return with_digest(lambda: sorted([*buckets_of(state), *more], key=lambda bucket: bucket[0]), compacted_at)
+
+    def buckets() -> Buckets:
+        return sorted([*buckets_of(state), *more], key=lambda bucket: bucket[0])
+
+    if has_history:
+        return with_digest(buckets)
+    if not state.has_present_rows:
+        return with_digest(partial(without_history, buckets, state.database.revision))
+    visible = without_hidden(mvcc.without_values(state.table), Deletions(TrackedTable(state.table)).pending)
+    return of_present_keys(buckets, [(state.table, visible.scan(b"c", b"d"))], state.database.revision)
+
+
+def of_present_keys(
+    buckets: Callable[[], Buckets], present: Iterable[tuple[TableView, Iterable[Row]]], revision: int
+) -> Iterator[bytes]:
+    """A backup without history. `present`: tables, each with the rows of its keys at this revision."""
+    with closing(PresentKeys()) as keys:
+        for table, rows in present:
+            keys.add(table, rows)
+        yield from with_digest(lambda: with_only(buckets(), keys, revision))
 
 
 def backup_with_moment(directory: Path, has_history: bool) -> Iterator[bytes]:
@@ -88,18 +127,15 @@ def backup_with_moment(directory: Path, has_history: bool) -> Iterator[bytes]:
     pages = received_pages(sys.stdin.buffer, sys.stdout.buffer, "moment")
     while True:
         page = next(pages)
-        state, limit = read_state(directory), msgspec.msgpack.decode(page, type=Moment).applied
+        state, limit = read_state(directory, not has_history), msgspec.msgpack.decode(page, type=Moment).applied
         if limit is None or state.applied.index <= limit:
             return backup(state, page, has_history)
 
 
-def with_digest(buckets: Callable[[], Buckets], compacted_at: int = 0) -> Iterator[bytes]:
-    """A file of bbolt, and its SHA-256. `buckets`: see `bbolt.write`.
-
-    `compacted_at`: their revision, for a file with only the present keys; 0: with their history.
-    """
+def with_digest(buckets: Callable[[], Buckets]) -> Iterator[bytes]:
+    """A file of bbolt, and its SHA-256. `buckets`: see `bbolt.write`."""
     digest = sha256()
-    for piece in bbolt.write(partial(without_history, buckets, compacted_at) if compacted_at else buckets):
+    for piece in bbolt.write(buckets):
         digest.update(piece)
         yield piece
     yield digest.digest()
@@ -114,7 +150,7 @@ def buckets_of(state: MemberState) -> Buckets:
         (b"authRoles", role_rows(users)),
         (b"authUsers", user_rows(users)),
         (b"cluster", ()),
-        (b"key", paced(up_to(state.database.revision, state.database.compact_revision, _changes(table)))),
+        (b"key", History(partial(_changes, table), state.database.revision, state.database.compact_revision)),
         (b"lease", _leases(table)),
         (b"members", ()),
         (b"members_removed", ()),
@@ -123,8 +159,9 @@ def buckets_of(state: MemberState) -> Buckets:
     )
 
 
-def _changes(table: Table) -> Iterator[Row]:
-    return change_rows(merge(table.scan(b"h", b"i"), Deletions(TrackedTable(table)).missing_history()))
+def _changes(table: Table) -> Iterable[Row]:
+    stored, deletions = table.scan(b"h", b"i"), Deletions(TrackedTable(table))
+    return merge(stored, deletions.missing_history()) if deletions.pending else stored
 
 
 def _leases(table: TableView) -> Iterator[Row]:
@@ -154,12 +191,15 @@ def main() -> int:
     directory, has_history = Path(sys.argv[1]), "--without-history" not in sys.argv[2:]
     if "--with-moment" in sys.argv[2:]:
         return write_out(lambda: backup_with_moment(directory, has_history))
-    return write_out(lambda: backup(read_state(directory), has_history=has_history))
+    return write_out(lambda: backup(read_state(directory, not has_history), has_history=has_history))
 
 
 def write_out(content: Callable[[], Iterator[bytes]]) -> int:
     """Write a backup to the standard output, with a low priority. Returns the exit code."""
     lower_priority()
+    with suppress(ValueError, OSError):  # All files of the table stay open, which the member itself doesn't need.
+        _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     try:
         with open(1, "wb", buffering=0, closefd=False) as out:
             for piece in content():

@@ -16,6 +16,7 @@ from __future__ import annotations
 import sqlite3
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from heapq import merge
 from pathlib import Path
 from typing import Final
@@ -23,11 +24,12 @@ from typing import Final
 import msgspec
 
 from ostraka.backup.bbolt import Buckets, Row
-from ostraka.backup.contents import without_obsolete
-from ostraka.backup.export import lease_row, with_digest, write_out
-from ostraka.backup.history import change_row, change_rows, of_ranges, up_to
+from ostraka.backup.contents import without_history, without_obsolete
+from ostraka.backup.export import BLOCK_CACHE_BYTES, lease_row, of_present_keys, with_digest, write_out
+from ostraka.backup.history import History, change_row, of_ranges, up_to
 from ostraka.backup.low_priority import paced
 from ostraka.backup.pages import received_pages
+from ostraka.backup.present_keys import rows_at
 from ostraka.database import lease, mvcc
 from ostraka.database.commands import KeyValue
 from ostraka.errors import StorageError
@@ -79,8 +81,12 @@ class KeyspaceState:
             raise StorageError("the keyspace was compacted while the backup began: try again")
 
     def buckets(self) -> Buckets:
-        changes = merge(*[self._changes(group) for group in sorted(set(self._owners))])
-        return _buckets(self._timestamp, self._compacted, changes, self._ttls)
+        groups = sorted(set(self._owners))
+        history = History(lambda: merge(*map(self._changes, groups)), self._timestamp, self._compacted)
+        return _buckets(self._compacted, history, self._ttls)
+
+    def file_without_history(self) -> Iterator[bytes]:
+        return of_present_keys(self.buckets, map(self._present, sorted(set(self._owners))), self._timestamp)
 
     def with_history(self) -> Buckets:
         """The buckets for a backup with history. Compacted versions are left out if they may have gaps."""
@@ -97,8 +103,14 @@ class KeyspaceState:
     def _changes(self, group: GroupId) -> Iterator[Row]:
         """The history of the ranges that this group owned."""
         end = b"h" + mvcc.encode_change_id(self._timestamp + 1, 0)
-        is_owned = [owner == group for owner in self._owners]
-        return change_rows(of_ranges(self._table(group).scan(b"h", end), self._starts, is_owned))
+        return of_ranges(self._table(group).scan(b"h", end), self._starts, self._is_owned(group))
+
+    def _present(self, group: GroupId) -> tuple[TableView, Iterator[Row]]:
+        table = self._table(group)
+        return table, rows_at(table, self._starts, self._is_owned(group), self._timestamp)
+
+    def _is_owned(self, group: GroupId) -> list[bool]:
+        return [owner == group for owner in self._owners]
 
 
 class ReceivedHistory:
@@ -128,21 +140,24 @@ class ReceivedHistory:
 
     def buckets(self) -> Buckets:
         changes = self._file.execute("SELECT * FROM changes ORDER BY name")
-        return _buckets(self._timestamp, self._compacted, changes, self._ttls)
+        return _buckets(self._compacted, paced(up_to(self._timestamp, self._compacted, changes)), self._ttls)
+
+    def file_without_history(self) -> Iterator[bytes]:
+        return with_digest(partial(without_history, self.buckets, self._timestamp))
 
     def with_history(self) -> Buckets:
         return without_obsolete(self.buckets, self._compacted) if self._compacted else self.buckets()
 
 
-def _buckets(timestamp: Timestamp, compacted: Timestamp, changes: Iterator[Row], ttls: dict[int, int]) -> Buckets:
-    """`ttls`: those of the leases a moment after the timestamp."""
+def _buckets(compacted: Timestamp, changes: Iterable[Row], ttls: dict[int, int]) -> Buckets:
+    """`ttls`: those of the leases a moment after the backup's timestamp."""
     meta = [(b"consistent_index", (1).to_bytes(8, "big"))]
     if compacted:  # etcd completes an unfinished compaction when it starts.
         meta.append((b"scheduledCompactRev", compacted.to_bytes(8, "big") + b"_" + bytes(8)))
     meta.append((b"term", (1).to_bytes(8, "big")))
     return (
         *[(name, ()) for name in _BUCKETS],
-        (b"key", paced(up_to(timestamp, compacted, changes))),
+        (b"key", changes),
         (b"lease", sorted([lease_row(*each) for each in ttls.items()])),
         *[(name, ()) for name in _LATER_BUCKETS],
         (b"meta", meta),
@@ -158,12 +173,12 @@ def keyspace_backup(
         state = KeyspaceState(tables_in(directory), ledger, timestamp, (), complete)
     else:
         state = ReceivedHistory(received_pages(sys.stdin.buffer, sys.stdout.buffer, "keyspace"), timestamp)
-    return with_digest(state.with_history) if has_history else with_digest(state.buckets, timestamp)
+    return with_digest(state.with_history) if has_history else state.file_without_history()
 
 
 def tables_in(directory: Path) -> Callable[[GroupId], TableView]:
     """The tables of all groups in this directory."""
-    store = ReadOnlyStore(directory)
+    store = ReadOnlyStore(directory, cache_size=BLOCK_CACHE_BYTES)
     return lambda group: store.table(stored_descriptor(store.table(DESCRIPTORS), group).prefix(group))
 
 

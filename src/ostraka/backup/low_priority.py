@@ -10,9 +10,9 @@ import contextlib
 import os
 from collections.abc import Iterator
 from time import monotonic, process_time, sleep
-from typing import Final
+from typing import Final, TypeVar
 
-from ostraka.backup.bbolt import Row
+Row = TypeVar("Row")
 
 ROWS: Final = 16  # Rows between two readings of the clocks.
 WORK: Final = 0.002  # Seconds of CPU time between two pauses.

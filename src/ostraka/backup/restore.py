@@ -18,13 +18,13 @@ from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
 from ostraka.backup.bbolt import BboltFile, Row
-from ostraka.backup.contents import changes
 from ostraka.backup.own_buckets import restored_objects
+from ostraka.backup.restored_keys import RestoredKeys
 from ostraka.backup.revisions import first_bump
 from ostraka.backup.users import restore_users
-from ostraka.database import compaction, lease, mvcc
+from ostraka.database import compaction, lease
 from ostraka.database.access.auth import AuthState
-from ostraka.database.commands import COMMAND_VERSION, KeyValue
+from ostraka.database.commands import COMMAND_VERSION
 from ostraka.database.digest import TrackedTable
 from ostraka.database.state import FIRST_REVISION_KEY, RESTORED_KEY, STATE_KEY, WITHOUT_HISTORY, DatabaseState
 from ostraka.errors import Corruption
@@ -58,9 +58,12 @@ def fill(table: Table, commit: Callable[[], None], file: BboltFile, bump: int | 
     """
     restored, state = Restored(), DatabaseState(cluster_version=COMMAND_VERSION)
     access: dict[bytes, list[Row]] = {b"auth": [], b"authRoles": [], b"authUsers": []}
+    keeps_history = not mark_compacted or bump == 0  # The changes of the compact revision itself must stay.
+    keys = RestoredKeys(table, file, keeps_history)
     for name, rows in file.buckets():
         if name == b"key":
-            restored.old_revision = _restore_changes(table, commit, file, rows)
+            keys.write(rows, PartialCommits(commit).count)
+            commit()
         elif name == b"lease":
             restored.leases = _restore_leases(table, commit, file, rows)
         elif name == b"meta":
@@ -72,11 +75,13 @@ def fill(table: Table, commit: Callable[[], None], file: BboltFile, bump: int | 
         table.put(key, row)
         commit()
     restored.users = len(access[b"authUsers"])
-    restored.old_revision = max(restored.old_revision, state.compact_revision)
+    restored.old_revision = max(keys.revision, state.compact_revision)
     state.revision = restored.old_revision
+    if not keeps_history:
+        state.sweep_from = compaction.sweep_start(state.revision + 1)
     raise_revision(table, commit, state, bump, mark_compacted)
     restored.revision = state.revision
-    restored.keys = sum(1 for _ in mvcc.without_values(table).scan(b"c", b"d"))
+    restored.keys = keys.count
     return restored
 
 
@@ -116,26 +121,6 @@ def raise_revision(
         )
         commit()
     table.put(STATE_KEY, _encode(state))
-
-
-def _restore_changes(table: Table, commit: Callable[[], None], file: BboltFile, rows: Iterator[Row]) -> int:
-    """Write the history of all keys. Returns the last revision."""
-    revision, part = 1, PartialCommits(commit)
-    for change in changes(file, rows):
-        revision, pair = change.revision, change.pair
-        if not pair.key:
-            continue
-        mvcc.append_change(table, stored_pair(pair, revision, change.is_deletion), change.sub)
-        part.count(len(pair.value))
-    commit()
-    return revision
-
-
-def stored_pair(pair: etcd.KeyValue, revision: int, is_deletion: bool) -> KeyValue:
-    """A change of etcd, as the history stores it."""
-    if is_deletion:
-        return KeyValue(pair.key, 0, revision, 0, b"")
-    return KeyValue(pair.key, pair.create_revision, revision, pair.version, pair.value, pair.lease)
 
 
 def _restore_leases(table: Table, commit: Callable[[], None], file: BboltFile, rows: Iterator[Row]) -> int:

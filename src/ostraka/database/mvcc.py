@@ -273,15 +273,17 @@ def append_change(table: Table, pair: KeyValue, sub: int) -> None:
 
     `sub`: the number of the change in its revision. Earlier changes of the key may be missing.
     """
-    change_id = encode_change_id(pair.mod_revision, sub)
-    previous = table.get(b"c" + pair.key) or table.get(b"d" + pair.key)
-    if previous is None and pair.version != 1:  # The previous change was compacted, so the link leads nowhere.
-        header = _SHORT_HEADERS[1] + change_id + _NO_LINK
-    else:
-        header = next_header(previous, change_id)
-    row = header + _encode(pair)
-    table.put(b"h" + change_id, row)
+    row = restored_row(table.get(b"c" + pair.key) or table.get(b"d" + pair.key), pair, sub)
+    table.put(b"h" + change_id_of(row), row)
     _index_change(table, row)
+
+
+def restored_row(previous: bytes | None, pair: KeyValue, sub: int) -> bytes:
+    """The row for `append_change`. `previous`: the key's last row so far."""
+    change_id = encode_change_id(pair.mod_revision, sub)
+    if previous is None and pair.version != 1:  # The previous change was compacted, so the link leads nowhere.
+        return _SHORT_HEADERS[1] + change_id + _NO_LINK + _encode(pair)
+    return next_header(previous, change_id) + _encode(pair)
 
 
 def rebuild_indexes(table: Table) -> Iterator[None]:

@@ -90,6 +90,32 @@ def add_stored_pair(parts: list[bytes], row: bytes, at: int, with_value: bool) -
     return size
 
 
+def packed_size(row: bytes, at: int, full_size: int) -> int:
+    """The result of `add_stored_pair` with the value. The row may be a stub: `full_size` is that of the whole row."""
+    length, at = _number(row, at + 1)
+    size = _field_size(length) + length
+    at += length
+    for _ in range(3):  # The two revisions and the version.
+        number, at = _number(row, at)
+        size += _field_size(number)
+    length, at = _number(row, at)
+    owner, end = _number(row, at + length)
+    if end < full_size:  # The stub lacks the value, and all but one of the 1, 2 or 4 bytes for its length.
+        missing = full_size - end
+        length = missing - (0 if missing <= 0xFF else 1 if missing <= 0x10000 else 3)
+    if length:
+        size += _field_size(length) + length
+    return size + _field_size(owner % (1 << 64)) if owner else size
+
+
+def _field_size(number: int) -> int:
+    size = 2
+    while number >= 0x80:
+        number >>= 7
+        size += 1
+    return size
+
+
 def _number(row: bytes, at: int) -> tuple[int, int]:
     """The number of the item at this offset, and the offset after this number."""
     kind = row[at]

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from ostraka.backup.bbolt import BboltFile
 from ostraka.backup.contents import changes, lease_ttls, newest_pairs
 from ostraka.backup.own_buckets import OBJECTS, with_keyspace_permissions
-from ostraka.backup.restore import stored_pair
+from ostraka.backup.restored_keys import stored_pair
 from ostraka.backup.users import read_users
 from ostraka.client.backup import download_backup
 from ostraka.database.commands import KeyValue

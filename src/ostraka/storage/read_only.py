@@ -29,12 +29,14 @@ class ReadOnlyStore(RocksReader):
     All files stay open. So the disk space of files that the store's own process removes is free only after `close`.
     """
 
-    def __init__(self, path: Path, links: Path | None = None) -> None:
+    def __init__(self, path: Path, links: Path | None = None, cache_size: int = 32 << 20) -> None:
         """Open the store. `links`: another directory through which its files are opened. Raises StorageError."""
         if not (path / "CURRENT").exists():
             raise StorageError(f"there is no table in {path}: give the data directory of a member that was started")
         for attempt in range(1, OPENING_ATTEMPTS + 1):
-            options = rocksdict.Options(raw_mode=True)
+            options, blocks = rocksdict.Options(raw_mode=True), rocksdict.BlockBasedOptions()
+            blocks.set_block_cache(rocksdict.Cache(cache_size))
+            options.set_block_based_table_factory(blocks)
             try:
                 families = Families(links or path, options, options, options, rocksdict.AccessType.read_only(False))
                 break

@@ -28,6 +28,7 @@ from ostraka.client.connections.outcomes import error_of
 from ostraka.consensus.pbft.messages import Certified
 from ostraka.database.call_journal import CallRecorder
 from ostraka.database.machine import Database
+from ostraka.database.rows.table import MvccTable
 from ostraka.errors import NotExecuted
 from ostraka.files import WholeFile
 from ostraka.model.ids import DEFAULT_GROUP, Index
@@ -57,7 +58,8 @@ async def save_certified(calls: QuorumCalls, path: Path) -> int:
                 TemporaryDirectory(prefix=f"{path.name}.", dir=path.parent) as directory,
                 closing(RocksStore(Path(directory), lambda callback: callback())) as store,
             ):
-                table = store.table(Descriptor().prefix(DEFAULT_GROUP))
+                store.use_newest_format()
+                table = MvccTable(store, Descriptor().prefix(DEFAULT_GROUP), is_plain=True)
                 try:
                     meta = await _Download(calls, endpoint, table).run(index)
                 except NotExecuted as error:

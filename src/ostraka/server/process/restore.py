@@ -39,7 +39,8 @@ def restore_backup(config: ServerConfig, file: BboltFile, bump: int | None, mark
     """
     founding = founding_file(config)
     origin = blake2b(f"{'' if founding else config.cluster_id} {bump} {mark_compacted}".encode(), digest_size=8)
-    for block in file.blocks():
+    # Existing founding files have the hash of the pages themselves, which takes a third of a restore's time.
+    for block in file.blocks() if founding else [file.digest()]:
         origin.update(block)
     if founding is not None and founding.restored != origin.hexdigest():
         raise ConfigurationError(

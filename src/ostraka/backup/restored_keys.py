@@ -1,0 +1,90 @@
+"""Writes the bucket `key` of a backup to an empty table. It is nearly all the work of a restore."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+from zlib import crc32
+
+from ostraka.backup.bbolt import BboltFile, Row
+from ostraka.backup.history import parse_change
+from ostraka.database import lease, mvcc
+from ostraka.database.commands import KeyValue
+from ostraka.database.stored_pairs import stored_lease
+from ostraka.model.machine import Table
+
+FILE_BYTES_PER_BIT: Final = 4
+"""The size of `_SeenKeys`, relative to the file. Even the smallest rows then have a dozen bits."""
+
+MAX_BITS: Final = 1 << 29
+
+
+class _SeenKeys:
+    """A Bloom filter with one hash. It saves two lookups in the table for the first change of most keys."""
+
+    def __init__(self, bits: int) -> None:
+        self._bytes: Final = bytearray(bits // 8 + 1)
+        self._bits: Final = bits
+
+    def add(self, key: bytes) -> bool:
+        """Add a key. Returns False if it is certainly new."""
+        bit = crc32(key) % self._bits
+        before = self._bytes[bit >> 3]
+        after = before | 1 << (bit & 7)
+        self._bytes[bit >> 3] = after
+        return after == before
+
+
+class RestoredKeys:
+    """The keys of a table that is being restored."""
+
+    def __init__(self, table: Table, file: BboltFile, keeps_history: bool) -> None:
+        """`keeps_history`: if false, the rows are as after a compaction above all changes."""
+        self.revision = 1  # That of the last change.
+        self.count = 0  # The number of existing keys.
+        self._table: Final = table
+        self._without_values: Final = mvcc.without_values(table)
+        self._file: Final = file
+        self._keeps_history: Final = keeps_history
+        self._seen: Final = _SeenKeys(min(file.size // FILE_BYTES_PER_BIT, MAX_BITS))
+
+    def write(self, rows: Iterator[Row], written: Callable[[int], None]) -> None:
+        """Write the bucket's rows. `written` gets the size of each. Raises Corruption."""
+        for name, value in rows:
+            revision, sub, is_deletion, pair = parse_change(self._file, name, value)
+            self.revision = revision
+            stored = stored_pair(pair, revision, is_deletion)
+            if stored.key:
+                self._append(stored, sub)
+                written(len(value))
+
+    def _append(self, pair: KeyValue, sub: int) -> None:
+        table, key = self._table, pair.key
+        present = deletion = None
+        if self._seen.add(key):
+            present = self._without_values.get(b"c" + key)
+            if present is None and self._keeps_history:
+                deletion = table.get(b"d" + key)
+        owner = 0 if present is None else stored_lease(present, mvcc.pair_offset(present))
+        if owner != pair.lease:
+            lease.move_key(table, key, owner, pair.lease)
+        if present is not None:
+            self.count -= 1
+            table.delete(b"c" + key)
+            if not self._keeps_history:
+                table.delete(mvcc.history_key(present))
+        elif deletion is not None:
+            table.delete(b"d" + key)
+        exists = pair.version != 0
+        self.count += exists
+        if exists or self._keeps_history:
+            row = mvcc.restored_row(present or deletion, pair, sub)
+            table.put(mvcc.history_key(row), row)
+            table.put((b"c" if exists else b"d") + key, row)
+
+
+def stored_pair(pair: Any, revision: int, is_deletion: bool) -> KeyValue:
+    """A change of etcd, as the history stores it. `pair`: etcd's `KeyValue`."""
+    if is_deletion:
+        return KeyValue(pair.key, 0, revision, 0, b"")
+    return KeyValue(pair.key, pair.create_revision, revision, pair.version, pair.value, pair.lease)

@@ -20,6 +20,7 @@ from tests.process.recorder import until
 
 pytestmark = pytest.mark.skipif(ostraka.is_compiled(), reason="the exercises replace a part of what is compiled")
 SIMULATED = [name for name in labs.NAMES if labs.load(name).is_simulated]
+LAPTOP = {"width": 1280, "height": 600, "deviceScaleFactor": 1, "mobile": False}  # Inside the browser's window.
 TRACE = "$('viewer').contentDocument.body.innerText"
 LEADERS = "[...document.querySelectorAll('#stage .leader .name')].map(each => each.textContent)"
 
@@ -128,3 +129,9 @@ def test_each_step_draws_its_subject(browser, tmp_path, name, subjects):
     )
     assert [each for each in subjects if each not in drawn] == []
     assert "Check failed" in drawn and "NaN" not in drawn and "undefined" not in drawn
+    browser.call("Emulation.setDeviceMetricsOverride", **LAPTOP)
+    bottom = browser.evaluate(
+        """Math.max(...Object.keys(lab.runs).flatMap(name => lab.runs[name].flatMap((_, k) =>
+          (showRun(name, k), ["next", "lesson"].map(id => $(id).getBoundingClientRect().bottom + scrollY)))))"""
+    )
+    assert bottom <= LAPTOP["height"], "the text and the button Next show without scrolling"

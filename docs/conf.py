@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 import re
 import shutil
+import sys
 import textwrap
 from pathlib import Path
 
@@ -23,11 +24,14 @@ ROOT = Path(__file__).parent.parent
 LINK = re.compile(r"\[((?:[^\[\]]|\[[^\]]*\])*)\]\((?!https?://|#)([^)#\s]+)(#[^)\s]*)?\)")
 LAB = re.compile(r"^\[Lab\]\(labs\.md\): `ostraka lab (\w+)(?: --break ([\w-]+))? --view`$", re.MULTILINE)
 LAB_FRAME = r'<iframe class="lab" title="The lab \1" src="../lab/\1.html#\2/1" loading="lazy"></iframe>'
+ARGUMENT = re.compile(r"(?<=\.)\n(?=`\w+`(?:, `\w+`)*: )")
 README = "../README.md"
+
+sys.path.append(str(ROOT / "docs"))  # For the extension beside this file.
 
 project = "Ostraka"
 version = release = ostraka.__version__
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.autosummary"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.autosummary", "blocking_reference"]
 myst_heading_anchors = 4
 html_theme = "furo"
 html_title = f"Ostraka {version}"
@@ -99,6 +103,11 @@ def mark_code(app: Sphinx, kind: str, name: str, described: object, options: obj
     lines[:] = "\n\n".join(map(_marked, "\n".join(lines).split("\n\n"))).splitlines()
 
 
+def separate_arguments(app: Sphinx, kind: str, name: str, described: object, options: object, lines: list[str]) -> None:
+    """Begin a paragraph at each line of a docstring that begins to explain an argument."""
+    lines[:] = ARGUMENT.sub("\n\n", "\n".join(lines)).split("\n")
+
+
 def _marked(paragraph: str) -> str:
     code = textwrap.dedent(paragraph).strip("\n")
     try:
@@ -111,6 +120,7 @@ def _marked(paragraph: str) -> str:
 def setup(app: Sphinx) -> None:
     """Register the functions above."""
     app.connect("autodoc-process-docstring", mark_code)
+    app.connect("autodoc-process-docstring", separate_arguments)
     app.connect("source-read", change_links)
     app.connect("build-finished", copy_files)
     app.connect("build-finished", write_labs)

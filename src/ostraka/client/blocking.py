@@ -283,10 +283,13 @@ class Election(BlockingWrapper[AsyncElection]):
 
 
 class Client(KV[AsyncClient]):
-    """A client of a cluster, for any number of threads: see `asynchronous.AsyncClient`.
+    """A client of a cluster of Ostraka or etcd, for any number of threads.
 
-    with Client(["127.0.0.1:2379"]) as client:
-        client.put("hello", "world")
+        with Client(["127.0.0.1:2379"]) as client:
+            client.put("hello", "world")
+
+    A failed call is retried on the next endpoint if it was certainly not executed, or if it only reads. Otherwise it
+    raises OutcomeUnknown. In a `session()`, a write is always retried, and the cluster executes it once.
     """
 
     def __init__(

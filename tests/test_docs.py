@@ -38,12 +38,12 @@ def test_names_of_tests_are_found() -> None:
     assert TEST.findall("`tests/a/test_b.py::test_c`, so") == [("tests/a/test_b.py", "test_c")]
 
 
-def test_functions_named_in_the_architecture_exist() -> None:
-    page = ROOT / "docs/internals/architecture.md"
-    named = NAMED.findall(page.read_text())
+def test_functions_named_in_the_architecture_and_the_lessons_exist() -> None:
+    pages = [ROOT / "docs/internals/architecture.md", *ROOT.glob("docs/start/*.md")]
+    named = [(page, *each) for page in pages for each in NAMED.findall(page.read_text())]
     assert len(named) > 10
     missing = []
-    for name, target in named:
+    for page, name, target in named:
         *owner, last = name.split(".")
         text = (page.parent / target).read_text()
         if not all(re.search(rf"^ *(?:def|class) {each}\b", text, re.MULTILINE) for each in (*owner, last)):

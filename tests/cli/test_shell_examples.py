@@ -32,6 +32,8 @@ ELSEWHERE = {
     "docs/use/keyspaces.md": r"",  # tests/process/test_keyspaces.py
     "docs/internals/protocols/pbft.md": r"",  # tests/process/test_pbft.py
     "docs/start/tutorial.md": r"",  # tests/process/test_tutorial.py
+    "docs/start/consistency.md": r"ostraka check ",  # tests/labs/test_lessons.py
+    "docs/start/distributed_transactions.md": r"ostraka check ",  # The same.
     "docs/use/simulating.md": r"",  # tests/cli/test_simulate.py
 }
 HISTORY = (

@@ -7,6 +7,8 @@ PAGES = (
     "docs/use/client.md",
     "docs/use/collections.md",
     "docs/start/consistency.md",
+    "docs/start/distributed_transactions.md",
+    "docs/use/reads.md",
     "docs/use/recipes.md",
     "docs/use/sagas.md",
 )

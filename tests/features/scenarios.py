@@ -41,7 +41,7 @@ def keys(at):
 
 
 def local_reads(at):
-    """[serializable reads](../start/consistency.md)"""
+    """[serializable reads](reads.md)"""
     at.call("KV/Range", "revision", key=at.key, serializable=True)
     at.run(f"get {at.name} --serializable")
 

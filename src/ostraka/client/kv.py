@@ -32,7 +32,7 @@ class AsyncBasicKV:
 
     Reads are linearizable by default. `consistency`: "linearizable", "bounded", "session" (only in a session) or
     "eventual", which need less time and also work while the member can't reach the others. `max_staleness`: for bounded
-    reads, the maximum age of the data in seconds. docs/start/consistency.md compares the levels.
+    reads, the maximum age of the data in seconds. docs/use/reads.md compares the levels.
 
     Methods that only read raise NotExecuted or a subclass. Others may also raise OutcomeUnknown or a subclass.
     """

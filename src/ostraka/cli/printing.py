@@ -58,6 +58,11 @@ def print_as(
             _write("".join(text + "\n" for text in texts).encode("utf-8", "surrogateescape"))
 
 
+def print_result(output_format: str | None, line: str, **fields: object) -> None:
+    """Print a result that is one plain line, or else one row with these fields."""
+    print_as(output_format, [line], tuple(fields), [tuple(fields.values())], fields)
+
+
 def print_table(columns: Sequence[str], rows: Rows) -> None:
     """Print a table. Each column is as wide as its longest cell."""
     texts = [tuple(columns), *(tuple(printable(str(cell)) for cell in row) for row in rows)]

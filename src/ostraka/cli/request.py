@@ -8,6 +8,7 @@ import shlex
 import sys
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, NoReturn
 
 from ostraka.cli.connection import (
@@ -31,6 +32,7 @@ from ostraka.client.operations import prefix_end
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown, TlsError, Unavailable
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import SECOND
+from ostraka.model.printed_ids import SIGNED_IDS, read_id
 from ostraka.text import WIDE_MARKS, decode_text, printable
 
 DEFAULT_TIMEOUT = 5.0  # Seconds to wait for a reply.
@@ -128,13 +130,18 @@ class Parser(argparse.ArgumentParser):
 
     def parse_args(self, args: Any = None, namespace: Any = None) -> Any:
         """Parse the arguments, and ask for a missing password."""
-        options = super().parse_args(args, namespace)
+        return self._complete(partial(super().parse_args, args, namespace))
+
+    def parse_intermixed_args(self, args: Any = None, namespace: Any = None) -> Any:
+        """As `parse_args`, but options may stand between optional positional arguments."""
+        return self._complete(partial(super().parse_intermixed_args, args, namespace))
+
+    def _complete(self, parse: Callable[[], argparse.Namespace]) -> argparse.Namespace:
+        """Parse the arguments, add those of the client's file, and check the common options."""
+        options = parse()
         if options.config or os.environ.get(CONFIG_VARIABLE):
-            try:
-                self.set_defaults(**defaults(options.config))
-            except ConfigurationError as error:
-                self.exit(print_error(error))
-            options = super().parse_args(args, namespace)
+            use_config_file(self, options.config)
+            options = parse()
         complete_tls(self, options)
         complete_login(self, options)
         if hasattr(options, "consistency"):
@@ -168,6 +175,14 @@ class Parser(argparse.ArgumentParser):
         super().error(message)
 
 
+def use_config_file(parser: argparse.ArgumentParser, file: str | None) -> None:
+    """Make the settings in a client's file the defaults of the options. Exits if the file can't be used."""
+    try:
+        parser.set_defaults(**defaults(file))
+    except ConfigurationError as error:
+        parser.exit(print_error(error))
+
+
 def command_parser(name: str, description: str, key_options: Sequence[str] = KEY_OPTIONS) -> argparse.ArgumentParser:
     """A parser for the command `name`, with the options that all requests have in common.
 
@@ -196,7 +211,7 @@ def command_parser(name: str, description: str, key_options: Sequence[str] = KEY
         type=positive_seconds,
         default=DEFAULT_TIMEOUT,
         metavar="SECONDS",
-        help="maximum time to wait for the reply; default: 5",
+        help="maximum time to wait for the reply; default: %(default)g",
     )
     add_tls_options(parser, key_options)
     add_login_options(parser)
@@ -261,12 +276,8 @@ def integer(minimum: int, maximum: int = (1 << 63) - 1) -> Callable[[str], int]:
 
 
 def lease_id(text: str) -> int:
-    """Parse the id of a lease, which is hexadecimal."""
-    try:
-        found = int(text, 16)
-    except ValueError:
-        found = 0
-    if not 0 < found < 1 << 63:
+    """Parse the id of a lease."""
+    if not (found := read_id(text, SIGNED_IDS)):
         raise argparse.ArgumentTypeError(
             f"{text!r} is not the id of a lease: give up to 16 hexadecimal digits, not all zero"
         )

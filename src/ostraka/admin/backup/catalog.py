@@ -17,6 +17,7 @@ from ostraka.backup.whole.locations import Location, location_of
 from ostraka.backup.whole.manifest import MANIFEST, Manifest, Part, read_manifest, size_and_digest
 from ostraka.backup.whole.series import INCOMPLETE, WHOLE, time_of
 from ostraka.errors import Corruption, Refused, StorageError
+from ostraka.model.printed_ids import UNSIGNED_IDS, read_id
 
 MAX_CLOCK_ERROR: Final = timedelta(hours=1)  # A backup with a later date is not taken for the newest one.
 
@@ -132,7 +133,8 @@ class Catalog:
             for error in self.unreadable.values():
                 raise error
             raise Refused(f"this location has no {self._wanted}: it is no backup, or its save has not finished")
-        own = self._of_cluster(cluster.lower().lstrip("0"))
+        number = read_id(cluster, {read_id(each.cluster, UNSIGNED_IDS) or 0 for each in self.backups})
+        own = self._of_cluster(f"{number:x}" if number else cluster.lower().lstrip("0"))
         latest = datetime.now(UTC) + MAX_CLOCK_ERROR
         prefers_manual = before is None and is_early is None
 

@@ -19,6 +19,7 @@ from ostraka.cli.request import (
 )
 from ostraka.errors import Refused
 from ostraka.model.buckets import ValueType
+from ostraka.model.printed_ids import UNSIGNED_IDS, read_id
 
 
 def create(arguments: Sequence[str]) -> int:
@@ -111,7 +112,6 @@ def _ring_row(each: Any) -> Sequence[object]:
 
 
 def _member(text: str) -> int:
-    try:
-        return int(text, 16)
-    except ValueError:
-        raise argparse.ArgumentTypeError(f"{text!r} is not the id of a member: see ostraka members") from None
+    if (member := read_id(text, UNSIGNED_IDS)) is None:
+        raise argparse.ArgumentTypeError(f"{text!r} is not the id of a member: see ostraka members")
+    return member

@@ -15,6 +15,7 @@ from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.cli.connection import open_client
 from ostraka.cli.paths import path_argument
+from ostraka.cli.printing import print_result
 from ostraka.cli.request import DONE, NOT_DONE, command_parser, integer, print_error
 from ostraka.client import Client
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
@@ -42,7 +43,7 @@ def save(arguments: Sequence[str]) -> int:
         return NOT_DONE
     except OstrakaError as error:
         return print_error(error)
-    print(f"{count} keys of the bucket {options.bucket} are saved")
+    print_result(options.output, f"{count} keys of the bucket {options.bucket} are saved", keys=count)
     return DONE
 
 
@@ -75,7 +76,7 @@ def restore(arguments: Sequence[str]) -> int:
         return NOT_DONE
     except OstrakaError as error:
         return print_error(error)
-    print(f"{count} keys are restored to the bucket {options.bucket}")
+    print_result(options.output, f"{count} keys are restored to the bucket {options.bucket}", keys=count)
     return DONE
 
 

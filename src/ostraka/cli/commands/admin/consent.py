@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from msgspec.structs import asdict
 
 from ostraka.cli.connection import open_client
-from ostraka.cli.printing import print_as
+from ostraka.cli.printing import print_as, print_result
 from ostraka.cli.request import DONE, command_parser, print_error
 from ostraka.client.access import calls_of, wait_for
 from ostraka.client.bft.quorum_calls import QuorumCalls
@@ -50,7 +50,7 @@ def withdraw(arguments: Sequence[str]) -> int:
         _execute(options, WithdrawConsent(printable(options.id).lower()))
     except OstrakaError as error:
         return print_error(error)
-    print_as(options.output, [f"consent {options.id} is withdrawn"], ("id",), [(options.id,)], {"id": options.id})
+    print_result(options.output, f"consent {options.id} is withdrawn", id=options.id)
     return DONE
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import secrets
+import sys
 import tempfile
 import threading
 import webbrowser
@@ -23,6 +24,7 @@ from typing import Final
 
 from ostraka.api import etcd
 from ostraka.cli.connection import http_context, open_client
+from ostraka.cli.printing import print_result
 from ostraka.cli.request import DONE, NOT_DONE, call_when_ready, command_parser, integer, print_error
 from ostraka.client import Client
 from ostraka.errors import ConfigurationError, OstrakaError, Refused, Unauthenticated
@@ -45,7 +47,10 @@ def dashboard(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     try:
         with open_client(options) as client, Proxy(options, client) as proxy, tempfile.TemporaryDirectory() as private:
-            print(f"Keep this URL secret, since it has your rights. Ctrl-C ends it.\n{proxy.url}", flush=True)
+            warning = "Keep this URL secret, since it has your rights. Ctrl-C ends it."
+            print(warning, file=sys.stderr if options.output else sys.stdout)
+            print_result(options.output, proxy.url, url=proxy.url)
+            sys.stdout.flush()
             if not options.no_browser:  # Other users could read the URL in the browser's command line.
                 page = Path(private, "dashboard.html")
                 page.write_text(f'<meta http-equiv="refresh" content="0; url={proxy.url}">', encoding="utf-8")

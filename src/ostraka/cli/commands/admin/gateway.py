@@ -16,8 +16,8 @@ from typing import Final
 
 from ostraka.api import etcd
 from ostraka.cli.connection import add_key_options, add_tls_options, complete_tls, tls_of
-from ostraka.cli.paths import path_argument
-from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE
+from ostraka.cli.paths import path_argument, path_text
+from ostraka.cli.request import DONE, NOT_DONE, WRONG_USAGE, use_config_file
 from ostraka.client.asynchronous import create_quorum_calls
 from ostraka.client.bft.gateway import Gateway
 from ostraka.client.bft.quorum_calls import QuorumCalls
@@ -49,6 +49,9 @@ def gateway(arguments: Sequence[str]) -> int:
         f"{DEFAULT_ENDPOINTS}",
     )
     parser.add_argument(
+        "--config", type=path_text, metavar="FILE", help="a client's file with the members' endpoints, and with keys"
+    )
+    parser.add_argument(
         "--listen", default="127.0.0.1:2379", help="local address to listen on; default: 127.0.0.1:2379"
     )
     parser.add_argument(
@@ -62,6 +65,10 @@ def gateway(arguments: Sequence[str]) -> int:
     )
     add_tls_options(parser)
     options = parser.parse_args(arguments)
+    # $OSTRAKA_CLIENT_CONFIG does not count: all clients of the gateway would get the rights of that file's user.
+    if options.config:
+        use_config_file(parser, options.config)
+        options = parser.parse_args(arguments)
     if not options.cluster_keys:
         parser.error("the following arguments are required: --cluster-keys")
     options.endpoints = options.endpoints.split(",")

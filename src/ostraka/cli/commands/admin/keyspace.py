@@ -16,6 +16,7 @@ from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.command_table import KEYSPACE_KINDS
 from ostraka.cli.connection import open_client
 from ostraka.cli.paths import path_argument
+from ostraka.cli.printing import print_result
 from ostraka.cli.request import (
     DONE,
     NOT_DONE,
@@ -183,7 +184,7 @@ def restore(arguments: Sequence[str]) -> int:
         return NOT_DONE
     except OstrakaError as error:
         return print_error(error)
-    print(f"{count} keys are restored to the keyspace {options.keyspace}")
+    print_result(options.output, f"{count} keys are restored to the keyspace {options.keyspace}", keys=count)
     return DONE
 
 

@@ -26,6 +26,7 @@ from ostraka.database import error_messages
 from ostraka.database.access.signed_commands import DescribeCluster
 from ostraka.database.commands import ClusterDescription
 from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown
+from ostraka.model.printed_ids import UNSIGNED_IDS, read_id
 from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, CONSENT_IS_LOGGED
 from ostraka.server.services.cluster.service import KEY, REPLACES, member_message
 from ostraka.text import printable
@@ -207,13 +208,11 @@ def find_member(options: argparse.Namespace, endpoints: Sequence[str] = (), kind
         raise ValueError(f"{len(named)} {kind}s have the name {wanted} ({ids}): give an id")
     if named:
         return named[0]
-    try:
-        node = int(wanted, 16)
-    except ValueError:
+    # The list may be outdated, so the cluster also gets an id that is not in it.
+    node = read_id(wanted, {each.id for each in found}) or read_id(wanted, UNSIGNED_IDS)
+    if node is None:
         listed = ", ".join(f"{each.id:x} {each.name}".strip() for each in found)
-        raise ValueError(f"there is no {kind} {wanted!r}; the {kind}s are {listed}") from None
-    if not 0 <= node < 1 << 64:
-        raise ValueError(f"{wanted} is not the id of a {kind}: ids have at most 16 digits")
+        raise ValueError(f"there is no {kind} {wanted!r}; the {kind}s are {listed}")
     return node
 
 

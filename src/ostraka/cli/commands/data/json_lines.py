@@ -22,6 +22,7 @@ from ostraka.api import etcd
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import client_arguments, open_client
 from ostraka.cli.paths import path_text
+from ostraka.cli.printing import print_result
 from ostraka.cli.request import DONE, NOT_DONE, add_keyspace_option, command_parser, print_error
 from ostraka.cli.times import add_past_options, chosen_revision
 from ostraka.client import AsyncClient
@@ -49,6 +50,8 @@ def export_keys(arguments: Sequence[str]) -> int:
     add_past_options(parser)
     add_keyspace_option(parser)
     options = parser.parse_args(arguments)
+    if options.hex or options.output not in (None, "json"):
+        print("ostraka: an export is always JSON Lines; for -o and --hex, use ostraka get --prefix", file=sys.stderr)
     try:
         options.rev = chosen_revision(options)
         asyncio.run(_print_lines(options))
@@ -97,7 +100,8 @@ def import_keys(arguments: Sequence[str]) -> int:
         if count:
             return print_error(OutcomeUnknown(f"{error}; but {count} keys were imported before: import the file again"))
         return print_error(error if isinstance(error, OstrakaError) else Refused(f"{error}; nothing was written"))
-    print(f"{count} keys are imported" + (f"; {leased} keys with a lease are skipped" if leased else ""))
+    skipped = f"; {leased} keys with a lease are skipped" if leased else ""
+    print_result(options.output, f"{count} keys are imported{skipped}", keys=count, skipped=leased)
     return NOT_DONE if refused else DONE
 
 

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.cli.connection import client_arguments
+from ostraka.cli.printing import print_as
 from ostraka.cli.request import command_parser, integer
 from ostraka.cli.tpcc.conditions import CONDITIONS, broken_conditions
 from ostraka.cli.tpcc.loading import load
@@ -20,8 +21,8 @@ from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError, Refused
 
 MAX_SHOWN_ERRORS: Final = 10  # Maximum number of errors of each kind that are printed.
-MIN_TIMEOUT: Final = 30.0
-"""Minimum time limit of a request in seconds, since many clients can overload a small cluster."""
+REQUEST_TIMEOUT: Final = 30.0
+"""Default time limit of a request in seconds, since many clients can overload a small cluster."""
 CREATE: Final = "/ostraka.v1.Keyspaces/Create"
 
 
@@ -41,8 +42,8 @@ def tpcc(arguments: Sequence[str]) -> int:
     parser.add_argument(
         "--customers", type=integer(30), default=30, metavar="N", help="in each district; default: 30; TPC-C has 3000"
     )
+    parser.set_defaults(timeout=REQUEST_TIMEOUT)
     options = parser.parse_args(arguments)
-    options.timeout = max(options.timeout, MIN_TIMEOUT)
     code = 1
     try:
         code = asyncio.run(_run_tpcc(options))
@@ -53,6 +54,7 @@ def tpcc(arguments: Sequence[str]) -> int:
 
 async def _run_tpcc(options: argparse.Namespace) -> int:
     sizes = Sizes(options.warehouses, options.items, options.customers)
+    remarks = sys.stderr if options.output else sys.stdout
     arguments = client_arguments(options)
     splits = [f"{PREFIX}{warehouse:05}/".encode() for warehouse in range(2, sizes.warehouses + 1)]
     request = etcd.KeyspaceCreateRequest(
@@ -69,22 +71,27 @@ async def _run_tpcc(options: argparse.Namespace) -> int:
         begin = time.monotonic()
         rows = await load(client, sizes)
         if rows:
-            print(f"{rows} rows were written in {time.monotonic() - begin:.0f} s", flush=True)
+            print(f"{rows} rows were written in {time.monotonic() - begin:.0f} s", file=remarks, flush=True)
         clients = options.clients or 10 * sizes.warehouses
         results = await run_clients(client, sizes, clients, options.seconds)
-        table = [COLUMNS, *(measured.row(name, options.seconds) for name, measured in results.items())]
-        widths = [max(map(len, column)) for column in zip(*table, strict=True)]
-        for line in table:
-            name, *numbers = (cell.rjust(width) for cell, width in zip(line, widths, strict=True))
-            print("  ".join([name.strip().ljust(widths[0]), *numbers]))
-        print(f"{len(results['new_order'].seconds) * 60 / options.seconds:.0f} new orders per minute")
+        _print_rows(options.output, [measured.row(name, options.seconds) for name, measured in results.items()])
+        print(f"{len(results['new_order'].seconds) * 60 / options.seconds:.0f} new orders per minute", file=remarks)
         failures = [failure for measured in results.values() for failure in measured.failures]
         _show(f"{len(failures)} transactions failed", failures)
         broken = await broken_conditions(client, sizes)
         _show(f"{len(broken)} violations of consistency conditions", broken)
         if not broken:
-            print(f"all {len(CONDITIONS)} consistency conditions hold")
+            print(f"all {len(CONDITIONS)} consistency conditions hold", file=remarks)
         return 1 if broken else 0
+
+
+def _print_rows(output_format: str | None, rows: Sequence[Sequence[str]]) -> None:
+    table = [COLUMNS, *rows]
+    name_width, *widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+    lines = ["  ".join([name.ljust(name_width), *map(str.rjust, numbers, widths)]) for name, *numbers in table]
+    fields = [column.replace(" ", "_") for column in COLUMNS[1:]]
+    document = {name: dict(zip(fields, map(float, numbers), strict=True)) for name, *numbers in rows}
+    print_as(output_format, lines, COLUMNS, rows, document)
 
 
 def _show(title: str, errors: Sequence[str]) -> None:

@@ -22,6 +22,7 @@ from ostraka.database.commands import (
 from ostraka.database.features import Feature
 from ostraka.model.ids import SECOND, NodeId
 from ostraka.model.placement import ReplicaState
+from ostraka.model.printed_ids import read_id
 from ostraka.node.placement.findings import missing_replicas, state_of, stuck_nodes
 from ostraka.node.placement.overview import UNKNOWN_ROOM, Overview
 from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
@@ -86,10 +87,9 @@ class NodesService:
         yield from read_index_for_root(rpc)
         require_placement(self.member)
         listed: dict[NodeId, Node] = {each.id: each for each in self.member.read(ListNodes())}
-        known = (lineage.forked_nodes(self.member.group.table) | listed).values()
-        found = [each for each in known if f"{each.id:x}" == name] or [
-            each for each in known if each.name == name != ""
-        ]
+        known = lineage.forked_nodes(self.member.group.table) | listed
+        node = read_id(name, known)
+        found = [known[node]] if node else [each for each in known.values() if each.name == name != ""]
         present = [each for each in found if each.state is not NodeState.REMOVED]
         if not found:
             raise CallRefused(nodes.unknown(name))

@@ -8,15 +8,19 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
+from contextlib import contextmanager, nullcontext
 
 import pytest
 
 from ostraka.cli.__main__ import main
+from ostraka.client import Client
+from ostraka.errors import OstrakaError
 from tests.client.guide_pages import PAGES
 from tests.conftest import CONSENSUS
 from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, read
 
 ADDRESS = re.compile(r"127\.0\.0\.1:\d+")
+OTHER_KEYS = ("/registry/pods/a", "app/log-level", "balance", "counter", "jobs/7", "n/7", "orders/7", "users/7", "~")
 
 pytestmark = pytest.mark.process
 
@@ -30,11 +34,22 @@ def examples():
             for number, program in enumerate(BLOCK.findall(text) if path in PAGES else [text], 1):
                 if program and "ostraka.Node" not in program:  # tests/embed/example_runs.py runs that one.
                     found.setdefault(program, f"{version}-{path}-{number}")
-    return [pytest.param(program, id=name) for program, name in found.items()]
+    return [pytest.param(program, name.startswith("present-"), id=name) for program, name in found.items()]
 
 
-@pytest.mark.parametrize("example", examples())
-def test_an_example_runs(example: str, endpoint: str, is_etcd: bool) -> None:
+@contextmanager
+def beside_other_keys(endpoint):
+    """Plant keys of the reader's own programs. Afterwards, they and their history must be unchanged."""
+    with Client([endpoint]) as client:
+        earlier = client.put(OTHER_KEYS[0], "earlier").revision
+        revisions = [client.put(key, "mine").revision for key in OTHER_KEYS]
+        yield
+        assert [getattr(client.get(key), "mod_revision", f"{key} is gone") for key in OTHER_KEYS] == revisions
+        assert client.get(OTHER_KEYS[0], revision=earlier).value == b"earlier"
+
+
+@pytest.mark.parametrize(("example", "is_present"), examples())
+def test_an_example_runs(example: str, is_present: bool, endpoint: str, is_etcd: bool) -> None:
     assert "127.0.0.1:" in example, "the example uses a server"
     if "keyspace=" in example and CONSENSUS == "pbft" and not is_etcd:
         pytest.skip("PBFT clusters have no sharded keyspaces")
@@ -43,9 +58,18 @@ def test_an_example_runs(example: str, endpoint: str, is_etcd: bool) -> None:
         main(["keyspace", "create", "bank", "--sharded", "--split", "b", "--endpoints", endpoint])  # Or it exists.
         assert main(["del", "--prefix", "", "--keyspace", "bank", "--endpoints", endpoint]) == 0
     command = [sys.executable, "-W", "error", "-c", program]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    with beside_other_keys(endpoint) if is_present else nullcontext():
+        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     if is_etcd and any(each in example for each in (".session(", ".transaction", ".collection(", "keyspace=")):
         assert "NotSupported" in done.stderr, done.stderr
         return
     assert done.returncode == 0 and not done.stderr, done.stderr
     assert "did not happen" not in done.stdout and "may have happened" not in done.stdout, done.stdout
+
+
+def test_a_harmful_example_is_noticed(endpoint):
+    with Client([endpoint]) as client:
+        with pytest.raises(AssertionError, match="is gone"), beside_other_keys(endpoint):
+            client.delete(prefix="users/")
+        with pytest.raises(OstrakaError, match="compacted"), beside_other_keys(endpoint):
+            client.compact(client.put("demo", "").revision)

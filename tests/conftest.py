@@ -28,6 +28,7 @@ import ostraka
 from ostraka.consensus.engines import ENGINES
 from ostraka.harness import cluster
 from ostraka.harness.cluster import Cluster
+from tests.global_state import keep_global_state
 from tests.preloaded import PreloadedProcess
 from tests.seeds import IS_SOAK
 
@@ -84,6 +85,10 @@ if ostraka.is_compiled():
         replace(patch, target, name, *rest, **options)
 
     pytest.MonkeyPatch.setattr = replace_if_it_helps  # type: ignore[method-assign, assignment]
+
+
+state_of_file = pytest.fixture(keep_global_state, name="state_of_file", autouse=True, scope="module")
+state_of_test = pytest.fixture(keep_global_state, name="state_of_test", autouse=True)
 
 
 @pytest.fixture

@@ -7,6 +7,10 @@ import sys
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+from tests import versions
 
 ROOT = Path(__file__).parent.parent
 QUICK = [ROOT / line for line in (ROOT / "tests/quick.txt").read_text().split()]
@@ -48,6 +52,13 @@ def test_the_quick_suite_tests_every_package_of_the_source_and_its_folders():
     assert untested <= TESTED_BY.keys(), f"add tests of {sorted(untested - TESTED_BY.keys())} to tests/quick.txt"
 
 
+def test_the_lock_file_has_an_allowed_version_of_each_dependency():
+    pins = [line.split()[0].split("==") for line in versions.locked()]
+    for wanted in map(Requirement, versions.ranges()):
+        found = [version for name, version in pins if name == canonicalize_name(wanted.name)]
+        assert found and all(wanted.specifier.contains(each, prereleases=True) for each in found), "run `make lock`"
+
+
 def test_the_tests_that_the_compiled_build_skips_are_listed(tmp_path):
     (tmp_path / "test_skips.py").write_text(
         "import pytest\n"
@@ -72,3 +83,43 @@ def test_a_missing_program_is_a_failure_only_in_ci(tmp_path, ci, summary):
     variables = {**os.environ, "CI": ci, "PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": ""}
     done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, check=False)
     assert summary in done.stdout, done.stdout + done.stderr
+
+
+LEAKS = """
+import os, signal, time
+import pytest
+from ostraka.client import Client, lease
+from tests import virtual_time
+
+def state():
+    return lease.clock, Client.put, time.sleep, os.getenv("LEAK"), os.getcwd(), signal.getsignal(signal.SIGTERM)
+
+BEFORE = state()
+
+def test_clock(monkeypatch):
+    async def patch():
+        monkeypatch.setattr(lease, "clock", float)
+    virtual_time.run(patch())
+
+def test_method(): Client.put = print
+def test_standard_module(): time.sleep = print
+def test_variable(): os.environ["LEAK"] = "1"
+def test_directory(tmp_path): os.chdir(tmp_path)
+def test_signal(): signal.signal(signal.SIGTERM, print)
+def test_proper_patch(monkeypatch): monkeypatch.setattr(lease, "clock", float)
+def test_all_is_put_back(): assert state() == BEFORE
+
+@pytest.fixture(scope="module")
+def shared(): lease.clock = float
+def test_fixture(shared): pass
+"""
+
+
+def test_a_test_that_leaves_global_state_changed_fails_itself(tmp_path):
+    (tmp_path / "test_leaks.py").write_text(LEAKS)
+    command = [sys.executable, "-m", "pytest", "-p", "tests.conftest"]
+    variables = {**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": ""}
+    done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, check=False)
+    blamed = re.findall(r"^(?:ERROR|FAILED) test_leaks.py::test_(\w+)", done.stdout, re.MULTILINE)
+    assert blamed == ["clock", "method", "standard_module", "variable", "directory", "signal", "fixture"], done.stdout
+    assert "left changed for later tests: ostraka.client.lease.clock" in done.stdout

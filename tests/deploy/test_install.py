@@ -30,6 +30,7 @@ def test_a_git_url_installs_a_complete_package(tmp_path: Path) -> None:
     site, repository = tmp_path / "site", tmp_path / "repository"
     commit_source(repository)
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-deps"]
+    pip += ["--build-constraint", str(ROOT / "constraints.txt")]
     subprocess.run([*pip, "--target", str(site), f"git+file://{repository}"], check=True, cwd=tmp_path)
     source = subprocess.run(
         ["git", "ls-files", "src/ostraka"], cwd=repository, capture_output=True, text=True, check=True

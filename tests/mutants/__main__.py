@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import random
 import re
 import subprocess
 import sys
@@ -140,12 +141,16 @@ def main() -> int:
     parser.add_argument("names", nargs="*", help="which mutants; all if none is named")
     parser.add_argument("--write", action="store_true", help="write their rows into the tables beside the catalogues")
     parser.add_argument("--tests", action="store_true", help="run their tests only, not the simulator")
+    parser.add_argument("--draw", type=int, metavar="N", help="try only N of them, drawn at random")
     options = parser.parse_args()
     mutants = load(*CATALOGUES)
     unknown = set(options.names) - {mutant.name for mutant in mutants}
     if unknown:
         parser.error(f"no such mutant: {', '.join(sorted(unknown))}")
     chosen = [mutant for mutant in mutants if mutant.name in options.names or not options.names]
+    if options.draw:
+        chosen = random.sample(chosen, min(options.draw, len(chosen)))
+        print("to repeat: python -m tests.mutants", *(mutant.name for mutant in chosen), flush=True)
     os.nice(10)
     began = time.monotonic()
     verdicts = []

@@ -12,6 +12,11 @@ RELEASES = ("5ef2a39", "76601742", "77ad1288", "8eb561a8", "93dfc5ba")
 BLOCK = re.compile(r"```python\n(.*?)```", re.DOTALL)
 
 
+def commit_of(name):
+    """The release that an argument names. `last` is the newest one."""
+    return RELEASES[-1] if name == "last" else name
+
+
 def since(release):
     """This release and the later ones."""
     return RELEASES[RELEASES.index(release) :]

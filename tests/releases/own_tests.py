@@ -36,12 +36,12 @@ MOVED = {
 
 
 def main(arguments):
-    from tests.releases import RELEASES, ROOT, check_out, git
+    from tests.releases import RELEASES, ROOT, check_out, commit_of, git
 
     signal.signal(signal.SIGINT, signal.default_int_handler)  # In the background, the tests would inherit SIG_IGN.
     end = arguments.index("--") if "--" in arguments else len(arguments)
     failed = []
-    for release in arguments[:end] or RELEASES:
+    for release in map(commit_of, arguments[:end] or RELEASES):
         print(f"The tests of {release}:", flush=True)
         with tempfile.TemporaryDirectory(prefix="release-") as name:
             place = check_out(release, Path(name), "tests", "docs", "examples", "README.md", "pyproject.toml")
@@ -100,6 +100,15 @@ class Rules:
             if (module, name) in self.public:
                 raise
             return Gone(f"{module}.{name}")
+
+    @pytest.fixture(autouse=True)
+    def keep_clock_of_leases(self):
+        """Two tests of the releases leave this clock stopped, so that later ones would fail."""
+        from ostraka.client import lease
+
+        clock = lease.clock
+        yield
+        lease.clock = clock
 
     def pytest_collection_modifyitems(self, items):
         for item, each in itertools.product(items, self.expected):

@@ -1,4 +1,4 @@
-"""`make soak`: runs the parts in parts.toml, goes on after a failure, and ends with a table."""
+"""`make soak` and `make release-check`: runs their parts, goes on after a failure, and ends with a table."""
 
 import argparse
 import os
@@ -10,6 +10,7 @@ from datetime import timedelta
 from pathlib import Path
 
 PARTS = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
+RELEASE_CHECK = tomllib.loads(Path(__file__).with_name("release_check.toml").read_text())
 LOGS = Path("build/soak")
 TAIL_LINES = 30  # Of the log of a failed part.
 
@@ -17,7 +18,7 @@ TAIL_LINES = 30  # Of the log of a failed part.
 def run_part(script, log):
     """Run a script with its output in this file. Returns its result for the table."""
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-    environment = {**os.environ, "PATH": path, "PYTHONUNBUFFERED": "1"}
+    environment = {**os.environ, "PATH": path, "PYTHONUNBUFFERED": "1", "PYTHONDONTWRITEBYTECODE": ""}
     command = ["bash", "-exc", script]
     with log.open("wb") as output, subprocess.Popen(command, env=environment, stdout=output, stderr=output) as part:
         try:
@@ -34,7 +35,11 @@ def main(arguments, parts=PARTS, logs=LOGS):
     """Returns the exit code: 0 if all chosen parts have passed."""
     parser = argparse.ArgumentParser(prog="python -m tests.soak.parts", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="PART", help=f"by default all: {', '.join(parts)}")
-    names = parser.parse_args(arguments).names or parts
+    parser.add_argument("--release-check", action="store_true", help=f"other parts: {', '.join(RELEASE_CHECK)}")
+    options = parser.parse_args(arguments)
+    if options.release_check:
+        parts = RELEASE_CHECK
+    names = options.names or parts
     if unknown := [name for name in names if name not in parts]:
         parser.error(f"there is no part {unknown[0]}: choose from {', '.join(parts)}")
     logs.mkdir(parents=True, exist_ok=True)

@@ -1,12 +1,15 @@
 """The program behind `make soak`."""
 
+import random
 import re
 import subprocess
 from importlib.util import find_spec
 
 import pytest
 
-from tests.soak.parts import PARTS, main
+from ostraka.simulation.cluster.world import WORKLOADS
+from tests.soak.new_seeds import draw_options
+from tests.soak.parts import PARTS, RELEASE_CHECK, main
 
 SCRIPTS = {"first": "echo the reason; (exit 3)\necho too far", "second": "python -c 'import ostraka'"}
 
@@ -28,7 +31,12 @@ def test_parts_are_chosen_by_name(tmp_path, capsys):
 
 
 def test_the_parts_are_valid_scripts_whose_modules_exist():
-    scripts = "\n".join(PARTS.values())
+    scripts = "\n".join([*PARTS.values(), *RELEASE_CHECK.values()])
     subprocess.run(["bash", "-nc", scripts], check=True)
     modules = re.findall(r"python -m (tests\S+)", scripts)
     assert modules and all(map(find_spec, modules))
+
+
+def test_new_seeds_are_drawn_for_every_workload():
+    dice = random.Random(0)
+    assert {word for _ in range(1000) for word in draw_options(dice)} >= {*WORKLOADS, "pbft", "--data-nodes"}

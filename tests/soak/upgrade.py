@@ -31,7 +31,7 @@ from ostraka.client import Client
 from ostraka.database.commands import COMMAND_VERSION
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Unavailable
 from ostraka.harness.cluster import SERVE, Cluster
-from tests.releases import RELEASES, ROOT, check_out, since
+from tests.releases import RELEASES, ROOT, check_out, commit_of, since
 
 WRITERS = 2  # For each kind of keyspace.
 PAUSE = 2.0  # Seconds of load before and after each upgrade of a member.
@@ -333,7 +333,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.soak.upgrade", description="Upgrade clusters under load.")
     parser.add_argument("consensus", nargs="*", default=["raft", "multipaxos", "pbft"], help="by default all")
     runs = {**{release: partial(upgrade, release) for release in RELEASES}, "mixed": upgrade_mixed}
-    parser.add_argument("--release", action="append", choices=runs, help="by default all")
+    parser.add_argument("--release", action="append", type=commit_of, choices=runs, help="or last; by default all")
     options = parser.parse_args()
     problems = []
     for release in options.release or runs:

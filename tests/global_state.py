@@ -8,7 +8,8 @@ import os
 import signal
 import sys
 from contextlib import contextmanager
-from functools import lru_cache
+from importlib import import_module
+from types import ModuleType
 
 import pytest
 
@@ -23,25 +24,21 @@ OWN_VARIABLES = {
 MISSING = object()
 
 
-@lru_cache(maxsize=1)
-def _owners(module_count):
-    """The modules and classes to check, by name. They are searched again after an import."""
+def _owners(candidates):
+    """The modules and classes to check among these objects and inside them, by name."""
     owners = {}
-    for name, module in sys.modules.copy().items():
-        if name in STANDARD_MODULES:
-            owners[name] = module
-        elif name.partition(".")[0] == "ostraka":
-            owners[name] = module
-            for each in list(vars(module).values()):
-                if isinstance(each, type) and each.__module__ == name:
-                    owners[f"{name}.{each.__name__}"] = each
+    for each in candidates:
+        if isinstance(each, ModuleType) and each.__name__.partition(".")[0] == "ostraka":
+            owners[each.__name__] = each
+            owners |= _owners([inner for inner in vars(each).values() if isinstance(inner, type)])
+        elif isinstance(each, type) and str(each.__module__).startswith("ostraka."):
+            owners[f"{each.__module__}.{each.__name__}"] = each
     return owners
 
 
 @contextmanager
-def _kept_attributes(changed):
+def _kept_attributes(owners, changed):
     """Of new attributes, only methods count, since imports and caches add others."""
-    owners = _owners(len(sys.modules))
     copies = [vars(owner).copy() for owner in owners.values()]
     yield
     for (path, owner), before in zip(owners.items(), copies, strict=True):
@@ -89,10 +86,18 @@ def _kept_signals(changed):
             signal.signal(each, handler)
 
 
-def keep_global_state():
+def keep_global_state(request):
     """The body of a fixture, which must begin before the other fixtures of its scope."""
+    # Comparing all modules takes longer than most tests. So a test compares what its file imports, and the file all.
+    candidates = vars(request.module) if request.scope == "function" else sys.modules
+    owners = _owners(list(candidates.values())) | {name: import_module(name) for name in STANDARD_MODULES}
     changed = []
-    with _kept_attributes(changed), _kept_environment(changed), _kept_directory(changed), _kept_signals(changed):
+    with (
+        _kept_attributes(owners, changed),
+        _kept_environment(changed),
+        _kept_directory(changed),
+        _kept_signals(changed),
+    ):
         yield
     if changed:
         pytest.fail(f"left changed for later tests: {', '.join(changed)}", pytrace=False)

@@ -33,11 +33,16 @@ class User:
     town: str = "Oslo"
 
 
-@pytest.fixture(scope="module", params=["", "sharded"])
-def keyspace(request, node):
+@pytest.fixture(scope="module")
+def sharded_keyspace(node):
+    options = ("--endpoints", node, "--timeout", str(WHILE_STARTING))
+    assert main(["keyspace", "create", "sharded", "--sharded", "--split", "users/@r", *options]) == 0
+
+
+@pytest.fixture(params=["", "sharded"])
+def keyspace(request):
     if request.param:
-        options = ("--endpoints", node, "--timeout", str(WHILE_STARTING))
-        assert main(["keyspace", "create", request.param, "--sharded", "--split", "users/@r", *options]) == 0
+        request.getfixturevalue("sharded_keyspace")
     return request.param
 
 

@@ -21,7 +21,7 @@ from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, check_out, git, n
 from tests.seeds import IS_SOAK, with_long_searches
 
 pytestmark = [pytest.mark.process, needs_history]
-PAGES_HERE = ("docs/use/buckets.md", "docs/use/embedding.md", "docs/use/testing.md")
+PAGES_HERE = ("docs/operate/backup.md", "docs/use/buckets.md", "docs/use/embedding.md", "docs/use/testing.md")
 EXIT_CODES = {"sequencer": 0, "tickets": 0, "forgetful": 1}
 LONG_TESTS = "a_deploy_and_its_rollback or during_restarts"  # Of the shop. `make soak` runs them, too.
 
@@ -106,3 +106,16 @@ def test_the_programs_with_buckets_run(release, tmp_path, capsys):
         assert capsys.readouterr().out.endswith("{b'tags': frozenset({b'new'}), b'visits': 1}\n")
         with Client([endpoint]) as client:
             exec(session, {**names, "client": client})
+
+
+@pytest.mark.parametrize("release", since("93dfc5ba"))
+def test_the_program_that_saves_and_restores_runs(release, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    [example] = BLOCK.findall(read(release, "docs/operate/backup.md"))
+    with Cluster(tmp_path / "old", 1, consensus="raft") as old, Cluster(tmp_path / "new", 1, consensus="raft") as new:
+        old.start()
+        new.start()
+        with Client(old.endpoints) as client, Client(new.endpoints) as restored:
+            client.put("/config/a", "1")
+            exec(example, {"client": client, "client_of_a_new_cluster": restored})
+            assert restored.get("/config/a").value == b"1"

@@ -104,7 +104,7 @@ class RocksReader:
         return self.rows(stored, _View(self._families, self._deleted) if self._has_references else None)
 
     def view(self) -> View:
-        return _ReaderView(self, _View(self._families, self._deleted))
+        return _ReaderView(self, _View(self._families, self._deleted), self._empty.version)
 
     def keys(self, start: bytes, stop: bytes, most: int) -> Iterator[bytes]:
         families = self._families.between(start, stop)
@@ -125,10 +125,12 @@ class RocksReader:
         except Exception as error:
             raise self._failure(error) from error
 
-    def original(self, view: _View, key: bytes) -> bytes:
-        """The original row with this key, read from the view."""
+    def original(self, view: _View, version: int, key: bytes) -> bytes:
+        """The original row with this key in a view, which shows this version of the store."""
         try:
-            return view.row(key)
+            # A lookup reads one file, and a view's iterator a block of each level, and of each newly flushed file.
+            row: bytes | None = self._families.family_of(key).get(key) if version == self._empty.version else None
+            return row or view.row(key)
         except Exception as error:
             raise self._failure(error) from error
 
@@ -481,7 +483,8 @@ class _View:
 class _ReaderView:
     """A `backing.View`: it resolves references to their original rows, and raises Ostraka's errors."""
 
-    def __init__(self, reader: RocksReader, view: _View) -> None:
+    def __init__(self, reader: RocksReader, view: _View, version: int) -> None:
+        self._version: Final = version
         self._reader: Final = reader
         self._view: Final = view
 
@@ -489,7 +492,7 @@ class _ReaderView:
         return self._reader.rows(self._view.scan(start, stop, reverse), self._view)
 
     def original(self, key: bytes) -> bytes:
-        return self._reader.original(self._view, key)
+        return self._reader.original(self._view, self._version, key)
 
 
 def _missing(key: bytes) -> Exception:

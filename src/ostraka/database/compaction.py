@@ -21,9 +21,9 @@ import msgspec
 
 from ostraka.database.commands import LastCompaction
 from ostraka.database.digest import TrackedTable
-from ostraka.database.mvcc import change_id_of, encode_change_id, key_of, linked_change, version_of
+from ostraka.database.mvcc import change_id_of, encode_change_id, key_of, linked_change, revision_of, version_of
 from ostraka.model.ids import MILLISECOND
-from ostraka.model.machine import TableView
+from ostraka.model.machine import Table, TableView
 
 MAX_SWEEP_BYTES: Final = 2 << 20
 """Maximum size of the changes that one step reads, in bytes. Large changes take longer."""
@@ -34,15 +34,19 @@ BUSY_SWEEP_INTERVAL: Final = 40 * MILLISECOND
 IDLE_SWEEPS: Final = 8
 """Number of sweeps that are proposed together while no client writes. A round of the log costs more than a sweep."""
 
+MIN_SCANNED_DELETIONS = 16
+"""Number of one revision's deletions from which a scan finds their rows `d` sooner than lookups."""
+
 CHECKSUM_MODULUS: Final = 1 << 32
 
+_crc32: Final = crc32  # Compiled code reads a constant of its own module much faster than an imported name.
 _LAST_COMPACTION: Final = b"zh"
 _decode: Final = msgspec.msgpack.Decoder(LastCompaction).decode
 
 
 def change_checksum(row_key: bytes, row: bytes) -> int:
     """The checksum of a row of the history. The checksum of several rows is the sum of their checksums."""
-    return crc32(row, crc32(row_key))
+    return _crc32(row, _crc32(row_key))
 
 
 def last_compaction(table: TableView) -> LastCompaction | None:
@@ -78,6 +82,7 @@ def sweep(
     first_summed = b"" if last is None else encode_change_id(last.previous_revision + 1, 0)
     size = checksum = 0
     rest: bytes | None = None
+    deletions: list[bytes] = []
     for number, (row_key, row) in enumerate(table.scan(b"h" + start, b"h" + encode_change_id(revision + 1, 0))):
         change_id = row_key[1:]
         if number == max_changes or size >= MAX_SWEEP_BYTES:
@@ -88,24 +93,49 @@ def sweep(
             checksum += change_checksum(row_key, row)
         version = version_of(row)
         if version == 0:
-            _sweep_deletion(table, row, bound, keeps_deletions)
+            deletions.append(row)
         elif version != 1 and linked_change(row) < bound:  # Version 1 has replaced no value, at most a deletion.
             table.delete(b"h" + linked_change(row))
+    _sweep_deletions(table, deletions, bound, keeps_deletions)
     if last is not None:
         record(table, LastCompaction(last.previous_revision, (last.checksum + checksum) % CHECKSUM_MODULUS))
     return rest
 
 
-def _sweep_deletion(table: TrackedTable, row: bytes, bound: bytes, is_kept: bool) -> None:
-    """Remove the change that this deletion has replaced, and the deletion itself, each only if it is below `bound`."""
-    key, replaced = key_of(row), linked_change(row)
-    is_last = table.table.peek(b"d" + key) == row
-    # A kept deletion can remain after its range has left the group. If the range returns, the replaced change may be
-    # the newest one that has been copied so far. Then it is the key's present version, and must stay.
-    present = None if is_last else table.table.peek(b"c" + key)
-    if replaced < bound and (present is None or change_id_of(present) != replaced):
-        table.delete(b"h" + replaced)
-    if not is_kept and change_id_of(row) < bound:
-        table.delete(b"h" + change_id_of(row))
-        if is_last:
-            table.table.delete(b"d" + key)
+def _sweep_deletions(table: TrackedTable, rows: list[bytes], bound: bytes, are_kept: bool) -> None:
+    """Remove the changes that these deletions have replaced, and the deletions, each only if it is below `bound`."""
+    scanned = _last_deletions(table.table, rows)
+    originals: list[bytes] = []
+    copies: list[bytes] = []
+    for place, row in enumerate(rows):
+        name = scanned[place] if place < len(scanned) else b"d" + key_of(row)
+        is_last = place < len(scanned) or table.table.peek(name) == row
+        # A kept deletion can remain after its range has left the group. If the range returns, the replaced change may
+        # be the newest one that has been copied so far. Then it is the key's present version, and must stay.
+        present = None if is_last else table.table.peek(b"c" + name[1:])
+        replaced, own = linked_change(row), change_id_of(row)
+        if replaced < bound and (present is None or change_id_of(present) != replaced):
+            table.delete(b"h" + replaced)
+        if not are_kept and own < bound:
+            originals.append(b"h" + own)
+            if is_last:
+                copies.append(name)
+    # One kind of rows after the other, so that the next scan and the commit find them sorted.
+    for name in originals:
+        table.delete(name)
+    for name in copies:
+        table.table.delete(name)
+
+
+def _last_deletions(table: Table, rows: list[bytes]) -> list[bytes]:
+    """The names of the rows `d` for the first deletions, as long as these are neighbours, and their keys' last changes.
+
+    This holds after the deletion of a range.
+    """
+    names: list[bytes] = []
+    if len(rows) >= MIN_SCANNED_DELETIONS and revision_of(rows[0]) == revision_of(rows[-1]):
+        for name, row in table.scan(b"d" + key_of(rows[0]), b"d" + key_of(rows[-1]) + b"\0"):
+            if row != rows[len(names)]:
+                break
+            names.append(name)
+    return names

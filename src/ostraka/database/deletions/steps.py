@@ -114,15 +114,17 @@ class Deletions:
         """Remove the next hidden keys of the oldest deletion."""
         deletion = self.pending[0]
         hidden, left, rest = [], ROWS_PER_STEP, deletion.stop
+        began = mvcc.encode_change_id(deletion.revision, 0)
         for key, row in self._candidates(deletion):
             if left <= 0:
                 rest = key
                 break
             left -= mvcc.row_cost(row)
-            if hidden_by(self.pending, key, row) is deletion:
+            if mvcc.change_id_of(row) < began:  # No older deletion can hide the key.
                 hidden.append(row)
+        copies = self._rows.scan(b"e" + deletion.start, b"e" + rest)  # Later, it would sort all new pending rows.
         self._remove(deletion, hidden, rest)
-        for copy, _ in self._rows.scan(b"e" + deletion.start, b"e" + rest):
+        for copy, _ in copies:
             if not needs_copy(self.pending, copy[1:]) or self._rows.get(b"c" + copy[1:]) is None:
                 self._rows.delete(copy)
 

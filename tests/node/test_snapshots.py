@@ -65,6 +65,15 @@ def pull(source: Scene, follower: Scene) -> int:
     return pieces
 
 
+@pytest.mark.parametrize("is_newest", [False, True])
+def test_the_first_piece_gives_a_new_table_the_format_of_its_source(is_newest: bool) -> None:
+    """Otherwise the whole history would lie between the other rows, and each compaction would rewrite it."""
+    source, follower = holding(), pulling()
+    source.host.store.use_newest_format(with_stubs=is_newest)
+    hear(follower, answer(source, follower))
+    assert follower.host.store.allows_stubs() == is_newest
+
+
 def test_a_damaged_piece_is_refused() -> None:
     """The follower requests it again at once, and after some attempts from another source."""
     source, follower = holding(), pulling(1, 3)

@@ -26,9 +26,9 @@ class Ping(Message, frozen=True, tag=7):
             "9c010192070509010304" + "00909306020708" + "9193010100",
         ),
         (wire.encode(wire.Witnessed(1, 9, 1, 4)), "950801090104"),
-        (wire.encode(AskChunk(1, 3, 40, 2, None)), "97020103" + "2802c001"),
-        (wire.encode(AskChunk(1, 3, 40, 2, b"k", 4)), "97020103" + "2802c4016b04"),
-        (wire.encode(Chunk(1, 3, None, b"\x90", 9, True)), "98030103c0c4019009c3c2"),
+        (wire.encode(AskChunk(1, 3, 40, 2, None)), "98020103" + "2802c001c0"),
+        (wire.encode(AskChunk(1, 3, 40, 2, b"k", 4)), "98020103" + "2802c4016b04c0"),
+        (wire.encode(Chunk(1, 3, None, b"\x90", 9, True)), "99030103c0c4019009c3c2c2"),
         (wire.encode(NoChunk(1, 3)), "9404010300"),
         (wire.encode(wire.CheckDisk(1, 9)), "93060109"),
         (wire.encode(wire.DiskChecked(1, "no")), "930701a26e6f"),
@@ -37,6 +37,11 @@ class Ping(Message, frozen=True, tag=7):
 )
 def test_the_encoding_of_frames_does_not_change(data: bytes, expected: str) -> None:
     assert data.hex() == expected
+
+
+def test_frames_of_snapshots_from_release_0_5_0_name_no_room_and_no_format() -> None:
+    assert wire.decode_frame(bytes.fromhex("970201032802c4016b04")) == AskChunk(1, 3, 40, 2, b"k", 4, room=None)
+    assert wire.decode_frame(bytes.fromhex("98030103c0c4019009c3c2")) == Chunk(1, 3, None, b"\x90", 9, True)
 
 
 def test_frames_of_snapshots_from_release_0_4_0_are_about_one_piece() -> None:

@@ -178,6 +178,7 @@ class Chunk(Frame, frozen=True, gc=False, tag=3):
     checksum: int  # CRC32C of `pairs`.
     last: bool  # True for the last piece of the snapshot.
     more: bool = False  # True if the next piece follows without another request.
+    allows_stubs: bool = False  # True if the sender's table has format 8, so that the requester's may have it, too.
 
 
 class NoChunk(Frame, frozen=True, gc=False, tag=4):

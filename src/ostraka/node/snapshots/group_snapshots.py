@@ -10,6 +10,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from ostraka.database.rows.table import MvccTable
 from ostraka.model import effects, events
 from ostraka.model.ids import SECOND, Index, Instant, NodeId
@@ -103,6 +105,7 @@ class GroupSnapshots:
                 host.network.send(sender, wire.encode(wire.NoChunk(ask.group, ask.pull)), Channel.BULK)
                 return
             chunk, following = held.chunk_and_rest(rest, host.clock.now())
+            chunk = replace(chunk, allows_stubs=host.store.allows_stubs())
             host.network.send(sender, wire.encode(chunk), Channel.BULK)
             if following is None:
                 return

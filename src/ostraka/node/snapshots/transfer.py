@@ -78,15 +78,8 @@ class HeldSnapshot:
         if ask.after is None and self._pieces is not None:
             data = _encode([(b"", self._pieces)])
             return wire.Chunk(ask.group, ask.pull, None, data, google_crc32c.value(data), False), None
-        pairs: list[tuple[bytes, bytes]] = []
-        size = 0
-        last = True
-        for key, value in self._pinned.scan(b"" if ask.after is None else ask.after + b"\x00", None):
-            if size >= self._chunk_bytes or len(pairs) >= MAX_CHUNK_ROWS:
-                last = False
-                break
-            pairs.append((key, value))
-            size += len(key) + len(value)
+        start = b"" if ask.after is None else ask.after + b"\x00"
+        pairs, size, last = self._pinned.page(start, MAX_CHUNK_ROWS, self._chunk_bytes)
         data = _encode(pairs)
         # A piece with a huge row counts as several.
         left = 0 if last else min(ask.pieces, MAX_CHUNKS_PER_REQUEST) - max(1, size // MIN_WINDOW_BYTES)
@@ -222,9 +215,8 @@ class SnapshotPull:
     def _take(self, chunk: wire.Chunk) -> bool:
         """Add a piece to the table. Returns True if the next one comes without another request."""
         pairs = _decode_pairs(chunk.pairs)
-        for key, value in pairs:
-            self.table.put(key, value)
-        if self.table.get(HAS_STUBS) is not None:
+        self.table.put_all(pairs)
+        if chunk.allows_stubs or self.table.get(HAS_STUBS) is not None:
             self._host.store.use_newest_format()  # A new member learns the cluster's version only after the pull.
         self.table.commit()
         self.complete = chunk.last or not pairs

@@ -81,6 +81,17 @@ class Pinned:
         last = successor(self._prefix) if stop is None else self._prefix + stop
         return without_prefix(len(self._prefix), self._view.items(self._prefix + start, last, reverse))
 
+    def page(self, start: bytes, max_rows: int, max_bytes: int) -> tuple[list[Pair], int, bool]:
+        """The rows from this key on, until a limit is reached; their size in bytes; and True if no more follow."""
+        rows: list[Pair] = []
+        size = 0
+        for key, value in self.scan(start, None):
+            if size >= max_bytes or len(rows) >= max_rows:
+                return rows, size, False
+            rows.append((key, value))
+            size += len(key) + len(value)
+        return rows, size, True
+
     def release(self) -> None:
         """Release the snapshot, and the disk space that it holds."""
         self._view = None

@@ -10,7 +10,7 @@ Blocks with a wrong checksum are never served: see `storage.table.damage`.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Final, Protocol
 
@@ -129,6 +129,10 @@ class Table:
 
     def put(self, key: bytes, value: bytes) -> None:
         self._change(self._prefix + key, value)
+
+    def put_all(self, rows: Iterable[Pair]) -> None:
+        for key, value in rows:
+            self.put(key, value)
 
     def append_with_copy(self, key: bytes, copy: bytes, value: bytes, summary: bytes | None = None) -> None:
         self.put(key, value)

@@ -39,7 +39,7 @@ def test_a_row_ends_with_its_last_setting_that_is_set(database):
     ("change", "code"),
     [
         ({"name": "other"}, c.Code.NOT_FOUND),
-        *[({"setting": each, "value": "1"}, c.Code.UNIMPLEMENTED) for each in ("", "replicas", "first_groups")],
+        *[({"setting": each, "value": "1"}, c.Code.INVALID_ARGUMENT) for each in ("", "replicas", "first_groups")],
         *[
             ({"value": each}, c.Code.INVALID_ARGUMENT)
             for each in ("", "null", '"east"', '["west"]', '["east", "east"]', '["\\ud800"]', "[" * 100_000)

@@ -46,7 +46,7 @@ def configure(table: TrackedTable, command: ConfigureKeyspace, version: int) -> 
     known = sorted(name for name, setting in SETTINGS.items() if setting.feature.is_in(version))
     if command.setting not in known:
         reason = f"this cluster can't set {command.setting[:80]!r}: upgrade it, or give one of {', '.join(known)}"
-        return _refusal(Code.UNIMPLEMENTED, reason)
+        return _refusal(Code.INVALID_ARGUMENT, reason)
     try:
         value = msgspec.json.decode(command.value, type=OPTIONAL_SETTINGS[command.setting].type)
     except msgspec.DecodeError:  # Its text depends on the version of msgspec.

@@ -31,8 +31,7 @@ from ostraka.transport.tls import Credentials, TlsConfig, check
 RETRY_PAUSE: Final = 1.0  # Seconds between attempts to reach f + 1 members.
 
 
-def gateway(arguments: Sequence[str]) -> int:
-    """Run `ostraka gateway --bft --cluster-keys FILE`. Returns the exit code."""
+def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="ostraka gateway",
         description="Serve etcd's API on this machine for a cluster with --consensus pbft. Each reply is confirmed by "
@@ -64,6 +63,12 @@ def gateway(arguments: Sequence[str]) -> int:
         "--trusted-ca-file", type=path_argument, metavar="FILE", help="require client certificates from this CA"
     )
     add_tls_options(parser)
+    return parser
+
+
+def gateway(arguments: Sequence[str]) -> int:
+    """Run `ostraka gateway --bft --cluster-keys FILE`. Returns the exit code."""
+    parser = _parser()
     options = parser.parse_args(arguments)
     # $OSTRAKA_CLIENT_CONFIG does not count: all clients of the gateway would get the rights of that file's user.
     if options.config:

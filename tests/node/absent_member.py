@@ -19,13 +19,17 @@ VALUE = 1000
 
 
 class Absence(World):
-    def __init__(self, engine, stored=400_000, **settings):
+    def __init__(self, engine, stored=400_000, nodes=0, log_per_snapshot=1, **settings):
         consensus = ENGINES[engine]
         settings = Settings(tail=4, compact_every=1, checkpoint_every=8, **settings)
-        nodes = 4 if consensus.signs else 3
+        nodes = nodes or (4 if consensus.signs else 3)
         super().__init__(1, consensus=consensus, nodes=nodes, faults=[], workload=no_clients, settings=settings)
         self.config.flush_policy = FlushPolicy(
-            flush_interval=100 * MILLISECOND, check_interval=100 * MILLISECOND, segment_size=20_000, chunk_bytes=20_000
+            flush_interval=100 * MILLISECOND,
+            check_interval=100 * MILLISECOND,
+            segment_size=20_000,
+            chunk_bytes=20_000,
+            log_per_snapshot=log_per_snapshot,
         )
         self.start()
         self.wait_until(self._all_know_the_leader, "nodes know the leader")

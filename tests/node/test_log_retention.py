@@ -62,14 +62,39 @@ def test_damaged_retained_files_cost_only_a_snapshot(engine, files):
 
 @each_engine
 def test_the_log_after_a_snapshot_stays_during_its_pull(engine):
-    world = Absence(engine)
-    world.miss_more_than_a_snapshot()
+    world = Absence(engine, log_per_snapshot=0)
+    world.miss()
     world.narrow(300_000)
     world.network.heal()
     assert world.run_until(lambda: world.absent.group.snapshots.pulled_pieces > 1, 10 * SECOND)
     world.write(size=10)
     assert not world.absent.host.metrics.snapshots_installed
     assert world.come_back(30) == 1
+    assert any(each.host.metrics.retained_bytes_read for each in world.others)
+
+
+def test_a_long_pull_outlasts_a_broken_link():
+    world = Absence("raft", stored=10, log_per_snapshot=0)
+    world.write(200, 10_000)
+    world.miss()
+    world.narrow(20_000)
+    world.network.heal()
+    world.run_for(85 * SECOND)
+    snapshots, before = world.absent.group.snapshots, world.absent.group.snapshots.pulled_pieces
+    world.leave()
+    world.run_for(7 * SECOND)
+    assert before and not snapshots.generation and world.absent.group.engine.fetching
+    world.narrow(10_000_000)
+    assert world.come_back() == 1
+
+
+def test_a_lagging_member_that_alone_reaches_a_quorum_learns_and_then_leads():
+    world = Absence("multipaxos", nodes=5)
+    world.miss()
+    world.network.heal()
+    world.leader.crash()
+    world.network.cut([(one.node, other.node) for one in world.others for other in world.others if one is not other])
+    assert world.run_until(lambda: world.leads(world.absent.node), 20 * SECOND)
 
 
 def small_cluster(engine):

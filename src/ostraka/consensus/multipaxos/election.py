@@ -127,12 +127,9 @@ def canvass(replica: Replica) -> None:
 def on_canvass(replica: Replica, sender: NodeId, message: Canvass) -> None:
     """Answer whether this replica would promise the ballot.
 
-    A new leader learns what it lacks, but serves nobody meanwhile. So a voter refuses a member that lacks compacted
-    slots, which may be gigabytes. No voter refuses the member with the longest chosen prefix.
-
     A refusal is sent, too: a new member may take part only after it has heard from others. (`Links.probation`)
     """
-    if replica.decides and message.chosen is not None and message.chosen < replica.log.base:
+    if lags_too_far(replica, message):
         replica.send_now((sender,), Nack(replica.promised))
     elif may_promise(replica, message.ballot) and not has_live_leader(replica) and replica.recovery is None:
         if failover.give_way(replica, sender) and isinstance(replica.role, Canvasser):
@@ -140,6 +137,14 @@ def on_canvass(replica: Replica, sender: NodeId, message: Canvass) -> None:
         replica.send_now((sender,), Support(message.ballot))
     else:
         replica.send_now((sender,), Nack(replica.promised))
+
+
+def lags_too_far(replica: Replica, message: Canvass) -> bool:
+    """Return whether the canvasser lacks compacted slots, which may be gigabytes.
+
+    A new leader learns what it lacks, but serves nobody meanwhile. So this one must learn first.
+    """
+    return replica.decides and message.chosen is not None and message.chosen < replica.log.base
 
 
 def may_promise(replica: Replica, ballot: Ballot) -> bool:

@@ -177,7 +177,7 @@ ON_EVENT: dict[type[Event], Callable[[Replica, Any], None]] = {
 }
 
 ON_MESSAGE: dict[type[Message], Callable[[Replica, NodeId, Any], None]] = {
-    messages.Canvass: election.on_canvass,
+    messages.Canvass: replication.on_canvass,
     messages.Support: election.on_support,
     messages.Prepare: election.on_prepare,
     messages.Promise: election.on_promise,

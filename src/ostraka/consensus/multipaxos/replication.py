@@ -30,6 +30,7 @@ from ostraka.consensus.multipaxos import (
 from ostraka.consensus.multipaxos.messages import (
     Accept,
     Accepted,
+    Canvass,
     Learn,
     Learned,
     Prepare,
@@ -371,6 +372,13 @@ def on_learn(replica: Replica, sender: NodeId, message: Learn) -> None:
         replica.retained.load(replica.effects, sender, message.first, replica.log.base, transfer.window.size)
     else:
         log_compaction.offer(replica, sender)
+
+
+def on_canvass(replica: Replica, sender: NodeId, message: Canvass) -> None:
+    """Answer a canvasser, and teach one that lags too far to lead. It may be the only member that reaches a quorum."""
+    election.on_canvass(replica, sender, message)
+    if election.lags_too_far(replica, message) and sender in replica.peers and not election.has_live_leader(replica):
+        on_learn(replica, sender, Learn(message.ballot, (message.chosen or 0) + 1))
 
 
 def on_retained_loaded(replica: Replica, event: RetainedLoaded) -> None:

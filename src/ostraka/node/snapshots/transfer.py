@@ -49,6 +49,7 @@ PULL_TIMEOUT: Final[Duration] = 15 * SECOND  # A snapshot counts as being pulled
 MAX_CHUNK_TIME: Final[Duration] = PULL_TIMEOUT
 """The longest wait despite progress: a faulty source may send useless bytes."""
 MAX_ATTEMPTS: Final = 5  # Requests for one piece before the next source is tried.
+SILENCE_DIVISOR: Final = 10  # The last source may also be silent for this fraction of the time that a pull has run.
 MAX_HOPELESS_ATTEMPTS: Final = 2  # The same for a source that is not connected, or if others released the snapshot.
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -107,6 +108,8 @@ class SnapshotPull:
         self._sources: Final = list(wanted.sources)  # The first one is the present source.
         self._number: Final = host.dice.getrandbits(63)
         self._window: Final = Window(REQUEST_TIME)
+        self._began: Final = host.clock.now()
+        self._patient_until: Instant = self._began
         self._after: bytes | None = None
         self._answers = False  # True if the present source has answered.
         self._refused = False  # True if a source no longer holds this snapshot.
@@ -156,6 +159,7 @@ class SnapshotPull:
                 if isinstance(answer, wire.NoChunk):
                     return
                 attempts, taken = 0, taken + 1
+                self._note_progress()
                 more = self._take(answer) and taken < MAX_CHUNKS_PER_REQUEST
                 if self.complete:
                     return
@@ -167,10 +171,16 @@ class SnapshotPull:
                     yield Wait(host.unless_stalled)
                 continue
             self._window.timed_out(self._window.size)
-            if attempts >= self._max_attempts():
+            if attempts >= self._max_attempts() and host.clock.now() >= self._patient_until:
                 if not self._answers:
                     self._sources.clear()  # All were asked.
                 return
+
+    def _note_progress(self) -> None:
+        """Giving up the last source loses all pieces. So the longer a pull has run, the longer it waits for it."""
+        if len(self._sources) == 1:
+            now = self._host.clock.now()
+            self._patient_until = now + min((now - self._began) // SILENCE_DIVISOR, UNUSED_TIMEOUT)
 
     def _drop_source(self) -> None:
         del self._sources[:1]

@@ -35,6 +35,12 @@ def test_a_log_that_outgrows_a_snapshot_is_deleted(engine):
     assert world.come_back() == 1
 
 
+def test_a_snapshot_is_sent_if_the_log_on_disk_is_larger():
+    world = Absence("raft", log_per_snapshot=0.05)
+    world.miss()
+    assert world.come_back() == 1
+
+
 def test_the_retained_log_takes_at_most_half_of_the_room():
     world = Absence("raft")
     wal = world.leader.host.log.wal

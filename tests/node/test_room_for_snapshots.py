@@ -2,6 +2,8 @@
 
 from ostraka.database.commands import DeleteRange, ReadStatus
 from ostraka.model.ids import SECOND
+from ostraka.server.tasks.disk_space import DiskSpaceMonitor, Reserves
+from ostraka.server.tasks.early_compaction import EarlyCompaction
 from tests.node.absent_member import Absence, each_engine
 
 
@@ -33,6 +35,23 @@ def test_a_pull_that_fills_the_disk_is_abandoned_and_deleted():
     world.network.heal()
     assert world.run_until(lambda: "no room" in world.lag_report(), 5 * SECOND)
     assert member.store.live_size(b"g") == before
+
+
+def test_the_space_of_a_pull_costs_no_history():
+    world = Absence("raft", log_per_snapshot=0)
+    world.miss()
+    snapshots, member = world.absent.group.snapshots, world.absent.server.member
+
+    def used():
+        return (20 + 4 * min(snapshots.pulled_pieces, 15)) << 30
+
+    member.state_size = used
+    world.narrow(50_000)
+    disk = DiskSpaceMonitor(member, lambda: (100 << 30) - used(), Reserves())
+    disk.on_checked.append(EarlyCompaction(member, disk, lambda: True).check)
+    world.absent.post(disk.start)
+    assert world.come_back(60) == 1
+    assert world.leader.group.query(ReadStatus()).compact_revision <= 0
 
 
 def test_the_full_disk_of_a_member_that_cannot_catch_up_stops_no_puts():

@@ -1,25 +1,27 @@
 """Writers are slowed while their history fills a quota."""
 
-from types import SimpleNamespace
-
 import pytest
 
-from ostraka.database.commands import Put, encode
+from ostraka.api import etcd
+from ostraka.database.commands import Compact, Put, encode
 from ostraka.model.ids import DEFAULT_GROUP, MILLISECOND
 from ostraka.model.requests import Request
+from ostraka.server.tasks.disk_space import DiskSpaceMonitor, Reserves
 from ostraka.server.tasks.early_compaction import EarlyCompaction
 from tests.server.scripted import World
 
 MB = 1_000_000
 
 
-def backlogs_after(keys, used, is_full=False, is_allowed=True):
+def backlogs_after(keys, used, is_full=False, is_allowed=True, compacts=False):
     """The pressure after puts of 10 kB, on a quota of 100 MB."""
     world = World(quota=100 * MB)
     member, backlogs = world.member, world.member.host.backlogs
-    early = EarlyCompaction(member, SimpleNamespace(min_free=0), lambda: is_allowed)
+    early = EarlyCompaction(member, DiskSpaceMonitor(member, lambda: 1 << 40, Reserves()), lambda: is_allowed)
     for key in keys:
         member.group.propose(Request(encode(Put(key, bytes(9999)))), lambda reply, error: None)
+    if compacts:
+        member.group.propose(Request(encode(Compact(5))), lambda reply, error: None)
     world.settle()
     world.store.live_size = lambda prefix: used * MB
     early.check(is_full)
@@ -46,3 +48,26 @@ def test_nobody_waits_for_space_that_will_not_return():
     assert gap_after([b"%d" % number for number in range(10)], 90) == 0
     assert gap_after([b"k"] * 10, 90, is_allowed=False) == 0
     assert gap_after([b"k"] * 10, 100, is_full=True) == 0
+
+
+def test_the_space_of_a_clients_compaction_returns_before_the_quota_is_full():
+    backlogs = backlogs_after([b"k"] * 10, 60, is_allowed=False, compacts=True)
+    assert backlogs.space_returns and backlogs.write_gaps
+    assert not backlogs_after([b"k"] * 10, 40, is_allowed=False, compacts=True).space_returns
+    assert not backlogs_after([b"k"] * 10, 60, is_allowed=False).space_returns
+
+
+def test_a_put_that_does_not_fit_waits_while_space_returns():
+    world = World(quota=100 * MB)
+    world.store.live_size = lambda prefix: 100 * MB
+    world.member.measure_quota()
+    world.member.host.backlogs.space_returns = True
+    ended = world.call("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"k", value=bytes(1000)))
+    world.clock.pass_time(100 * MILLISECOND)
+    world.settle()
+    assert not ended
+    world.store.live_size = lambda prefix: 20 * MB
+    world.member.measure_quota()
+    world.clock.pass_time(100 * MILLISECOND)
+    world.settle()
+    assert [each.message for each in ended] == [""]

@@ -61,6 +61,11 @@ class GroupSnapshots:
         """The number of snapshots that were installed."""
         return self._descriptor.generation
 
+    @property
+    def is_pulling(self) -> bool:
+        """True from the beginning of a pull until its failure or its installation."""
+        return self._pull is not None
+
     def drop_leftovers(self) -> None:
         """Delete the rows of a snapshot that was not installed, and those of a state that a snapshot has replaced.
 

@@ -232,6 +232,10 @@ class Member:
             self._admitted.append((call, size))
         return False
 
+    def nears_quota(self, size: int) -> bool:
+        """True if these bytes would leave less room than the writes at other members may take meanwhile."""
+        return self._quota_room - size < min(self.quota // 8, self.host.upkeep.flush_bytes)
+
     def may_lack_space(self) -> bool:
         """False if `lacks_space` would do nothing."""
         return bool(self.full_members or self.quota or self.keyspaces.placer.placements.full_nodes)

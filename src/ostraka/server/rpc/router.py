@@ -22,7 +22,7 @@ from google.protobuf.message import DecodeError
 
 from ostraka.api.services import KEYSPACE, KEYSPACE_PORT, METHODS
 from ostraka.database.mirror.steps import FINISHED
-from ostraka.node.tasks.backlog import Backlogs
+from ostraka.node.tasks.backlog import MAX_WRITE_GAP, Backlogs
 from ostraka.server.auth.guard import Guard
 from ostraka.server.keyspaces.interface import requires_leader
 from ostraka.server.rpc.calls import CANCELLED, Rpc, malformed
@@ -123,7 +123,7 @@ class Pipeline:
     def serve(self, call: ServerCall, message: bytes) -> None:
         """Serve a unary call."""
         rpc = Rpc(self._member, self._tally, call, len(message))
-        if self._backlogs is not None and self._backlogs.write_gaps:
+        if self._backlogs is not None and (self._backlogs.write_gaps or self._backlogs.space_returns):
             answer(rpc, self._wait_for_turn(rpc, message, self._backlogs))
         elif self._refusal(rpc, message, False) is None and not (
             rpc.keyspace.is_behind(call.head) or _may_be_closed(rpc)
@@ -168,6 +168,9 @@ class Pipeline:
                 raise CallRefused(TOO_MANY_REQUESTS, "background work must catch up with the writes; nothing was done")
             if wait:
                 yield Pause(wait)
+            deadline = member.host.clock.now() + member.request_timeout // 2
+            while backlogs.space_returns and member.nears_quota(len(message)) and member.host.clock.now() < deadline:
+                yield Pause(MAX_WRITE_GAP)
         return (yield from self._wait(rpc, message, partial(self._handle, rpc, message)))
 
     def _wait(self, rpc: Rpc, message: bytes, handle: Callable[[], None]) -> Steps[Result]:

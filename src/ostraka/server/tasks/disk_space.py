@@ -105,6 +105,7 @@ class DiskSpaceMonitor:
         self._applied_bytes = 0  # Bytes of the entries that were applied since the last check.
         self._must_return_space = False  # True from the time when space was low until the files are compacted.
         self._compacted = 0  # The last compaction of the history that the files' compaction includes.
+        self._rewrites = 0  # The running compactions of the files.
         self._removals = 0  # See `OpenKeyspace.removals`.
         self._refused = 0, 0  # The size of the request that did not fit into the quota, and the size of the data then.
         self._held_until: Instant = 0  # Until then, the data counts with at least that size.
@@ -123,6 +124,14 @@ class DiskSpaceMonitor:
     def is_sweeping(self) -> bool:
         """True while any keyspace still has compacted rows."""
         return self._compaction(self._member.group.query(ReadStatus()))[1]
+
+    def compactions(self) -> int:
+        """A number that changes whenever a history is compacted."""
+        return self._compaction(self._member.group.query(ReadStatus()))[0]
+
+    def is_returning_space(self) -> bool:
+        """True while compacted history is being removed in a hurry, from the table or from its files."""
+        return self._rewrites > 0 or (self._must_return_space and self.compactions() != self._compacted)
 
     def return_space(self) -> None:
         """Free the space of compacted history as fast as possible."""
@@ -231,6 +240,7 @@ class DiskSpaceMonitor:
         """Remove all compacted rows of the history now, without the pauses of `sweeper`."""
         while self._member.group.query(ReadStatus()).is_sweeping:
             yield proposal(self._member.group, Sweep())
+        self._task.wake()
 
     def _compaction(self, overview: DatabaseStatus) -> tuple[int, bool]:
         """A number that changes whenever a history is compacted, and whether compacted rows are still there."""
@@ -247,12 +257,17 @@ class DiskSpaceMonitor:
         If there is too little room, the reserve is released, and the next check tries again.
         """
         before, self._compacted, self._must_return_space = self._compacted, compacted, False
+        self._rewrites += 1
         try:
             yield Wait(self._member.host.flusher.compact)
         except Overloaded:
             self._compacted, self._must_return_space = before, True
             if self._free() < self._recovered_free:
                 self._reserves.release()
+        else:
+            self._task.wake()
+        finally:
+            self._rewrites -= 1
 
     def _why_full(self, was_full: bool) -> str:
         """The reason why there is no space, or "". `was_full`: there was none before."""

@@ -5,7 +5,7 @@ The thresholds are therefore parts of the room that the last compaction has left
 
 Space returns only seconds after a compaction, and later during a backup. So while overwrites and deletions fill a
 quota, writers are slowed in proportion to the room that is left. Moves of ranges to the node add history, so they are
-slowed too.
+slowed too. This also holds if a client or an explicit retention compacts the history.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ FULL_RETENTION: Final[Duration] = 5 * SECOND  # The history that a full node kee
 ROOM_TIME: Final[Duration] = 20 * SECOND  # Slowed writers need at least this time to fill the room that is left.
 MIN_COPY_RATE: Final = 1 << 20  # Bytes per second. A move must end, even if it fills the quota.
 REPLACING_SHARE: Final = 0.25  # The part of the changes that must leave history, or no compaction is worth waiting for.
+INSTALL_TIME: Final[Duration] = 60 * SECOND  # The files of a state that a snapshot has replaced stay about this long.
 REPORT_INTERVAL: Final[Duration] = 600 * SECOND  # Minimum time between two events.
 
 
@@ -43,6 +44,10 @@ class EarlyCompaction:
         self._kept: dict[ServedKeyspace, int] = {}  # The revisions to which the next compaction goes.
         self._kept_since: Instant = 0
         self._next_report: Instant = 0
+        self._returned_at = self._lowest  # The lowest size since space was last requested back.
+        self._compactions = disk.compactions()
+        self._expects_space_until: Instant | None = None  # Shortly after the last compaction, whoever made it.
+        self._has_two_states_until: Instant | None = None
         self._revisions = self._changes = self._replacing = self._bytes = 0  # Counts of the recent writes.
         if member.quota:
             member.served.observe_replicas(lambda _, group: group.observers.append(self._count))
@@ -64,7 +69,7 @@ class EarlyCompaction:
         """Any node may admit writes, so each gets an equal part. A full node must not delay deletions."""
         member, gap = self._member, 0
         is_tight = room < member.quota // 2 and not is_full
-        if is_tight and self._replacing > REPLACING_SHARE * self._changes and self._is_allowed():
+        if is_tight and self._replacing > REPLACING_SHARE * self._changes and self._expects_space():
             nodes = sum([each.state is not NodeState.REMOVED for each in member.query(ListNodes()) or ()]) or 1
             gap = min(ROOM_TIME * nodes * self._bytes // max(self._revisions * room, 1), MAX_WRITE_GAP)
         names = [each.name for each in member.served.all()] if gap >= MIN_WRITE_GAP else []
@@ -74,10 +79,37 @@ class EarlyCompaction:
             pressures.append(Pressure("space", "", 1, 0, dict.fromkeys(member.host.groups, rate)))
         member.host.backlogs.for_space = pressures
 
+    def _expects_space(self) -> bool:
+        until = self._expects_space_until
+        return self._is_allowed() or (until is not None and self._member.host.clock.now() < until)
+
+    def _follow_compactions(self, used: int, now: Instant, is_full: bool) -> None:
+        """Free compacted history before it fills the quota. That rewrites the files, so the data must have grown."""
+        member = self._member
+        if (compactions := self._disk.compactions()) != self._compactions:
+            self._compactions = compactions
+            self._expects_space_until = now + ROOM_TIME
+        self._returned_at = min(self._returned_at, used)
+        is_tight = used > member.quota // 2
+        if is_tight and used - self._returned_at > KEEP_FROM * (member.quota - self._returned_at):
+            self._returned_at = used
+            self._disk.return_space()
+        member.host.backlogs.space_returns = is_tight and not is_full and self._disk.is_returning_space()
+
+    def _has_two_states(self, now: Instant) -> bool:
+        """True while a snapshot takes space beside the old state. That growth is no history, and ends by itself."""
+        if any(each.snapshots.is_pulling for each in self._member.host.groups.values()):
+            self._has_two_states_until = now + INSTALL_TIME
+        return self._has_two_states_until is not None and now < self._has_two_states_until
+
     def check(self, is_full: bool) -> None:
         """Called after each check of the disk."""
         member = self._member
         used, now = member.capacity_in_use(), member.host.clock.now()
+        if member.quota:
+            self._follow_compactions(used, now, is_full)
+        elif self._has_two_states(now):
+            self._lowest = used
         self._lowest = min(self._lowest, used)
         filled = (used - self._lowest) / max(member.capacity() - self._lowest, 1)
         self._slow_writers(member.capacity() - used, is_full)

@@ -1,16 +1,20 @@
 """A member that can't catch up says why, and the others keep serving."""
 
-from ostraka.database.commands import DeleteRange, ReadStatus
+from ostraka.database.commands import Compact, DeleteRange, ReadStatus
 from ostraka.model.ids import SECOND
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor, Reserves
 from ostraka.server.tasks.early_compaction import EarlyCompaction
 from tests.node.absent_member import Absence, each_engine
 
 
+def give_room(member, room):
+    member.host.table_free, member.host.disk_margin = room, 0
+
+
 def without_room(engine, **settings):
     world = Absence(engine, **settings)
     world.miss_more_than_a_snapshot()
-    world.absent.host.disk_room = lambda: 100_000
+    give_room(world.absent, lambda: 100_000)
     world.network.heal()
     assert world.run_until(lambda: "no room for a snapshot" in world.lag_report(), 5 * SECOND)
     return world
@@ -21,9 +25,54 @@ def test_a_snapshot_that_does_not_fit_is_not_sent(engine):
     world = without_room(engine)
     world.write(5)
     assert world.absent.group.snapshots.pulled_pieces == 0
-    world.absent.host.disk_room = lambda: 10_000_000
+    give_room(world.absent, lambda: 10_000_000)
     assert world.come_back() == 1
     assert not world.lag_report()
+
+
+def test_a_small_volume_for_the_log_does_not_limit_a_snapshot():
+    world = Absence("raft")
+    world.miss_more_than_a_snapshot()
+    world.absent.host.disk_room = lambda: 100_000
+    assert world.come_back() == 1
+
+
+def test_a_nearly_full_member_takes_a_snapshot_that_frees_its_disk():
+    world = Absence("raft")
+    world.miss_more_than_a_snapshot()
+    world.do(DeleteRange(b"k", b"l"))
+    world.write(1)
+    world.do(Compact(world.leader.group.query(ReadStatus()).revision))
+    world.run_for(SECOND)
+    host = world.absent.host
+    host.table_free = lambda: host.disk_margin - 1
+    assert world.come_back() == 1
+
+
+def test_a_member_deletes_its_retained_log_to_make_room():
+    world = Absence("raft")
+    world.miss()
+    member = next(each for each in world.others if each is not world.leader)
+    assert member.host.log.wal.retained_size()
+    member.group.snapshots.guard.lacks_room = True
+    world.run_for(SECOND)
+    assert not member.host.log.wal.retained_size()
+
+
+@each_engine
+def test_a_wrong_estimate_only_delays_a_snapshot(engine):
+    world = without_room(engine)
+    for each in world.others:
+        each.host.store.live_size = lambda prefix: 1 << 30
+    give_room(world.absent, lambda: 10_000_000)
+    assert world.come_back(60) == 1
+    assert not world.lag_report()
+
+
+def test_a_trial_stays_within_the_room_and_is_rarely_repeated():
+    world = without_room("raft")
+    assert not world.run_until(lambda: not world.lag_report(), 80 * SECOND)
+    assert 0 < world.absent.group.snapshots.pulled_pieces <= 100_000 // 20_000
 
 
 def test_a_pull_that_fills_the_disk_is_abandoned_and_deleted():
@@ -31,7 +80,7 @@ def test_a_pull_that_fills_the_disk_is_abandoned_and_deleted():
     world.miss_more_than_a_snapshot()
     member = world.absent
     before = member.store.live_size(b"g")
-    member.host.disk_room = lambda: 10_000_000 if member.group.snapshots.pulled_pieces < 5 else 0
+    give_room(member, lambda: 10_000_000 if member.group.snapshots.pulled_pieces < 5 else 0)
     world.network.heal()
     assert world.run_until(lambda: "no room" in world.lag_report(), 5 * SECOND)
     assert member.store.live_size(b"g") == before

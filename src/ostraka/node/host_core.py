@@ -63,8 +63,10 @@ class HostCore:
         self.health: Final = NodeHealth()
         self.backlogs: Final = Backlogs()
         self.room: Callable[[], int | None] = lambda: None  # The bytes by which the groups' `live_size` may still grow.
-        # The free bytes that retained segments and pulled snapshots may take. Negative: the disk is nearly full.
+        # The free bytes that retained segments may take. Negative: the disk is nearly full.
         self.disk_room: Callable[[], int] = lambda: sys.maxsize
+        self.table_free: Callable[[], int] = lambda: sys.maxsize  # The free bytes of the table's volume.
+        self.disk_margin = 0  # A volume with fewer free bytes is nearly full.
         self.task_keys: Final[set[object]] = set()  # See `tasks.runner.spawn`.
         self.resting_tasks = 0  # See `tasks.runner.rest`.
         self.drivers: Final[dict[GroupId, Driver]] = {}  # The drivers of all groups, and that of the buckets.

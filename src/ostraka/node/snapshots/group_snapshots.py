@@ -165,9 +165,10 @@ class GroupSnapshots:
         # A certified pull rebuilds the present rows. Any other stores them exactly as they arrive.
         store = self._host.store
         table = MvccTable(store, prefix, is_plain=True) if effect.meta.digest else store.table(prefix)
-        self.guard.begin(effect.sources)
+        self.guard.begin(effect.sources, store.live_size(self.prefix))
         wanted = self._host, self._group.id, effect, table
         self._pull = CertifiedPull(*wanted, make_machine) if effect.meta.digest else SnapshotPull(*wanted)
+        self._pull.room = None if self.guard.is_trial else self.guard.room()
         self._pulling = Task(self._host, partial(self._run_pull, self._pull, effect.sources)).start()
 
     def stop_pull(self) -> None:

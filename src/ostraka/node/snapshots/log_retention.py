@@ -103,6 +103,10 @@ class LogRetention:
         """True while a member pulls a snapshot from this replica."""
         return bool(self._snapshots.in_use())
 
+    def lacks_room(self) -> bool:
+        """True if this replica needs a snapshot that does not fit."""
+        return self._snapshots.guard.lacks_room
+
     def snapshot_size(self) -> int:
         """The approximate bytes of a snapshot, without compression like those of the log."""
         store = self._host.store
@@ -144,4 +148,6 @@ def limit_retained(host: HostCore, wal: Wal, groups: Collection[LogRetention]) -
     if size and not any(each.is_pulled() for each in groups):
         # The groups share the segments. A group with few writes must not keep all that the others write.
         limit = min(limit, sum([each.snapshot_size() for each in groups]) + host.upkeep.segment_size)
+        if any(each.lacks_room() for each in groups):
+            limit = 0
     wal.limit_retained(max(limit, 0))

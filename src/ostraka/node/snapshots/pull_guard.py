@@ -2,6 +2,9 @@
 
 A pull never fills the disk, because the alarm NOSPACE of one lagging member would stop the puts of all.
 
+A source's refusal is not final. Its estimate may be far too high, since groups share files, and with PBFT it may lie.
+So a refused replica sometimes makes a *trial*: a pull that ignores estimates, and may take half of the room.
+
 Evidence: tests/node/test_room_for_snapshots.py.
 """
 
@@ -17,6 +20,7 @@ from ostraka.transport import wire
 
 MIN_ROOM_WAIT: Final[Duration] = 10 * SECOND  # Without room, a replica asks again after this time: data may shrink.
 ROOM_WAIT_FACTOR: Final = 10  # After an abandoned pull, it waits at least this multiple of the pull's time.
+FIRST_TRIAL_WAIT: Final[Duration] = 30 * SECOND  # Each later trial waits `ROOM_WAIT_FACTOR` times as long.
 MAX_FUTILE_PULLS: Final = 3  # Pulls in a row that no applied entry has followed, until that is reported.
 
 ROOM_ADVICE: Final = (
@@ -34,56 +38,77 @@ class PullGuard:
         self._group: Final = group
         self._applied: Index = 0  # The applied index when the last pull began or was installed.
         self._futile = 0
+        self._trial_wait = FIRST_TRIAL_WAIT
+        self._lacks_since: Instant = 0
         # Of the last pull:
+        self.is_trial = False
+        self._old_size = 0  # Bytes of the state that it replaces.
         self._sources: tuple[NodeId, ...] = ()
         self._began: Instant = 0
         self._received = 0  # Bytes.
         self._refusals: Final[dict[NodeId, int]] = {}  # The room that each source has demanded.
 
-    def begin(self, sources: tuple[NodeId, ...]) -> None:
+    def begin(self, sources: tuple[NodeId, ...], old_size: int) -> None:
         self.check_progress()
         if self._received and not self.lacks_room:
             self._futile += 1
         self._applied = self._group.applied
         self._sources = sources
         self._began = self._host.clock.now()
+        self.is_trial = self.lacks_room and self._began >= self._lacks_since + self._trial_wait
+        self._old_size = old_size
         self._received = 0
         self._refusals.clear()
         if self._futile >= MAX_FUTILE_PULLS and not self.lacks_room:
             self._report("each snapshot is outdated or withdrawn before it has arrived", _OUTRUN_ADVICE)
+
+    def room(self) -> int:
+        """The bytes that the pull may still take."""
+        free = self._host.table_free()
+        room = free - self._host.disk_margin
+        if self.is_trial:
+            return room - self._received
+        # A snapshot that is smaller than the old state frees space, so it may use a part of the margin.
+        return max(room, min((free + self._received) // 3, self._old_size) - self._received)
 
     def missing_room(self, sender: NodeId, frame: wire.Chunk | wire.NoChunk) -> int:
         """Note an answer. Returns the free bytes that the pull needs if it must end now, and otherwise 0."""
         if sender not in self._sources:
             return 0
         if isinstance(frame, wire.NoChunk):
-            if frame.needed > 0:
+            if frame.needed > 0 and not self.is_trial:
                 self._refusals[sender] = frame.needed
             # With PBFT, some sources may lie.
             return min(self._refusals.values()) if 2 * len(self._refusals) > len(self._sources) else 0
         # The source's size is an estimate, earlier releases check nothing, and other writers share the disk.
         self._received += len(frame.pairs)
-        if self._host.disk_room() < len(frame.pairs):
+        if self.room() < len(frame.pairs):
             return 2 * self._received
-        if self.lacks_room:
+        if self.lacks_room and not self.is_trial:
             self.withdraw()
         return 0
 
     def wait_for_room(self, needed: int) -> Waits[None]:
         """Report the lack of room, and wait until another pull is worth trying."""
         host = self._host
+        now = host.clock.now()
+        if self.is_trial:
+            self._trial_wait *= ROOM_WAIT_FACTOR
         if not self.lacks_room:
             self.lacks_room = True
+            self._lacks_since = now
+            self._trial_wait = FIRST_TRIAL_WAIT
             self._report(f"its disk has no room for a snapshot of about {(needed >> 20) + 1} MiB", ROOM_ADVICE)
-        now = host.clock.now()
         deadline = now + max(MIN_ROOM_WAIT, ROOM_WAIT_FACTOR * (now - self._began))
         while True:
             yield Pause(host.upkeep.check_interval)
-            if host.disk_room() >= needed or host.clock.now() >= deadline:
+            if host.table_free() - host.disk_margin >= needed or host.clock.now() >= deadline:
                 return
 
     def installed(self) -> None:
         self._applied = self._group.applied
+        if self.lacks_room:
+            self.withdraw()
 
     def check_progress(self) -> None:
         """End the report once the replica applies entries again."""

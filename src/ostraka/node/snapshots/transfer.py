@@ -103,6 +103,7 @@ class SnapshotPull:
         self.meta: Final = wanted.meta
         self.table: Final = table
         self.complete = False
+        self.room: int | None = None  # See `AskChunk.room`.
         self._host: Final = host
         self._group: Final = group
         self._sources: Final = list(wanted.sources)  # The first one is the present source.
@@ -190,7 +191,7 @@ class SnapshotPull:
         """Request the next pieces, from the present source or from all."""
         self._arrived.clear()
         pieces = self._window.size // MIN_WINDOW_BYTES if self._answers else 1
-        room = self._host.disk_room() if self._after is None else None
+        room = self.room if self._after is None else None
         ask = wire.AskChunk(self._group, self._number, self.meta.index, self.meta.epoch, self._after, pieces, room)
         for source in self._sources if everybody else self._sources[:1]:
             self._host.network.send(source, wire.encode(ask), Channel.BULK)

@@ -309,6 +309,7 @@ class ServerNode:
             spawn(self.host, report_faulty_members(self.host, self.group, self._culprits))
             AgreedChanges(self.host, self.group).start()
         self.corruption_check.start()
+        self.host.table_free = platform.free_table_bytes
         disk = DiskSpaceMonitor(member, platform.free_bytes, platform.reserves, platform.scale)
         disk.on_checked.append(EarlyCompaction(member, disk, compaction.is_default).check)
         disk.start()

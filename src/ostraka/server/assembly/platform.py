@@ -73,6 +73,10 @@ class Platform:
         """Free bytes for the table and the log, without those that compactions need."""
         return 1 << 40
 
+    def free_table_bytes(self) -> int:
+        """The same for the table alone. The log may have a smaller volume."""
+        return self.free_bytes()
+
     def mark_damaged(self, reason: str) -> StorageError:
         """Make the next start replace the table. Returns the error to stop with."""
         return Corruption(reason)

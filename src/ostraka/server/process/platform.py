@@ -166,8 +166,10 @@ class ServerPlatform(Platform):
         return self._table_size
 
     def free_bytes(self) -> int:
-        data, wal = self._config.data_dir, self._config.directories[-1]
-        return min(disk_space.free_bytes(data) - self._store.backlog(), disk_space.free_bytes(wal))
+        return min(self.free_table_bytes(), disk_space.free_bytes(self._config.directories[-1]))
+
+    def free_table_bytes(self) -> int:
+        return disk_space.free_bytes(self._config.data_dir) - self._store.backlog()
 
     def mark_damaged(self, reason: str) -> StorageError:
         return mark_damaged(self._table, reason)

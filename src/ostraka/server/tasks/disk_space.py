@@ -118,6 +118,7 @@ class DiskSpaceMonitor:
         self._member.group.notice_observers.append(self._note_cleared_alarms)
         self._member.host.room = self._room_in_files
         self._member.host.disk_room = lambda: self._free() - self._recovered_free
+        self._member.host.disk_margin = self._recovered_free
         self._member.on_quota_reached.append(self._check_request)
         self._task.start()
 

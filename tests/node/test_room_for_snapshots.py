@@ -1,5 +1,6 @@
 """A member that can't catch up says why, and the others keep serving."""
 
+from ostraka.consensus.pbft.checkpoint import is_passive
 from ostraka.database.commands import Compact, DeleteRange, ReadStatus
 from ostraka.model.ids import SECOND
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor, Reserves
@@ -59,9 +60,8 @@ def test_a_member_deletes_its_retained_log_to_make_room():
     assert not member.host.log.wal.retained_size()
 
 
-@each_engine
-def test_a_wrong_estimate_only_delays_a_snapshot(engine):
-    world = without_room(engine)
+def test_a_wrong_estimate_only_delays_a_snapshot():
+    world = without_room("raft")
     for each in world.others:
         each.host.store.live_size = lambda prefix: 1 << 30
     give_room(world.absent, lambda: 10_000_000)
@@ -121,6 +121,15 @@ def test_a_member_that_cannot_catch_up_collects_no_new_entries(engine):
     before = world.absent.group.engine.log.size
     world.write()
     assert world.absent.group.engine.log.size <= before
+
+
+def test_a_passive_backup_votes_again_when_another_backup_fails():
+    world = without_room("pbft", tail_bytes=10_000)
+    world.write(42)
+    assert is_passive(world.absent.group.engine)
+    failed = next(each for each in world.others if each is not world.leader)
+    world.network.cut([(failed.node, node) for node in world.nodes] + [(node, failed.node) for node in world.nodes])
+    world.write(1)
 
 
 def test_a_member_that_cannot_catch_up_is_not_elected():

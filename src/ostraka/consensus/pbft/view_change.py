@@ -63,6 +63,8 @@ def check_timeouts(replica: Replica) -> None:
         suspects = replica.now >= min(deadlines(replica))
         suspects = suspects or replica.delays.is_slow or replica.delays.withholds or reconfiguration.is_overdue(replica)
         suspects = suspects or has_sick_primary(replica)
+        # A passive backup sees no proposal wait for its vote, and without it the others may be too few to leave.
+        suspects = suspects or (checkpoint.is_passive(replica) and len(suspecting(replica)) > 1)
         if suspects and not replica.suspects:
             replica.reports.due = replica.now  # Tell all members at once.
         replica.suspects = suspects

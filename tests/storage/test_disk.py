@@ -321,6 +321,8 @@ def test_a_full_disk_is_reported(disk: ThreadDisk, loop: Loop, monkeypatch: pyte
 
 def test_a_directory_refuses_changes_after_an_error(disk: ThreadDisk, loop: Loop) -> None:
     disk.remove("absent")
+    disk.flush_dir("a file that is gone already is no error")
+    disk.rename("absent", "other")
     failure = loop.wait(lambda done: disk.sync_dir(done, "name"))
     assert isinstance(failure, FileNotFoundError)
     assert loop.wait(lambda done: disk.sync_dir(done, "name")) is failure

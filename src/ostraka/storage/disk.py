@@ -224,7 +224,11 @@ class ThreadDisk:
         self._metadata.append(partial(os.rename, old, new, src_dir_fd=directory, dst_dir_fd=directory))
 
     def remove(self, name: str) -> None:
-        self._metadata.append(partial(os.unlink, name, dir_fd=self.directory))
+        self._metadata.append(partial(self._unlink, name))
+
+    def _unlink(self, name: str) -> None:
+        with contextlib.suppress(FileNotFoundError):  # An operator who needs space may have deleted a retained segment.
+            os.unlink(name, dir_fd=self.directory)
 
     def sync_dir(self, done: Done, point: str) -> None:
         metadata, self._metadata = self._metadata, []

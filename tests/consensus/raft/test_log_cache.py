@@ -5,7 +5,7 @@ from __future__ import annotations
 from ostraka.consensus.raft.log import ENTRY_OVERHEAD_BYTES
 from ostraka.consensus.raft.messages import Append, Appended, HardState, Logged
 from ostraka.consensus.raft.roles import Progress
-from ostraka.model.effects import Commit, Load, TakeSnapshot
+from ostraka.model.effects import Commit, Load, LoadRetained, TakeSnapshot
 from ostraka.model.events import Applied, Loaded, SnapshotFetched, SnapshotInstalled
 from ostraka.model.ids import ORIGIN, Position
 from ostraka.model.requests import Entry, SnapshotMeta
@@ -159,3 +159,10 @@ def test_entries_loaded_for_a_replaced_state_are_dropped() -> None:
     lone.do(Loaded(load.token, entries(*[1] * 30)[:10]))
     assert not lone.all(Commit) and lone.replica.delivered == 40
     assert lone.replica.log.base != ORIGIN
+
+
+def test_a_conflict_is_probed_at_the_oldest_retained_entry_before_a_snapshot_is_taken() -> None:
+    lone, _ = lagging(tail=2, compact_every=1)
+    lone.do(Applied(COMMITTED, COMMITTED, retained=10))
+    lone.receive(3, Appended(1, False, COMMITTED, 0, Position(7, 2)))
+    assert [each.first for each in lone.all(LoadRetained)] == [10] and not lone.all(TakeSnapshot)

@@ -63,10 +63,12 @@ def test_a_nearly_full_disk_or_quota():
 
 def test_a_disk_without_room_for_a_snapshot():
     node, status = Checked(volume=20 * GIB), SimpleNamespace(id=1, members=Members((1, 2, 3)))
+    node.host.table_free, node.host.disk_margin = lambda: 9 * GIB, 0
     node.host.groups[1] = SimpleNamespace(live_size=lambda: node.size, status=lambda: status)
     assert not node.found(size=8 * GIB) and "no room for a snapshot" in node.found(size=10 * GIB)
+    assert not node.found(size=5 * GIB, disk_headroom=3 * GIB), "only the volume of the log is small"
     status.members = Members((1,))
-    assert not node.found(), "a single member never lags"
+    assert not node.found(size=10 * GIB, disk_headroom=9 * GIB), "a single member never lags"
 
 
 def test_certificates_count_while_they_are_in_use(tmp_path):

@@ -10,7 +10,6 @@ Evidence: tests/node/test_log_retention.py, tests/costs/test_catching_up.py.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from functools import partial
 from typing import Final
 
 from ostraka.errors import StorageError
@@ -107,13 +106,12 @@ class LogRetention:
         """True if this replica needs a snapshot that does not fit."""
         return self._snapshots.guard.lacks_room
 
-    def snapshot_size(self) -> int:
-        """The approximate bytes of a snapshot, without compression like those of the log."""
-        store = self._host.store
-        return store.uncompressed_size(partial(store.live_size, self._snapshots.prefix))
+    def live_size(self) -> int:
+        """The approximate bytes of the group's files. The log is compared with their size without compression."""
+        return self._host.store.live_size(self._snapshots.prefix)
 
     def _first_worth_sending(self) -> Index:
-        max_size = int(self.snapshot_size() * self._host.upkeep.log_per_snapshot)
+        max_size = int(self._host.store.uncompressed_size(self.live_size) * self._host.upkeep.log_per_snapshot)
         # The entries after a snapshot that is being pulled stay at any size. Otherwise each pull could be outrun.
         first = min([self._first_on_disk(max_size), *self._snapshots.in_use()])
         return max(first, self._first_on_disk(None))
@@ -147,7 +145,8 @@ def limit_retained(host: HostCore, wal: Wal, groups: Collection[LogRetention]) -
     limit = (host.disk_room() + size) // 2
     if size and not any(each.is_pulled() for each in groups):
         # The groups share the segments. A group with few writes must not keep all that the others write.
-        limit = min(limit, sum([each.snapshot_size() for each in groups]) + host.upkeep.segment_size)
+        data = host.store.uncompressed_size(lambda: sum([each.live_size() for each in groups]))
+        limit = min(limit, data + host.upkeep.segment_size)
         if any(each.lacks_room() for each in groups):
             limit = 0
     wal.limit_retained(max(limit, 0))

@@ -63,12 +63,17 @@ class Checks:
         needed = max(MIN_FREE_SHARE * reachable, min(MIN_FREE_BYTES, self._vitals.volume // 20))
         if self._is_low("space disk", member.disk_headroom, needed):
             yield "space disk", Problem("its disk is nearly full", f"enlarge it; or {advice}")
-        elif (size := self._largest_snapshot()) and self._is_low("space snapshot", member.disk_headroom, size):
+        elif (size := self._largest_snapshot()) and self._is_low("space snapshot", self._snapshot_room(), size):
             what = "its disk has no room for a snapshot, so it could not catch up after a long absence"
             yield "space snapshot", Problem(what, f"enlarge it to over twice the data; or {advice}")
         quota = member.quota
         if quota and self._is_low("space quota", quota - member.size_in_use(), MIN_FREE_SHARE * quota):
             yield "space quota", Problem("its quota is nearly full", f"raise --quota-backend-bytes; or {advice}")
+
+    def _snapshot_room(self) -> int:
+        """The room on the table's volume. With --wal-dir, the log's volume may have much less."""
+        host = self._member.host
+        return max(host.table_free() - host.disk_margin, self._member.disk_headroom)
 
     def _largest_snapshot(self) -> int:
         """The size of the largest group that can go on without this node."""

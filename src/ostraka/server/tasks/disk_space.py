@@ -106,6 +106,7 @@ class DiskSpaceMonitor:
         self._must_return_space = False  # True from the time when space was low until the files are compacted.
         self._compacted = 0  # The last compaction of the history that the files' compaction includes.
         self._rewrites = 0  # The running compactions of the files.
+        self._can_rewrite = True  # False if the disk had no room for the last one.
         self._removals = 0  # See `OpenKeyspace.removals`.
         self._refused = 0, 0  # The size of the request that did not fit into the quota, and the size of the data then.
         self._held_until: Instant = 0  # Until then, the data counts with at least that size.
@@ -132,7 +133,8 @@ class DiskSpaceMonitor:
 
     def is_returning_space(self) -> bool:
         """True while compacted history is being removed in a hurry, from the table or from its files."""
-        return self._rewrites > 0 or (self._must_return_space and self.compactions() != self._compacted)
+        is_due = self._must_return_space and self._can_rewrite and self.compactions() != self._compacted
+        return self._rewrites > 0 or is_due
 
     def return_space(self) -> None:
         """Free the space of compacted history as fast as possible."""
@@ -262,10 +264,12 @@ class DiskSpaceMonitor:
         try:
             yield Wait(self._member.host.flusher.compact)
         except Overloaded:
+            self._can_rewrite = False
             self._compacted, self._must_return_space = before, True
             if self._free() < self._recovered_free:
                 self._reserves.release()
         else:
+            self._can_rewrite = True
             self._task.wake()
         finally:
             self._rewrites -= 1

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 
 import pytest
+from msgspec.structs import replace
 
 from ostraka.consensus.engines import ENGINES
 from ostraka.simulation.cluster.world import World
@@ -53,7 +54,6 @@ def test_nothing_acknowledged_is_lost(first: int, record_property: Callable[[str
 
 OTHER_ENGINES = [name for name in ENGINE_JUDGES if name != "raft"]
 OTHERS_MUST_SEE = (
-    "entries loaded from a retained segment",
     "a snapshot install",
     "an election under load",
     "a read across a change of leader",
@@ -74,3 +74,15 @@ def test_other_engines_lose_nothing(engine: str, workload: str) -> None:
         world.run()
         counts += world.counts
     assert all(counts[what] for what in wanted), f"too little happened: {counts}"
+
+
+@pytest.mark.parametrize("engine", OTHER_ENGINES)
+def test_other_engines_catch_up_from_retained_segments(engine: str) -> None:
+    """Only a third of the seeds retain their log, so the few runs above may never read it."""
+    for seed in range(30):
+        world = World(seed, consensus=ENGINES[engine])
+        world.config.flush_policy = replace(world.config.flush_policy, log_per_snapshot=100.0, segment_size=1000)
+        world.run()
+        if world.counts["entries loaded from a retained segment"]:
+            return
+    pytest.fail("no run has read a retained segment")

@@ -6,6 +6,7 @@ import asyncio
 import errno
 import os
 import shutil
+from contextlib import closing
 from pathlib import Path
 from random import Random
 
@@ -32,13 +33,15 @@ from ostraka.database.commands import (
     RoleAdd,
     UserAdd,
 )
-from ostraka.database.mvcc import decode_pair
+from ostraka.database.features import Feature
+from ostraka.database.mvcc import decode_pair, is_stub
 from ostraka.database.rows.deferred import FIRST_ORIGINAL
 from ostraka.database.rows.table import MvccTable
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import DEFAULT_GROUP, SECOND
 from ostraka.node.snapshots.state_location import Descriptor
 from ostraka.storage import read_only
+from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import TABLE_DIRECTORY
 from tests.backup.data_directories import NEWEST, values, write
@@ -182,6 +185,19 @@ def test_a_backup_has_the_values_of_deferred_rows(with_deferred_rows, tmp_path):
     file = tmp_path / "backup.db"
     file.write_bytes(b"".join(backup(read_state(with_deferred_rows / TABLE_DIRECTORY))))
     assert values(restored(open_backup(file))) == NEWEST
+
+
+@pytest.mark.parametrize(("version", "has_stubs"), [(Feature.STUBS.version - 1, False), (Feature.STUBS.version, True)])
+def test_a_recovered_table_has_stubs_unless_its_upgrade_was_held(tmp_path, version, has_stubs):
+    """The values fill several commits."""
+    database = LocalDatabase(DictTable())
+    for command in (ClusterVersion(version), *(Put(b"%d" % number, bytes(1 << 20)) for number in range(20))):
+        database.do(command)
+    assert main(["recover", write(tmp_path / "n1", database), "--data-dir", str(tmp_path / "new")]) == 0
+    with closing(ReadOnlyStore(tmp_path / "new" / TABLE_DIRECTORY)) as store:
+        table = MvccTable(store, Descriptor().prefix(DEFAULT_GROUP))
+        assert {is_stub(row) for _, row in table.with_stubs().scan(b"c", b"d")} == {has_stubs}
+        assert values(LocalDatabase(table)) == values(database)
 
 
 class Tally:

@@ -16,7 +16,7 @@ COMMIT_INTERVAL: Final[Duration] = 10 * MILLISECOND
 class FlushPolicy(msgspec.Struct, frozen=True):
     """Limits after which the store is flushed to files, so that a restart replays less."""
 
-    # Size of the requests applied since the last flush. Their rows are twice as large, which fits into a memtable.
+    # Size of the requests applied since the last flush. Their rows are up to twice as large, and fit a memtable.
     flush_bytes: int = 16 << 20
     flush_interval: Duration = 30 * SECOND
     # Time of applying requests since the last flush. A compaction or a large deletion takes long, but has few bytes.

@@ -166,3 +166,18 @@ def test_records_before_an_installed_snapshot_are_never_sent(engine):
         cluster.wait(1)
         assert old.host.log.wal.first_mark(DEFAULT_GROUP) <= undecided < old.default.retention.first
         old = cluster.restart(old.number)
+
+
+def test_multi_paxos_drops_such_records_at_its_start():
+    """Unlike Raft and PBFT, it can't tell them from decided ones by itself."""
+    cluster = small_cluster("multipaxos")
+    cluster.do(commands.Put(b"before", b""))
+    node = cluster.leader(DEFAULT_GROUP)
+    installed = node.default.applied
+    node.default.retention.distrust_log()
+    cluster.do(commands.Put(b"after", b""))
+    cluster.wait(1)
+    assert node.default.status().first <= installed
+    node = cluster.restart(node.number)
+    cluster.wait(1)
+    assert node.default.status().first == installed + 1

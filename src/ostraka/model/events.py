@@ -122,6 +122,7 @@ class Applied(Event, frozen=True, gc=False):
     index: Index
     flushed: Index
     retained: Index = 0  # Compacted entries from this index on can be read with `LoadRetained`. 0: none.
+    installed: Index = 0  # In the first event after a start: the state up to here may not come from the saved records.
 
 
 class SnapshotTaken(Event, frozen=True, gc=False):

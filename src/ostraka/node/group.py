@@ -149,8 +149,10 @@ class Group(Driver):
         self.log_damage = log_damage or ("the log was damaged" if status.recovering_log else "")
         self.retention.begin(status)
         self.retention.update(self.status())
-        if self.retention.first < status.first:  # A lagging member may ask before the next entry is applied.
-            self.inbox.append(events.Applied(self.applied, self.flushed, self.retention.first))
+        # A lagging member may ask before the next entry is applied. The engine must know which entries it may send.
+        if self.retention.first < status.first or self.retention.start >= status.first:
+            installed = min(self.retention.start, self.applied)
+            self.inbox.append(events.Applied(self.applied, self.flushed, self.retention.first, installed))
 
     # Requests of the server.
 

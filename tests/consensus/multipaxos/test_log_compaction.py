@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ostraka.consensus.multipaxos.messages import Ballot, Prepare, Promise, SnapshotOffer, Voted
-from ostraka.model.effects import FetchSnapshot, InstallSnapshot
-from ostraka.model.events import SnapshotFetched, SnapshotInstalled
+from ostraka.consensus.multipaxos.messages import Ballot, Learn, Learned, Prepare, Promise, SnapshotOffer, Voted
+from ostraka.model.effects import FetchSnapshot, InstallSnapshot, TakeSnapshot
+from ostraka.model.events import Applied, SnapshotFetched, SnapshotInstalled
 from ostraka.model.requests import SnapshotMeta
 
 from .lone import THREE, Lone, pvalue
@@ -36,3 +36,15 @@ def test_proposals_that_a_snapshot_covers_no_longer_count_as_undecided() -> None
     lone.replica.states.installing = state = SnapshotMeta(1, role.next - 1, 40, THREE)
     lone.do(SnapshotInstalled(state))
     assert not role.open and role.batches.undecided == 0
+
+
+def test_values_that_a_snapshot_has_replaced_are_not_taught_after_a_crash() -> None:
+    """The snapshot is durable before the record `Installed`. A former leader's values in its slots were not chosen."""
+    votes = [Voted(pvalue(slot, (1, 1), b"never chosen")) for slot in (1, 2, 3, 4)]
+    state = SnapshotMeta(2, 3, 3, THREE)
+    first = Lone(votes, applied=state)
+    first.do(Applied(3, 3, installed=3))
+    for lone in (first, Lone([*votes, *first.records()], applied=state)):
+        lone.receive(3, Learn(Ballot(2, 2), 2))
+        assert not lone.sends(Learned) and lone.all(TakeSnapshot)
+        assert lone.replica.log.get(4) == votes[-1].pvalue

@@ -30,6 +30,11 @@ def on_applied(replica: Replica, event: Applied) -> None:
     replica.retained.first = event.retained
     if isinstance(replica.role, Stopped):
         return
+    if event.installed > replica.log.base:
+        # A crash has prevented `on_installed`. Other values than those accepted here may have been chosen in these
+        # slots, so a lagging member must not learn them from this log.
+        replica.log.forget(event.installed)
+        replica.save(Installed(event.installed))
     tail = replica.settings.tail if replica.log.size <= 2 * replica.settings.tail_bytes else 0
     upto = replica.flushed - max(tail, membership.ALPHA)
     due = upto - replica.log.base >= replica.settings.compact_every or (tail == 0 and upto > replica.log.base)

@@ -28,12 +28,12 @@ class LogRetention:
 
     def __init__(self, host: HostCore, wal: Wal, group: Driver, snapshots: GroupSnapshots, byzantine: bool) -> None:
         self.first: Index = 0  # See `Applied.retained`.
+        self.start: Index = 0  # See `stored_log_start`.
         self._host: Final = host
         self._wal: Final = wal
         self._group: Final = group
         self._snapshots: Final = snapshots
         self._byzantine: Final = byzantine
-        self._start: Index = 0  # See `stored_log_start`.
         self._leader: NodeId = 0
         self._leader_retains = True
         self._reached: Final[dict[NodeId, Index]] = {}  # The applied index of each peer that was heard.
@@ -47,17 +47,17 @@ class LogRetention:
         if start is None or status.first > self._group.applied or status.recovering_log:
             self.distrust_log()
         else:
-            self._start = start
+            self.start = start
 
     def distrust_log(self) -> None:
         """Never send the records up to the applied index, because the state was not built from them.
 
         They may be proposals that were never decided, and a lagging member would take them for decided entries.
         """
-        self._start = self._group.applied
+        self.start = self._group.applied
         self.first = 0
-        if self._start:
-            store_log_start(self._host.descriptors, self._group.id, self._snapshots.generation, self._start)
+        if self.start:
+            store_log_start(self._host.descriptors, self._group.id, self._snapshots.generation, self.start)
 
     def heard(self, peer: NodeId, applied: Index, retains: bool) -> None:
         """Note the fields of a peer's `ConsensusMessage`."""
@@ -119,7 +119,7 @@ class LogRetention:
     def _first_on_disk(self, max_size: int | None) -> Index:
         first = self._wal.first_mark(self._group.log_id, max_size)
         # A replica that lacks the first entry is empty. Its snapshot is quicker to install, and has a speed limit.
-        return max(first or self._group.applied + 1, self._start + 1, 2)
+        return max(first or self._group.applied + 1, self.start + 1, 2)
 
     def load(self, effect: LoadRetained, done: Callable[[list[bytes]], None]) -> None:
         """Read retained records. This member does not need them, so their damage does not stop it."""

@@ -37,6 +37,8 @@ class ReadOnlyStore(RocksReader):
             options, blocks = rocksdict.Options(raw_mode=True), rocksdict.BlockBasedOptions()
             blocks.set_block_cache(rocksdict.Cache(cache_size))
             options.set_block_based_table_factory(blocks)
+            # A backup looks its rows up in their order. Without the kernel's read-ahead, that takes four times as long.
+            options.set_advise_random_on_open(False)
             try:
                 families = Families(links or path, options, options, options, rocksdict.AccessType.read_only(False))
                 break

@@ -29,7 +29,7 @@ from pathlib import Path
 from benchmarks.harness.cluster import DATA, NODES, Cluster
 from benchmarks.harness.driver import POSTPONED_WITHIN, LoadFailed, Missing
 from benchmarks.harness.filling import key
-from benchmarks.harness.options import new_parser, positive_int
+from benchmarks.harness.options import new_parser, positive_int, progress
 from benchmarks.harness.report import ETCD
 from benchmarks.harness.systems import find_etcd, find_ostraka
 from benchmarks.harness.usage import await_idle, memory_kib, node_cpu_us
@@ -132,7 +132,7 @@ class Jobs:
     def measure(self, name: str, job: Callable[[], object]) -> None:
         """Run a job, and print its line of the table."""
         nodes, writers = self.cluster.nodes, self.writers
-        writers.took, failures = [], writers.failures.total()
+        writers.took, failures = [], writers.failures.copy()
         began, cpu = time.monotonic(), self._cpu_seconds()
         job()
         lasted = time.monotonic() - began
@@ -143,9 +143,11 @@ class Jobs:
         print(
             f"| {name} | {lasted:.1f} | {self._cpu_seconds() - cpu:.2f} | {memory / 1e6:.0f} "
             f"| {max(disk_bytes(node.data) for node in nodes) / GB:.2f} | {len(writers.took)} "
-            f"| {max(writers.took, default=0):.2f} | {writers.failures.total() - failures} |",
+            f"| {max(writers.took, default=0):.2f} | {writers.failures.total() - failures.total()} |",
             flush=True,
         )
+        for text, count in (writers.failures - failures).most_common(5):
+            progress(f"{count} writes {text}")
 
     def _cpu_seconds(self) -> float:
         ended = os.times()
@@ -255,7 +257,7 @@ def main() -> str | None:
         restored.start()
         for node in cluster.nodes + restored.nodes:
             jobs.verify(node)
-    problems = [f"{count} writes {text}" for text, count in writers.failures.most_common(10)]
+    problems = [f"{writers.failures.total()} writes have failed or were refused"] if writers.failures else []
     if jobs.peak_memory >= MAX_MEMORY and not options.etcd:
         problems.append(f"a member has needed {jobs.peak_memory} bytes of memory")
     return "\n".join(problems) or None

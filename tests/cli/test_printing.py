@@ -167,7 +167,7 @@ def test_the_suggested_command_with_two_dashes_works(capsys: pytest.CaptureFixtu
 def test_errors_without_a_leading_dash_do_not_suggest_two_dashes(capsys: pytest.CaptureFixture[str]) -> None:
     for words in (
         ["put", "k"],
-        ["put", "k", "v", "--lease", "-1"],
+        ["put", "k", "v", "--lease", "-0"],
         ["lock", "name", "--ttl", "5"],
         ["undo", "k", "--to", "10", "--dry-run"],
         ["undo", "k", "--to=10"],

@@ -88,9 +88,9 @@ def test_its_buttons_inject_faults(dashboard: tuple[str, Faults], browser: Brows
     first, second, _ = faults.cluster.nodes
 
     def click(name: str) -> None:
-        button = f"document.querySelector('button[aria-label=\"{name}\"]')"
-        until(lambda: browser.evaluate(f"{button} !== null"), f"there is a button {name}")
-        browser.evaluate(f"{button}.click()")
+        """Find and click in one step, since the page replaces its buttons."""
+        buttons = f"document.querySelectorAll('button[aria-label=\"{name}\"]:enabled')"
+        until(lambda: browser.evaluate(f"[...{buttons}].map(each => each.click()).length"), f"there is a button {name}")
 
     browser.open(url, ["leads 3 members", "Inject faults"])
     click("Kill n1")
@@ -105,6 +105,7 @@ def test_its_buttons_inject_faults(dashboard: tuple[str, Faults], browser: Brows
     click("Slow disk n2")
     until(delay_file(second.data).exists, "the disk of n2 is slow")
     click("Pause n2")
+    until(lambda: second.is_paused, "n2 is paused")  # Leaving the page earlier would cancel its request.
     browser.open(url, ["paused"])
     click("Continue n2")
     until(second.healthy, "n2 answers again")

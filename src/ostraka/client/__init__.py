@@ -6,6 +6,7 @@
 - `kv`            methods for keys and values, of clients, sessions and transactions;
 - `operations`    requests: Put, Get, Delete, Txn, and comparisons such as `Version("k") == 0`;
 - `results`       return values;
+- `durations`     seconds or a `timedelta`;
 - `session`       writes that are retried, and executed once; reads that show them;
 - `levels`        the consistency levels of reads;
 - `transactions`  interactive transactions;

@@ -18,6 +18,7 @@ from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.endpoints import UNIX, Endpoints, parse_endpoint
 from ostraka.client.connections.login import Login
 from ostraka.client.connections.tls import Tls
+from ostraka.client.durations import Seconds, WholeSeconds, in_seconds
 from ostraka.client.kv import AsyncKV
 from ostraka.client.lease import AsyncLease
 from ostraka.client.levels import Level
@@ -67,8 +68,8 @@ class AsyncClient(AsyncKV):
         self,
         endpoints: Sequence[str] | str | None = None,
         *,
-        timeout: float = 5.0,
-        sync_every: float = 0.0,
+        timeout: Seconds = 5.0,
+        sync_every: Seconds = 0.0,
         keyspace: str = "",
         cluster_keys: str | os.PathLike[str] | None = None,
         user_key: str | os.PathLike[str] | None = None,
@@ -121,7 +122,7 @@ class AsyncClient(AsyncKV):
             self._calls = create_quorum_calls(Endpoints(endpoints, tls), timeout, cluster_keys, user_key)
         self._work: Final = RunningWork()
         self._commit_sessions: Final = CommitSessions(self._calls)
-        self._sync_every: Final = sync_every
+        self._sync_every: Final = in_seconds(sync_every)
         self._arguments: Final = {name: value for name, value in locals().items() if name in _SETTINGS.split()}
 
     @property
@@ -154,19 +155,19 @@ class AsyncClient(AsyncKV):
             text = "a client was not closed: use it in `with` or `async with`"
             warnings.warn(text, ResourceWarning, stacklevel=2, source=self)
 
-    async def _read(self, path: str, request: Any, timeout: float | None, level: Level | None = None) -> Any:
+    async def _read(self, path: str, request: Any, timeout: Seconds | None, level: Level | None = None) -> Any:
         if level is not None and level.consistency == Consistency.SESSION and not level.token:
             raise ValueError("only a session can make reads with the consistency session: use client.session()")
         return await self._calls.read(path, request, timeout, level or Level())
 
-    async def _write(self, path: str, request: Any, timeout: float | None) -> Any:
+    async def _write(self, path: str, request: Any, timeout: Seconds | None) -> Any:
         return await self._calls.unary(path, request, timeout, writes=True)
 
     def _begin(self) -> None:
         if self._sync_every > 0:
             self._calls.in_background(self._sync_periodically())
 
-    async def call(self, path: str, request: Any, timeout: float | None = None, metadata: Metadata = ()) -> Any:
+    async def call(self, path: str, request: Any, timeout: Seconds | None = None, metadata: Metadata = ()) -> Any:
         """Call any unary method by its path, such as "/etcdserverpb.KV/Range", with messages of `ostraka.api.etcd`.
 
         Methods that are not known to be read-only count as writes.
@@ -174,7 +175,7 @@ class AsyncClient(AsyncKV):
         return await self._calls.call(path, request, timeout, metadata)
 
     async def call_with_trailers(
-        self, path: str, request: Any, timeout: float | None = None
+        self, path: str, request: Any, timeout: Seconds | None = None
     ) -> tuple[Any, Mapping[str, str]]:
         """As `call`, but also returns the server's metadata after the reply. With `cluster_keys`, it is empty."""
         return await self._calls.call_with_trailers(path, request, timeout)
@@ -189,7 +190,7 @@ class AsyncClient(AsyncKV):
 
         return await save_backup(self._calls, path, stale)
 
-    def session(self, *, consistency: str = "", max_staleness: float = 0.0, token: str = "") -> AsyncSession:
+    def session(self, *, consistency: str = "", max_staleness: Seconds = 0.0, token: str = "") -> AsyncSession:
         """A session: its writes are retried until their outcome is known, and executed once.
 
             async with client.session() as session:
@@ -344,28 +345,28 @@ class AsyncClient(AsyncKV):
 
         return AsyncBucket(self._calls, name, Quorums(read, write, durable_write), session)
 
-    def lease(self, ttl: int) -> AsyncLease:
+    def lease(self, ttl: WholeSeconds) -> AsyncLease:
         """A lease with this time to live in seconds, which is renewed within `async with`: see `AsyncLease`."""
         return AsyncLease(self._calls, ttl)
 
-    def lock(self, name: Key, *, ttl: int = 10, lease: AsyncLease | None = None) -> AsyncLock:
+    def lock(self, name: Key, *, ttl: WholeSeconds = 10, lease: AsyncLease | None = None) -> AsyncLock:
         """A lock, with a new lease of `ttl` seconds, or with an existing one: see `AsyncLock`."""
         return AsyncLock(self._calls, name, ttl, lease)
 
-    def election(self, name: Key, *, ttl: int = 10, lease: AsyncLease | None = None) -> AsyncElection:
+    def election(self, name: Key, *, ttl: WholeSeconds = 10, lease: AsyncLease | None = None) -> AsyncElection:
         """An election. `ttl`, `lease`: for the key of a candidate, as in `lock`. See `AsyncElection`."""
         return AsyncElection(self._calls, name, ttl, lease)
 
-    async def members(self, timeout: float | None = None) -> tuple[Member, ...]:
+    async def members(self, timeout: Seconds | None = None) -> tuple[Member, ...]:
         """The members of the cluster. Linearizable."""
         reply = await self._read(MEMBERS, etcd.MemberListRequest(linearizable=True), timeout)
         return tuple(map(results.member, reply.members))
 
-    async def status(self, timeout: float | None = None) -> Status:
+    async def status(self, timeout: Seconds | None = None) -> Status:
         """The status of one of the endpoints. For a specific member, create a client with only its endpoint."""
         return results.status(await self._read(STATUS, etcd.StatusRequest(), timeout))
 
-    async def sync(self, timeout: float | None = None) -> None:
+    async def sync(self, timeout: Seconds | None = None) -> None:
         """Add the client URLs of the cluster's members to the endpoints. Given endpoints are never removed."""
         addresses = []
         for member in await self.members(timeout):
@@ -400,7 +401,7 @@ def _check_keyspace_name(keyspace: object) -> None:
 
 
 def create_quorum_calls(
-    endpoints: Endpoints, timeout: float, cluster_keys: str | os.PathLike[str], user_key: environment.File = None
+    endpoints: Endpoints, timeout: Seconds, cluster_keys: str | os.PathLike[str], user_key: environment.File = None
 ) -> Calls:
     """Create the calls of a client for PBFT clusters. Only these clients import the library for signatures."""
     from pathlib import Path

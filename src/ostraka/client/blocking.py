@@ -15,6 +15,7 @@ from functools import wraps
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, Protocol, Self, TypeVar, overload
 
 from ostraka.client.asynchronous import AsyncClient
+from ostraka.client.durations import Seconds, WholeSeconds
 from ostraka.client.kv import PAGE, AsyncBasicKV, AsyncKV, AsyncScan
 from ostraka.client.lease import AsyncLease, AsyncLoss
 from ostraka.client.locks import AsyncElection, AsyncLeadership, AsyncLock, AsyncObservation, AsyncQueuedKey
@@ -72,8 +73,8 @@ class BasicKV(BlockingWrapper[AnyBasicKV]):
         keys_only: bool = False,
         serializable: bool = False,
         consistency: str = "",
-        max_staleness: float = 0.0,
-        timeout: float | None = None,
+        max_staleness: Seconds = 0.0,
+        timeout: Seconds | None = None,
     ) -> Scan:
         """See `AsyncBasicKV.scan`."""
         scan = self._wrapped.scan(
@@ -296,8 +297,8 @@ class Client(KV[AsyncClient]):
         self,
         endpoints: Sequence[str] | str | None = None,
         *,
-        timeout: float = 5.0,
-        sync_every: float = 0.0,
+        timeout: Seconds = 5.0,
+        sync_every: Seconds = 0.0,
         keyspace: str = "",
         cluster_keys: str | os.PathLike[str] | None = None,
         user_key: str | os.PathLike[str] | None = None,
@@ -352,7 +353,7 @@ class Client(KV[AsyncClient]):
                 self._thread.wait(self._wrapped.close())
             self._thread.leave()
 
-    def session(self, *, consistency: str = "", max_staleness: float = 0.0, token: str = "") -> Session:
+    def session(self, *, consistency: str = "", max_staleness: Seconds = 0.0, token: str = "") -> Session:
         """A session: its writes are retried until their outcome is known, and executed once.
 
         with client.session() as session:
@@ -463,15 +464,15 @@ class Client(KV[AsyncClient]):
         bucket = self._wrapped.bucket(name, read=read, write=write, durable_write=durable_write, session=session)
         return Bucket(bucket, self._thread)
 
-    def lease(self, ttl: int) -> Lease:
+    def lease(self, ttl: WholeSeconds) -> Lease:
         """A lease with this time to live in seconds, which is renewed within `with`: see `AsyncLease`."""
         return Lease(self._wrapped.lease(ttl), self._thread)
 
-    def lock(self, name: Key, *, ttl: int = 10, lease: Lease | None = None) -> Lock:
+    def lock(self, name: Key, *, ttl: WholeSeconds = 10, lease: Lease | None = None) -> Lock:
         """A lock, with a new lease of `ttl` seconds, or with an existing one: see `AsyncLock`."""
         return Lock(self._wrapped.lock(name, ttl=ttl, lease=None if lease is None else lease._wrapped), self._thread)
 
-    def election(self, name: Key, *, ttl: int = 10, lease: Lease | None = None) -> Election:
+    def election(self, name: Key, *, ttl: WholeSeconds = 10, lease: Lease | None = None) -> Election:
         """An election. `ttl`, `lease`: for the key of a candidate, as in `lock`. See `AsyncElection`."""
         return Election(
             self._wrapped.election(name, ttl=ttl, lease=None if lease is None else lease._wrapped), self._thread

@@ -30,6 +30,7 @@ from ostraka.client.connections.calls import (
     Calls,
     attempt_timeout,
 )
+from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.operations import Key, ValueData, as_bytes
 from ostraka.errors import NotExecuted, OutcomeUnknown, Refused, TooFewReplicas
 
@@ -106,7 +107,7 @@ class AsyncBucket:
         """All keys with their values, in no particular order: iterate over it with `async for`."""
         return AsyncBucketScan(self)
 
-    async def read(self, key: bytes, timeout: float | None = None) -> Any:
+    async def read(self, key: bytes, timeout: Seconds | None = None) -> Any:
         """The `BucketGetResponse` for a key."""
         request = etcd.BucketGetRequest(bucket=self.name, key=key, read=self.quorums.read)
         return await self._in_session(request, lambda: self._calls.unary(GET, request, timeout, writes=False))
@@ -116,7 +117,7 @@ class AsyncBucket:
         key: bytes,
         operation: Any,
         context: bytes,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
         *,
         observed: bytes = b"",
         restores: bool = False,
@@ -154,11 +155,11 @@ class AsyncBucket:
             session.token = reply.session or session.token  # Earlier versions return none for a scan.
             return reply
 
-    async def _change(self, request: etcd.BucketChangeRequest, timeout: float | None) -> Any:
+    async def _change(self, request: etcd.BucketChangeRequest, timeout: Seconds | None) -> Any:
         """Send a change until its outcome is known, or the time is over."""
         calls = self._calls
         began = calls.loop.time()
-        deadline = began + (calls.timeout if timeout is None else timeout)
+        deadline = began + (calls.timeout if timeout is None else in_seconds(timeout))
         pause = FIRST_RETRY_PAUSE
         unknown: OutcomeUnknown | None = None
         while True:
@@ -189,12 +190,12 @@ class _Row:
         self._key: Final = key
         self._context = b""
 
-    async def read(self, timeout: float | None) -> Any:
+    async def read(self, timeout: Seconds | None) -> Any:
         """The `BucketValue`; None if the key does not exist."""
         return self._seen(await self._bucket.read(self._key, timeout))
 
     async def change(
-        self, operation: Any, timeout: float | None, replaces: bool = False, omit_value: bool = False
+        self, operation: Any, timeout: Seconds | None, replaces: bool = False, omit_value: bool = False
     ) -> Any:
         """Change the value, and return the new one.
 
@@ -221,11 +222,11 @@ class _Field:
         self._parent: Final = parent
         self._field: Final = etcd.BucketFieldName(name=name, type=kind)
 
-    async def read(self, timeout: float | None) -> Any:
+    async def read(self, timeout: Seconds | None) -> Any:
         return self._value_in(await self._parent.read(timeout))
 
     async def change(
-        self, operation: Any, timeout: float | None, replaces: bool = False, omit_value: bool = False
+        self, operation: Any, timeout: Seconds | None, replaces: bool = False, omit_value: bool = False
     ) -> Any:
         if operation.WhichOneof("operation") == "delete":
             change = etcd.BucketMapChange(remove=[self._field])
@@ -249,17 +250,17 @@ class AsyncValue:
     def __init__(self, place: _Row | _Field) -> None:
         self._place: Final = place
 
-    async def delete(self, *, timeout: float | None = None) -> None:
+    async def delete(self, *, timeout: Seconds | None = None) -> None:
         """Delete the value as this object has seen it. Concurrent changes are kept."""
         await self._place.change(etcd.BucketOperation(delete=True), timeout, replaces=True, omit_value=True)
 
-    async def _read(self, timeout: float | None) -> Any:
+    async def _read(self, timeout: Seconds | None) -> Any:
         return self._checked(await self._place.read(timeout))
 
-    async def _change(self, timeout: float | None, replaces: bool = False, **operation: Any) -> Any:
+    async def _change(self, timeout: Seconds | None, replaces: bool = False, **operation: Any) -> Any:
         return self._checked(await self._place.change(etcd.BucketOperation(**operation), timeout, replaces))
 
-    async def _change_only(self, timeout: float | None, **operation: Any) -> None:
+    async def _change_only(self, timeout: Seconds | None, **operation: Any) -> None:
         await self._place.change(etcd.BucketOperation(**operation), timeout, omit_value=True)
 
     def _checked(self, found: Any) -> Any:
@@ -273,13 +274,13 @@ class AsyncCounter(AsyncValue):
 
     _types = ("counter", "grow-only-counter", "bounded-counter")
 
-    async def add(self, amount: int = 1, *, timeout: float | None = None) -> int:
+    async def add(self, amount: int = 1, *, timeout: Seconds | None = None) -> int:
         """Add a number, which may be negative, and return the new value."""
         if abs(amount) > MAX_AMOUNT:
             raise Refused(f"{amount} is too large: add at most {MAX_AMOUNT}; nothing was done")
         return _number(await self._change(timeout, add=amount))
 
-    async def value(self, *, timeout: float | None = None) -> int:
+    async def value(self, *, timeout: Seconds | None = None) -> int:
         """The value; 0 if the counter does not exist."""
         return _number(await self._read(timeout))
 
@@ -289,13 +290,13 @@ class AsyncFlag(AsyncValue):
 
     _types = ("flag", "disable-wins-flag")
 
-    async def enable(self, *, timeout: float | None = None) -> None:
+    async def enable(self, *, timeout: Seconds | None = None) -> None:
         await self._change_only(timeout, set_flag=True)
 
-    async def disable(self, *, timeout: float | None = None) -> None:
+    async def disable(self, *, timeout: Seconds | None = None) -> None:
         await self._change_only(timeout, set_flag=False)
 
-    async def value(self, *, timeout: float | None = None) -> bool:
+    async def value(self, *, timeout: Seconds | None = None) -> bool:
         """True if the flag is enabled. A flag that does not exist is disabled."""
         found = await self._read(timeout)
         return found is not None and bool(found.flag)
@@ -306,25 +307,25 @@ class AsyncSet(AsyncValue):
 
     _types = ("set", "remove-wins-set")
 
-    async def add(self, *elements: ValueData, timeout: float | None = None) -> frozenset[bytes]:
+    async def add(self, *elements: ValueData, timeout: Seconds | None = None) -> frozenset[bytes]:
         """Add elements, and return the new set."""
         change = etcd.BucketSetChange(add=map(as_bytes, elements))
         return _elements(await self._change(timeout, change_set=change))
 
-    async def remove(self, *elements: ValueData, timeout: float | None = None) -> frozenset[bytes]:
+    async def remove(self, *elements: ValueData, timeout: Seconds | None = None) -> frozenset[bytes]:
         """Remove elements, and return the new set. An element that another client adds meanwhile stays in the set."""
         change = etcd.BucketSetChange(remove=map(as_bytes, elements))
         return _elements(await self._change(timeout, change_set=change))
 
-    async def insert(self, *elements: ValueData, timeout: float | None = None) -> None:
+    async def insert(self, *elements: ValueData, timeout: Seconds | None = None) -> None:
         """As `add`, but the set is not returned. So this is as fast for a large set as for a small one."""
         await self._change_only(timeout, change_set=etcd.BucketSetChange(add=map(as_bytes, elements)))
 
-    async def discard(self, *elements: ValueData, timeout: float | None = None) -> None:
+    async def discard(self, *elements: ValueData, timeout: Seconds | None = None) -> None:
         """As `remove`, but the set is not returned."""
         await self._change_only(timeout, change_set=etcd.BucketSetChange(remove=map(as_bytes, elements)))
 
-    async def value(self, *, timeout: float | None = None) -> frozenset[bytes]:
+    async def value(self, *, timeout: Seconds | None = None) -> frozenset[bytes]:
         """The elements."""
         return _elements(await self._read(timeout))
 
@@ -334,18 +335,18 @@ class AsyncRegister(AsyncValue):
 
     _types = ("register", "last-writer-wins-register")
 
-    async def assign(self, value: ValueData, *, timeout: float | None = None) -> tuple[bytes, ...]:
+    async def assign(self, value: ValueData, *, timeout: Seconds | None = None) -> tuple[bytes, ...]:
         """Replace the value or siblings that this object has seen, and return the new siblings.
 
         An object that has neither read nor written the register first reads it.
         """
         return _siblings(await self._change(timeout, replaces=True, assign=as_bytes(value)))
 
-    async def siblings(self, *, timeout: float | None = None) -> tuple[bytes, ...]:
+    async def siblings(self, *, timeout: Seconds | None = None) -> tuple[bytes, ...]:
         """All concurrent values, sorted. Usually there is one, or none if the register does not exist."""
         return _siblings(await self._read(timeout))
 
-    async def value(self, *, timeout: float | None = None) -> bytes | None:
+    async def value(self, *, timeout: Seconds | None = None) -> bytes | None:
         """The value; None if the register does not exist. Raises Refused if there are several siblings."""
         found = await self.siblings(timeout=timeout)
         if len(found) > 1:
@@ -381,7 +382,7 @@ class AsyncMap(AsyncValue):
         """The map in a field."""
         return AsyncMap(_Field(self._place, as_bytes(name), "map"))
 
-    async def value(self, *, timeout: float | None = None) -> dict[bytes, Plain]:
+    async def value(self, *, timeout: Seconds | None = None) -> dict[bytes, Plain]:
         """All fields by name. If some have the same name and different types, the type follows: `visits:set`."""
         found = await self._read(timeout)
         return {} if found is None else _fields(found)

@@ -9,6 +9,7 @@ from typing import Any, Final, Self
 from ostraka.api import etcd
 from ostraka.client import outside_writes, results
 from ostraka.client.connections.calls import FIRST_RETRY_PAUSE, MAX_RETRY_PAUSE, Calls
+from ostraka.client.durations import Seconds, WholeSeconds
 from ostraka.client.lease import check_ttl
 from ostraka.client.levels import Level
 from ostraka.client.operations import LAST_KEY, BoundTxn, Delete, Get, Key, Put, Txn, ValueData, as_bytes
@@ -39,18 +40,18 @@ class AsyncBasicKV:
 
     _calls: Calls
 
-    async def _read(self, path: str, request: Any, timeout: float | None, level: Level) -> Any:
+    async def _read(self, path: str, request: Any, timeout: Seconds | None, level: Level) -> Any:
         raise NotImplementedError
 
-    async def _read_page(self, request: Any, timeout: float | None, level: Level) -> Any:
+    async def _read_page(self, request: Any, timeout: Seconds | None, level: Level) -> Any:
         """Read a page of a scan. Its caller does not use `count`."""
         level.is_counted = False
         return await self._read(RANGE, request, timeout, level)
 
-    async def _write(self, path: str, request: Any, timeout: float | None) -> Any:
+    async def _write(self, path: str, request: Any, timeout: Seconds | None) -> Any:
         raise NotImplementedError
 
-    async def _put(self, request: etcd.PutRequest, ttl: int | None, timeout: float | None) -> Any:
+    async def _put(self, request: etcd.PutRequest, ttl: int | None, timeout: Seconds | None) -> Any:
         if ttl is None:
             reply = await self._write(PUT, request, timeout)
             outside_writes.record(self._calls, (request.key,), reply.header.revision)
@@ -67,12 +68,12 @@ class AsyncBasicKV:
         key: Key,
         value: ValueData = b"",
         *,
-        ttl: int | None = None,
+        ttl: WholeSeconds | None = None,
         lease: int = 0,
         prev_kv: bool = False,
         ignore_value: bool = False,
         ignore_lease: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> PutResult:
         """Set a key. `ttl`: it is deleted after these seconds. `lease`: it is deleted with the lease of this id.
 
@@ -80,7 +81,7 @@ class AsyncBasicKV:
         """
         request = Put(key, value, lease, prev_kv, ignore_value, ignore_lease).message()
         if ttl is not None:
-            check_ttl(ttl)
+            ttl = check_ttl(ttl)
             if lease or ignore_lease:
                 raise ValueError("a key with a ttl gets a new lease: omit lease and ignore_lease")
         return results.put_result(await self._put(request, ttl, timeout))
@@ -92,8 +93,8 @@ class AsyncBasicKV:
         revision: int = 0,
         serializable: bool = False,
         consistency: str = "",
-        max_staleness: float = 0.0,
-        timeout: float | None = None,
+        max_staleness: Seconds = 0.0,
+        timeout: Seconds | None = None,
     ) -> KeyValue | None:
         """The key-value pair at `revision` (0: the latest); None if the key does not exist.
 
@@ -114,8 +115,8 @@ class AsyncBasicKV:
         serializable: bool = False,
         keys_only: bool = False,
         consistency: str = "",
-        max_staleness: float = 0.0,
-        timeout: float | None = None,
+        max_staleness: Seconds = 0.0,
+        timeout: Seconds | None = None,
     ) -> RangeResult:
         """The keys that begin with `prefix`; all keys if it is empty."""
         query = Get(
@@ -148,8 +149,8 @@ class AsyncBasicKV:
         min_create_revision: int = 0,
         max_create_revision: int = 0,
         consistency: str = "",
-        max_staleness: float = 0.0,
-        timeout: float | None = None,
+        max_staleness: Seconds = 0.0,
+        timeout: Seconds | None = None,
     ) -> RangeResult:
         """The keys with `key` ≤ key < `end`, or with `prefix`: see `Get`."""
         query = Get(
@@ -184,8 +185,8 @@ class AsyncBasicKV:
         keys_only: bool = False,
         serializable: bool = False,
         consistency: str = "",
-        max_staleness: float = 0.0,
-        timeout: float | None = None,
+        max_staleness: Seconds = 0.0,
+        timeout: Seconds | None = None,
     ) -> AsyncScan:
         """All keys of a range in order, read in pages of `page` keys, all at one revision.
 
@@ -201,7 +202,7 @@ class AsyncBasicKV:
             scan._continue_after(as_bytes(after))
         return scan
 
-    def _new_scan(self, request: Any, timeout: float | None, level: Level) -> AsyncScan:
+    def _new_scan(self, request: Any, timeout: Seconds | None, level: Level) -> AsyncScan:
         return AsyncScan(self, request, timeout, level)
 
     async def delete(
@@ -211,7 +212,7 @@ class AsyncBasicKV:
         *,
         prefix: Key | None = None,
         prev_kv: bool = False,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
     ) -> DeleteResult:
         """Delete a key or a range, in one revision. If there are no such keys, there is no new revision."""
         request = Delete(key, end, prefix, prev_kv).message()
@@ -226,7 +227,7 @@ class AsyncKV(AsyncBasicKV):
         return BoundTxn(send=self.commit)
 
     async def commit(
-        self, txn: Txn, timeout: float | None = None, *, consistency: str = "", max_staleness: float = 0.0
+        self, txn: Txn, timeout: Seconds | None = None, *, consistency: str = "", max_staleness: Seconds = 0.0
     ) -> TxnResult:
         """Execute a transaction. `consistency`, `max_staleness`: for transactions that only read."""
         if not txn.only_reads():
@@ -236,7 +237,7 @@ class AsyncKV(AsyncBasicKV):
         level = Level(consistency, max_staleness)
         return results.txn_result(await self._read(TXN, txn.message(), timeout, level))
 
-    async def compact(self, revision: int, *, physical: bool = False, timeout: float | None = None) -> int:
+    async def compact(self, revision: int, *, physical: bool = False, timeout: Seconds | None = None) -> int:
         """Compact the history before `revision`, and return the store's revision. `physical`: wait for the removal."""
         request = etcd.CompactionRequest(revision=revision, physical=physical)
         return int((await self._write(COMPACT, request, timeout)).header.revision)
@@ -252,7 +253,7 @@ def _keys_put_by(txn: Any, reply: Any) -> Iterator[bytes]:
 class AsyncScan:
     """All keys of a range: iterate over it with `async for`."""
 
-    def __init__(self, kv: AsyncBasicKV, request: Any, timeout: float | None, level: Level | None = None) -> None:
+    def __init__(self, kv: AsyncBasicKV, request: Any, timeout: Seconds | None, level: Level | None = None) -> None:
         self._kv: Final = kv
         self._request: Final = request
         self._timeout: Final = timeout

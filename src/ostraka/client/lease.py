@@ -23,6 +23,7 @@ from ostraka.api import etcd
 from ostraka.client.connections import forks
 from ostraka.client.connections.calls import KEEP_ALIVE, Calls, secrets
 from ostraka.client.connections.outcomes import after_effect
+from ostraka.client.durations import Seconds, WholeSeconds, in_seconds
 from ostraka.errors import LeaseExists, LeaseNotFound, NoSpace, NotOwner, OstrakaError, OutcomeUnknown, TimedOut
 
 GRANT: Final = "/etcdserverpb.Lease/LeaseGrant"
@@ -83,12 +84,12 @@ class AsyncLoss:
         """
         return bool(self.reason)
 
-    async def wait(self, timeout: float | None = None) -> bool:
+    async def wait(self, timeout: Seconds | None = None) -> bool:
         """Wait for the loss, for at most `timeout` seconds. Returns False after the timeout."""
         events = [each._event for each in (self, self._cause) if each is not None]
         waiting = [asyncio.ensure_future(event.wait()) for event in events]
         try:
-            await asyncio.wait(waiting, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(waiting, timeout=in_seconds(timeout), return_when=asyncio.FIRST_COMPLETED)
         finally:
             for each in waiting:
                 each.cancel()
@@ -101,18 +102,19 @@ class AsyncLoss:
         self._event.set()
 
 
-def check_ttl(ttl: int, name: str = "a time to live") -> None:
-    """Raise ValueError or TypeError unless this is a valid time to live."""
+def check_ttl(ttl: WholeSeconds, name: str = "a time to live") -> int:
+    """A time to live in seconds. Raises ValueError or TypeError unless it is valid."""
+    seconds = in_seconds(ttl)
     kind: type[Exception] = ValueError
     try:
-        if 1 <= ttl <= 9_000_000_000 and not ttl % 1:
-            return
+        if 1 <= seconds <= 9_000_000_000 and not seconds % 1:
+            return int(seconds)
     except TypeError:
         kind = TypeError
     raise kind(f"{name} is a whole number from 1 to 9,000,000,000 seconds, not {ttl!r}")
 
 
-async def grant_unrenewed(calls: Calls, ttl: int, timeout: float | None = None) -> int:
+async def grant_unrenewed(calls: Calls, ttl: int, timeout: Seconds | None = None) -> int:
     """Grant a lease that nobody renews, and return its id. A repeated request leaves an empty lease, which expires."""
     try:
         return int((await calls.unary(GRANT, etcd.LeaseGrantRequest(TTL=int(ttl)), timeout, repeatable=True)).ID)
@@ -132,12 +134,11 @@ class AsyncLease:
     Meanwhile, the lease is renewed until it is lost: check `lost.is_set()` before you rely on it.
     """
 
-    def __init__(self, calls: Calls, ttl: int, number: int = 0) -> None:
+    def __init__(self, calls: Calls, ttl: WholeSeconds, number: int = 0) -> None:
         """`number`: the id of an existing lease, which another client renews."""
-        check_ttl(ttl)
         # The client chooses the id, so that a repeated request grants only one lease.
         self.id = number or secrets.getrandbits(62) + 1
-        self.ttl = ttl  # Seconds; the server may change it when it grants the lease.
+        self.ttl = check_ttl(ttl)  # Seconds; the server may change it when it grants the lease.
         self.lost = AsyncLoss()
         # Locks of the same name have the same key with this lease. For each key: its users, the owner first.
         self._key_users: Final[dict[bytes, list[asyncio.Event]]] = {}
@@ -177,7 +178,7 @@ class AsyncLease:
         with contextlib.suppress(OstrakaError):  # If the revocation fails, the lease expires.
             await self.revoke(REVOKE_TIMEOUT)
 
-    async def revoke(self, timeout: float | None = None) -> None:
+    async def revoke(self, timeout: Seconds | None = None) -> None:
         """End the lease and delete its keys, in one revision. If it has already ended, there is no error."""
         if self._is_inherited:
             return

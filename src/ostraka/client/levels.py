@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from ostraka.client.durations import Seconds, in_seconds
 from ostraka.model.consistency import CONSISTENCY, MAX_STALENESS, SESSION, STALENESS, Consistency, SessionToken
 from ostraka.model.durations import parse_duration
 from ostraka.model.ids import SECOND
@@ -18,11 +19,12 @@ class Level:
 
     __slots__ = ("consistency", "is_counted", "max_staleness", "staleness", "token")
 
-    def __init__(self, consistency: str = "", max_staleness: float = 0.0) -> None:
+    def __init__(self, consistency: str = "", max_staleness: Seconds = 0.0) -> None:
         """`consistency`: a value of `Consistency`; "": the default of the session, or linearizable.
 
         `max_staleness`: seconds, for bounded reads. Raises ValueError.
         """
+        max_staleness = in_seconds(max_staleness)
         if max_staleness and not consistency:
             consistency = Consistency.BOUNDED
         if consistency and consistency not in list(Consistency):

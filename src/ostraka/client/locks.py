@@ -29,6 +29,7 @@ from ostraka.client import results
 from ostraka.client.connections import forks
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.outcomes import after_effect, is_about_one_attempt, is_retryable, is_temporary
+from ostraka.client.durations import Seconds, WholeSeconds, in_seconds
 from ostraka.client.kv import RANGE, TXN
 from ostraka.client.lease import REVOKE_TIMEOUT, AsyncLease, AsyncLoss
 from ostraka.client.operations import CreateRevision, Delete, Get, Key, ModRevision, Put, Txn, as_bytes
@@ -74,8 +75,9 @@ async def wait_for_event(
 
 
 @contextlib.asynccontextmanager
-async def time_limit(seconds: float | None, name: bytes) -> AsyncIterator[None]:
+async def time_limit(seconds: Seconds | None, name: bytes) -> AsyncIterator[None]:
     """`asyncio.timeout` with an error that names the awaited object."""
+    seconds = in_seconds(seconds)
     try:
         async with asyncio.timeout(None if seconds == math.inf else seconds) as limit:
             yield
@@ -106,10 +108,10 @@ class Taken(TimeoutError):
 class AsyncQueuedKey:
     """A key in the queue of a lock or election. Its client is the owner when there is no older key."""
 
-    _timeout: float | None = None
+    _timeout: Seconds | None = None
     """Maximum seconds for which entering the context waits; None: no limit."""
 
-    def __init__(self, calls: Calls, name: Key, ttl: int, lease: AsyncLease | None, value: Key = b"") -> None:
+    def __init__(self, calls: Calls, name: Key, ttl: WholeSeconds, lease: AsyncLease | None, value: Key = b"") -> None:
         self.name: Final = as_bytes(name)
         self.key = b""
         self.token = 0
@@ -144,18 +146,18 @@ class AsyncQueuedKey:
         """True if this key with the prefix `_blockers` belongs to this queue."""
         return is_key_of(self._blockers, key)
 
-    async def _acquire(self, timeout: float | None = None) -> None:
+    async def _acquire(self, timeout: Seconds | None = None) -> None:
         revision = await self.wait_until_owner(self._timeout if timeout is None else timeout)
         self._loss_watch = self._calls.in_background(self._watch_for_loss(revision))
 
-    async def wait_until_owner(self, timeout: float | None = None) -> int:
+    async def wait_until_owner(self, timeout: Seconds | None = None) -> int:
         """Wait until this client is the owner, and return the present revision. A later loss is not detected."""
         if self._lease is not None:
             raise NotExecuted(
                 f"{self.name!r} is already acquired with this object: release it first, or create another one"
             )
         self._lease = self._shared_lease or AsyncLease(self._calls, self._ttl)
-        self._may_wait = timeout != 0
+        self._may_wait = in_seconds(timeout) != 0
         try:
             async with time_limit(timeout if self._may_wait else self._calls.timeout, self.name):
                 if self._shared_lease is None:
@@ -408,7 +410,7 @@ class AsyncLock(AsyncQueuedKey):
     The value of the lock's key names the host and the process, so that people see who holds or awaits it.
     """
 
-    def __init__(self, calls: Calls, name: Key, ttl: int, lease: AsyncLease | None, value: Key = b"") -> None:
+    def __init__(self, calls: Calls, name: Key, ttl: WholeSeconds, lease: AsyncLease | None, value: Key = b"") -> None:
         super().__init__(calls, name, ttl, lease, value)
         self._names_process: Final = not value
 
@@ -418,7 +420,7 @@ class AsyncLock(AsyncQueuedKey):
         await super()._enqueue()
 
     @_also_with_blocking_first
-    async def acquire(self, timeout: float | None = None, *, blocking: bool | None = None) -> bool:
+    async def acquire(self, timeout: Seconds | None = None, *, blocking: bool | None = None) -> bool:
         """Wait for the lock, acquire it, and return True. `blocking=False`: return False instead of waiting for others.
 
         Raises TimeoutError after `timeout` seconds. None: that of the lock; 0: if the lock is not free; -1: never.
@@ -494,7 +496,7 @@ class AsyncElection:
         while not leadership.lost.is_set(): ...
     """
 
-    def __init__(self, calls: Calls, name: Key, ttl: int, lease: AsyncLease | None) -> None:
+    def __init__(self, calls: Calls, name: Key, ttl: WholeSeconds, lease: AsyncLease | None) -> None:
         self.name: Final = as_bytes(name)
         self._calls: Final = calls
         self._ttl: Final = ttl
@@ -504,7 +506,7 @@ class AsyncElection:
         """A candidate with this value; enter it to wait for the leadership."""
         return AsyncLeadership(self._calls, self.name, self._ttl, self._lease, value)
 
-    async def leader(self, timeout: float | None = None) -> KeyValue | None:
+    async def leader(self, timeout: Seconds | None = None) -> KeyValue | None:
         """The leader's key with its value; its create revision is the fencing token. None: no leader."""
 
         async def read(query: Get) -> RangeResult:

@@ -16,6 +16,7 @@ from typing import Any, Final, Self
 from ostraka.api import etcd
 from ostraka.client.connections import forks
 from ostraka.client.connections.calls import Calls, secrets
+from ostraka.client.durations import Seconds
 from ostraka.client.kv import AsyncKV
 from ostraka.client.levels import Level
 from ostraka.errors import NotSupported, SessionExpired
@@ -104,7 +105,7 @@ class AsyncSession(AsyncKV):
     async def __aexit__(self, *exception: object) -> None:
         """Do nothing: the cluster evicts unused sessions."""
 
-    async def _ensure_session(self, evicted: ClusterSession | None, timeout: float | None) -> ClusterSession:
+    async def _ensure_session(self, evicted: ClusterSession | None, timeout: Seconds | None) -> ClusterSession:
         """The registered session. If it is `evicted`, a new one is registered.
 
         Raises NotSupported if the servers have no sessions.
@@ -122,11 +123,11 @@ class AsyncSession(AsyncKV):
             assert self._session is not None, "it was registered above"
             return self._session
 
-    async def _read(self, path: str, request: Any, timeout: float | None, level: Level) -> Any:
+    async def _read(self, path: str, request: Any, timeout: Seconds | None, level: Level) -> Any:
         level.complete(self._level, self.token)
         return self._record(await self._calls.read(path, request, timeout, level))
 
-    async def _write(self, path: str, request: Any, timeout: float | None) -> Any:
+    async def _write(self, path: str, request: Any, timeout: Seconds | None) -> Any:
         session = self._session or await self._ensure_session(None, timeout)
         while True:
             await session.wait_for_room()

@@ -23,6 +23,7 @@ from ostraka.api import etcd
 from ostraka.client import outside_writes
 from ostraka.client.connections import forks
 from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
+from ostraka.client.durations import Seconds, WholeSeconds
 from ostraka.client.kv import DELETE, RANGE, TXN, AsyncBasicKV, AsyncScan
 from ostraka.client.lease import check_ttl
 from ostraka.client.levels import Level
@@ -277,7 +278,7 @@ class AsyncTransaction(AsyncBasicKV):
                 empty = etcd.CommitRequest(request=self._attempts.request, reservation=self._reservation)
                 await self._sessions.commit(empty)
 
-    async def add(self, key: Key, amount: int, *, ttl: int | None = None) -> None:
+    async def add(self, key: Key, amount: int, *, ttl: WholeSeconds | None = None) -> None:
         """Add to the whole number that a key has as decimal text. A missing key counts as 0, and a lease stays.
 
         `ttl`: the key is deleted after these seconds, unless it has a TTL or a lease already. This reads the key.
@@ -289,7 +290,7 @@ class AsyncTransaction(AsyncBasicKV):
         if type(amount) is not int:
             raise TypeError(f"add() takes a whole number, not {amount!r}")
         if ttl is not None:
-            check_ttl(ttl)
+            ttl = check_ttl(ttl)
         name = as_bytes(key)
         last = self._writes.get(name, _Write(None, amount=0))
         if last.amount is None:
@@ -460,19 +461,19 @@ class AsyncTransaction(AsyncBasicKV):
                 raise error.__cause__ from None  # This call was refused, but an earlier one may have been executed.
             raise
 
-    async def _read(self, path: str, request: Any, timeout: float | None, level: Level) -> Any:
+    async def _read(self, path: str, request: Any, timeout: Seconds | None, level: Level) -> Any:
         assert path == RANGE, "transactions have no other reads"
         _refuse_levels(level)
         return await self._range(request, timeout)
 
-    def _new_scan(self, request: Any, timeout: float | None, level: Level) -> AsyncScan:
+    def _new_scan(self, request: Any, timeout: Seconds | None, level: Level) -> AsyncScan:
         return _TransactionScan(self, request, timeout, level)
 
-    async def _read_page(self, request: Any, timeout: float | None, level: Level) -> Any:
+    async def _read_page(self, request: Any, timeout: Seconds | None, level: Level) -> Any:
         _refuse_levels(level)
         return await self._range(request, timeout, is_page=True)
 
-    async def _put(self, request: etcd.PutRequest, ttl: int | None, timeout: float | None) -> Any:
+    async def _put(self, request: etcd.PutRequest, ttl: int | None, timeout: Seconds | None) -> Any:
         self._check_open()
         if request.ignore_lease and request.lease:
             raise Refused("a put with ignore_lease keeps the key's present lease: omit the new lease, or ignore_lease")
@@ -493,7 +494,7 @@ class AsyncTransaction(AsyncBasicKV):
         self._writes[request.key] = _Write(value, lease, ttl, keeps_lease=keeps_lease)
         return reply
 
-    async def _write(self, path: str, request: Any, timeout: float | None) -> Any:
+    async def _write(self, path: str, request: Any, timeout: Seconds | None) -> Any:
         assert path == DELETE, "`_put` handles puts"
         query = etcd.RangeRequest(key=request.key, range_end=request.range_end, keys_only=not request.prev_kv)
         found = (await self._range(query, timeout)).kvs
@@ -504,7 +505,7 @@ class AsyncTransaction(AsyncBasicKV):
         header = etcd.ResponseHeader(revision=UNCOMMITTED)
         return etcd.DeleteRangeResponse(header=header, deleted=len(found), prev_kvs=found if request.prev_kv else ())
 
-    async def _range(self, request: Any, timeout: float | None, is_page: bool = False) -> Any:
+    async def _range(self, request: Any, timeout: Seconds | None, is_page: bool = False) -> Any:
         """Answer a query, and record its range as read.
 
         `is_page`: it is a page of a scan, so changes after its last key are no conflict.
@@ -523,7 +524,7 @@ class AsyncTransaction(AsyncBasicKV):
             self._reads[query.key, reply.kvs[-1].key + b"\0"] = None
         return reply
 
-    async def _compute_sums(self, keys: list[bytes], timeout: float | None) -> None:
+    async def _compute_sums(self, keys: list[bytes], timeout: Seconds | None) -> None:
         """Replace each `add` to one of these written keys by a read and a put."""
         for key in keys:
             if self._writes[key].amount is not None:
@@ -533,7 +534,7 @@ class AsyncTransaction(AsyncBasicKV):
                     value, lease = (found[0].value, found[0].lease) if found else (None, 0)
                     self._writes[key] = _Write(_sum(key, value, amount), lease, keeps_lease=bool(lease))
 
-    async def _read_with_own_writes(self, query: etcd.RangeRequest, timeout: float | None, is_page: bool) -> Any:
+    async def _read_with_own_writes(self, query: etcd.RangeRequest, timeout: Seconds | None, is_page: bool) -> Any:
         if query.sort_target and not query.sort_order:
             query.sort_order = Order.ASCEND  # Otherwise the server would apply the limit before it sorts.
         written = self._written_keys(query)
@@ -565,7 +566,7 @@ class AsyncTransaction(AsyncBasicKV):
         last = query.range_end == LAST_KEY
         return [key for key in self._writes if query.key <= key and (last or key < query.range_end)]
 
-    async def _read_before(self, keys: list[bytes], timeout: float | None) -> None:
+    async def _read_before(self, keys: list[bytes], timeout: Seconds | None) -> None:
         """Read these keys of the snapshot, to know if the own writes have created or replaced them."""
         for first in range(0, len(keys), MAX_CONCURRENT_READS):
             some = keys[first : first + MAX_CONCURRENT_READS]
@@ -574,7 +575,7 @@ class AsyncTransaction(AsyncBasicKV):
             for key, reply in zip(some, replies, strict=True):
                 self._before[key] = reply.kvs[0] if reply.kvs else None
 
-    async def _read_snapshot(self, query: etcd.RangeRequest, timeout: float | None, is_page: bool = False) -> Any:
+    async def _read_snapshot(self, query: etcd.RangeRequest, timeout: Seconds | None, is_page: bool = False) -> Any:
         if query.key in self._granted and query == etcd.RangeRequest(key=query.key):
             return etcd.RangeResponse(header={"revision": self._snapshot}, kvs=[self._granted[query.key]], count=1)
         read = partial(self._calls.unary, RANGE, query, timeout, writes=False, metadata=UNCOUNTED if is_page else ())
@@ -613,7 +614,7 @@ class _TransactionScan(AsyncScan):
     """
 
     def __init__(
-        self, transaction: AsyncTransaction, request: etcd.RangeRequest, timeout: float | None, level: Level
+        self, transaction: AsyncTransaction, request: etcd.RangeRequest, timeout: Seconds | None, level: Level
     ) -> None:
         super().__init__(transaction, request, timeout, level)
         is_past = request.revision not in (0, transaction._snapshot)

@@ -15,6 +15,7 @@ from weakref import WeakKeyDictionary
 
 from ostraka.client import lease
 from ostraka.client.connections.calls import Calls
+from ostraka.client.durations import Seconds
 from ostraka.errors import LeaseNotFound
 
 MAX_EXTRA_PERCENT: Final = 2  # The part of its TTL for which a key may live longer.
@@ -40,7 +41,7 @@ class _KeyLeases:
         end = lease.clock() + ttl
         return next((number for number, its_end in self.leases if end < its_end <= end + self._extra(ttl)), 0)
 
-    async def grant(self, calls: Calls, ttl: int, timeout: float | None) -> int:
+    async def grant(self, calls: Calls, ttl: int, timeout: Seconds | None) -> int:
         sent, seconds = lease.clock(), ttl + self._extra(ttl)
         number = await lease.grant_unrenewed(calls, seconds, timeout)
         self._grants += 1
@@ -63,7 +64,7 @@ async def write_with_ttls(
     calls: Calls,
     keys_by_ttl: Mapping[int, list[bytes]],
     write: Callable[[Mapping[int, int]], Awaitable[Answer]],
-    timeout: float | None = None,
+    timeout: Seconds | None = None,
 ) -> Answer:
     """Call `write` with a lease for each TTL."""
     known = {ttl: _leases_of(calls, keys) for ttl, keys in keys_by_ttl.items()}

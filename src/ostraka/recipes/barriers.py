@@ -14,6 +14,7 @@ from typing import Final, Self
 
 from ostraka.client import AsyncClient, AsyncLoss, CreateRevision, Delete, Get, Order, Put, SortBy, Txn, Version
 from ostraka.client.connections.outcomes import after_effect
+from ostraka.client.durations import Seconds, WholeSeconds
 from ostraka.client.locks import AsyncQueuedKey, is_key_of, time_limit, wait_for_any, wait_for_event
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import NotOwner, OstrakaError, Refused
@@ -30,7 +31,7 @@ class AsyncBarrier:
     await barrier.open()
     """
 
-    def __init__(self, client: AsyncClient, name: Key, *, timeout: float | None = WAIT_TIMEOUT) -> None:
+    def __init__(self, client: AsyncClient, name: Key, *, timeout: Seconds | None = WAIT_TIMEOUT) -> None:
         """`timeout`: maximum seconds to wait; None: no limit."""
         self.name: Final = as_bytes(name)
         self.lost = AsyncLoss()
@@ -88,7 +89,13 @@ class AsyncDoubleBarrier(AsyncQueuedKey):
     """
 
     def __init__(
-        self, client: AsyncClient, name: Key, clients: int, *, ttl: int = 10, timeout: float | None = WAIT_TIMEOUT
+        self,
+        client: AsyncClient,
+        name: Key,
+        clients: int,
+        *,
+        ttl: WholeSeconds = 10,
+        timeout: Seconds | None = WAIT_TIMEOUT,
     ) -> None:
         """`clients`: the number of clients. `ttl`: seconds after which a client that has died counts as left.
 

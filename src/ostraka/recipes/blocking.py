@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 from ostraka.client import Client, blocking
 from ostraka.client.blocking import Held, QueuedKey
 from ostraka.client.connections import forks
+from ostraka.client.durations import Seconds, WholeSeconds
 from ostraka.client.operations import Key, Put, ValueData
 from ostraka.client.threads import BlockingContext, BlockingWrapper
 from ostraka.client.threads import blocking as as_blocking
@@ -32,7 +33,9 @@ OnChange = Callable[[Change], None]
 class Lock(blocking.Lock):
     """The blocking version of `AsyncLock`."""
 
-    def __init__(self, client: Client, name: Key, *, ttl: int = 10, timeout: float | None = WAIT_TIMEOUT) -> None:
+    def __init__(
+        self, client: Client, name: Key, *, ttl: WholeSeconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
+    ) -> None:
         """See `AsyncLock`."""
         super().__init__(locks.AsyncLock(inner_client(client, self), name, ttl=ttl, timeout=timeout), client._thread)
 
@@ -40,7 +43,9 @@ class Lock(blocking.Lock):
 class ReadWriteLock(BlockingWrapper[locks.AsyncReadWriteLock]):
     """The blocking version of `AsyncReadWriteLock`."""
 
-    def __init__(self, client: Client, name: Key, *, ttl: int = 10, timeout: float | None = WAIT_TIMEOUT) -> None:
+    def __init__(
+        self, client: Client, name: Key, *, ttl: WholeSeconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
+    ) -> None:
         """See `AsyncReadWriteLock`."""
         super().__init__(
             locks.AsyncReadWriteLock(inner_client(client, self), name, ttl=ttl, timeout=timeout), client._thread
@@ -59,7 +64,7 @@ class Semaphore(blocking.Lock):
     """The blocking version of `AsyncSemaphore`."""
 
     def __init__(
-        self, client: Client, name: Key, slots: int, *, ttl: int = 10, timeout: float | None = WAIT_TIMEOUT
+        self, client: Client, name: Key, slots: int, *, ttl: WholeSeconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
     ) -> None:
         """See `AsyncSemaphore`."""
         self._semaphore = locks.AsyncSemaphore(inner_client(client, self), name, slots, ttl=ttl, timeout=timeout)
@@ -74,7 +79,9 @@ class Semaphore(blocking.Lock):
 class Election(blocking.Election):
     """The blocking version of `AsyncElection`."""
 
-    def __init__(self, client: Client, name: Key, *, ttl: int = 10, timeout: float | None = WAIT_TIMEOUT) -> None:
+    def __init__(
+        self, client: Client, name: Key, *, ttl: WholeSeconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
+    ) -> None:
         """See `AsyncElection`."""
         self._election = locks.AsyncElection(inner_client(client, self), name, ttl=ttl, timeout=timeout)
         super().__init__(self._election, client._thread)
@@ -107,7 +114,7 @@ class Election(blocking.Election):
 class Barrier(Held[barriers.AsyncBarrier]):
     """The blocking version of `AsyncBarrier`."""
 
-    def __init__(self, client: Client, name: Key, *, timeout: float | None = WAIT_TIMEOUT) -> None:
+    def __init__(self, client: Client, name: Key, *, timeout: Seconds | None = WAIT_TIMEOUT) -> None:
         """See `AsyncBarrier`."""
         super().__init__(barriers.AsyncBarrier(inner_client(client, self), name, timeout=timeout), client._thread)
 
@@ -120,7 +127,7 @@ class DoubleBarrier(QueuedKey[barriers.AsyncDoubleBarrier], BlockingContext[barr
     """The blocking version of `AsyncDoubleBarrier`."""
 
     def __init__(
-        self, client: Client, name: Key, clients: int, *, ttl: int = 10, timeout: float | None = WAIT_TIMEOUT
+        self, client: Client, name: Key, clients: int, *, ttl: WholeSeconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
     ) -> None:
         """See `AsyncDoubleBarrier`."""
         barrier = barriers.AsyncDoubleBarrier(inner_client(client, self), name, clients, ttl=ttl, timeout=timeout)
@@ -161,10 +168,10 @@ class Queue(BlockingContext[queue.AsyncQueue]):
         client: Client,
         name: Key,
         *,
-        ttl: int = 10,
-        timeout: float | None = WAIT_TIMEOUT,
+        ttl: WholeSeconds = 10,
+        timeout: Seconds | None = WAIT_TIMEOUT,
         attempts: int | None = 10,
-        retry_delay: float = 1.0,
+        retry_delay: Seconds = 1.0,
         share_when_full: bool = False,
     ) -> None:
         """See `AsyncQueue`."""
@@ -179,7 +186,7 @@ class Queue(BlockingContext[queue.AsyncQueue]):
         )
         super().__init__(wrapped, client._thread)
 
-    def item(self, value: ValueData, *, delay: float = 0.0) -> Put:
+    def item(self, value: ValueData, *, delay: Seconds = 0.0) -> Put:
         """An operation that adds an item, for a `Txn` of your own."""
         return self._wrapped.item(value, delay=delay)
 
@@ -203,7 +210,7 @@ class Queue(BlockingContext[queue.AsyncQueue]):
 class Counter(Held[counter.AsyncCounter]):
     """The blocking version of `AsyncCounter`."""
 
-    def __init__(self, client: Client, name: Key, *, timeout: float | None = WAIT_TIMEOUT) -> None:
+    def __init__(self, client: Client, name: Key, *, timeout: Seconds | None = WAIT_TIMEOUT) -> None:
         """See `AsyncCounter`."""
         super().__init__(counter.AsyncCounter(inner_client(client, self), name, timeout=timeout), client._thread)
 
@@ -239,7 +246,7 @@ class Configuration(Mirror[configuration.AsyncConfiguration], Mapping[str, str])
     """The blocking version of `AsyncConfiguration`."""
 
     def __init__(
-        self, client: Client, prefix: Key, on_change: OnChange | None = None, *, timeout: float | None = WAIT_TIMEOUT
+        self, client: Client, prefix: Key, on_change: OnChange | None = None, *, timeout: Seconds | None = WAIT_TIMEOUT
     ) -> None:
         """See `AsyncConfiguration`."""
         call = None if on_change is None else in_thread(on_change)
@@ -264,7 +271,7 @@ class Registry(Mirror[registry.AsyncRegistry]):
     """The blocking version of `AsyncRegistry`."""
 
     def __init__(
-        self, client: Client, service: Key, on_change: OnChange | None = None, *, timeout: float | None = WAIT_TIMEOUT
+        self, client: Client, service: Key, on_change: OnChange | None = None, *, timeout: Seconds | None = WAIT_TIMEOUT
     ) -> None:
         """See `AsyncRegistry`."""
         call = None if on_change is None else in_thread(on_change)
@@ -272,7 +279,7 @@ class Registry(Mirror[registry.AsyncRegistry]):
             registry.AsyncRegistry(inner_client(client, self), service, call, timeout=timeout), client._thread
         )
 
-    def register(self, address: str, metadata: Any = None, *, ttl: int = 10) -> Registration:
+    def register(self, address: str, metadata: Any = None, *, ttl: WholeSeconds = 10) -> Registration:
         """Register an instance while the returned context is entered: see `AsyncRegistry.register`."""
         return Registration(self._wrapped.register(address, metadata, ttl=ttl), self._thread)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from ostraka.client import AsyncClient
+from ostraka.client.durations import Seconds
 from ostraka.client.operations import Key
 from ostraka.recipes.base import WAIT_TIMEOUT
 from ostraka.recipes.mirror import AsyncMirror, OnChange
@@ -28,7 +29,7 @@ class AsyncConfiguration(AsyncMirror, Mapping[str, str]):
         prefix: Key,
         on_change: OnChange | None = None,
         *,
-        timeout: float | None = WAIT_TIMEOUT,
+        timeout: Seconds | None = WAIT_TIMEOUT,
     ) -> None:
         """`on_change`: called for each change, one at a time. If it raises, the error is logged."""
         super().__init__(client, prefix, on_change, timeout)

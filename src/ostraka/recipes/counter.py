@@ -14,6 +14,7 @@ from typing import Final
 
 from ostraka.client import AsyncClient, AsyncLoss, KeyValue, ModRevision, Put, Txn, Version
 from ostraka.client.connections.outcomes import after_effect
+from ostraka.client.durations import Seconds
 from ostraka.client.locks import time_limit
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import EventsLost, OutcomeUnknown
@@ -28,7 +29,7 @@ class AsyncCounter:
     number = await visitors.add(1)
     """
 
-    def __init__(self, client: AsyncClient, name: Key, *, timeout: float | None = WAIT_TIMEOUT) -> None:
+    def __init__(self, client: AsyncClient, name: Key, *, timeout: Seconds | None = WAIT_TIMEOUT) -> None:
         """`timeout`: maximum seconds for a change; None: no limit."""
         self.name: Final = as_bytes(name)
         self.lost = AsyncLoss()

@@ -17,6 +17,7 @@ from operator import attrgetter
 from typing import Final
 
 from ostraka.client import AsyncClient, AsyncLeadership, CreateRevision, Delete, Get, Put, RangeResult, Txn, locks
+from ostraka.client.durations import Seconds, WholeSeconds
 from ostraka.client.locks import is_key_of, wait_for_any, wait_for_event
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import NotOwner
@@ -33,7 +34,9 @@ class AsyncLock(locks.AsyncLock):
         await store(report, lock.token)       # The store must refuse lower tokens than the highest so far.
     """
 
-    def __init__(self, client: AsyncClient, name: Key, *, ttl: int = 10, timeout: float | None = WAIT_TIMEOUT) -> None:
+    def __init__(
+        self, client: AsyncClient, name: Key, *, ttl: WholeSeconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
+    ) -> None:
         """`ttl`: seconds after the death of the owner until another client gets the lock.
 
         `timeout`: maximum seconds to wait for it; None: no limit.
@@ -50,7 +53,9 @@ class AsyncReadWriteLock:
     async with lock.write() as held: ...      # `held` has a `token` and a `lost` event, as every lock.
     """
 
-    def __init__(self, client: AsyncClient, name: Key, *, ttl: int = 10, timeout: float | None = WAIT_TIMEOUT) -> None:
+    def __init__(
+        self, client: AsyncClient, name: Key, *, ttl: WholeSeconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
+    ) -> None:
         """The arguments are those of `AsyncLock`."""
         self.name: Final = as_bytes(name)
         self._client: Final = async_client(client, self)
@@ -70,7 +75,7 @@ class _PartOfLock(AsyncLock):
     """The read lock or the write lock of an `AsyncReadWriteLock`."""
 
     def __init__(
-        self, client: AsyncClient, name: bytes, part: bytes, blockers: bytes, ttl: int, timeout: float | None
+        self, client: AsyncClient, name: bytes, part: bytes, blockers: bytes, ttl: WholeSeconds, timeout: Seconds | None
     ) -> None:
         """`blockers`: after the name, the prefix of the older keys for which this lock waits."""
         super().__init__(client, name + part, ttl=ttl, timeout=timeout)
@@ -93,7 +98,13 @@ class AsyncSemaphore(AsyncLock):
     """
 
     def __init__(
-        self, client: AsyncClient, name: Key, slots: int, *, ttl: int = 10, timeout: float | None = WAIT_TIMEOUT
+        self,
+        client: AsyncClient,
+        name: Key,
+        slots: int,
+        *,
+        ttl: WholeSeconds = 10,
+        timeout: Seconds | None = WAIT_TIMEOUT,
     ) -> None:
         """`slots`: the number of slots, the same for all clients. The other arguments are those of `AsyncLock`."""
         if slots < 1:
@@ -164,7 +175,9 @@ class AsyncElection(locks.AsyncElection):
         while not leadership.lost.is_set(): ...
     """
 
-    def __init__(self, client: AsyncClient, name: Key, *, ttl: int = 10, timeout: float | None = WAIT_TIMEOUT) -> None:
+    def __init__(
+        self, client: AsyncClient, name: Key, *, ttl: WholeSeconds = 10, timeout: Seconds | None = WAIT_TIMEOUT
+    ) -> None:
         """`ttl`: seconds after the death of the leader until another candidate leads.
 
         `timeout`: maximum seconds for which a candidate waits; None: no limit.

@@ -20,6 +20,7 @@ import msgspec
 from ostraka.client import AsyncClient, AsyncLoss, KeyValue
 from ostraka.client.connections import forks
 from ostraka.client.connections.outcomes import is_temporary
+from ostraka.client.durations import Seconds
 from ostraka.client.locks import time_limit
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import Compacted, EventsLost, OstrakaError
@@ -47,7 +48,7 @@ class AsyncMirror:
     """A copy of all keys with a prefix. Entering the context reads them."""
 
     def __init__(
-        self, client: AsyncClient, prefix: Key, on_change: OnChange | None, timeout: float | None = WAIT_TIMEOUT
+        self, client: AsyncClient, prefix: Key, on_change: OnChange | None, timeout: Seconds | None = WAIT_TIMEOUT
     ) -> None:
         """`timeout`: maximum seconds for the first read; None: no limit."""
         self.prefix: Final = as_bytes(prefix)

@@ -40,6 +40,7 @@ from ostraka.client import (
     tracing,
 )
 from ostraka.client.connections import forks
+from ostraka.client.durations import Seconds, WholeSeconds, in_seconds
 from ostraka.client.lease import REVOKE_TIMEOUT, AsyncLease
 from ostraka.client.locks import (
     _range,
@@ -104,10 +105,10 @@ class AsyncQueue:
         client: AsyncClient,
         name: Key,
         *,
-        ttl: int = 10,
-        timeout: float | None = WAIT_TIMEOUT,
+        ttl: WholeSeconds = 10,
+        timeout: Seconds | None = WAIT_TIMEOUT,
         attempts: int | None = 10,
-        retry_delay: float = 1.0,
+        retry_delay: Seconds = 1.0,
         share_when_full: bool = False,
     ) -> None:
         """`ttl`: seconds after the death of a worker until its items return.
@@ -117,6 +118,7 @@ class AsyncQueue:
         `retry_delay`: seconds for which an item waits after its first error. It doubles up to five minutes.
         `share_when_full`: take items from a full database even if another worker may have them, too.
         """
+        retry_delay = in_seconds(retry_delay)
         if (attempts is not None and attempts < 1) or not 0 <= retry_delay <= MAX_DELAY:
             raise ValueError(f"attempts must be 1 or more, and retry_delay from 0 to {MAX_DELAY:,} seconds")
         self.name: Final = as_bytes(name)
@@ -166,12 +168,12 @@ class AsyncQueue:
         if worker is not None:
             await worker.stop()
 
-    def item(self, value: ValueData, *, delay: float = 0.0) -> Put:
+    def item(self, value: ValueData, *, delay: Seconds = 0.0) -> Put:
         """An operation that adds an item, for a `Txn` of your own."""
-        return Put(self._keys.new(delay), value)
+        return Put(self._keys.new(in_seconds(delay)), value)
 
     async def put(
-        self, value: ValueData, *, delay: float = 0.0, transaction: AsyncTransaction | Transaction | None = None
+        self, value: ValueData, *, delay: Seconds = 0.0, transaction: AsyncTransaction | Transaction | None = None
     ) -> None:
         """Add an item. Raises OutcomeUnknown if it may have been added, and NotExecuted if it was not.
 
@@ -180,7 +182,7 @@ class AsyncQueue:
         item = self.item(value, delay=delay)
         joined = None if transaction is None else own_transaction(self._client, transaction)
         with self._new_span("send", "PRODUCER"):
-            await self._save_trace(as_bytes(item.key), delay)
+            await self._save_trace(as_bytes(item.key), in_seconds(delay))
             await (self._client.commit(Txn().then(item)) if joined is None else joined.put(item.key, value))
 
     def _new_span(self, operation: str, kind: str, parent: str = "") -> tracing.Span:
@@ -442,7 +444,7 @@ class AsyncItem:
             with contextlib.suppress(OstrakaError, ValueError):  # It is logged.
                 await self.__aexit__(None, None, None)
 
-    async def wait(self, timeout: float | None = None) -> None:
+    async def wait(self, timeout: Seconds | None = None) -> None:
         """Wait for the item. Raises TimeoutError after `timeout` seconds; None: that of the queue."""
         if self._is_held():
             raise NotOwner("this item was already taken: call `take` for the next one")

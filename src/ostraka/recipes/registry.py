@@ -14,6 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.client import AsyncClient, KeyValue
+from ostraka.client.durations import Seconds, WholeSeconds
 from ostraka.client.locks import AsyncQueuedKey
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import OstrakaError
@@ -100,13 +101,13 @@ class AsyncRegistry(AsyncMirror):
         service: Key,
         on_change: OnChange | None = None,
         *,
-        timeout: float | None = WAIT_TIMEOUT,
+        timeout: Seconds | None = WAIT_TIMEOUT,
     ) -> None:
         """`on_change`: called for each change, one at a time. If it raises, the error is logged."""
         super().__init__(client, as_bytes(service) + b"/", on_change, timeout)
         self.service: Final = as_bytes(service)
 
-    def register(self, address: str, metadata: Any = None, *, ttl: int = 10) -> AsyncRegistration:
+    def register(self, address: str, metadata: Any = None, *, ttl: WholeSeconds = 10) -> AsyncRegistration:
         """Register an instance while the returned context is entered. It needs no entered registry.
 
         `metadata`: data that JSON can represent. `ttl`: seconds after the death of the instance until it disappears.

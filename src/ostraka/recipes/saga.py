@@ -18,6 +18,7 @@ from typing import Any, Final, Generic, overload
 
 from ostraka.client import AsyncClient, AsyncLock, AsyncTransaction, Client, Delete, ModRevision, Transaction
 from ostraka.client.connections.outcomes import after_effect
+from ostraka.client.durations import Seconds, WholeSeconds, in_seconds
 from ostraka.client.lease import check_ttl
 from ostraka.errors import Interrupted, Refused, Undone
 from ostraka.recipes.base import ended_by_close, is_async, through_outages
@@ -80,9 +81,9 @@ class Saga(Generic[Data]):
         name: str,
         *,
         attempts: int = 5,
-        ttl: int = 10,
+        ttl: WholeSeconds = 10,
         data_type: type[Data] | None = None,
-        keep_finished: int | None = None,
+        keep_finished: WholeSeconds | None = None,
     ) -> None:
         """`attempts`: maximum number of attempts of a step, before the saga is undone.
 
@@ -93,7 +94,7 @@ class Saga(Generic[Data]):
         if not name or "/" in name:
             raise ValueError(f"the name of a saga must not be empty, or contain a slash: {name!r}")
         if keep_finished is not None:
-            check_ttl(keep_finished, "keep_finished")
+            keep_finished = check_ttl(keep_finished, "keep_finished")
         self._keep_finished: Final = keep_finished
         self.name: Final = name
         self._attempts: Final = max(attempts, 1)
@@ -109,20 +110,20 @@ class Saga(Generic[Data]):
         self,
         *,
         attempts: int | None = None,
-        retry_delay: float | None = None,
-        max_retry_delay: float | None = None,
-        retry_for: float | None = None,
-        timeout: float | None = None,
+        retry_delay: Seconds | None = None,
+        max_retry_delay: Seconds | None = None,
+        retry_for: Seconds | None = None,
+        timeout: Seconds | None = None,
     ) -> Callable[[Action[Data]], StepDefinition[Data]]: ...
     def step(
         self,
         do: Action[Data] | None = None,
         *,
         attempts: int | None = None,
-        retry_delay: float | None = None,
-        max_retry_delay: float | None = None,
-        retry_for: float | None = None,
-        timeout: float | None = None,
+        retry_delay: Seconds | None = None,
+        max_retry_delay: Seconds | None = None,
+        retry_for: Seconds | None = None,
+        timeout: Seconds | None = None,
     ) -> Any:
         """Add a step, which is executed after those before it. It returns a value that JSON can represent, or None.
 
@@ -139,10 +140,10 @@ class Saga(Generic[Data]):
         limits = StepLimits(
             attempts,
             max(min(attempts or crashes, crashes), 2),  # One crash must not stop an undo.
-            FIRST_RETRY_PAUSE if retry_delay is None else retry_delay,
-            MAX_RETRY_PAUSE if max_retry_delay is None else max_retry_delay,
-            retry_for,
-            timeout,
+            FIRST_RETRY_PAUSE if retry_delay is None else in_seconds(retry_delay),
+            MAX_RETRY_PAUSE if max_retry_delay is None else in_seconds(max_retry_delay),
+            in_seconds(retry_for),
+            in_seconds(timeout),
         )
         return partial(self._add, limits) if do is None else self._add(limits, do)
 

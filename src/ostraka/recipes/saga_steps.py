@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, get_type_hints
 
 from ostraka.client import AsyncTransaction, Delete, Put, Transaction
+from ostraka.client.durations import Seconds, in_seconds
 from ostraka.model.ids import SECOND
 from ostraka.recipes.base import MAX_DELAY, Cancellation, backoff, require_ordinary, seconds_until, time_after
 from ostraka.recipes.saga_records import Progress
@@ -60,8 +61,9 @@ class Step(Generic[Data]):
         self._writes: Final[list[Put | Delete]] = []
         self._sleep = 0.0
 
-    def sleep_after(self, seconds: float) -> None:
+    def sleep_after(self, seconds: Seconds) -> None:
         """Let the run sleep when this step is completed. The time is saved, and no process is needed until then."""
+        seconds = in_seconds(seconds)
         time_after(seconds)  # Raises ValueError.
         self._sleep = seconds
 

@@ -31,6 +31,7 @@ from ostraka.client import (
     Value,
 )
 from ostraka.client.connections.outcomes import after_effect, is_temporary
+from ostraka.client.durations import Seconds
 from ostraka.client.locks import wait_for_any, wait_for_event
 from ostraka.client.ttl_leases import write_with_ttls
 from ostraka.errors import Interrupted, KeyNotFound, NoSpace, OstrakaError, OutcomeUnknown, Refused
@@ -54,7 +55,7 @@ class Busy(Exception):
 class LockOrNothing(AsyncLock):
     """A lock that raises `Busy` instead of waiting. Otherwise all workers would wait for the same runs."""
 
-    async def _acquire(self, timeout: float | None = None) -> None:
+    async def _acquire(self, timeout: Seconds | None = None) -> None:
         await self._require_free()  # This saves the writes, unless two workers come at the same time.
         await super()._acquire(timeout)
 

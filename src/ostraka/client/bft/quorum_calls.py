@@ -28,6 +28,7 @@ from ostraka.client.connections.channel import Metadata
 from ostraka.client.connections.endpoints import Endpoint, Endpoints
 from ostraka.client.connections.login import NO_USER, explain
 from ostraka.client.connections.outcomes import error_of
+from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.levels import Level
 from ostraka.client.session import REGISTER
 from ostraka.client.watch import WATCH
@@ -70,7 +71,7 @@ class QuorumCalls(Calls):
     def __init__(
         self,
         endpoints: Endpoints,
-        timeout: float,
+        timeout: Seconds,
         keys: Mapping[str, bytes],
         user_key: NodeKey | None = None,
         founded: int = 0,
@@ -135,16 +136,18 @@ class QuorumCalls(Calls):
         return [*metadata, ("token", str(msgspec.structs.replace(token, signature=signature)))]
 
     async def _successful_outcome(
-        self, path: str, request: Any, timeout: float | None, writes: bool, repeatable: bool, metadata: Metadata
+        self, path: str, request: Any, timeout: Seconds | None, writes: bool, repeatable: bool, metadata: Metadata
     ) -> Outcome:
         """Execute a call once, with or without `repeatable`. It has no trailers, since members sign none."""
         if self._user_key is not None and path not in TRANSLATIONS and path != REGISTER:
             signed = self.sign_call(path, request.SerializeToString(), metadata)
             return await super()._successful_outcome(path, request, timeout, writes, repeatable, signed)
-        await self._wait_until_ready(path, self.loop.time() + (self.timeout if timeout is None else timeout))
+        await self._wait_until_ready(
+            path, self.loop.time() + (self.timeout if timeout is None else in_seconds(timeout))
+        )
         return await self.agreed(path, request, timeout, writes, metadata)
 
-    async def read(self, path: str, request: Any, timeout: float | None, level: Level) -> Any:
+    async def read(self, path: str, request: Any, timeout: Seconds | None, level: Level) -> Any:
         """See `Calls.read`. Raises NotSupported, unless the read is linearizable."""
         if level.metadata():
             raise NotSupported(
@@ -154,7 +157,7 @@ class QuorumCalls(Calls):
         return await self.unary(path, request, timeout, writes=False)
 
     async def agreed(
-        self, path: str, request: Any, timeout: float | None, writes: bool, metadata: Metadata = ()
+        self, path: str, request: Any, timeout: Seconds | None, writes: bool, metadata: Metadata = ()
     ) -> Outcome:
         """The reply that f + 1 members agree on. Raises the same errors as `unary`."""
         attempt = self.outcome(path, request, timeout, dict(metadata))
@@ -180,9 +183,9 @@ class QuorumCalls(Calls):
     def report_failure(self, now: float) -> None:
         """Do nothing: each `MemberWatch` handles its own failures."""
 
-    async def outcome(self, path: str, request: Any, timeout: float | None, metadata: Mapping[str, str]) -> Outcome:
+    async def outcome(self, path: str, request: Any, timeout: Seconds | None, metadata: Mapping[str, str]) -> Outcome:
         """The outcome of a call, with etcd's status and message. Raises NotSupported, NotExecuted, OutcomeUnknown."""
-        deadline = self.loop.time() + (self.timeout if timeout is None else timeout)
+        deadline = self.loop.time() + (self.timeout if timeout is None else in_seconds(timeout))
         if not self.trusted.voters.cluster:
             self.require_endpoints(NotSupported)
         if path == REGISTER:
@@ -210,10 +213,10 @@ class QuorumCalls(Calls):
             return _INVALID_NUMBERS
         return Outcome(0, body=answer, answered=True) if isinstance(answer, bytes) else Outcome(*answer, answered=True)
 
-    async def administer(self, command: Command, timeout: float) -> Reply:
+    async def administer(self, command: Command, timeout: Seconds) -> Reply:
         """Execute a command of `execution.signed` that is no method of etcd. Raises OstrakaError."""
         self.require_endpoints(NotSupported)
-        reply = await self._execute(command, self.loop.time() + timeout, {})
+        reply = await self._execute(command, self.loop.time() + in_seconds(timeout), {})
         if reply == error_messages.UNKNOWN_COMMAND:
             raise NotExecuted(f"{self.name}: {Feature.LOGGED_CONSENT.too_early().message}")
         if isinstance(reply, Failure):

@@ -22,6 +22,7 @@ from ostraka.client.connections.login import AUTHENTICATE, Login, Tokens, explai
 from ostraka.client.connections.outcomes import error_of, is_about_one_attempt, is_retryable
 from ostraka.client.connections.races import Attempt, Races
 from ostraka.client.connections.routing import Routing, routing_key
+from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.levels import Level
 from ostraka.errors import (
     NotExecuted,
@@ -137,7 +138,7 @@ class Calls:
     def __init__(
         self,
         endpoints: Endpoints,
-        timeout: float,
+        timeout: Seconds,
         on_first: Callable[[], None],
         login: Login | None = None,
         keyspace: str = "",
@@ -152,7 +153,7 @@ class Calls:
         self._keyspace: Final = keyspace
         self.is_sharded: Final = keyspace not in ("", "default")
         self._finds_keyspace = not keyspace  # True if the servers would not ignore the keyspace's name.
-        self.timeout: Final = _positive(timeout)
+        self.timeout: Final = _positive(in_seconds(timeout))
         self._routing = Routing()
         self._races = Races(endpoints, self.in_background)
         self._on_first: Final = on_first
@@ -185,7 +186,7 @@ class Calls:
         self,
         path: str,
         request: Any,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
         *,
         writes: bool = True,
         repeatable: bool = False,
@@ -204,11 +205,11 @@ class Calls:
         return tracing.NO_SPAN if operation == KEEP_ALIVE else tracing.database_span(operation, self._keyspace)
 
     async def _successful_outcome(
-        self, path: str, request: Any, timeout: float | None, writes: bool, repeatable: bool, metadata: Metadata
+        self, path: str, request: Any, timeout: Seconds | None, writes: bool, repeatable: bool, metadata: Metadata
     ) -> Outcome:
         """Send a request until it succeeds. See `unary`."""
         loop, body = self.loop, request.SerializeToString()
-        deadline = loop.time() + (self.timeout if timeout is None else _positive(timeout))
+        deadline = loop.time() + (self.timeout if timeout is None else _positive(in_seconds(timeout)))
         await self._wait_until_ready(path, deadline)
         may_repeat = repeatable or not writes
         unknown: OutcomeUnknown | None = None  # The error of an earlier attempt that may have been executed.
@@ -290,7 +291,7 @@ class Calls:
             self._routing.forget(endpoint)
         return outcome
 
-    async def read(self, path: str, request: Any, timeout: float | None, level: Level) -> Any:
+    async def read(self, path: str, request: Any, timeout: Seconds | None, level: Level) -> Any:
         """The reply to a read with a consistency level."""
         metadata = level.metadata() if level.is_counted else [*level.metadata(), *UNCOUNTED]
         if not metadata:
@@ -339,12 +340,12 @@ class Calls:
         self._races.guard_streams(endpoint)
         return endpoint
 
-    async def call(self, path: str, request: Any, timeout: float | None = None, metadata: Metadata = ()) -> Any:
+    async def call(self, path: str, request: Any, timeout: Seconds | None = None, metadata: Metadata = ()) -> Any:
         """As `unary`, but `writes` follows from the path: all methods but `READS` count as writes."""
         return await self.unary(path, request, timeout, writes=path not in READS, metadata=metadata)
 
     async def call_with_trailers(
-        self, path: str, request: Any, timeout: float | None, metadata: Metadata = ()
+        self, path: str, request: Any, timeout: Seconds | None, metadata: Metadata = ()
     ) -> tuple[Any, Mapping[str, str]]:
         """As `call`, but also returns the server's metadata after the reply."""
         with self.span(path):

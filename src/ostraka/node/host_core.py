@@ -14,6 +14,7 @@ from ostraka.node.driver import Driver
 from ostraka.node.flush_policy import COMMIT_INTERVAL, FlushPolicy
 from ostraka.node.health import NodeHealth
 from ostraka.node.metrics import NodeMetrics
+from ostraka.node.scheduling.accounts import Accounts
 from ostraka.node.snapshots.state_location import DESCRIPTORS
 from ostraka.node.tasks.backlog import Backlogs
 from ostraka.node.timeline import Timeline
@@ -61,6 +62,7 @@ class HostCore:
         self.say: Final = say
         self.timeline: Final = Timeline()
         self.health: Final = NodeHealth()
+        self.accounts: Final = Accounts()
         self.backlogs: Final = Backlogs()
         self.room: Callable[[], int | None] = lambda: None  # The bytes by which the groups' `live_size` may still grow.
         # The free bytes that retained segments may take. Negative: the disk is nearly full.

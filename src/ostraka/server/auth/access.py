@@ -89,7 +89,7 @@ class AccessControl:
     def is_own_backup(self, head: RequestHead) -> bool:
         if not self.backup_token:
             return False
-        return compare_digest((_token_of(head) or "").encode(errors="replace"), self.backup_token.encode())
+        return compare_digest((token_of(head) or "").encode(errors="replace"), self.backup_token.encode())
 
     def is_revoked(self, certificate: ClientCertificate) -> bool:
         """True if a client's key is revoked. A key of a newer generation revokes the older ones."""
@@ -112,7 +112,7 @@ class AccessControl:
             return Caller(ROOT, self.state.revision)
         if self.signed is not None:
             return self.signed.caller(head, self.state)
-        text = _token_of(head)
+        text = token_of(head)
         if text is not None:
             return self.identify_token(text)
         return Caller(name, self.state.revision) if name else NOBODY
@@ -139,7 +139,7 @@ class AccessControl:
         if not caller.revision:
             return refusal_of(error_messages.USER_EMPTY)
         user = self.state.user(caller.user)
-        return caller if user is None or _token_of(head) is None else Caller(user.name, caller.revision, user.password)
+        return caller if user is None or token_of(head) is None else Caller(user.name, caller.revision, user.password)
 
     def present(self, caller: Caller) -> Caller:
         """The same user, with the current auth revision."""
@@ -286,7 +286,7 @@ def refusal_of(failure: Failure) -> Refusal:
     return failure.code, failure.message
 
 
-def _token_of(head: RequestHead) -> str | None:
+def token_of(head: RequestHead) -> str | None:
     metadata = head.metadata
     return metadata["token"] if "token" in metadata else metadata.get("authorization")
 

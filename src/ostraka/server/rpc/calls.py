@@ -27,6 +27,7 @@ from ostraka.node.group import Answer
 from ostraka.node.metrics import Histogram
 from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES
+from ostraka.server.rpc.flows import flows_of
 from ostraka.server.rpc.steps import CallRefused
 from ostraka.translation.refusals import (
     CONNECTION_LOST,
@@ -90,7 +91,7 @@ class Tally:
 class Rpc:
     """A call, with what the router has found out about it."""
 
-    __slots__ = ("call", "keyspace", "level", "member", "mirror_loaded", "size", "tally", "writes")
+    __slots__ = ("ask", "call", "flow", "keyspace", "level", "member", "mirror_loaded", "size", "tally", "writes")
 
     def __init__(self, member: Member, tally: Tally, call: ServerCall, size: int) -> None:
         self.member = member
@@ -101,6 +102,10 @@ class Rpc:
         self.level: ReadLevel | None = None  # None: the call names none.
         self.mirror_loaded = 0  # For a read of a closed mirror: the `MirrorProgress.loaded` that it relies on.
         self.writes = False  # True if it may have changed something. Then no error may say that nothing was done.
+        self.ask: Any = None  # The parsed request of a unary call, once its handler has it.
+        self.flow = flows_of(call.server, member.host.accounts).of(call, member.access)
+        self.flow.account.calls += 1
+        self.flow.account.received += size
         tally.started += 1
 
     @property
@@ -139,14 +144,25 @@ class Rpc:
                 self.refuse(TIMED_OUT, f"it was executed, but there is no room for a reply of {size} bytes")
                 return
         tally.handled[0] += 1
-        tally.successes.observe(((now or tally.now()) - call.started) * 1e-9)
+        took = (now or tally.now()) - call.started
+        tally.successes.observe(took * 1e-9)
+        self.flow.account.sent += size
+        self._end(0, took)
         call.reply(message)
         if size > SMALL_REPLY_BYTES or call.outbox is not None:
             unread.total += size
 
     def refuse(self, refusal: Refusal, detail: str = "", error: str = "") -> None:
         """End the call with an error: see `refuse`."""
+        self._end(refusal[0], self.tally.now() - self.call.started)
         refuse(self.call, self.tally, refusal, detail, error)
+
+    def _end(self, status: int, took: Duration) -> None:
+        if self.call.over:
+            self.flow.account.abandoned += 1
+            status = Status.CANCELLED
+        if took >= self.member.slow_call_time and self.call.unary is not None and self.member.on_slow_call:
+            self.member.on_slow_call(self, status, took)
 
 
 NOT_EXECUTED: Final = "ostraka: not executed: "  # Begins a refusal after which a client may try again.

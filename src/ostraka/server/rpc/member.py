@@ -17,7 +17,7 @@ from ostraka.server.auth.access import AccessControl
 from ostraka.server.keyspaces.interface import ServedKeyspaces, requires_leader
 from ostraka.server.monitoring.records import Records
 from ostraka.server.rpc.backpressure import UnreadReplies
-from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES, PendingCall, Tally, refusal_for_error
+from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES, PendingCall, Rpc, Tally, refusal_for_error
 from ostraka.server.rpc.internal_errors import InternalErrors
 from ostraka.server.rpc.large_requests import LargeRequests
 from ostraka.server.rpc.steps import CallRefused
@@ -54,6 +54,9 @@ class Member:
     raises_alarms = True  # False on a data node, which only reports its lack of space: see `DiskSpaceMonitor`.
     disk_headroom = 0  # Bytes by which the state can grow before the disk is full: see `DiskSpaceMonitor`.
     full_members: tuple[NodeId, ...] = ()  # The members without disk space: see `DiskSpaceMonitor`.
+    slow_call_time: Duration = 1 << 60
+    # Gets each unary call that took at least that time, with its gRPC status and its duration.
+    on_slow_call: Callable[[Rpc, int, Duration], None] | None = None
 
     def __init__(
         self,

@@ -209,7 +209,7 @@ class Pipeline:
         try:
             if rpc.call.head.has_options and has_levels(rpc):
                 rpc.level = level_of(self._member.cluster_id, rpc.call.head)
-            ask = self._parse(message)
+            rpc.ask = ask = self._parse(message)
             self._admit(rpc, ask)
             answer(rpc, self._handler(rpc, ask))
         except DecodeError as error:

@@ -190,12 +190,12 @@ class ServerCall(Stream):
         "_headers_sent",
         "_message",
         "_receiver",
-        "_server",
         "deadline",
         "head",
         "on_cancel",
         "on_drained",
         "reply_trailers",
+        "server",
         "started",
         "unary",
     )
@@ -212,7 +212,7 @@ class ServerCall(Stream):
         self.on_drained: Callable[[], None] | None = None
         # Returns additional encoded fields for the trailers of a successful reply. None: there are none.
         self.reply_trailers: Callable[[], bytes] | None = None
-        self._server = server
+        self.server = server
         self.unary = route.unary  # The handler of a unary call; None for a streaming call.
         self._receiver: Receiver | None = None  # The receiver of a streaming call; None for a unary call.
         self._message: bytes | None = None  # The request of a unary call, until the client ends the stream.
@@ -231,12 +231,12 @@ class ServerCall(Stream):
     @property
     def client_name(self) -> str:
         """The CommonName in the client's verified certificate; "" without one."""
-        return self._server.client_name
+        return self.server.client_name
 
     @property
     def client_address(self) -> str:
         """The client's IP address."""
-        return self._server.client_address
+        return self.server.client_address
 
     @property
     def over(self) -> bool:
@@ -268,14 +268,14 @@ class ServerCall(Stream):
 
     def abort(self, error: Exception) -> None:
         """Report an unexpected error, and end the call with INTERNAL. Its handler sees a cancellation."""
-        self._server.router.on_error(self.head.path, error)
+        self.server.router.on_error(self.head.path, error)
         self.refuse_input(Status.INTERNAL, internal_error_text(error))
 
     # Methods that answer the call.
 
     def reply(self, message: bytes) -> None:
         """Answer with one message and the status OK."""
-        server = self._server
+        server = self.server
         reply_format = server.reply_format
         size = len(message) + 5
         if (
@@ -305,7 +305,7 @@ class ServerCall(Stream):
 
     def allow_batches(self, handler: BatchHandler) -> None:
         """Let this handler answer later requests with the same metadata together if they arrive together."""
-        self._server.batched_head, self._server.batch_handler = self.head, handler
+        self.server.batched_head, self.server.batch_handler = self.head, handler
 
     def send(self, message: bytes) -> None:
         """Send a message. It is queued if the client reads slowly: see `unsent`."""
@@ -313,7 +313,7 @@ class ServerCall(Stream):
             return
         if not self._headers_sent:
             self._headers_sent = True
-            server = self._server
+            server = self.server
             server.emit_headers(self.id, server.response_headers() + server.fields, False)
         self.write(message, PREFIX.pack(0, len(message)))
 
@@ -323,7 +323,7 @@ class ServerCall(Stream):
             return
         if not self._headers_sent:
             self._headers_sent = True
-            self._server.emit_headers(self.id, self._server.response_headers() + self._server.fields, False)
+            self.server.emit_headers(self.id, self.server.response_headers() + self.server.fields, False)
         self.write(b"".join(PREFIX.pack(0, len(message)) + message for message in messages))
 
     def fail(self, code: int, message: str, trailers: Iterable[tuple[str, str]] = ()) -> None:
@@ -336,7 +336,7 @@ class ServerCall(Stream):
             return
         if self._headers_sent and not status and not message and not trailers:
             own = b"" if self.reply_trailers is None else self.reply_trailers()
-            self.end_stream((self._server.ok_trailers() if self.outbox is None else _LITERAL_TRAILERS) + own)
+            self.end_stream((self.server.ok_trailers() if self.outbox is None else _LITERAL_TRAILERS) + own)
             return
         block = literal(b"grpc-status", b"%d" % status)
         if message:
@@ -345,9 +345,9 @@ class ServerCall(Stream):
             block += _ACCEPTED_ENCODINGS
         block += metadata_block(trailers)
         # These trailers may be queued while other header blocks are sent. So they must not depend on the dynamic table.
-        self.end_stream(block if self._headers_sent else _LITERAL_HEADERS + self._server.fields + block)
+        self.end_stream(block if self._headers_sent else _LITERAL_HEADERS + self.server.fields + block)
         if status in _INVALID_CALL_STATUSES:
-            self._server.count_invalid_call()
+            self.server.count_invalid_call()
 
     # Methods that answer a request that is not a gRPC call. `write` sends the body, and `end_stream` ends it.
 
@@ -355,12 +355,12 @@ class ServerCall(Stream):
         """Send the HTTP status and the header fields."""
         self._headers_sent = True
         block = literal(b":status", b"%d" % status) + b"".join([literal(name, value) for name, value in fields])
-        self._server.emit_headers(self.id, block, False)
+        self.server.emit_headers(self.id, block, False)
 
     def reset(self, code: ErrorCode) -> None:
         """End the stream without a complete response."""
         self._release_handlers()
-        self._server.send_reset(self, code)
+        self.server.send_reset(self, code)
 
     # Implementation of the methods that `Stream` declares.
 
@@ -383,10 +383,10 @@ class ServerCall(Stream):
 
     def handle_in_turn(self, message: bytes) -> None:
         """Handle the request of a unary call. A large request may have to wait for others."""
-        if self._server.on_large_request is None:
+        if self.server.on_large_request is None:
             self.handle(message)
         else:
-            self._server.on_large_request(self, message)
+            self.server.on_large_request(self, message)
 
     def handle(self, message: bytes) -> None:
         """Handle the request of a unary call."""
@@ -401,7 +401,7 @@ class ServerCall(Stream):
             self.attempt(on_drained)
 
     def send_end(self, trailers: bytes) -> None:
-        connection = self._server
+        connection = self.server
         if trailers:
             connection.emit_headers(self.id, trailers, True)
         else:
@@ -468,6 +468,7 @@ class ServerConnection(Connection[ServerCall]):
         self.delays_ping_acks = False
         self.client_address = ""  # The client's IP address, without its port.
         self.client_name = ""  # The CommonName in the client's certificate, if the server requires and verifies one.
+        self.flows: Any = None  # For the owner, which keeps accounts of its callers.
         self.ping_acks = b""  # Delayed acknowledgements of pings.
         self.max_streams = MAX_STREAMS
         self.fields = b"".join(literal(*field) for field in router.fields)

@@ -45,13 +45,15 @@ class Port:
         self.listener = listener
         self.address = address
         self.opened: list[asyncio.StreamWriter] = []
+        self.source = ""  # The address from which new connections come; "": any.
         self.tls: ssl.SSLContext | None = None  # For connections with TLS.
 
     async def open(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         if isinstance(self.address, str):
             reader, writer = await asyncio.open_unix_connection(self.address)
         else:
-            reader, writer = await asyncio.open_connection(*self.address, ssl=self.tls)
+            source = (self.source, 0) if self.source else None
+            reader, writer = await asyncio.open_connection(*self.address, ssl=self.tls, local_addr=source)
         self.opened.append(writer)
         return reader, writer
 

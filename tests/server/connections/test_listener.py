@@ -493,7 +493,9 @@ async def test_an_idle_connection_is_closed_only_if_connections_are_scarce(monke
         other, writer = await port.open()
         writer.write(b"GET /version HTTP/1.1\r\nhost: x\r\n\r\n")
         await other.readuntil(b"etcdcluster")
-        monkeypatch.setattr("ostraka.server.connections.http.MAX_CONNECTIONS", 1)
+        port.listener.table.limit = 1
+        port.skip_ticks(100)
+        assert (await port.http("GET /version"))[0] == 200
         await other.read()
 
 

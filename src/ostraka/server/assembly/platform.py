@@ -45,6 +45,7 @@ class Platform:
         self.make_application: MakeApplication | None = None  # For the objects of a program that embeds the node.
         self.metrics = NodeMetrics()
         self.scale = 1.0  # The factor for sizes on a small volume: see `disk_space`.
+        self.memory = 1 << 30  # Bytes that this process may use.
         self.flush_policy = FlushPolicy()
         self.watch_limits = WatchLimits()
         self.reserves = Reserves()

@@ -15,6 +15,7 @@ import asyncio
 import json
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import nullcontext
 from http import HTTPStatus
 from itertools import chain
 from typing import Any, Final
@@ -49,6 +50,9 @@ MAX_REPLY_BYTES = 128 << 20
 
 MAX_IDLE_CONNECTIONS: Final = 16
 """Maximum number of unused connections in memory that are kept for later requests."""
+
+MAX_EVENTS_PER_TURN: Final = 16
+"""Messages of watches and observers that are converted at a time. One put can wake thousands of them."""
 
 BODY_TIMEOUT: Final = 30.0
 """Seconds within which a request's body, or a stream's first object, must arrive."""
@@ -93,6 +97,8 @@ class JsonGateway:
         self.max_message_bytes: Final = member.max_request_bytes + MESSAGE_OVERHEAD_BYTES
         self.max_body_bytes: Final = 2 * self.max_message_bytes  # JSON is longer, because of base64.
         self.exchanges: Final[dict[Exchange, None]] = {}
+        self.with_deadline: Final[dict[Exchange, None]] = {}
+        self.event_turns: Final = asyncio.Semaphore(MAX_EVENTS_PER_TURN)
         self.body_bytes = 0
         self._idle: Final[list[InMemoryConnection]] = []
 
@@ -104,7 +110,7 @@ class JsonGateway:
     def tick(self) -> None:
         """End the calls whose deadline has passed."""
         moment = self.now()
-        for exchange in list(self.exchanges):
+        for exchange in list(self.with_deadline):
             exchange.connection.expire(moment)
 
     def close(self) -> None:
@@ -136,6 +142,7 @@ class JsonGateway:
                 await exchange.abort(error)
             finally:
                 del self.exchanges[exchange]
+                self.with_deadline.pop(exchange, None)
                 if connection.idle and len(self._idle) < MAX_IDLE_CONNECTIONS:
                     self._idle.append(connection)
                 else:
@@ -265,6 +272,8 @@ class Exchange:
         except RequestRefused as refused:
             await self._send_error(Outcome(refused.status, str(refused)))
             return
+        if deadline is not None:
+            self.gateway.with_deadline[self] = None
         path, now = self.method.path, self.gateway.now()
         try:
             self._call = self.connection.client.stream(path, self, now, deadline, metadata)
@@ -435,9 +444,10 @@ class Exchange:
     async def _send_line(self, message: bytes) -> None:
         """Send a message as one HTTP chunk, as etcd does: some clients take chunks for messages."""
         parts = []
-        for part in json_mapping.pieces(self.method.response.FromString(message), self._utf8):
-            parts.append(part)
-            await asyncio.sleep(0)
+        async with self.gateway.event_turns if self.method.path.endswith(("/Watch", "/Observe")) else nullcontext():
+            for part in json_mapping.pieces(self.method.response.FromString(message), self._utf8):
+                parts.append(part)
+                await asyncio.sleep(0)
         await self._send_part(f'{{"result":{"".join(parts)}}}\n')
         self._held_bytes -= len(message)
         if self._held_bytes <= MAX_HELD_BYTES // 2:

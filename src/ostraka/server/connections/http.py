@@ -23,6 +23,7 @@ from uvicorn.server import ServerState
 
 from ostraka.api.services import KEYSPACE, KEYSPACE_PORT
 from ostraka.server.connections.browsers import BrowserRules
+from ostraka.server.connections.eviction import IDLE_SECONDS, ConnectionTable, Use
 from ostraka.server.connections.gateway import JsonGateway, send_error
 from ostraka.server.connections.probe_metrics import ProbeMetrics
 from ostraka.server.connections.probes import Probes
@@ -33,7 +34,6 @@ from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.server import Router
 
 ORIGIN: Final = re.compile(r"https?://([^/]*)", re.IGNORECASE)
-MAX_CONNECTIONS: Final = 256  # HTTP/1.1 connections. Above this number, requests are answered with 503.
 REQUEST_TICKS: Final = 100  # Ticks (of 0.1 s) within which a complete request must arrive.
 KEEP_ALIVE_TICKS: Final = 1200  # Ticks for which a connection is kept for another request.
 HALF_CLOSED_TICKS: Final = 20  # Ticks without a reply after which a half-closed connection counts as gone.
@@ -113,10 +113,26 @@ class Http1Protocol(H11Protocol):
     """uvicorn's HTTP/1.1 protocol, which also answers clients that have closed their sending side."""
 
     half_closed = False  # True after the client has closed its sending side, and waits for a reply.
+    idle_ticks = 0  # Ticks since the last activity.
+    table: ConnectionTable
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
         self.client = self.client or ("unix", id(self))  # The gateway tells clients apart by their addresses.
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.table.remove(self)
+        super().connection_lost(exc)
+
+    def use(self) -> Use:
+        if self.cycle is None or self.transport.is_closing():
+            return Use.UNUSED
+        if not self.cycle.response_complete or self.transport.get_write_buffer_size():
+            return Use.BUSY
+        return Use.IDLE if self.idle_ticks >= 10 * IDLE_SECONDS else Use.RECENT
+
+    def abort(self) -> None:
+        self.transport.abort()
 
     def eof_received(self) -> bool:  # type: ignore[override]
         """Keep the connection (return True) until all complete requests are answered. TLS can't do that."""
@@ -127,6 +143,7 @@ class Http1Protocol(H11Protocol):
 
     def on_response_complete(self) -> None:
         """Serve the next request if it has arrived already. A half-closed connection without one is closed."""
+        self.idle_ticks = 0
         super().on_response_complete()
         if self.half_closed and self.cycle.response_complete:
             self.transport.close()
@@ -176,7 +193,6 @@ def _configuration(app: ASGIApp) -> uvicorn.Config:
         log_config=None,
         access_log=False,
         proxy_headers=False,
-        limit_concurrency=MAX_CONNECTIONS,
         timeout_keep_alive=KEEP_ALIVE_TICKS,  # In seconds, so `tick` closes connections before uvicorn does.
     )
     config.load()
@@ -190,33 +206,34 @@ class Http1Server:
         self._loop: Final = loop
         self._gateway: Final = pages.gateway
         self._pages: Final = pages
-        self._clients: Final = (_configuration(pages.app), ServerState())
+        self._clients: Final = _configuration(pages.app)
         self._keyspaces: Final[dict[str, uvicorn.Config]] = {}  # For the ports of single keyspaces, by their names.
-        # Connections for monitoring are counted separately, so that clients can't use up their limit.
-        self._monitors: Final = (_configuration(pages.monitoring_app), ServerState())
-        self._idle_ticks: dict[Http1Protocol, int] = {}  # Ticks since the last activity of each connection.
+        self._monitors: Final = _configuration(pages.monitoring_app)
+        self._state: Final = ServerState()
 
-    def protocol(self, monitoring: bool = False, keyspace: str = "") -> asyncio.Protocol:
+    def protocol(self, table: ConnectionTable, monitoring: bool = False, keyspace: str = "") -> asyncio.Protocol:
         """The protocol object for a new connection. `monitoring`: it serves only metrics and health checks.
 
         `keyspace`: the name of the keyspace to which the port belongs; "": the client names it.
         """
-        config, state = self._monitors if monitoring else self._clients
+        config = self._monitors if monitoring else self._clients
         if keyspace:
             config = self._keyspaces.get(keyspace) or _configuration(KeyspacePort(self._pages.app, keyspace))
             self._keyspaces[keyspace] = config
-        return Http1Protocol(config, state, {}, self._loop)
+        protocol = Http1Protocol(config, self._state, {}, self._loop)
+        protocol.table = table
+        return protocol
 
     @property
     def connections(self) -> int:
         """The number of open connections."""
-        return len(self._clients[1].connections) + len(self._monitors[1].connections)
+        return len(self._state.connections)
 
     def transports(self) -> list[asyncio.Transport]:
         return [each.transport for each in self._protocols()]
 
     def _protocols(self) -> list[Http1Protocol]:
-        each = [*self._clients[1].connections, *self._monitors[1].connections]
+        each = self._state.connections
         return [protocol for protocol in each if isinstance(protocol, Http1Protocol)]  # `protocol` makes no others.
 
     @property
@@ -225,30 +242,29 @@ class Http1Server:
         unread = self._gateway.unread_bytes
         return {each.transport: unread[each.client] for each in self._protocols() if each.client in unread}
 
-    def tick(self) -> None:
-        """End calls whose deadline has passed, and close connections whose next request does not come in time.
-
-        Otherwise half a request would occupy a connection for ever. A client that has been served gets more time unless
-        connections are scarce, since it sees an error if the server closes while its next request is under way. One
-        that has closed its sending side may be gone completely: this looks the same until the server writes.
-        """
+    def expire_calls(self) -> None:
+        """End the calls whose deadline has passed."""
         self._gateway.tick()
-        silent, self._idle_ticks = self._idle_ticks, {}
+
+    def tick(self, ticks: int = 1) -> None:
+        """Count these ticks, and close connections whose next request does not come in time.
+
+        Otherwise half a request would occupy a connection for ever. A client that has been served gets more time, since
+        it sees an error if the server closes while its next request is under way. One that has closed its sending side
+        may be gone completely: this looks the same until the server writes.
+        """
         for protocol in self._protocols():
             busy = protocol.cycle is not None and not protocol.cycle.response_complete
             if protocol.transport.is_closing():  # asyncio's TLS can't be closed twice.
                 continue
             if busy and (not protocol.half_closed or protocol.transport.get_write_buffer_size()):
+                protocol.idle_ticks = 0
                 continue
             conn = protocol.conn
             served = protocol.cycle is not None and conn.their_state is h11.IDLE and not conn.trailing_data[0]
-            scarce = 2 * self.connections > MAX_CONNECTIONS
-            if silent.get(protocol, 0) >= (
-                HALF_CLOSED_TICKS if busy else KEEP_ALIVE_TICKS if served and not scarce else REQUEST_TICKS
-            ):
+            if protocol.idle_ticks >= (HALF_CLOSED_TICKS if busy else KEEP_ALIVE_TICKS if served else REQUEST_TICKS):
                 protocol.transport.close()
-            else:
-                self._idle_ticks[protocol] = silent.get(protocol, 0) + 1
+            protocol.idle_ticks += ticks
 
     def shutdown(self) -> None:
         """Close all connections, each after its present reply."""

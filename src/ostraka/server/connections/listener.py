@@ -6,7 +6,7 @@ Other requests don't wait, also in HTTP/2 (`http2_bridge`).
 The output of a gRPC connection is collected and written once in each turn of the loop. The server stops reading from a
 client that does not read, so its unread replies are bounded. Large input is processed in parts (`fair_scheduler`). A
 client that breaks the protocol gets an error, and its connection is closed only after a delay, so that it can't repeat
-this quickly. When there are too many connections, one that was never used is closed for a new one.
+this quickly. When there are too many connections, `eviction` chooses one to close for a new one.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Final, cast
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.server.connections.decompression import DecompressionQueue
+from ostraka.server.connections.eviction import IDLE_SECONDS, ConnectionTable, Evictable, Use
 from ostraka.server.connections.fair_scheduler import (
     BUSY_TURN_TIME,
     HEAVY_CLIENT_TIME,
@@ -68,6 +69,8 @@ MAX_PART_BYTES: Final = 4 << 10  # The largest part. Parts shrink if one takes l
 MAX_IMMEDIATE_CALLS: Final = 32  # The input of a connection with more open calls is queued.
 MEMORY_CHECK_BYTES: Final = MAX_INCOMPLETE_BYTES // 8  # Growth of incomplete messages that causes a check.
 MAX_OPEN_CALLS = 1 << 14  # Open calls on all connections, roughly: each takes one to two kilobytes.
+MEAN_CALLS_PER_CONNECTION: Final = 4  # Raises `MAX_OPEN_CALLS` on a machine with room for many connections.
+SWEPT_PER_TICK: Final = 500  # With more connections, the checks of all of them are less frequent than ticks.
 MIN_CALLS_PER_CONNECTION: Final = 16  # The number of open calls that every connection may have.
 PROBLEM_LOG_INTERVAL: Final = 60.0  # Seconds before the same problem of an address is logged again.
 MAX_LOGGED_PROBLEMS: Final = 1000  # Maximum number of logged problems in `PROBLEM_LOG_INTERVAL`.
@@ -96,10 +99,13 @@ class Listener:
         self._make_http1: Final = make_http1
         self._loading_http1: asyncio.Future[Http1Server] | None = None
         self.traffic: Final = traffic
-        self.max_connections: Final = max_connections
+        self.table: Final = ConnectionTable(max_connections)
         self.max_message_bytes: Final = member.max_request_bytes + MESSAGE_OVERHEAD_BYTES
         self.undecided: Final[dict[ProtocolDetector, int]] = {}
         self.grpc: Final[dict[GrpcProtocol, None]] = {}
+        self.active: Final[dict[GrpcProtocol, None]] = {}  # Those with recent input or a deadline: each tick sees them.
+        self._unswept_ticks = 0
+        self._max_streams = MAX_STREAMS
         self.ending: Final[dict[asyncio.Transport, int]] = {}  # Connections to close soon, and their age in ticks.
         self.scheduler: Final = scheduler
         self.decompression: Final = DecompressionQueue(self.scheduler)
@@ -142,7 +148,7 @@ class Listener:
                 assert credentials is not None, "a server with TLS has certificates"
                 secured = partial(detector, has_tls=True)
                 plain = partial(detector, refusal="" if sock in also_plain else TLS_REQUIRED)
-                share = min(MAX_HANDSHAKES, self.max_connections // 2) // len(with_tls) + 1
+                share = min(MAX_HANDSHAKES, self.table.limit // 2) // len(with_tls) + 1
                 acceptor = TlsAcceptor(self.loop, sock, credentials, secured, plain, self.log_problem, share)
                 self._tls_servers.append(acceptor)
                 continue
@@ -151,7 +157,7 @@ class Listener:
 
     def serve_forwarded(self, hello: ClientHello) -> asyncio.Protocol | None:
         """The server for a connection that another node has opened for its client; None if there is none now."""
-        is_served = self.member.ready and not self.is_stopping and self.admits(False)
+        is_served = self.member.ready and not self.is_stopping and self.admits(hello.address)
         return ProtocolDetector(self, False, forwarded=hello) if is_served else None
 
     def serve_early_connections(self) -> None:
@@ -230,22 +236,16 @@ class Listener:
         while busy() and self.loop.time() < deadline:
             await asyncio.sleep(0.01)
 
-    def admits(self, has_tls: bool) -> bool:
-        """True if one more connection can be served, perhaps after an unused one was closed.
+    def admits(self, address: str, has_tls: bool = False, monitoring: bool = False) -> bool:
+        """True if one more connection from this address can be served, perhaps after another was closed.
 
         `has_tls`: the connection uses TLS, so it is already counted as a handshake.
         """
-        return self.connections - has_tls < self.max_connections or self._make_room()
-
-    def _make_room(self) -> bool:
-        """Close the oldest connection that never made a request."""
-        if self.undecided:
-            next(iter(self.undecided)).abort()
+        table = self.table
+        if len(table) + self._handshakes - has_tls < table.limit or table.make_room(address, monitoring):
             return True
-        for protocol in self.grpc:
-            if not protocol.connection.opened():
-                protocol.abort()
-                return True
+        problem = f"a connection is refused: there are {table.limit} already; `ostraka top` shows their addresses"
+        self.log_problem(address or "a Unix socket", problem)
         return False
 
     def share_message_memory(self) -> None:
@@ -258,10 +258,11 @@ class Listener:
 
     def _limit_calls(self) -> None:
         """Lower the limit of open calls on each connection if very many are open in all."""
-        most = MAX_STREAMS
-        if sum([len(protocol.connection.streams) for protocol in self.grpc]) > MAX_OPEN_CALLS // 2:
-            while most * len(self.grpc) > MAX_OPEN_CALLS and most // 2 >= MIN_CALLS_PER_CONNECTION:
+        most, total = MAX_STREAMS, max(MAX_OPEN_CALLS, MEAN_CALLS_PER_CONNECTION * self.table.limit)
+        if sum([len(protocol.connection.streams) for protocol in self.grpc]) > total // 2:
+            while most * len(self.grpc) > total and most // 2 >= MIN_CALLS_PER_CONNECTION:
                 most //= 2
+        self._max_streams = most
         for protocol in self.grpc:
             protocol.connection.limit_streams(most)
 
@@ -304,8 +305,11 @@ class Listener:
     @property
     def connections(self) -> int:
         """The number of open connections."""
-        handshakes = sum(len(server.handshakes) for server in self._tls_servers)
-        return handshakes + len(self.undecided) + len(self.grpc) + self._http1_connections
+        return self._handshakes + len(self.undecided) + len(self.grpc) + self._http1_connections
+
+    @property
+    def _handshakes(self) -> int:
+        return sum(len(server.handshakes) for server in self._tls_servers)
 
     def transports(self) -> list[asyncio.Transport]:
         """The connections that have calls, or may have."""
@@ -361,22 +365,38 @@ class Listener:
         for protocol in dirty:
             protocol.flush()
 
-    def _tick(self) -> None:
-        moment = now()
-        self._ticker = self.loop.call_later(TICK_SECONDS, self._tick)
-        self.traffic.connections = self.connections
+    def _sweep(self) -> None:
+        """Check the memory and the silence of all connections."""
         if self.member.unread.total:
             self._disconnect_stalled_clients()
         self.share_message_memory()
         self._limit_calls()
-        for protocol in list(self.grpc):
+        if self.http1 is not None:
+            self.http1.tick(self._unswept_ticks)
+        self._unswept_ticks = 0
+
+    def _tick(self) -> None:
+        moment = now()
+        self._ticker = self.loop.call_later(TICK_SECONDS, self._tick)
+        self.traffic.connections = self.connections
+        self.table.tick()
+        self._unswept_ticks += 1
+        if self._unswept_ticks * SWEPT_PER_TICK >= len(self.table):
+            self._sweep()
+        elif self.member.unread.total > MEMORY_CHECK_BYTES:
+            self._disconnect_stalled_clients()
+        for protocol in list(self.active):
+            protocol.note_calls(moment)
+            protocol.connection.limit_streams(self._max_streams)
             protocol.connection.spent //= 2
             protocol.connection.send_ping_acks()
             deadline = protocol.connection.next_deadline()
             if deadline is not None and deadline <= moment:
                 protocol.connection.expire(moment)
+            elif deadline is None and not protocol.connection.spent:
+                self.active.pop(protocol, None)
         if self.http1 is not None:
-            self.http1.tick()
+            self.http1.expire_calls()
         for transport in list(self.ending):
             self.ending[transport] += 1
             if self.ending[transport] > PENALTY_TICKS:
@@ -414,6 +434,7 @@ class ProtocolDetector(asyncio.Protocol):
         self._only: Final = only
         self._forwarded: Final = forwarded
         self._transport: asyncio.Transport
+        self._address = ""
         self.is_early = False  # True for a gRPC connection while this member isn't ready.
         self._first_request: FirstRequest | None = None  # Reads the input while `is_early`.
         self._data = b""
@@ -425,8 +446,12 @@ class ProtocolDetector(asyncio.Protocol):
         if self._listener.is_stopping:  # The connection was accepted just before.
             self._transport.abort()
             return
-        if not self._listener.admits(self._has_tls):
-            log.warning("a connection is refused: there are %d already", self._listener.max_connections)
+        peer = transport.get_extra_info("peername")
+        if self._forwarded is not None:
+            self._address = self._forwarded.address
+        elif isinstance(peer, tuple):
+            self._address = str(peer[0])
+        if not self._listener.admits(self._address, self._has_tls, self._monitoring):
             self._transport.abort()
             return
         sock = transport.get_extra_info("socket")
@@ -434,6 +459,7 @@ class ProtocolDetector(asyncio.Protocol):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         self._listener.undecided[self] = 0
+        self._listener.table.add(self, self._address)
         if self._has_tls:
             self._refusal = self._listener.find_objection(transport)
         if self._refusal:
@@ -537,11 +563,13 @@ class ProtocolDetector(asyncio.Protocol):
                 self._listener.load_http1()
         elif self in self._listener.undecided:
             self._transport.resume_reading()
-            self._switch_to(http1.protocol(self._monitoring, self._keyspace))
+            self._switch_to(http1.protocol(self._listener.table, self._monitoring, self._keyspace))
         return False
 
     def _switch_to(self, protocol: asyncio.Protocol) -> None:
         del self._listener.undecided[self]
+        self._listener.table.remove(self)
+        self._listener.table.add(cast(Evictable, protocol), self._address)
         self._transport.set_protocol(protocol)
         protocol.connection_made(self._transport)
         if self._forwarded is not None and isinstance(protocol, GrpcProtocol):  # Never use the node's own certificate.
@@ -551,6 +579,7 @@ class ProtocolDetector(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._listener.undecided.pop(self, None)
+        self._listener.table.remove(self)
         if self._probing is not None:
             self._probing.cancel()
 
@@ -558,9 +587,12 @@ class ProtocolDetector(asyncio.Protocol):
         if not self._transport.is_closing():  # asyncio's TLS can't be closed twice.
             self._transport.close()
 
+    def use(self) -> Use:
+        return Use.BUSY if self.is_http1 else Use.SILENT
+
     def abort(self) -> None:
         """Close this connection at once, to make room for another."""
-        del self._listener.undecided[self]
+        self._listener.undecided.pop(self, None)
         self._transport.abort()
 
 
@@ -580,6 +612,8 @@ class GrpcProtocol(asyncio.Protocol):
         self._input = b""
         self._processed = 0  # Bytes of `_input` that are processed.
         self._part_bytes = MIN_PART_BYTES
+        self._calls_seen = 0
+        self._called_at = 0  # The time of the last call, to within a tick.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         listener = self._listener
@@ -634,6 +668,7 @@ class GrpcProtocol(asyncio.Protocol):
     def _feed(self, data: bytes) -> Duration:
         """Process these bytes, and return the time that it took."""
         began, before = now(), self.connection.incomplete_bytes
+        self._listener.active[self] = None
         try:
             self.connection.feed(data, began)
         except Exception as error:  # Not in a call, so the state of the connection is unknown.  # noqa: BLE001
@@ -732,13 +767,34 @@ class GrpcProtocol(asyncio.Protocol):
         self.connection.resume_writing()
         self.continue_reading()
 
+    def note_calls(self, moment: int) -> None:
+        """Record the time if there were new calls. Pings don't count, since a leaked client sends them, too."""
+        if self.connection.opened() != self._calls_seen:
+            self._calls_seen = self.connection.opened()
+            self._called_at = moment
+
+    def use(self) -> Use:
+        if self.transport.is_closing():
+            return Use.SILENT
+        if self.connection.streams or self._input or self.connection.out or self.transport.get_write_buffer_size():
+            return Use.BUSY
+        if not self.connection.opened():
+            return Use.UNUSED
+        self.note_calls(now())
+        return Use.IDLE if now() - self._called_at >= IDLE_SECONDS * SECOND else Use.RECENT
+
     def abort(self) -> None:
-        """Close this connection at once, to make room for another."""
+        """Close this connection at once, to make room for another. GOAWAY lets the client repeat calls on their way."""
         del self._listener.grpc[self]
+        if not self.transport.is_closing() and self.transport not in self._listener.ending:
+            self.connection.close(ErrorCode.NO_ERROR, "this node has too many connections")
+            self.transport.write(self.connection.take())
         self.transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._listener.grpc.pop(self, None)
+        self._listener.active.pop(self, None)
+        self._listener.table.remove(self)
         self._listener.scheduler.remove(self)
         self._listener.decompression.remove(self)
         self._listener.large_requests.forget(self)

@@ -118,7 +118,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     retention: Retention = Retention(age=24 * 3600 * SECOND, only_when_full=True)
     corruption_checks: CorruptionChecks = CorruptionChecks()
     backups: BackupSettings = BackupSettings()
-    max_connections: int = 4096
+    max_connections: int = 1 << 20  # Open files and memory usually allow fewer.
     watch_progress_interval: Duration = WATCH_PROGRESS_INTERVAL
     has_gateway: bool = True  # Serve the JSON gateway.
     cors: tuple[str, ...] = ()  # Origins whose pages may use the JSON gateway from a browser; `*`: all.

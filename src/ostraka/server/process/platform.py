@@ -33,6 +33,7 @@ from ostraka.server.process.loop_clock import LoopClock
 from ostraka.server.process.resources import (
     background_threads,
     block_cache_bytes,
+    memory_bytes,
     raise_file_limit,
     reserved_files,
     resident_bytes,
@@ -76,6 +77,7 @@ class ServerPlatform(Platform):
         self.secrets, self.wall_clock, self.call_last = random.SystemRandom(), time.time_ns, clock.call_last
         self.jitter = partial(self.dice.uniform, 0.5, 1.5)  # A fixed interval could fall in step with a CPU limit.
         self.watchdog: Final = SyncWatchdog()
+        self.memory = memory_bytes() // config.processes
         self.open_files: Final = raise_file_limit()
         adopt_etcd_data(config)
         self.data_disk: Final = self._open_disk("--data-dir", config.data_dir)

@@ -1,9 +1,10 @@
-"""The cores and the memory of this process, and RocksDB's share of them. Limits of containers need cgroup v2."""
+"""The cores and the memory of this process, and the limits that follow them. Limits of containers need cgroup v2."""
 
 from __future__ import annotations
 
 import os
 import resource
+import sys
 from pathlib import Path
 from typing import Final
 
@@ -13,7 +14,9 @@ MIN_CACHE_BYTES: Final = 16 << 20
 MAX_CACHE_BYTES: Final = 1 << 30
 MIN_THREADS: Final = 2  # One for flushes, and one for compactions.
 MAX_THREADS: Final = 6
-MAX_OPEN_FILES: Final = 10_240  # The limit that macOS allows.
+MAX_OPEN_FILES: Final = 1 << 20 if sys.platform == "linux" else 10_240  # The limits that Linux and macOS allow.
+MIN_CONNECTIONS: Final = 4096  # Only a lack of open files lowers the limit of client connections below this.
+CONNECTION_BYTES: Final = 48 << 10  # The memory of a connection with a watch over HTTP. One for gRPC needs less.
 RESERVED_FILES: Final = 640  # Open files for the table (512 at most), the log and the peers.
 
 
@@ -30,6 +33,11 @@ def background_threads(cgroup: Path = CGROUP) -> int:
         quota, period = limit
         cores = min(cores, quota // period)
     return min(max(cores // 2, MIN_THREADS), MAX_THREADS)
+
+
+def memory_bytes(cgroup: Path = CGROUP) -> int:
+    """The memory of the machine, or the container's limit."""
+    return min([os.sysconf("SC_PHYS_PAGES") * resource.getpagesize(), *_read_numbers(cgroup / "memory.max")])
 
 
 def resident_bytes() -> int | None:
@@ -56,9 +64,14 @@ def raise_file_limit() -> int:
     return wanted if soft == resource.RLIM_INFINITY else soft
 
 
-def connections_allowed(files: int) -> int:
-    """The most client connections for a limit of open files. The log and the table need the rest."""
-    return files - reserved_files(files)
+def connections_allowed(files: int, memory: int, forwards: bool = False) -> int:
+    """The most client connections for a limit of open files, and for half of these bytes of memory.
+
+    `forwards`: each may need a second connection, to a member.
+    """
+    free = files - reserved_files(files)
+    by_files = free * 9 // 10 // (2 if forwards else 1)  # The rest is for connections that are being refused.
+    return min(free, max(MIN_CONNECTIONS, min(by_files, memory // 2 // CONNECTION_BYTES)))
 
 
 def reserved_files(files: int) -> int:

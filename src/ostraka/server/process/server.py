@@ -130,7 +130,9 @@ class Server:
             (config.data_dir / JOINING_FILE).unlink(missing_ok=True)
 
         make_http1 = partial(self._make_http1, Activity(node.member, config.extensive_metrics))
-        most = min(config.max_connections, connections_allowed(platform.open_files))
+        most = min(
+            config.max_connections, connections_allowed(platform.open_files, platform.memory, config.is_data_node)
+        )
         self.listener = Listener(loop, scheduler, node.member, node.router, make_http1, node.traffic, most)
         platform.vitals.clients = self.listener.client_certificates
         self.listener.large_requests.scale = platform.scale

@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from ostraka.client.collections.asynchronous import AsyncCollection, Unique
     from ostraka.client.collections.row_types import Names, Row
     from ostraka.client.connections.channel import Metadata
+    from ostraka.client.typed_json.rules import ValueRule
 
 MEMBERS: Final = "/etcdserverpb.Cluster/MemberList"
 STATUS: Final = "/etcdserverpb.Maintenance/Status"
@@ -315,17 +316,25 @@ class AsyncClient(AsyncKV):
         return watch
 
     def collection(
-        self, name: str, row_class: type[Row], *, key: Names, indexes: Sequence[Names | Unique] = ()
+        self,
+        name: str,
+        row_class: type[Row],
+        *,
+        key: Names,
+        indexes: Sequence[Names | Unique] = (),
+        values: ValueRule = None,
     ) -> AsyncCollection[Row]:
         """Rows of a dataclass, a msgspec Struct or a pydantic model: see `AsyncCollection`. This sends no request.
 
-            orders = client.collection("orders", Order, key="id", indexes=["customer", unique("email")])
+            orders = client.collection("orders", Order, key="id", indexes=["customer", unique("email")], values="exact")
 
         The key and each index are the name of a field, or a tuple of names.
+        `values`: with "exact", `get` returns the fields that `put` was given. With "recomputed", the code of the class
+        decides the fields that it sets. None: this is inferred from that code.
         """
         from ostraka.client.collections.asynchronous import AsyncCollection
 
-        return AsyncCollection(self, name, row_class, key, indexes)
+        return AsyncCollection(self, name, row_class, key, indexes, values)
 
     def bucket(
         self,

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from ostraka.client.collections.asynchronous import Unique
     from ostraka.client.collections.blocking import Collection
     from ostraka.client.collections.row_types import Names, Row
+    from ostraka.client.typed_json.rules import ValueRule
 
 Item = TypeVar("Item")
 
@@ -442,12 +443,20 @@ class Client(KV[AsyncClient]):
         return Watch(AsyncWatch[Any](self._wrapped._calls, request, bookmarks), self._thread).__enter__()
 
     def collection(
-        self, name: str, row_class: type[Row], *, key: Names, indexes: Sequence[Names | Unique] = ()
+        self,
+        name: str,
+        row_class: type[Row],
+        *,
+        key: Names,
+        indexes: Sequence[Names | Unique] = (),
+        values: ValueRule = None,
     ) -> Collection[Row]:
         """Typed rows with indexes: see `AsyncClient.collection`."""
         from ostraka.client.collections.blocking import Collection
 
-        return Collection(self._wrapped.collection(name, row_class, key=key, indexes=indexes), self._thread)
+        return Collection(
+            self._wrapped.collection(name, row_class, key=key, indexes=indexes, values=values), self._thread
+        )
 
     def bucket(
         self,

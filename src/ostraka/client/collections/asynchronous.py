@@ -21,6 +21,7 @@ from ostraka.client.collections.row_types import Names, Row, RowType
 from ostraka.client.connections import forks
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import Answer, AsyncTransaction
+from ostraka.client.typed_json.rules import ValueRule
 from ostraka.client.watch import AsyncWatch, Event, EventKind
 from ostraka.errors import AlreadyExists, Conflict, Refused
 
@@ -95,7 +96,13 @@ class AsyncCollection(Generic[Row]):
     """
 
     def __init__(
-        self, client: AsyncClient, name: str, row_class: type[Row], key: Names, indexes: Sequence[Names | Unique]
+        self,
+        client: AsyncClient,
+        name: str,
+        row_class: type[Row],
+        key: Names,
+        indexes: Sequence[Names | Unique],
+        values: ValueRule = None,
     ) -> None:
         if not name or "@" in name:
             raise ValueError(f"the name of a collection must not be empty or contain @: {name!r}")
@@ -103,7 +110,7 @@ class AsyncCollection(Generic[Row]):
             raise TypeError(f"indexes must be a list: [{indexes!r}]")
         self.name: Final = name
         self._client: Final = client
-        self._type: Final = RowType(row_class, key, [*map(_names_of, indexes)])
+        self._type: Final = RowType(row_class, key, [*map(_names_of, indexes)], values)
         declared = [IndexSchema(self._type.key_fields(_names_of(each)), isinstance(each, Unique)) for each in indexes]
         self._indexes: Final = Indexes(client, name, self._type, declared)
         self._building = asyncio.Lock()

@@ -13,7 +13,6 @@ from ostraka.client.collections.keys import KeyField
 from ostraka.client.collections.row_types import Row, RowType
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import AsyncTransaction
-from ostraka.client.typed_json import Codec
 from ostraka.client.typed_json.corrections import SUFFIX
 from ostraka.errors import Refused, TooLarge
 from ostraka.model.declarations import fields_of
@@ -51,7 +50,7 @@ class Rewrite(Generic[Row]):
         self._type: Final = row_type
         self._indexes: Final = indexes
         self._function: Final = function
-        self._reader: Final = Codec(old_class or row_type.row_class, key=row_type.key_names)
+        self._reader: Final = row_type.codec_class(old_class or row_type.row_class, key=row_type.key_names)
         self._old_reader: Final = self._reader if old_class else None
         self._removed: Final = {*remove, *_stored_names(old_class or row_type.row_class) - kept}
         self._step_rows = MAX_STEP_ROWS

@@ -14,6 +14,7 @@ from ostraka.client.collections.search_fields import SearchField
 from ostraka.client.typed_json import Codec
 from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.nodes import node_of
+from ostraka.client.typed_json.rules import ValueRule, codec_class
 from ostraka.errors import Refused
 from ostraka.model.declarations import fields_of, is_model
 
@@ -26,7 +27,7 @@ Names = str | tuple[str, ...]
 class RowType(Generic[Row]):
     """The conversions for one class of rows. Raises TypeError if the class is not supported."""
 
-    def __init__(self, row_class: type[Row], key: Names, indexes: Sequence[Names]) -> None:
+    def __init__(self, row_class: type[Row], key: Names, indexes: Sequence[Names], values: ValueRule = None) -> None:
         if not is_model(row_class):
             shape = msgspec.inspect.type_info(row_class)
             is_supported = isinstance(shape, msgspec.inspect.StructType | msgspec.inspect.DataclassType)
@@ -43,7 +44,8 @@ class RowType(Generic[Row]):
         ]
         self.key: Final = self.key_fields(key)
         self.key_names: Final = as_tuple(key)
-        self._codec: Final = Codec(row_class, indexed=searched.keys(), key=self.key_names)
+        self.codec_class: Final = codec_class(values)
+        self._codec: Final = self.codec_class(row_class, indexed=searched.keys(), key=self.key_names)
 
     def stored_names(self, names: Names) -> tuple[str, ...]:
         """The names of fields in JSON. The class need not have them any longer."""
@@ -64,6 +66,8 @@ class RowType(Generic[Row]):
             unchanged = self._codec.encode_unchanged(row)
             data = unchanged or self._codec.encode(row)
             key = self._key_of(msgspec.json.decode(data))
+            if not unchanged:
+                self._codec.warn_if_changed(row, data)
 
         def replacing(stored: bytes | None) -> bytes:
             if stored is None:

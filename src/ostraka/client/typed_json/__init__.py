@@ -1,6 +1,7 @@
 """A program's own values as JSON, for rows and sagas: the types of msgspec, and models of pydantic.
 
-- `codec`           `Codec`: the rule for writing and reading a value;
+- `codec`           `Codec`: the default rule for writing and reading a value;
+- `rules`           the choice of an explicit rule: `exact` or `recomputed`;
 - `plain`           the JSON of msgspec and pydantic, without checks;
 - `nodes`           the parts of a value, each with its part of the JSON;
 - `losses`          the changes in which data would vanish;

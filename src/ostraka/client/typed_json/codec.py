@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from datetime import UTC, date, datetime
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 import msgspec
 
@@ -38,21 +38,30 @@ class Codec:
     """The JSON of values with one annotation.
 
     The class may not change the fields `key` at all, nor the fields `indexed` when it reads them.
+
+    This class has the default rule, which infers from a class's code whether an assigned value must stay. Released
+    programs depend on its results, so it gets no further case. Subclasses have the explicit rules: see `rules`.
     """
+
+    _guesses: ClassVar[bool] = True
+    _keeps_assignments: ClassVar[bool] = True
 
     def __init__(self, annotation: Any, indexed: Collection[str] = (), key: Collection[str] = ()) -> None:
         self._decode: Final = plain.decoder(annotation)
         self._types: Final = types_of(annotation)
         self._indexed: Final = indexed
         self._key: Final = key
-        self._unindexed: Final = Codec(annotation, key=key) if indexed else self
+        self._unindexed: Final = type(self)(annotation, key=key) if indexed else self
         self._allowed: Final = _allowed_keys(annotation)
         records = records_in(self._types)
         fields = [field for kind in records for field in (fields_of(kind) or {}).values()]
         self._names: Final = {field.stored_name for field in fields}
         self._factories: Final = {field.stored_name for field in fields if field.has_factory}
         self._has_hooks: Final = any(map(hooks_of, records))
-        self._has_derived: Final = any(map(derived_fields, records))
+        self._has_derived: Final = self._needs_origins(records)
+
+    def _needs_origins(self, records: list[Any]) -> bool:
+        return any(map(derived_fields, records))
 
     # ---- Writing -----------------------------------------------------------------------------------------------------
 
@@ -99,7 +108,7 @@ class Codec:
             stays = is_same_data(each.before, each.after) or bool(path and path[0] in self._key)
             stays = stays or (_is_stamp(given, computed, path, data) and self._has_same_inputs(stored, computed, path))
             if field and not stays:
-                stays = _stays(field, given, computed, old, data, path in unstable)
+                stays = self._stays(field, given, computed, old, data, path in unstable)
                 verdicts.setdefault(id(given.along(field)[-2].value), {})[str(field[-1])] = stays
             if stays or (path in unstable and not field):
                 kept.append(each)
@@ -109,6 +118,50 @@ class Codec:
             result = with_part(result, each.path, each.before)
         # Without its correction, an assignment to an indexed field would look outdated at the next write.
         return self._unindexed._corrected(result, node_of(result).json)
+
+    def _stays(
+        self, path: Steps, given: Node, computed: Node, old: Node | None, data: bytes, is_unstable: bool
+    ) -> bool:
+        """True if a derived field is stored as the program has it, although its class gives another value.
+
+        `given`: the program's value, whose JSON is `data`. `computed`: the class's result. `old`: the stored value.
+        """
+        *_, record, part = given.along(path)
+        kind, name, result = type(record.value), str(path[-1]), computed.at(path)
+        may_move = moment_in(part.json) is not None and (is_unstable or source_of(kind, name) != "fields")
+        if result is None or (not may_move and (is_unstable or not self._keeps_assignments)):
+            return is_unstable
+        # A copy has no origin. The stored record then shows what is unchanged, but not what was assigned.
+        own = origin_of(record.value)
+        origin = own or (origin_of(stored.value) if old and (stored := old.at(path[:-1])) else None)
+        has_same_inputs = origin is not None and (original := _computed(kind, origin.data, name)) == result.json
+        if origin is not None and may_move and not has_same_inputs and _is_later(original, result.json):
+            # Perhaps only the clock has moved between the two runs. Then a third one gives no earlier time.
+            has_same_inputs = not _is_later(original, _computed(kind, plain.encode(record.value), name))
+        if origin and msgspec.json.decode(origin.data).get(part.slot, record.fields[name].default) == part.json:
+            return has_same_inputs and origin.stays.get(name, may_move)
+        if is_unstable:
+            return True
+        # If the inputs have changed, too, the program may just have updated a total by hand, and forgotten the tax.
+        self._advise(kind, name)
+        return bool(own and has_same_inputs and derived_fields(kind)[name]) or (may_move and _is_today(result, data))
+
+    def warn_if_changed(self, value: Any, data: bytes) -> None:
+        """Advise an explicit rule if a value does not return from its result of `encode`."""
+        for each in changes(value, self.decode(data), self._types) if self._guesses else ():
+            if not is_same_data(each.before, each.after):
+                steps = zip(node_of(value).along(each.path), each.path, strict=False)
+                if fields := [(type(node.value), str(step)) for node, step in steps if node.fields]:
+                    self._advise(*fields[-1])
+                    return
+
+    def _advise(self, kind: type, name: str) -> None:
+        if self._guesses:
+            warn_once(
+                f"{kind.__name__} sets its field {name} again at each read and write, so a read may not return what "
+                'was written. Give its collection or saga values="exact" to keep the given value, or '
+                'values="recomputed" to let the class decide'
+            )
 
     def _has_same_inputs(self, stored: bytes | None, computed: Node, path: Steps) -> bool:
         """False if the class computes another value for this part from the stored JSON than for the new value."""
@@ -196,17 +249,22 @@ class Codec:
             may_vary = any(map(_is_generated, made))
             if not may_vary and (made or (added and self._has_hooks)):
                 may_vary = plain.encode(self._validated(data)) != again
-            stored, needs_validation = Node(value, json), False
-            for path, types, if_validated in list(self._kept(stored, data, is_validated)) if is_changed else ():
-                if path and (part := stored.at(path)) is not None:
-                    value = with_part(value, path, _unvalidated(part, types))
-                    needs_validation |= if_validated
+            value, needs_validation = self._put_back(Node(value, json), data, is_changed, is_validated)
             if _CORRECTION in data:
-                corrected = apply_corrections(Node(value, json), _unvalidated)
+                corrected = apply_corrections(Node(value, json), self._unvalidated)
             decoded = Decoded(value, may_vary, needs_validation)
         if self._has_derived:
             remember(value, corrected)
         return decoded
+
+    def _put_back(self, stored: Node, data: bytes, is_changed: bool, is_validated: bool) -> tuple[Any, bool]:
+        """The class's result with the stored parts that stay, and `Decoded.needs_validation`."""
+        value, needs_validation = stored.value, False
+        for path, types, if_validated in list(self._kept(stored, data, is_validated)) if is_changed else ():
+            if path and (part := stored.at(path)) is not None:
+                value = with_part(value, path, self._unvalidated(part, types))
+                needs_validation |= if_validated
+        return value, needs_validation
 
     def _kept(self, stored: Node, data: bytes, is_validated: bool) -> Iterator[tuple[Steps, Types, bool]]:
         """The parts that get their stored value back. True: only because the writer has validated it."""
@@ -222,8 +280,8 @@ class Codec:
                     continue
                 source = source_of(kind, name) if name in derived_fields(kind) else "fields"
                 has_moved = source != "fields" and _is_later(after.json, before.json)  # Clocks only move ahead.
-                if has_moved or source == "clock":
-                    _warn_of_derived(kind, name)
+                if source != "fields":
+                    self._advise(kind, name)
                 is_from_clock = has_moved and (source == "clock" or _is_today(after, data))
                 if (not parent and name in self._key) or is_from_clock or _is_stamp(stored, own, path, data):
                     yield path, record.fields[name].types, False
@@ -236,6 +294,18 @@ class Codec:
             for each in list(differences(value, self._validated(plain.encode(value)), self._types)):
                 if not is_same_data(each.before, each.after):
                     yield each.path, each.types
+
+    def _unvalidated(self, part: Node, types: Types) -> Any:
+        """A stored part with its declared type, but without its field's validators. Without such a type: as it is."""
+        data = msgspec.json.encode(part.json)
+        if isinstance(part.json, str) and hasattr(part.value, "get_secret_value"):
+            return type(part.value)(part.json if isinstance(part.value.get_secret_value(), str) else part.json.encode())
+        if type(part.json) is type(part.value) is str:  # A type such as `EmailStr` is itself a validator.
+            return part.json
+        for kind in sorted(types, key=lambda each: classes_of((each,)) != [type(part.value)]):
+            with suppress(TypeError, ValueError):
+                return type(self)(kind).decode(data)
+        return part.value
 
     def _validated(self, data: bytes) -> Any:
         """The value as msgspec or pydantic builds it."""
@@ -285,32 +355,6 @@ def _derived_field(given: Node, path: Steps) -> Steps:
     return ()
 
 
-def _stays(path: Steps, given: Node, computed: Node, old: Node | None, data: bytes, is_unstable: bool) -> bool:
-    """True if a derived field is stored as the program has it, although its class gives another value.
-
-    `given`: the program's value, whose JSON is `data`. `computed`: the class's result. `old`: the stored value.
-    """
-    *_, record, part = given.along(path)
-    kind, name, result = type(record.value), str(path[-1]), computed.at(path)
-    may_move = _moment(part.json) is not None and (is_unstable or source_of(kind, name) != "fields")
-    if result is None or (is_unstable and not may_move):
-        return is_unstable
-    # A copy has no origin. The stored record then shows what is unchanged, but not what was assigned.
-    own = origin_of(record.value)
-    origin = own or (origin_of(stored.value) if old and (stored := old.at(path[:-1])) else None)
-    has_same_inputs = origin is not None and (original := _computed(kind, origin.data, name)) == result.json
-    if origin is not None and may_move and not has_same_inputs and _is_later(original, result.json):
-        # Perhaps only the clock has moved between the two runs. Then a third one gives no earlier time.
-        has_same_inputs = not _is_later(original, _computed(kind, plain.encode(record.value), name))
-    if origin and msgspec.json.decode(origin.data).get(part.slot, record.fields[name].default) == part.json:
-        return has_same_inputs and origin.stays.get(name, may_move)
-    if is_unstable:
-        return True
-    # If the inputs have changed, too, the program may just have updated a total by hand, and forgotten the tax.
-    _warn_of_derived(kind, name)
-    return bool(own and has_same_inputs and derived_fields(kind)[name]) or (may_move and _is_today(result, data))
-
-
 def _computed(kind: type, data: bytes, name: str) -> Any:
     """The JSON of a derived field, as its class now computes it for this record."""
     with suppress(ValueError, msgspec.DecodeError, KeyError):
@@ -318,15 +362,7 @@ def _computed(kind: type, data: bytes, name: str) -> Any:
     return None
 
 
-def _warn_of_derived(kind: type, name: str) -> None:
-    warn_once(
-        f"{kind.__name__} sets its field {name} again at each read and write, so it is unclear whether a stored or "
-        f"assigned value must stay. To keep it, set it only `if self.{name} is None`. To always compute it, make it a "
-        "property"
-    )
-
-
-def _moment(json: Any) -> datetime | None:
+def moment_in(json: Any) -> datetime | None:
     """The date or time in this JSON, if it has one."""
     with suppress(ValueError):
         return datetime.fromisoformat(json) if isinstance(json, str) and json[4:5] == json[7:8] == "-" else None
@@ -334,13 +370,13 @@ def _moment(json: Any) -> datetime | None:
 
 
 def _is_later(one: Any, other: Any) -> bool:
-    first, second = _moment(one), _moment(other)
+    first, second = moment_in(one), moment_in(other)
     return bool(first and second and (first.tzinfo is None) == (second.tzinfo is None) and first > second)
 
 
 def _is_today(result: Node, given: bytes) -> bool:
     """True if the class has taken a date from the clock: it is today's, and none of the given fields has it."""
-    moment = _moment(result.json)
+    moment = moment_in(result.json)
     today = (date.today(), datetime.now(UTC).date())
     return moment is not None and moment.date() in today and result.json[:10].encode() not in given
 
@@ -385,19 +421,6 @@ def _may_vary(field: DeclaredField, part: Node) -> bool:
     if part.fields:
         return field.has_factory and any(_may_vary(part.fields[str(name)], each) for name, each in part.parts.items())
     return field.has_factory and _is_generated(part.json)
-
-
-def _unvalidated(part: Node, types: Types) -> Any:
-    """A stored part with its declared type, but without its field's validators. If it has no such type: as it is."""
-    data = msgspec.json.encode(part.json)
-    if isinstance(part.json, str) and hasattr(part.value, "get_secret_value"):
-        return type(part.value)(part.json if isinstance(part.value.get_secret_value(), str) else part.json.encode())
-    if type(part.json) is type(part.value) is str:  # A type such as `EmailStr` is itself a validator.
-        return part.json
-    for kind in sorted(types, key=lambda each: classes_of((each,)) != [type(part.value)]):
-        with suppress(TypeError, ValueError):
-            return Codec(kind).decode(data)
-    return part.value
 
 
 def _only_records(stored: Any, new: Node) -> Any:

@@ -295,7 +295,7 @@ def test_runs_are_listed_with_their_sleep_and_errors(endpoint, clock, capsys):
 
 
 def test_a_recipe_names_the_remedy_for_the_wrong_client():
-    names = {name[5:] for name in recipes.__all__ if name.startswith("Async")} - {"Item", "Registration"}
+    names = {name[5:] for name in recipes.__all__ if name.startswith("Async")} - {"Item", "JobRun", "Registration"}
     with Client(["127.0.0.1:1"]) as client:
         for name in names:
             arguments = ["x", 1] if name in ("Semaphore", "DoubleBarrier") else ["x"]

@@ -4,7 +4,7 @@ import subprocess
 import sys
 
 import pytest
-from opentelemetry import trace
+from opentelemetry import baggage, context, propagate, trace
 
 from ostraka.client import AsyncClient, Client
 from ostraka.errors import Undone
@@ -99,3 +99,30 @@ with ostraka.client.Client({member!r}) as client, ostraka.recipes.Queue(client, 
     assert "opentelemetry" not in sys.modules and not client.get_prefix("__q/").kvs
 """
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def remote_parent(flags):
+    headers = {"traceparent": f"00-{7:032x}-{8:016x}-{flags}", "tracestate": "vendor=1", "baggage": "tenant=ann"}
+    return propagate.extract(headers)
+
+
+@pytest.mark.parametrize("flags", ["00", "01"])
+def test_workers_continue_the_whole_context_and_begin_no_traces(member, spans, flags):
+    def look(_):
+        found = trace.get_current_span().get_span_context()
+        seen.append((found.trace_id, found.trace_state.get("vendor"), baggage.get_baggage("tenant")))
+        client.put("a")
+
+    seen, saga = [], saga_of(look)
+    spans.ended.clear()
+    with Client(member) as client, Queue(client, "mails") as queue:
+        token = context.attach(remote_parent(flags))
+        queue.put("")
+        saga.start(client, "1")
+        context.detach(token)
+        with queue.take() as item:
+            look(item)
+        saga.resume(client)
+    assert seen == [(7, "1", "ann")] * 2 and baggage.get_all() == {}
+    assert [each.name for each in spans.ended if each.context.trace_id != 7] == []
+    assert bool(spans.ended) == (flags == "01")

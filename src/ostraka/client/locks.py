@@ -83,8 +83,12 @@ async def time_limit(seconds: Seconds | None, name: bytes) -> AsyncIterator[None
             yield
     except TimeoutError:
         if limit.expired():
-            raise TimeoutError(f"waiting for {name!r} took longer than {seconds:g} s") from None
+            raise timeout_error(name, seconds or 0) from None
         raise
+
+
+def timeout_error(name: bytes, seconds: float) -> TimeoutError:
+    return TimeoutError(f"waiting for {name!r} took longer than {seconds:g} s")
 
 
 async def wait_for_any(*waits: Coroutine[Any, Any, object]) -> None:

@@ -5,13 +5,14 @@ Each class for asyncio, such as `AsyncLock`, has a version for threads, such as 
 - `locks`          locks, read-write locks, semaphores, and elections of a leader
 - `barriers`       barriers, and double barriers
 - `queue`          queues whose items return if their worker dies; with `queue_keys` and `queue_worker`
+- `periodic`       jobs that run once for each due time; with `schedules`
 - `counter`        counters
 - `registry`       the running instances of a service
 - `configuration`  settings, with callbacks for changes
 - `saga`           work that crosses systems, as steps that can be undone; with the modules `saga_…`
 - `blocking`       the versions for threads
 - `clients`        checks that a recipe gets the right kind of client
-- `user_calls`     runs the functions of steps and items
+- `user_calls`     runs the functions of steps and items; with `child_processes`
 - `base`, `mirror` parts that the recipes share
 """
 
@@ -23,7 +24,9 @@ from ostraka.recipes.blocking import (
     DoubleBarrier,
     Election,
     Item,
+    JobRun,
     Lock,
+    PeriodicJob,
     Queue,
     ReadWriteLock,
     Registration,
@@ -34,6 +37,7 @@ from ostraka.recipes.configuration import AsyncConfiguration
 from ostraka.recipes.counter import AsyncCounter
 from ostraka.recipes.locks import AsyncElection, AsyncLock, AsyncReadWriteLock, AsyncSemaphore
 from ostraka.recipes.mirror import Change
+from ostraka.recipes.periodic import AsyncJobRun, AsyncPeriodicJob
 from ostraka.recipes.queue import AsyncItem, AsyncQueue, FailedItem
 from ostraka.recipes.registry import AsyncRegistration, AsyncRegistry, Instance
 from ostraka.recipes.saga import Impossible, RunDetails, RunStatus, Saga, Step, StepDefinition
@@ -45,7 +49,9 @@ __all__ = [
     "AsyncDoubleBarrier",
     "AsyncElection",
     "AsyncItem",
+    "AsyncJobRun",
     "AsyncLock",
+    "AsyncPeriodicJob",
     "AsyncQueue",
     "AsyncReadWriteLock",
     "AsyncRegistration",
@@ -61,7 +67,9 @@ __all__ = [
     "Impossible",
     "Instance",
     "Item",
+    "JobRun",
     "Lock",
+    "PeriodicJob",
     "Queue",
     "ReadWriteLock",
     "Registration",

@@ -14,11 +14,11 @@ from typing import Final, Self
 
 from ostraka.client import AsyncClient, AsyncLoss, CreateRevision, Delete, Get, Order, Put, SortBy, Txn, Version
 from ostraka.client.connections.outcomes import after_effect
-from ostraka.client.durations import Seconds, WholeSeconds
-from ostraka.client.locks import AsyncQueuedKey, is_key_of, time_limit, wait_for_any, wait_for_event
+from ostraka.client.durations import Seconds, WholeSeconds, in_seconds
+from ostraka.client.locks import AsyncQueuedKey, is_key_of, time_limit, timeout_error, wait_for_any, wait_for_event
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import NotOwner, OstrakaError, Refused
-from ostraka.recipes.base import WAIT_TIMEOUT
+from ostraka.recipes.base import WAIT_TIMEOUT, time_for_requests
 from ostraka.recipes.clients import async_client
 
 
@@ -55,8 +55,11 @@ class AsyncBarrier:
 
     async def wait(self) -> None:
         """Wait until the barrier is open. Raises TimeoutError."""
-        async with time_limit(self._timeout, self.name):
-            await self._until_open()
+        async with time_limit(time_for_requests(self._timeout, self._client), self.name):
+            if in_seconds(self._timeout) != 0:
+                await self._until_open()
+            elif await self._client.get(self.name) is not None:
+                raise timeout_error(self.name, 0)
 
     async def _until_open(self) -> None:
         created = 0  # Another create revision shows that the barrier was open between two reads.

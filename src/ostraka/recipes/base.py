@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 from ostraka.client import AsyncClient, Txn, TxnResult
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.outcomes import is_temporary
+from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.lease import REVOKE_TIMEOUT
 from ostraka.client.running_work import Stopped
 from ostraka.errors import LeaseNotFound, Lost, NoSpace, NotExecuted, OstrakaError, OutcomeUnknown
@@ -58,6 +59,11 @@ def time_after(seconds: float) -> int:
 def seconds_until(moment: int) -> float:
     """The seconds until a result of `time_after`; 0 if it has passed."""
     return max(0, moment - time.time_ns()) / SECOND
+
+
+def time_for_requests(timeout: Seconds | None, client: AsyncClient) -> Seconds | None:
+    """The time limit of a recipe's call. A timeout of 0 waits for no other program, but its requests need time."""
+    return client._calls.timeout if in_seconds(timeout) == 0 else timeout
 
 
 def backoff(first: float, failures: int, longest: float) -> float:

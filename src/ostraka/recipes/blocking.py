@@ -10,9 +10,11 @@ import concurrent.futures
 import inspect
 import threading
 import time
+import weakref
 from collections.abc import Callable, Iterator, Mapping
+from datetime import datetime
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from ostraka.client import Client, blocking
 from ostraka.client.blocking import Held, QueuedKey
@@ -22,7 +24,7 @@ from ostraka.client.operations import Key, Put, ValueData
 from ostraka.client.threads import BlockingContext, BlockingWrapper
 from ostraka.client.threads import blocking as as_blocking
 from ostraka.errors import NotExecuted
-from ostraka.recipes import barriers, configuration, counter, locks, mirror, queue, registry
+from ostraka.recipes import barriers, configuration, counter, locks, mirror, periodic, queue, registry
 from ostraka.recipes.base import RESTART_PAUSE, WAIT_TIMEOUT, log
 from ostraka.recipes.clients import inner_client
 from ostraka.recipes.mirror import Change
@@ -207,6 +209,53 @@ class Queue(BlockingContext[queue.AsyncQueue]):
     discard = as_blocking(queue.AsyncQueue.discard)
 
 
+class JobRun(Item):
+    """The blocking version of `AsyncJobRun`."""
+
+    @property
+    def due(self) -> datetime:
+        """The due time, in UTC. It is the same in each attempt."""
+        return cast("periodic.AsyncJobRun", self._wrapped).due
+
+
+class PeriodicJob(BlockingContext[periodic.AsyncPeriodicJob]):
+    """The blocking version of `AsyncPeriodicJob`."""
+
+    def __init__(
+        self,
+        client: Client,
+        name: Key,
+        *,
+        every: Seconds | None = None,
+        cron: str = "",
+        zone: str = "UTC",
+        missed: periodic.Missed = "all",
+        ttl: WholeSeconds = 10,
+        attempts: int | None = 10,
+        retry_delay: Seconds = 1.0,
+    ) -> None:
+        """See `AsyncPeriodicJob`."""
+        wrapped = periodic.AsyncPeriodicJob(
+            inner_client(client, self),
+            name,
+            every=every,
+            cron=cron,
+            zone=zone,
+            missed=missed,
+            ttl=ttl,
+            attempts=attempts,
+            retry_delay=retry_delay,
+        )
+        super().__init__(wrapped, client._thread)
+
+    def work(self, function: Callable[[JobRun], object]) -> None:
+        """Store this schedule for all programs, and call a function for each run, as `Queue.work` does."""
+        self._thread.wait(self._wrapped._work_on(function, self._thread, partial(JobRun, thread=self._thread)))
+
+    close = as_blocking(periodic.AsyncPeriodicJob.close)
+    next_due = as_blocking(periodic.AsyncPeriodicJob.next_due)
+
+
 class Counter(Held[counter.AsyncCounter]):
     """The blocking version of `AsyncCounter`."""
 
@@ -241,6 +290,13 @@ class Mirror(Held[AnyMirror], BlockingContext[AnyMirror]):
             self._thread.wait(self._wrapped._follow_in_child())
         return self._wrapped
 
+    def _filled(self) -> AnyMirror:
+        """The copy for a reader. Without `with`, its updates last from the first read until this object is dropped."""
+        if self._wrapped._is_unused:
+            self._thread.wait(self._wrapped._start())
+            weakref.finalize(self, self._wrapped._abandon)
+        return self._current()
+
 
 class Configuration(Mirror[configuration.AsyncConfiguration], Mapping[str, str]):
     """The blocking version of `AsyncConfiguration`."""
@@ -254,13 +310,17 @@ class Configuration(Mirror[configuration.AsyncConfiguration], Mapping[str, str])
         super().__init__(settings, client._thread)
 
     def __getitem__(self, name: str) -> str:
-        return self._current()[name]
+        return self._filled()[name]
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._current())
+        return iter(self._filled())
 
     def __len__(self) -> int:
-        return len(self._current())
+        return len(self._filled())
+
+    def snapshot(self) -> dict[str, str]:
+        """All settings at one revision. Between two reads of single settings, a transaction may change both."""
+        return self._filled().snapshot()
 
 
 class Registration(QueuedKey[registry.AsyncRegistration], BlockingContext[registry.AsyncRegistration]):
@@ -285,7 +345,7 @@ class Registry(Mirror[registry.AsyncRegistry]):
 
     def instances(self) -> list[registry.Instance]:
         """The instances, the oldest first."""
-        return self._current().instances()
+        return self._filled().instances()
 
 
 def in_thread(callback: OnChange) -> mirror.OnChange:

@@ -35,10 +35,17 @@ class AsyncConfiguration(AsyncMirror, Mapping[str, str]):
         super().__init__(client, prefix, on_change, timeout)
 
     def __getitem__(self, name: str) -> str:
-        return self.pairs[self.prefix + name.encode()].value.decode(errors="replace")
+        return self._contents()[self.prefix + name.encode()].value.decode(errors="replace")
 
     def __iter__(self) -> Iterator[str]:
-        return iter([key.removeprefix(self.prefix).decode(errors="replace") for key in self.pairs.copy()])
+        return iter([key.removeprefix(self.prefix).decode(errors="replace") for key in self._contents().copy()])
 
     def __len__(self) -> int:
-        return len(self.pairs)
+        return len(self._contents())
+
+    def snapshot(self) -> dict[str, str]:
+        """All settings at one revision. Between two reads of single settings, a transaction may change both."""
+        return {
+            key.removeprefix(self.prefix).decode(errors="replace"): pair.value.decode(errors="replace")
+            for key, pair in self._contents().copy().items()
+        }

@@ -18,7 +18,7 @@ from ostraka.client.durations import Seconds
 from ostraka.client.locks import time_limit
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import EventsLost, OutcomeUnknown
-from ostraka.recipes.base import WAIT_TIMEOUT, commit
+from ostraka.recipes.base import WAIT_TIMEOUT, commit, time_for_requests
 from ostraka.recipes.clients import async_client
 
 
@@ -50,7 +50,7 @@ class AsyncCounter:
         After TimeoutError or OutcomeUnknown, the counter may or may not have been changed.
         """
         amount = operator.index(amount)  # After a fraction, nobody could read the counter.
-        async with time_limit(self._timeout, self.name):
+        async with time_limit(time_for_requests(self._timeout, self._client), self.name):
             while True:
                 found = await self._read()
                 if found is None:  # A comparison with "does not exist" could become true again later.

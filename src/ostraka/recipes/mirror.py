@@ -24,7 +24,7 @@ from ostraka.client.durations import Seconds
 from ostraka.client.locks import time_limit
 from ostraka.client.operations import Key, as_bytes
 from ostraka.errors import Compacted, EventsLost, OstrakaError
-from ostraka.recipes.base import RETRY_PAUSE, WAIT_TIMEOUT
+from ostraka.recipes.base import RETRY_PAUSE, WAIT_TIMEOUT, time_for_requests
 from ostraka.recipes.clients import async_client
 
 log = logging.getLogger("ostraka.recipes")
@@ -62,6 +62,7 @@ class AsyncMirror:
         self._timeout: Final = timeout
         self._following: asyncio.Task[None] | None = None
         self._is_inherited = False  # True after a fork, until this process updates its copy.
+        self._is_unused = True
         forks.register(self)
 
     def _after_fork(self) -> None:
@@ -83,12 +84,35 @@ class AsyncMirror:
                 self._following = self._client._calls.in_background(self._follow())
 
     async def __aenter__(self) -> Self:
-        async with time_limit(self._timeout, self.prefix):
-            self.pairs, self.revision = await self._read()
+        self._is_unused = False
+        await self._start()
+        return self
+
+    async def _start(self) -> None:
+        """Read the keys, and follow their changes."""
+        async with time_limit(time_for_requests(self._timeout, self._client), self.prefix):
+            found = await self._read()
+        if self._following is not None and not self._following.done():  # It was started by its first use.
+            return
+        self.pairs, self.revision = found
+        self._is_unused = False
         if self._is_inherited:
             self._is_inherited, self.lost = False, AsyncLoss()
         self._following = self._client._calls.in_background(self._follow())
-        return self
+
+    def _abandon(self) -> None:
+        """End the updates, from any thread."""
+        if (following := self._following) is not None:
+            with contextlib.suppress(RuntimeError):  # Its loop has ended.
+                following.get_loop().call_soon_threadsafe(following.cancel)
+
+    def _contents(self) -> dict[bytes, KeyValue]:
+        """The pairs for a reader. Raises RuntimeError if nobody has tried to read them, since they would seem empty."""
+        if self._is_unused:
+            raise RuntimeError(
+                f"this {type(self).__name__} has not read {self.prefix!r} yet: enter it with `async with`"
+            )
+        return self.pairs
 
     async def __aexit__(self, *exception: object) -> None:
         self._is_inherited = False
@@ -134,10 +158,13 @@ class AsyncMirror:
         async with self._client.watch(prefix=self.prefix, start_revision=read_at + 1) as watch:
             while True:
                 try:
+                    changed: dict[bytes, KeyValue | None] = {}
                     async for event in watch:
-                        pair = event.kv if event.is_put and self._belongs(event.kv) else None
-                        if event.revision > read_at and (pair is not None or event.key in self.pairs):
-                            await self._change(event.key, pair, event.revision)
+                        if event.revision > read_at:
+                            changed[event.key] = event.kv if event.is_put and self._belongs(event.kv) else None
+                        if watch.revision >= event.revision:  # This is the last event of its transaction.
+                            await self._apply(changed, event.revision)
+                            changed = {}
                     return
                 except EventsLost as error:
                     log.warning("changes of %r are unknown: %s", self.prefix, error)
@@ -145,23 +172,30 @@ class AsyncMirror:
 
     async def _replace(self, pairs: dict[bytes, KeyValue], revision: int) -> int:
         """Change the copy to a result of `_read`, report the differences, and return the revision."""
-        for key in sorted(self.pairs.keys() | pairs.keys()):
-            if self.pairs.get(key) != pairs.get(key):
-                await self._change(key, pairs.get(key), revision, after_gap=True)
+        keys = sorted(self.pairs.keys() | pairs.keys())
+        await self._apply({key: pairs.get(key) for key in keys}, revision, after_gap=True)
         return revision
 
-    async def _change(self, key: bytes, pair: KeyValue | None, revision: int, after_gap: bool = False) -> None:
-        """Change the copy, and call the callback."""
-        previous = self.pairs.get(key)
-        if pair is None:
-            del self.pairs[key]
-        else:  # In one step, because other threads read the copy.
-            self.pairs[key] = pair
+    async def _apply(self, new: dict[bytes, KeyValue | None], revision: int, after_gap: bool = False) -> None:
+        """Make all changes of a revision, and then call the callback for each. None deletes a key."""
+        old = {key: self.pairs.get(key) for key, pair in new.items() if self.pairs.get(key) != pair}
+        if not old:
+            return
+        pairs = self.pairs if len(old) == 1 else self.pairs.copy()  # Other threads must see all changes, or none.
+        for key in old:
+            if (pair := new[key]) is None:
+                del pairs[key]
+            else:
+                pairs[key] = pair
+        self.pairs = pairs
         self.revision = revision
+        for key, previous in old.items():
+            name = key.removeprefix(self.prefix).decode(errors="replace")
+            await self._report(Change(name, _text(new[key]), _text(previous), revision, after_gap))
+
+    async def _report(self, change: Change) -> None:
         if self._on_change is None:
             return
-        name = key.removeprefix(self.prefix).decode(errors="replace")
-        change = Change(name, _text(pair), _text(previous), revision, after_gap)
         try:
             result = self._on_change(change)
             if inspect.isawaitable(result):

@@ -45,6 +45,7 @@ from ostraka.client.lease import REVOKE_TIMEOUT, AsyncLease
 from ostraka.client.locks import (
     _range,
     time_limit,
+    timeout_error,
     wait_for_any,
     wait_for_event,
 )
@@ -65,6 +66,7 @@ from ostraka.recipes.base import (
     may_pass,
     once_more_if_cancelled,
     require_ordinary,
+    time_for_requests,
 )
 from ostraka.recipes.clients import async_client, own_transaction
 from ostraka.recipes.queue_keys import ItemSearch, QueueKeys, count_items, failures_of, is_item, name_of
@@ -113,7 +115,7 @@ class AsyncQueue:
     ) -> None:
         """`ttl`: seconds after the death of a worker until its items return.
 
-        `timeout`: maximum seconds to wait for an item; None: no limit.
+        `timeout`: maximum seconds to wait for an item; 0: take one only if it is ready; None: no limit.
         `attempts`: an item moves to the `failed` items after this number of failures; None: never.
         `retry_delay`: seconds for which an item waits after its first error. It doubles up to five minutes.
         `share_when_full`: take items from a full database even if another worker may have them, too.
@@ -133,11 +135,13 @@ class AsyncQueue:
         self._closings = 0  # The number of calls of `close`. A take that has begun before one of them ends.
         self._unclaimed: dict[bytes, TakenItem] = {}  # Items in the queue that this object must skip, by key.
         self._work = RunningWork()
-        self._taking = asyncio.Lock()  # One task at a time takes an item.
+        self._taking = asyncio.Lock()  # One task at a time waits for an item.
+        self._starting = asyncio.Lock()  # One task at a time starts the worker.
         forks.register(self)
 
     def _after_fork(self) -> None:
         self._worker, self._unclaimed, self._taking = None, {}, asyncio.Lock()
+        self._starting = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
         return self
@@ -161,7 +165,8 @@ class AsyncQueue:
         for taken in self._unclaimed.values():
             taken.lost.set("its queue is closed")
         self._unclaimed.clear()
-        await self._stop_worker()
+        with tracing.without_new_traces():
+            await self._stop_worker()
 
     async def _stop_worker(self) -> None:
         worker, self._worker = self._worker, None
@@ -193,7 +198,7 @@ class AsyncQueue:
 
     async def _save_trace(self, item: bytes, delay: float) -> None:
         """Leave the current span for the item's worker. It expires, since workers without tracing don't delete it."""
-        if parent := tracing.traceparent():
+        if parent := tracing.saved_context():
             key, ttl = self._keys.trace(item), TRACE_TTL + math.ceil(delay)
             with contextlib.suppress(OstrakaError):
                 await write_with_ttls(
@@ -267,7 +272,7 @@ class AsyncQueue:
 
         async def serve(call: UserCall) -> None:
             while not (is_stopping() or own_work.is_stopped or client._work.is_stopped):
-                item = AsyncItem(self)
+                item = self.take()
                 await item.wait(math.inf)
                 await item._process(partial(call.result, function, (wrap(item),)))
 
@@ -284,14 +289,14 @@ class AsyncQueue:
         with ended_by_close(client._calls):
             await wait_for_any(*(serve_until_closed() for _ in range(concurrency)))
 
-    async def _take(self) -> TakenItem:
-        """Wait for an item, also through outages, and take it."""
+    async def _take(self, may_wait: bool) -> TakenItem:
+        """Take an item, also through outages. Raises TimeoutError if none is ready, unless it `may_wait`."""
         closings, reported, calls = self._closings, None, self._client._calls
         _ = calls.loop  # Raises NotExecuted in another event loop, which is no outage.
-        async with self._taking:
+        async with self._taking if may_wait else contextlib.nullcontext():
             while closings == self._closings:
                 try:
-                    if (taken := await self._try_to_take(closings)) is not None:
+                    if (taken := await self._try_to_take(closings, may_wait)) is not None:
                         return taken
                 except Lost:  # This worker has lost its lease, and begins again.
                     continue
@@ -304,19 +309,25 @@ class AsyncQueue:
                     await asyncio.sleep(FULL_PAUSE)
         raise NotOwner(f"the queue {self.name!r} was closed")
 
-    async def _try_to_take(self, closings: int) -> TakenItem | None:
+    async def _try_to_take(self, closings: int, may_wait: bool) -> TakenItem | None:
         """Wait for an item until the first error. None: the queue was closed."""
         try:
-            if self._worker is None or self._worker.lost.is_set():
-                await self._stop_worker()
-                self._worker = await self._start_worker(closings)
-            return None if self._worker is None else await self._worker.take()
+            async with self._starting:
+                if self._worker is None or self._worker.lost.is_set():
+                    await self._stop_worker()
+                    self._worker = await self._start_worker(closings)
+            if self._worker is None:
+                return None
+            if (taken := await (self._worker.take() if may_wait else self._worker.take_first())) is not None:
+                return taken
         except NoSpace:
             worker, oldest = self._worker, await self._client.election(self._keys.workers).leader()
             may_take = self._shares_when_full or oldest is None or (worker is not None and oldest.key == worker.key)
             if may_take and (taken := await self._take_unclaimed(worker)) is not None:
                 return taken
-            raise
+            if may_wait:
+                raise
+        raise timeout_error(self.name, 0)
 
     async def _start_worker(self, closings: int) -> QueueWorker | None:
         """A new worker. None: the queue was closed meanwhile."""
@@ -331,7 +342,7 @@ class AsyncQueue:
         """Take the first item without a write. None: there is none."""
         search = ItemSearch(self._client._calls, self._keys, self._unclaimed)
         while (pair := await search.next()) is not None:
-            if await self._client.get(self._keys.claim(pair.key)) is None:
+            if await self._client.get(self._keys.claim(pair.key)) is None and pair.key not in self._unclaimed:
                 log.warning("the database is full, so an item of %r is taken without a reservation", self.name)
                 self._unclaimed[pair.key] = taken = TakenItem(worker, pair, b"", search.revision)
                 self._client._calls.in_background(self._watch_unclaimed(taken))
@@ -394,7 +405,7 @@ class AsyncItem:
         if tracing.is_on():
             queue, found = self._queue, None
             try:
-                with contextlib.suppress(OstrakaError):
+                with contextlib.suppress(OstrakaError), tracing.without_new_traces():
                     found = await queue._client.get(queue._keys.trace(self._held().pair.key))
             except asyncio.CancelledError:
                 await self._give_back()
@@ -448,8 +459,11 @@ class AsyncItem:
         """Wait for the item. Raises TimeoutError after `timeout` seconds; None: that of the queue."""
         if self._is_held():
             raise NotOwner("this item was already taken: call `take` for the next one")
-        async with time_limit(self._queue._timeout if timeout is None else timeout, self._queue.name):
-            self._taken = taken = await self._queue._take()
+        queue = self._queue
+        seconds = in_seconds(queue._timeout if timeout is None else timeout)
+        with tracing.without_new_traces():
+            async with time_limit(time_for_requests(seconds, queue._client), queue.name):
+                self._taken = taken = await queue._take(may_wait=seconds != 0)
         self.value, self.token, self.attempt = taken.pair.value, taken.token, failures_of(taken.pair.key) + 1
         self.lost = taken.lost
 

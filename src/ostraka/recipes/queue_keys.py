@@ -38,6 +38,7 @@ class QueueKeys:
         self.workers: Final = own + b"/workers"
         self.waiting: Final = own + b"/waiting"
         self.taking: Final = own + b"/taking/"
+        self.schedule: Final = own + b"/schedule"  # The due times, if the items are the runs of a periodic job.
         self._traces: Final = own + b"/traces/"
 
     def new(self, delay: float = 0.0, failures: int = 0, former: bytes = b"") -> bytes:

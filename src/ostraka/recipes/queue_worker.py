@@ -118,12 +118,12 @@ class QueueWorker(AsyncQueuedKey):
 
     async def take(self) -> TakenItem:
         """Wait for the next item. Raises Lost if the lease is lost."""
-        taken = await self._take_first()
+        taken = await self.take_first()
         if taken is not None:
             return taken
         try:
             async with AsyncLock(self._calls, self._keys.waiting, self._ttl, self._own_lease):
-                while (taken := await self._take_first()) is None:
+                while (taken := await self.take_first()) is None:
                     await self._await_item()
         except asyncio.CancelledError:
             if taken is not None:  # The caller's time has ended during the release of the lock.
@@ -150,7 +150,7 @@ class QueueWorker(AsyncQueuedKey):
             raise NotOwner("the queue is closed")
         return self._lease
 
-    async def _take_first(self) -> TakenItem | None:
+    async def take_first(self) -> TakenItem | None:
         """Take the first item. None: the queue is empty."""
         taking = asyncio.ensure_future(self._take_in_turn())
         try:

@@ -128,7 +128,7 @@ class AsyncRegistry(AsyncMirror):
     def instances(self) -> list[Instance]:
         """The instances, the oldest first. An instance that has restarted is returned once."""
         found = {}
-        for pair in sorted(self.pairs.copy().values(), key=lambda pair: pair.create_revision):
+        for pair in sorted(self._contents().copy().values(), key=lambda pair: pair.create_revision):
             with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):  # The value has another format.
                 instance = _decode(pair.value)
                 found[instance.address] = instance

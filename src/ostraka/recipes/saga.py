@@ -16,10 +16,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Generic, overload
 
-from ostraka.client import AsyncClient, AsyncLock, AsyncTransaction, Client, Delete, ModRevision, Transaction
+from ostraka.client import AsyncClient, AsyncLock, AsyncTransaction, Client, Delete, ModRevision, Transaction, tracing
 from ostraka.client.connections.outcomes import after_effect
 from ostraka.client.durations import Seconds, WholeSeconds, in_seconds
 from ostraka.client.lease import check_ttl
+from ostraka.client.typed_json.rules import ValueRule, codec_class
 from ostraka.errors import Interrupted, Refused, Undone
 from ostraka.recipes.base import ended_by_close, is_async, through_outages
 from ostraka.recipes.clients import for_both_clients, own_transaction, unwrapped
@@ -84,12 +85,14 @@ class Saga(Generic[Data]):
         ttl: WholeSeconds = 10,
         data_type: type[Data] | None = None,
         keep_finished: WholeSeconds | None = None,
+        values: ValueRule = None,
     ) -> None:
         """`attempts`: maximum number of attempts of a step, before the saga is undone.
 
         `ttl`: seconds after the death of a process until another one can continue its runs.
         `data_type`: the type of the runs' data, as an annotation.
         `keep_finished`: seconds after which the record of a finished run is deleted; None: only by `forget`.
+        `values`: the rule for fields that a class of the data or results sets itself: see `AsyncClient.collection`.
         """
         if not name or "/" in name:
             raise ValueError(f"the name of a saga must not be empty, or contain a slash: {name!r}")
@@ -100,6 +103,7 @@ class Saga(Generic[Data]):
         self._attempts: Final = max(attempts, 1)
         self._ttl: Final = ttl
         self._data_type: Final = Any if data_type is None else data_type
+        self._codec_class: Final = codec_class(values)
         self._records: Final = f"{RECORDS}{name}/"
         self._steps: Final[dict[str, StepDefinition]] = {}
 
@@ -221,7 +225,7 @@ class Saga(Generic[Data]):
             raise ValueError(f"concurrency must be 1 or more, not {concurrency!r}")
         inner, resume = unwrapped(client), partial(self._resume, client, suspects=asyncio.Lock())
         work = through_outages(inner._calls, lambda: SagaWorker(inner, self._records, resume, concurrency).work())
-        with ended_by_close(inner._calls):
+        with ended_by_close(inner._calls), tracing.without_new_traces():
             await inner._work.run(work)
 
     @for_both_clients
@@ -264,14 +268,15 @@ class Saga(Generic[Data]):
         """
         self._require_usable(client)
         continued, errors = [], []
-        # All are read first: steps take so long that the revision of the scan could be compacted.
-        found = (status_of(pair) async for pair in unwrapped(client).scan(prefix=self._records))
-        for run_id in [each.id async for each in found if each.state not in (DONE, UNDONE, SLEEPING)]:
-            try:
-                if await self._resume(client, run_id):
-                    continued.append(run_id)
-            except Exception as error:  # noqa: BLE001 - the steps are the user's.
-                errors.append(error)
+        with tracing.without_new_traces():
+            # All are read first: steps take so long that the revision of the scan could be compacted.
+            found = (status_of(pair) async for pair in unwrapped(client).scan(prefix=self._records))
+            for run_id in [each.id async for each in found if each.state not in (DONE, UNDONE, SLEEPING)]:
+                try:
+                    if await self._resume(client, run_id):
+                        continued.append(run_id)
+                except Exception as error:  # noqa: BLE001 - the steps are the user's.
+                    errors.append(error)
         if errors:
             raise ExceptionGroup(f"{len(errors)} runs of the saga {self.name} are not finished", errors)
         return continued
@@ -305,7 +310,7 @@ class Saga(Generic[Data]):
         inner, thread = unwrapped(client), client._thread if isinstance(client, Client) else None
         lock = kind(inner._calls, f"saga-locks/{self.name}/{run_id}", self._ttl, None)
         stored = StoredRun(inner, f"{self._records}{run_id}", lock, self._keep_finished)
-        return Run(stored, self._steps, self._data_type, thread)
+        return Run(stored, self._steps, self._data_type, thread, self._codec_class)
 
     def _require_usable(self, client: AsyncClient | Client) -> None:
         for each in self._steps.values() if isinstance(client, AsyncClient) else ():

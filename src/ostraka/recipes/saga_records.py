@@ -51,7 +51,7 @@ class Progress(msgspec.Struct):
     failure_traceback: str = ""  # The traceback of `failure`.
     started_at: int = 0  # The time of the first record. 0: an older release has written this one.
     ended_at: int = 0
-    trace: str = ""  # The span that has started the run: see `tracing.traceparent`.
+    trace: str = ""  # The context in which the run was started: see `tracing.saved_context`.
 
     @property
     def is_finished(self) -> bool:

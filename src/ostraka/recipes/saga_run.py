@@ -17,6 +17,7 @@ from ostraka.client.connections.outcomes import after_effect
 from ostraka.client.lease import REVOKE_TIMEOUT
 from ostraka.client.running_work import Stopped, is_stopping
 from ostraka.client.threads import ThreadShare
+from ostraka.client.typed_json import Codec
 from ostraka.errors import (
     ConfigurationError,
     Interrupted,
@@ -68,11 +69,16 @@ class Run:
     """One run of a saga, with the steps of this program. `thread`: that of a `Client`."""
 
     def __init__(
-        self, stored: StoredRun, steps: Mapping[str, StepDefinition], data_type: Any, thread: ThreadShare | None
+        self,
+        stored: StoredRun,
+        steps: Mapping[str, StepDefinition],
+        data_type: Any,
+        thread: ThreadShare | None,
+        codec_class: type[Codec] = Codec,
     ) -> None:
         types = {DATA: data_type} | {name: each.result_type for name, each in steps.items()}
         home = next((getattr(each.do, "__module__", "") for each in steps.values()), "")
-        self.values: Final = RecordValues(stored.key, types, home)
+        self.values: Final = RecordValues(stored.key, types, home, codec_class)
         self.stored: Final = stored
         self._steps: Final = steps
         self._thread: Final = thread
@@ -86,7 +92,9 @@ class Run:
 
     def first(self, data: Any) -> Progress:
         """The first record. Raises TypeError or ValueError if the data can't be saved."""
-        return self._with_steps(replace(self.values.first(data), started_at=time_after(0), trace=tracing.traceparent()))
+        return self._with_steps(
+            replace(self.values.first(data), started_at=time_after(0), trace=tracing.saved_context())
+        )
 
     async def begin(self, data: Any) -> None:
         """Save the first record, unless another process is faster."""

@@ -15,9 +15,10 @@ from msgspec.structs import replace
 
 from ostraka.client import typed_json
 from ostraka.client.typed_json import Codec
+from ostraka.client.typed_json.recomputed import RecomputedCodec
 from ostraka.errors import ConfigurationError
 from ostraka.model.declarations import types_of
-from ostraka.model.differences import differences
+from ostraka.model.differences import differences, is_same_data
 from ostraka.model.shapes import Shape, field_names, set_field
 from ostraka.model.tagged import decode_tagged, encode_tagged
 from ostraka.recipes.saga_records import DATA, Progress
@@ -26,16 +27,17 @@ from ostraka.recipes.saga_records import DATA, Progress
 class RecordValues:
     """Reads and writes the values of one run with the classes of this program."""
 
-    def __init__(self, key: str, types: dict[str, Any], home: str) -> None:
+    def __init__(self, key: str, types: dict[str, Any], home: str, codec_class: type[Codec] = Codec) -> None:
         """`types`: the annotations of the data and of each result. `home`: the module of the steps."""
         self._key: Final = key
         self._types: Final = types
         self._home: Final = home
+        self._codec_class: Final = codec_class
         self._codecs: Final[dict[str, Codec]] = {}  # Each step reads all earlier results.
 
     def _codec(self, name: str) -> Codec:
         if name not in self._codecs:
-            self._codecs[name] = Codec(self._types.get(name, Any))
+            self._codecs[name] = self._codec_class(self._types.get(name, Any))
         return self._codecs[name]
 
     # Writing.
@@ -63,6 +65,9 @@ class RecordValues:
             json = codec.encode(value, replaced)
         except (TypeError, ValueError) as error:
             json, refusal = typed_json.encode(value), error
+        if refusal is None and isinstance(codec, RecomputedCodec):
+            value = _recomputed(value, codec.decode(json))
+            shape = Shape(value)
         is_exact = refusal is None and shape.is_restored(value, codec.decode(json))
         # A value keeps its encoding if that may hold fields of another version.
         if name in progress.tagged or not (is_exact or (replaced and _has_unknown_fields(codec, replaced))):
@@ -71,6 +76,8 @@ class RecordValues:
         if refusal is None and not is_exact and (models := _models(value)) and not _models(codec.decode(json)):
             raise TypeError(f"declare {min(models)} with data_type=, or annotate the step's result")
         if refusal is None:
+            if not is_exact:
+                codec.warn_if_changed(value, json)
             return _stored(progress, name, json)
         if self._types.get(name, Any) is Any:
             raise TypeError(f"{refusal}; declare its class with data_type=, or annotate the step's result")
@@ -130,6 +137,12 @@ def _stored(progress: Progress, name: str, json: bytes, tagged: bytes = b"", is_
         typed=[each for each in progress.typed if each != name] + [name] * is_typed,
         **({"data": plain} if name == DATA else {"results": progress.results | {name: plain}}),
     )
+
+
+def _recomputed(value: Any, decoded: Any) -> Any:
+    """The class's result, if it differs from a value in more than types. The names of types would keep assignments."""
+    is_changed = not all(is_same_data(each.before, each.after) for each in differences(value, decoded, (Any,)))
+    return decoded if is_changed and not _lacks_classes(decoded, value) else value
 
 
 def _fits(value: Any, codec: Codec, json: bytes) -> bool:

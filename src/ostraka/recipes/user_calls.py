@@ -13,7 +13,7 @@ import signal
 import threading
 import traceback
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -26,6 +26,7 @@ from ostraka.client.threads import LoopThread, uses_greenlets
 from ostraka.client.watch import _mark_retrieved
 from ostraka.errors import OstrakaError
 from ostraka.recipes.base import Cancellation, await_user, is_async, log
+from ostraka.recipes.child_processes import with_own_signals
 
 BLOCKED_AFTER: Final = 1.0  # Seconds without an answer after which a loop for steps counts as blocked.
 _PROBE_WAITS: Final = 10  # That time is waited in parts. So a pause of the whole process counts as only one of them.
@@ -112,11 +113,14 @@ class UserCall:
 
     def _start(self, function: Callable[[], Any]) -> Future[Any]:
         # The loop's own pool has few threads. Slow steps would delay the others, and the lookups of members' names.
-        thread = ThreadPoolExecutor(1, "ostraka-step")
+        # Any pool would also make the function's child processes fail at their exit, where they wait for its threads.
         ended: Future[Any] = Future()
         self._in_thread = ended
+        run = partial(contextvars.copy_context().run, _in_thread, function, ended)
         try:
-            thread.submit(contextvars.copy_context().run, _in_thread, function, ended)
+            if not threading.main_thread().is_alive():  # Python would not wait for this thread.
+                raise RuntimeError("the interpreter ends")
+            threading.Thread(target=run, name="ostraka-step", daemon=False).start()
         except RuntimeError as error:  # The interpreter ends, or has no more threads. That is not the step's failure.
             log.warning("%s can't begin: %s", self._name, error)
             ended.cancel()
@@ -125,8 +129,6 @@ class UserCall:
             if ended.cancel():
                 raise
             asyncio.get_running_loop().call_soon(_raise, error)  # It must end the loop, but not the lock's owner.
-        finally:
-            thread.shutdown(wait=False)
         return ended
 
     async def _after(self, in_thread: Future[Any]) -> Any:
@@ -142,8 +144,9 @@ class UserCall:
     async def _await(self, function: Callable[[], Any]) -> Any:
         self._awaiting = asyncio.current_task()
         try:
-            result = None if self._cancelled.is_set() else function()
-            return await result if inspect.isawaitable(result) else result
+            with with_own_signals():
+                result = None if self._cancelled.is_set() else function()
+                return await result if inspect.isawaitable(result) else result
         except (SystemExit, KeyboardInterrupt) as error:
             if _is_from_signal(error):
                 raise
@@ -160,7 +163,8 @@ def _in_thread(function: Callable[[], Any], ended: Future[Any]) -> None:
 
 def _without_exit(function: Callable[[], Any]) -> Any:
     try:
-        return function()
+        with with_own_signals():
+            return function()
     except (SystemExit, KeyboardInterrupt, StopIteration) as error:  # They would end the loop, or never arrive there.
         raise RuntimeError(f"the step has raised {error!r}") from error
 

@@ -24,6 +24,7 @@ from ostraka.client import AsyncClient
 from ostraka.harness.cluster import Cluster
 from ostraka.node import group
 from ostraka.server.kv import default
+from ostraka.server.monitoring import records
 from ostraka.server.process import main as program
 from ostraka.server.process import platform
 from ostraka.transport.http2 import header_cache
@@ -38,6 +39,9 @@ def serve_with_small_caches():
     group.TABLE_CACHE_BYTES = default.MAX_CACHE_BYTES = CACHE_BYTES
     platform.block_cache_bytes = lambda: 4 * CACHE_BYTES
     header_cache.MAX_CACHED_BLOCKS = 64
+    records.MAX_SAMPLES = records.MAX_EVENTS = 12  # The dashboard's history usually grows for an hour.
+    policy = platform.staggered_policy  # The index of the log grows until a segment is full.
+    platform.staggered_policy = lambda chance: replace(policy(chance), segment_size=4 * CACHE_BYTES)
     serve = program.serve
 
     def serve_small(config, *arguments):

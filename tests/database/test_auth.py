@@ -307,6 +307,33 @@ def test_a_user_has_a_limited_number_of_tokens(monkeypatch: pytest.MonkeyPatch) 
     assert [bool(store.auth.token(each)) for each in (other, *own)] == [True, True, False, True, True]
 
 
+def test_a_restarted_replica_evicts_the_same_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tokens, "MAX_TOKENS_PER_USER", 3)
+    running, restarted, dice = Store(), Store(), Random(1)
+    create = c.TokenCreate("u", b"", 1, running.auth.revision)
+    assert (
+        running.do(c.TokenCreateUpTo(create, 5)) == restarted.do(c.TokenCreateUpTo(create, 5)) == errors.UNKNOWN_COMMAND
+    )
+    for store in (running, restarted):
+        store.do(c.ClusterVersion(15))
+    for step in range(500):
+        digest = bytes([dice.randrange(20)])
+        create = c.TokenCreate(dice.choice(("u", "root")), digest, dice.randint(1, 9), running.auth.revision)
+        command = dice.choice((create, c.TokenCreateUpTo(create, 5), c.TokenRenew((digest,)), c.TokenExpire((digest,))))
+        running.now = restarted.now = step // 5 * SECOND
+        restarted.database.load(restarted.table)
+        assert running.do(command) == restarted.do(command) != errors.UNKNOWN_COMMAND
+        assert running.table.rows == restarted.table.rows
+        assert len(list(running.table.scan(b"ut", b"uu"))) <= 10
+
+
+def test_one_token_is_found_without_reading_all() -> None:
+    store = Store()
+    token = log_in(store, "u", "a")
+    store.database.load(store.table)
+    assert store.auth.token(token) and not store.auth.token("b.1") and not store.auth.tokens._is_loaded
+
+
 # ---- Versions and backups --------------------------------------------------------------------------------------------
 
 

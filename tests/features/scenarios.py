@@ -153,7 +153,7 @@ def monitoring(at):
     at.call("Health/Check", ": SERVING")
     at.call("Health/Watch", ": SERVING")
     at.call("Nodes/List", "n1")
-    for name in ("Nodes", "Events", "Samples", "Loads"):
+    for name in ("Nodes", "Events", "Samples", "Loads", "Callers"):
         at.call(f"Monitoring/{name}")
     for service in ("", "/grpc.reflection.v1alpha."):
         at.call(f"{service}ServerReflection/ServerReflectionInfo", "KV", list_services="*")
@@ -161,6 +161,13 @@ def monitoring(at):
     at.run("doctor")
     at.run("events", "info")
     at.run("nodes", "n1")
+    at.run("top")
+
+
+def caps(at):
+    """[caps on callers](../operate/callers.md#caps)"""
+    at.call("Monitoring/Cap", "192.0.2.1", kind="address", name="192.0.2.1", percent=50)
+    at.run("cap address 192.0.2.1 off")
 
 
 def maintenance(at):
@@ -347,6 +354,6 @@ OF_A_KEYSPACE = (
     *(hashes, snapshots, permissions, signed_replies, mirrors),
 )
 OF_THE_CLUSTER = (
-    *(monitoring, maintenance, users, users_with_keys, backups, leadership),
+    *(monitoring, caps, maintenance, users, users_with_keys, backups, leadership),
     *(keyspaces, buckets, bucket_values, members, replacement, data_nodes),
 )

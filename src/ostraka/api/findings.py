@@ -23,6 +23,7 @@ KINDS: Final = {
     "alarm": "an alarm is active",
     "slow_disk": "a disk is slow",
     "overload": "a node is overloaded",
+    "caller": "one caller takes too much of a node",
     "lag": "a node lags behind",
     "backlog": "background work is overdue",
     "version": "an upgrade is not finished",

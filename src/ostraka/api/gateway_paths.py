@@ -52,7 +52,7 @@ OTHER_PATHS: Final = {
     },
     **{
         f"/v3/monitoring/{name.lower()}": f"/ostraka.v1.Monitoring/{name}"
-        for name in ("Nodes", "Events", "Samples", "Loads")
+        for name in ("Nodes", "Events", "Samples", "Loads", "Callers", "Cap")
     },
     "/v3/history/find": "/ostraka.v1.History/Find",
     "/v3/history/hold": "/ostraka.v1.History/Hold",

@@ -10,6 +10,8 @@ NODES: Final = "/ostraka.v1.Monitoring/Nodes"
 EVENTS: Final = "/ostraka.v1.Monitoring/Events"
 SAMPLES: Final = "/ostraka.v1.Monitoring/Samples"
 LOADS: Final = "/ostraka.v1.Monitoring/Loads"
+CALLERS: Final = "/ostraka.v1.Monitoring/Callers"
+CAP: Final = "/ostraka.v1.Monitoring/Cap"
 
 MAX_FSYNC_DURATION: Final = 0.025
 """Maximum duration of a normal fsync, in seconds: a quarter of the default heartbeat interval.
@@ -19,9 +21,11 @@ A leader with a slower disk may send its heartbeats too late under load, which c
 MAX_LOOP_DELAY: Final = 0.1
 """Maximum normal delay of the event loop, in seconds: the default heartbeat interval."""
 MAX_TEXT_LENGTH: Final = 500  # Characters of an event.
+MAX_COUNT: Final = 1 << 48  # A faulty member may report any number.
 
 Time = Annotated[float, msgspec.Meta(ge=0, le=1e11)]  # Seconds since 1970, by the clock of the reporting node.
 Rate = Annotated[float, msgspec.Meta(ge=0, le=1e15)]  # Per second. JSON has no infinite numbers.
+Count = Annotated[int, msgspec.Meta(ge=0, le=MAX_COUNT)]
 Text = Annotated[str, msgspec.Meta(max_length=MAX_TEXT_LENGTH)]
 
 
@@ -66,6 +70,52 @@ class Load(msgspec.Struct, frozen=True, gc=False):
     writes: Rate
     ranges: int  # The number of ranges in the keyspace.
     is_hot: bool = False  # Set only in the sums of all nodes.
+
+
+class Usage(msgspec.Struct, frozen=True, gc=False):
+    """A caller's use of the nodes between their last two samples."""
+
+    kind: Text  # "user" or "address"; "node" for the work that another node asks for.
+    name: Text
+    address: Text  # That of its newest connection.
+    time: Rate  # Its share of the time of `node`.
+    calls: Rate
+    received: Rate  # Bytes of requests.
+    sent: Rate  # Bytes of replies and events.
+    refused: Rate  # Calls that were refused for a shortage, or for its cap.
+    abandoned: Rate  # Calls that it gave up, mostly at their deadline.
+    waiting: Count  # Calls that wait for admission.
+    connections: Count
+    node: Text = ""  # The node where it takes the most time. Set only in the sums of all nodes.
+
+
+class SlowCall(msgspec.Struct, frozen=True, gc=False):
+    """A call that took longer than `--warning-unary-request-duration`."""
+
+    time: Time
+    seconds: Time
+    method: Text
+    status: Text  # gRPC's name for it.
+    user: Text
+    address: Text
+    keys: Text  # Its first keys and ranges, and its keyspace or bucket.
+    node: Text = ""  # Set only in the list of all nodes.
+
+
+class Cap(msgspec.Struct, frozen=True):
+    """The percentage of each node's time that a user or an address may take."""
+
+    kind: str
+    name: str
+    percent: int
+
+
+class Callers(msgspec.Struct, frozen=True):
+    """The heaviest callers, the heaviest first; the last slow calls, the newest first; and all caps."""
+
+    callers: list[Usage]
+    slow: list[SlowCall]
+    caps: list[Cap]
 
 
 class Finding(msgspec.Struct, frozen=True):

@@ -128,6 +128,8 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
         "commands.admin.doctor.doctor", "find problems of a cluster, each with its cause and the next step"
     ),
     "dashboard": Command("commands.admin.dashboard.dashboard", "open the dashboard with a client's certificate"),
+    "top": Command("commands.admin.callers.top", "list the heaviest callers, or the last slow requests"),
+    "cap": Command("commands.admin.callers.cap", "limit the time that a user or an address may take"),
     "events": Command("commands.admin.events.events", "list the recent events of the cluster on one time line"),
     "members": Command("commands.admin.member.members", "list the members of the cluster"),
     "member": Group(

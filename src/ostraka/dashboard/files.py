@@ -16,7 +16,17 @@ from ostraka.pages import base_style
 
 SCRIPTS: Final = (
     *("gateway.js", "elements.js", "values.js", "monitoring.js", "problems.js", "picture.js", "charts.js"),
-    *("cluster.js", "demo.js", "keys.js", "keyspaces.js", "buckets.js", "leases.js", "recipes.js", "app.js"),
+    *(
+        "cluster.js",
+        "demo.js",
+        "keys.js",
+        "keyspaces.js",
+        "buckets.js",
+        "leases.js",
+        "callers.js",
+        "recipes.js",
+        "app.js",
+    ),
 )
 """The scripts of the page, in the order in which it contains them."""
 

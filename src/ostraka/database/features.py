@@ -93,6 +93,8 @@ class Feature(Enum):
     LOGGED_CONSENT = VERSION_14, "PBFT's listed consents, and its gateway's status and alarms", Pbft.ONLY
 
     KEYSPACE_SETTINGS = VERSION_15, "calls that change any setting of a keyspace", "they have no sharded keyspaces"
+    MANY_TOKENS = VERSION_15, "more than 1,000 tokens of a user"
+    CAPS = VERSION_15, "caps on callers", "one faulty member could slow any caller"
     MOVES_BY_KEY = VERSION_15, "moves that read only their range"
     STUBS = VERSION_15, "tables of format 8"
 

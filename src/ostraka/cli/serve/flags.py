@@ -149,6 +149,7 @@ _CLIENTS = (
     ),
     Flag("max-request-bytes", N, "1572864", "Maximum size of a client request, in bytes. At most 67108864 (64 MiB)."),
     Flag("max-txn-ops", N, "128", "Maximum number of operations in a transaction."),
+    Flag("warning-unary-request-duration", D, "300ms", "Log slower requests, with their user, address and keys."),
     Flag("watch-progress-notify-interval", D, "10m", "Time between progress notifications to a watch without events."),
 )
 
@@ -329,6 +330,7 @@ _COMPATIBILITY = (
     Flag("experimental-corrupt-check-time", D, "0s", "Older name of --corrupt-check-time."),
     Flag("experimental-compact-hash-check-time", D, "1m", "Older name of --compact-hash-check-time."),
     Flag("experimental-max-learners", N, "1", "Older name of --max-learners."),
+    Flag("experimental-warning-unary-request-duration", D, "300ms", "Older name of --warning-unary-request-duration."),
     Flag("experimental-watch-progress-notify-interval", D, "10m", "Older name of --watch-progress-notify-interval."),
     Flag(
         "experimental-peer-skip-client-san-verification",
@@ -413,12 +415,11 @@ IGNORED: dict[str, str] = dict(
         "distributed-tracing-instance-id= distributed-tracing-sampling-rate=0 proxy-failure-wait=5000 "
         "proxy-refresh-interval=30000 proxy-dial-timeout=1000 proxy-write-timeout=5000 proxy-read-timeout=0 "
         "experimental-compaction-batch-limit=1000 experimental-compaction-sleep-interval=10ms "
-        "experimental-warning-apply-duration=100ms experimental-warning-unary-request-duration=300ms "
+        "experimental-warning-apply-duration=100ms "
         "experimental-downgrade-check-time=5s "
         "experimental-bootstrap-defrag-threshold-megabytes=0 experimental-snapshot-catchup-entries=5000 "
         "bootstrap-defrag-threshold-megabytes=0 compaction-batch-limit=1000 compaction-sleep-interval=10ms "
-        "downgrade-check-time=5s snapshot-catchup-entries=5000 warning-apply-duration=100ms "
-        "warning-unary-request-duration=300ms"
+        "downgrade-check-time=5s snapshot-catchup-entries=5000 warning-apply-duration=100ms"
     )
 )
 IGNORED["log-rotation-config-json"] = (

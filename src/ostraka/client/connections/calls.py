@@ -64,7 +64,7 @@ READS: Final = frozenset(
         "/etcdserverpb.KV/Range",
         "/etcdserverpb.Cluster/MemberList",
         "/etcdserverpb.Maintenance/Status",
-        *(f"/ostraka.v1.Monitoring/{name}" for name in ("Nodes", "Events", "Samples", "Loads")),
+        *(f"/ostraka.v1.Monitoring/{name}" for name in ("Nodes", "Events", "Samples", "Loads", "Callers")),
         "/etcdserverpb.Maintenance/Hash",
         "/etcdserverpb.Maintenance/HashKV",
         "/etcdserverpb.Lease/LeaseTimeToLive",

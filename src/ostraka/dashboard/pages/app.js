@@ -1,8 +1,8 @@
 // The dashboard: a view for each URL. A view is drawn again when its data has changed.
 
-const VIEWS = { "": cluster, events: eventsView, keys, key, difference: compared, keyspaces, buckets, bucket, locks, leases, queues, sagas, registries };
+const VIEWS = { "": cluster, events: eventsView, callers: callersView, keys, key, difference: compared, keyspaces, buckets, bucket, locks, leases, queues, sagas, registries };
 const TABS = { key: "keys", difference: "keys", bucket: "buckets" }; // The tabs of the views that have none of their own.
-const MONITORED = ["", "events", "keyspaces"]; // Views with data from `monitored`.
+const MONITORED = ["", "events", "callers", "keyspaces"]; // Views with data from `monitored`.
 const OF_KEYS = ["keys", "key", "difference", "locks", "queues", "registries"]; // Views that change only if keys change.
 const view = document.getElementById("view");
 const dialog = document.getElementById("login");

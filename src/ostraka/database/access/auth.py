@@ -301,13 +301,13 @@ class AuthState:
             if role.permissions_in(keyspace):
                 self._put_role(role.with_permissions(keyspace, ()))
 
-    def create_token(self, command: TokenCreate, index: Index, now: ClusterTime) -> Failure | None:
+    def create_token(self, command: TokenCreate, index: Index, now: ClusterTime, limit: int) -> Failure | None:
         """Create a token, unless a user or role has changed since the password was checked."""
         if not self.enabled:
             return error_messages.AUTH_NOT_ENABLED
         if command.auth_revision != self.revision or command.user not in self._users:
             return error_messages.AUTH_OLD_REVISION
-        self.tokens.create(command.digest, command.user, index, command.ttl, now)
+        self.tokens.create(command.digest, command.user, index, command.ttl, now, limit)
         return None
 
     def _enable(self, command: AuthEnable) -> Failure | None:

@@ -24,7 +24,7 @@ from ostraka.database.digest import TrackedTable
 from ostraka.model.ids import SECOND, ClusterTime, Index
 
 MAX_TOKENS_PER_USER = 1000
-"""Maximum number of tokens of a user. Above it, the least recently renewed one is removed."""
+"""Maximum number of tokens of a user, unless the command names a higher limit."""
 
 MAX_HEAP_CHECKS = 1000
 """Maximum number of heap entries that one search for due tokens reads, at a microsecond each."""
@@ -49,7 +49,11 @@ def token_digest(text: str) -> bytes:
 
 
 class Tokens:
-    """All tokens, in memory and in the table."""
+    """All tokens, in the table and in memory.
+
+    `find` loads single tokens, and the other methods load all. A data node only calls `find`, and it makes a new object
+    after each login.
+    """
 
     def __init__(self, table: TrackedTable) -> None:
         self._table = table
@@ -57,36 +61,64 @@ class Tokens:
         self._by_user: dict[str, set[bytes]] = {}
         # Deadlines, possibly outdated: a renewal does not update its entry, so readers compare it with the token.
         self._heap: list[tuple[ClusterTime, bytes]] = []
-        for key, row in table.scan(_PREFIX, b"uu"):
-            self._add(key[len(_PREFIX) :], _decode(row))
+        self._evictable: dict[str, list[tuple[ClusterTime, bytes]]] = {}  # A heap for each user at its limit.
+        self._is_loaded = False
+
+    def _load(self) -> None:
+        if not self._is_loaded:
+            self._by_digest.clear()
+            for key, row in self._table.scan(_PREFIX, b"uu"):
+                self._add(key[len(_PREFIX) :], _decode(row))
+            self._is_loaded = True
 
     def find(self, text: str) -> Token | None:
         """The token with this text, which is its letters, a dot, and the index of its log entry."""
         digest, index = _parse(text)
         token = self._by_digest.get(digest)
+        if token is None and not self._is_loaded and (row := self._table.get(_PREFIX + digest)) is not None:
+            token = self._by_digest[digest] = _decode(row)
         return token if token is not None and token.index == index else None
 
-    def create(self, digest: bytes, user: str, index: Index, ttl: int, now: ClusterTime) -> None:
+    def create(self, digest: bytes, user: str, index: Index, ttl: int, now: ClusterTime, limit: int = 0) -> None:
         """Create a token. If the user has too many, remove the least recently renewed one."""
+        self._load()
         if digest in self._by_digest:
             self._remove(digest)
-        known = self._by_user.get(user, set())
-        if len(known) >= MAX_TOKENS_PER_USER:
-            self._remove(min(known, key=lambda each: (self._by_digest[each].deadline, each)))
+        if len(self._by_user.get(user, ())) >= max(limit, MAX_TOKENS_PER_USER):
+            self._remove(self._earliest_of(user))
         token = Token(user, index, ttl, now + ttl * SECOND)
         self._add(digest, token)
         self._table.put(_PREFIX + digest, _encode(token))
 
+    def _earliest_of(self, user: str) -> bytes:
+        """The user's token with the lowest deadline and digest. The result must not depend on the age of the heap."""
+        if user not in self._evictable:
+            self._evictable[user] = sorted([(self._by_digest[each].deadline, each) for each in self._by_user[user]])
+        while True:
+            deadline, digest = heapq.heappop(self._evictable[user])
+            if digest in self._by_user[user] and self._by_digest[digest].deadline == deadline:
+                return digest
+
+    def _note_deadline(self, digest: bytes, token: Token) -> None:
+        heap = self._evictable.get(token.user)
+        if heap is not None:
+            heapq.heappush(heap, (token.deadline, digest))
+            if len(heap) > 2 * len(self._by_user[token.user]):  # Most entries are outdated.
+                del self._evictable[token.user]
+
     def renew(self, digests: Iterable[bytes], now: ClusterTime) -> None:
         """Move the deadlines of these tokens to one TTL from now, if the tokens exist."""
+        self._load()
         for digest in digests:
             token = self._by_digest.get(digest)
             if token is not None:
                 token.deadline = now + token.ttl * SECOND
+                self._note_deadline(digest, token)
                 self._table.put(_PREFIX + digest, _encode(token))
 
     def expire(self, digests: Iterable[bytes], now: ClusterTime) -> None:
         """Remove the expired ones among these tokens."""
+        self._load()
         for digest in digests:
             token = self._by_digest.get(digest)
             if token is not None and token.deadline <= now:
@@ -94,16 +126,19 @@ class Tokens:
 
     def end_all_of(self, user: str) -> None:
         """Remove the tokens of a user."""
+        self._load()
         for digest in sorted(self._by_user.get(user, ())):
             self._remove(digest)
 
     def end_all(self) -> None:
         """Remove all tokens."""
+        self._load()
         for digest in sorted(self._by_digest):
             self._remove(digest)
 
     def due(self, now: ClusterTime, limit: int) -> tuple[bytes, ...]:
         """The digests of at most `limit` expired tokens, the earliest first."""
+        self._load()
         heap, found, checks = self._heap, dict[bytes, ClusterTime](), MAX_HEAP_CHECKS
         while heap and heap[0][0] <= now and len(found) < limit and checks:
             checks -= 1
@@ -122,6 +157,7 @@ class Tokens:
     def _add(self, digest: bytes, token: Token) -> None:
         self._by_digest[digest] = token
         self._by_user.setdefault(token.user, set()).add(digest)
+        self._note_deadline(digest, token)
         if len(self._heap) > 2 * len(self._by_digest) + 100:  # Most entries of the heap belong to former tokens.
             self._heap = [(each.deadline, known) for known, each in self._by_digest.items()]
             heapq.heapify(self._heap)
@@ -133,4 +169,5 @@ class Tokens:
         self._by_user[user].discard(digest)
         if not self._by_user[user]:
             del self._by_user[user]
+            self._evictable.pop(user, None)
         self._table.delete(_PREFIX + digest)

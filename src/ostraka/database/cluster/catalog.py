@@ -1,7 +1,7 @@
 """The catalog: the rows of the default group that data nodes need.
 
-These are the members, nodes, keyspaces, placements, buckets, alarms, users, roles and tokens, and the command version.
-It also shows its own lineage, and an unfinished restore.
+These are the members, nodes, keyspaces, placements, buckets, alarms, users, roles, tokens and caps, and the command
+version. It also shows its own lineage, and an unfinished restore.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Commands that say who calls: sessions, and the envelopes for the commands of clients."""
+"""Commands that say who calls: sessions, caps, and the envelopes for the commands of clients."""
 
 from __future__ import annotations
 
@@ -34,6 +34,14 @@ class BatchDone(Reply, frozen=True, tag=142):
     """The result of a `CommandBatch`: the encoded reply to each command."""
 
     replies: tuple[bytes, ...]
+
+
+class CapCaller(Command, frozen=True, tag=39):
+    """Limit a user or an address to a percentage of each node's time; 0 lifts the cap. Error: there are too many."""
+
+    kind: str
+    name: str
+    percent: Unsigned
 
 
 _KeyClientCommand = Put | Range | DeleteRange | Txn | Compact | LeaseGrant | LeaseRevoke | LeaseTimeToLive

@@ -133,6 +133,13 @@ class TokenCreate(Command, frozen=True, tag=33):
     auth_revision: Unsigned
 
 
+class TokenCreateUpTo(Command, frozen=True, tag=38):
+    """Create a token of a user who may have `limit` of them. The proposer chooses it, so all replicas use the same."""
+
+    create: TokenCreate
+    limit: Unsigned
+
+
 class TokenCreated(Reply, frozen=True, tag=16):
     """The result of a `TokenCreate`. `index`: the index of its log entry, which is part of the token."""
 

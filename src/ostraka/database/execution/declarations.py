@@ -282,6 +282,15 @@ declare(
     affects=Affects.NOTHING,
 )
 declare(
+    c.TokenCreateUpTo,
+    reply=c.TokenCreated,
+    feature=Feature.MANY_TOKENS,
+    handler=users.create_token_up_to,
+    rules=rules.UPKEEP,
+    pbft=byzantine.refused,
+    affects=Affects.NOTHING,
+)
+declare(
     c.TokenRenew,
     reply=c.Done,
     feature=Feature.USERS,
@@ -295,6 +304,15 @@ declare(
     reply=c.Done,
     feature=Feature.USERS,
     handler=users.expire_tokens,
+    rules=rules.UPKEEP,
+    pbft=byzantine.refused,
+    affects=Affects.NOTHING,
+)
+declare(
+    c.CapCaller,
+    reply=c.Done,
+    feature=Feature.CAPS,
+    handler=users.cap_caller,
     rules=rules.UPKEEP,
     pbft=byzantine.refused,
     affects=Affects.NOTHING,

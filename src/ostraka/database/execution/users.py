@@ -1,4 +1,4 @@
-"""Commands about callers: their permissions, tokens and sessions."""
+"""Commands about callers: their permissions, tokens, caps and sessions."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Final
 
 from ostraka.database import commands
 from ostraka.database.access.users import Caller
-from ostraka.database.cluster import keyspaces
+from ostraka.database.cluster import caps, keyspaces
 from ostraka.database.commands import AuthCommand, ClientCommand, Done, Failure, ForServer, ForUser, Reply
 from ostraka.database.execution.context import Context
 from ostraka.database.features import Feature
@@ -46,9 +46,13 @@ def change_permissions_in_keyspace(context: Context, command: commands.InKeyspac
     return context.auth.execute_in(command.keyspace, command.command) or _auth_changed(context, command.command)
 
 
-def create_token(context: Context, command: commands.TokenCreate) -> Reply:
-    refused = context.auth.create_token(command, context.index, context.now)
+def create_token(context: Context, command: commands.TokenCreate, limit: int = 0) -> Reply:
+    refused = context.auth.create_token(command, context.index, context.now, limit)
     return refused or commands.TokenCreated(context.state.revision, context.index)
+
+
+def create_token_up_to(context: Context, command: commands.TokenCreateUpTo) -> Reply:
+    return create_token(context, command.create, command.limit)
 
 
 def renew_tokens(context: Context, command: commands.TokenRenew) -> Reply:
@@ -59,6 +63,10 @@ def renew_tokens(context: Context, command: commands.TokenRenew) -> Reply:
 def expire_tokens(context: Context, command: commands.TokenExpire) -> Reply:
     context.auth.tokens.expire(command.digests, context.now)
     return Done()
+
+
+def cap_caller(context: Context, command: commands.CapCaller) -> Reply:
+    return caps.change(context.tracked, command)
 
 
 def register_session(context: Context, command: commands.RegisterSession) -> Reply:

@@ -279,6 +279,7 @@ class ServerNode:
             access.signed = SignedCalls(self.group, self._platform.wall_clock)
         elif config.jwt is None:
             access.tokens = SimpleTokens(self.host, self.group, config.token_ttl, self._platform.secrets)
+            access.tokens.memory = self._platform.memory
         else:
             from ostraka.server.auth.jwt_tokens import JwtTokens  # Its libraries are loaded only if they are needed.
 

@@ -10,6 +10,7 @@ leader removes expired tokens (`tasks.lease_expiry`).
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from random import Random, SystemRandom
 from string import ascii_letters
 from typing import Final
@@ -30,6 +31,14 @@ LETTERS: Final = 16
 RENEWALS_PER_TTL: Final = 4
 """A member renews a token at most this many times in the token's lifetime."""
 
+TOKEN_BYTES: Final = 512  # The memory of a token, without its user's name.
+MAX_BYTES_PER_USER: Final = 32 << 20  # One log entry removes all tokens of a user, which must not take long.
+
+
+def tokens_allowed(memory: int, user: str) -> int:
+    """The number of a user's tokens that fit into a 32nd of these bytes."""
+    return min(memory // 32, MAX_BYTES_PER_USER) // (TOKEN_BYTES + len(user.encode()))
+
 
 class SimpleTokens:
     """The simple tokens of one member."""
@@ -44,7 +53,8 @@ class SimpleTokens:
         self._secrets: Final = secrets or SystemRandom()
         self._host: Final = host
         self._group: Final = group
-        self._renewed: dict[bytes, Instant] = {}  # Time of this member's last renewal, by the token's digest.
+        self.memory = 0  # Bytes that this process may use.
+        self._renewed: Final[OrderedDict[bytes, Instant]] = OrderedDict()  # Its recent renewals, by the token's digest.
         self._to_renew: list[bytes] = []  # The digests of tokens for the next command.
         self._renewal: Final = Task(host, self._renew)
 
@@ -55,7 +65,7 @@ class SimpleTokens:
             return None
         digest, now = token_digest(text), self._host.clock.now()
         if now - self._renewed.get(digest, -self.ttl) >= self.ttl // RENEWALS_PER_TTL:
-            self._renewed[digest] = now
+            self._note_renewal(digest, now)
             self._to_renew.append(digest)
             self._renewal.wake()
         return Caller(token.user, state.revision)
@@ -66,11 +76,14 @@ class SimpleTokens:
 
     def created(self, text: str) -> None:
         """Record the creation time of a token, so that its first use needs no renewal."""
-        self._renewed[token_digest(text)] = self._host.clock.now()
+        self._note_renewal(token_digest(text), self._host.clock.now())
+
+    def _note_renewal(self, digest: bytes, now: Instant) -> None:
+        while self._renewed and now - next(iter(self._renewed.values())) >= self.ttl // RENEWALS_PER_TTL:
+            self._renewed.popitem(last=False)
+        self._renewed[digest] = now
 
     def _renew(self) -> Wait:
         """Renew the tokens that were used since the last time. If this fails, a later use of a token repeats it."""
         digests, self._to_renew = self._to_renew, []
-        now, interval = self._host.clock.now(), self.ttl // RENEWALS_PER_TTL
-        self._renewed = {digest: when for digest, when in self._renewed.items() if now - when < interval}
         return proposal(self._group, TokenRenew(tuple(digests)))

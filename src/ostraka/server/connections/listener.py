@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
+from ostraka.node.scheduling.accounts import ADDRESS, USER
 from ostraka.server.connections.decompression import DecompressionQueue
 from ostraka.server.connections.eviction import IDLE_SECONDS, ConnectionTable, Evictable, Use
 from ostraka.server.connections.fair_scheduler import (
@@ -157,7 +158,7 @@ class Listener:
 
     def serve_forwarded(self, hello: ClientHello) -> asyncio.Protocol | None:
         """The server for a connection that another node has opened for its client; None if there is none now."""
-        is_served = self.member.ready and not self.is_stopping and self.admits(hello.address)
+        is_served = self.member.ready and not self.is_stopping and self.admits(hello.address.removeprefix("::ffff:"))
         return ProtocolDetector(self, False, forwarded=hello) if is_served else None
 
     def serve_early_connections(self) -> None:
@@ -311,6 +312,16 @@ class Listener:
     def _handshakes(self) -> int:
         return sum(len(server.handshakes) for server in self._tls_servers)
 
+    def connections_by_caller(self) -> dict[tuple[str, str], int]:
+        """The number of connections of each address, and that of gRPC connections of each user."""
+        counts = {(ADDRESS, address): count for address, count in self.table.counts().items()}
+        for protocol in self.grpc:
+            flows = protocol.connection.flows
+            if flows is not None and flows.last.account.kind == USER:
+                user = USER, flows.last.account.name
+                counts[user] = counts.get(user, 0) + 1
+        return counts
+
     def transports(self) -> list[asyncio.Transport]:
         """The connections that have calls, or may have."""
         return [each.transport for each in self.grpc] + ([] if self.http1 is None else self.http1.transports())
@@ -448,9 +459,9 @@ class ProtocolDetector(asyncio.Protocol):
             return
         peer = transport.get_extra_info("peername")
         if self._forwarded is not None:
-            self._address = self._forwarded.address
+            self._address = self._forwarded.address.removeprefix("::ffff:")
         elif isinstance(peer, tuple):
-            self._address = str(peer[0])
+            self._address = address_text(peer)
         if not self._listener.admits(self._address, self._has_tls, self._monitoring):
             self._transport.abort()
             return

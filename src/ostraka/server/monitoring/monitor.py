@@ -19,6 +19,7 @@ from ostraka.model.ids import SECOND, NodeId
 from ostraka.node.metrics import Histogram
 from ostraka.node.tasks.runner import Task
 from ostraka.server.monitoring.backlogs import BacklogSampler
+from ostraka.server.monitoring.callers import CallerSampler
 from ostraka.server.monitoring.changes import Changes
 from ostraka.server.monitoring.checks import Checks
 from ostraka.server.monitoring.event_file import EventFile
@@ -28,6 +29,7 @@ from ostraka.server.monitoring.ranges import Ranges
 from ostraka.server.monitoring.records import SAMPLE_SECONDS, Details, Report
 from ostraka.server.monitoring.sampling import Sampler
 from ostraka.server.monitoring.shared_settings import shared_settings
+from ostraka.server.monitoring.slow_calls import SlowCallLog
 from ostraka.server.monitoring.status import node_statuses, own_health, own_problems
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process.config import ServerConfig
@@ -67,6 +69,8 @@ class Monitor:
         self._sampler: Final = Sampler(member, lateness, vitals)
         self._checks: Final = Checks(member, config.backups, vitals)
         self._backlogs: Final = BacklogSampler(member)
+        self._callers: Final = CallerSampler(member, vitals)
+        self._slow: Final = SlowCallLog(member, config.slow_call_time, wall_clock)
         self._settings: Final = shared_settings(config, member.access.tokens.description), config.retention
         self._sampled_at = self._led_at = member.host.clock.now()
         self._ticks = 0
@@ -122,6 +126,8 @@ class Monitor:
         self._backlogs.sample()
         self._peers.listen(self._started)
         samples, loads = self._sample_if_due()
+        self._callers.follow_caps()
+        callers, slow = (self._callers.take(), self._slow.take()) if samples else (None, ())
         if samples and self._member.ready:
             self._checks.run(samples[0].time)
         health, now = own_health(self._member), self._host.clock.now()
@@ -140,9 +146,10 @@ class Monitor:
         time = max(self._wall_clock(), 0) / SECOND
         backups, pressures = self._member.records.backups, self._host.backlogs.pressures()
         details = Details(time, own_problems(self._member), *self._settings, backups, pressures)
-        self._own.add(Report(health, (), samples, loads, details))
+        report = Report(health, (), samples, loads, details, callers=callers, slow=slow)
+        self._own.add(report)
         events, self._unsent = self._unsent, []
-        self._peers.send(Report(health, events, samples, loads, details, self._for_data_nodes() if samples else None))
+        self._peers.send(replace(report, events=events, findings=self._for_data_nodes() if samples else None))
 
     def _for_data_nodes(self) -> tuple[Finding, ...] | None:
         """A member's findings, without those of the links, which each node judges itself."""

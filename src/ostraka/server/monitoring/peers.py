@@ -128,7 +128,7 @@ class Peers:
                 network.send(peer, usual)
             else:
                 whole = Report(own.health, list(own.events), list(own.samples), own.loads, own.details)
-                network.send(peer, _frame(whole))
+                network.send(peer, _frame(replace(whole, callers=own.callers, slow=list(own.slow))))
 
 
 def _frame(report: Report) -> bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from heapq import nlargest
 from itertools import islice
 from math import ceil
 from typing import Annotated, Final, TypeVar
@@ -11,7 +12,7 @@ from typing import Annotated, Final, TypeVar
 import msgspec
 from msgspec.structs import astuple, replace
 
-from ostraka.api.monitoring import ClusterEvent, Event, Finding, Health, Load, Sample, Time
+from ostraka.api.monitoring import MAX_COUNT, ClusterEvent, Event, Finding, Health, Load, Sample, SlowCall, Time, Usage
 from ostraka.model.ids import Duration, Instant, NodeId
 from ostraka.node.group import Group
 from ostraka.node.tasks.backlog import Pressure
@@ -21,6 +22,9 @@ SAMPLE_SECONDS: Final = 5
 MAX_SAMPLES: Final = 3600 // SAMPLE_SECONDS  # For each node.
 MAX_EVENTS: Final = 500  # For each node.
 MAX_LOADS: Final = 256  # Ranges that a node reports: the busiest ones.
+MAX_CALLERS: Final = 40  # Callers that a node reports.
+MAX_SLOW_CALLS: Final = 50  # For each node.
+MAX_LISTED_CALLERS: Final = 200  # Callers, and slow calls, for all nodes together.
 MAX_LISTED_EVENTS: Final = 2000  # For all nodes together.
 MAX_LISTED_SAMPLES: Final = 4000  # For all nodes together. If there are more, neighbours are joined.
 MIN_HOT_RATE: Final = 100  # Reads and writes per second from which a range can be hot.
@@ -75,6 +79,8 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     findings: tuple[Finding, ...] | None = None  # From a member to data nodes, which don't hear all other nodes.
     question: Question | None = None
     answer: Answer | None = None
+    callers: Annotated[Sequence[Usage], msgspec.Meta(max_length=MAX_CALLERS)] | None = None  # None: unchanged.
+    slow: Sequence[SlowCall] = ()
 
 
 class NodeRecord:
@@ -85,12 +91,15 @@ class NodeRecord:
         self.events: Final[dict[Event, None]] = {}  # An ordered set, as is `samples`.
         self.samples: Final[dict[Sample, None]] = {}
         self.loads: Sequence[Load] = ()
+        self.callers: Sequence[Usage] = ()
+        self.slow: Final[dict[SlowCall, None]] = {}
         self.details: Details | None = None
         self.findings: tuple[Finding, ...] | None = None
         self.clock_offsets: Final[deque[float]] = deque(maxlen=CLOCK_READINGS)  # Its clock minus ours, in seconds.
 
     def forget_present(self) -> None:
         self.health, self.details, self.findings, self.loads = None, None, None, ()
+        self.callers = ()
         self.clock_offsets.clear()
 
     def add(self, report: Report) -> None:
@@ -100,6 +109,9 @@ class NodeRecord:
             self.findings = report.findings
         _extend(self.events, report.events, MAX_EVENTS)
         _extend(self.samples, report.samples, MAX_SAMPLES)
+        _extend(self.slow, report.slow, MAX_SLOW_CALLS)
+        if report.callers is not None:
+            self.callers = report.callers
         if report.loads is not None:
             self.loads = report.loads
 
@@ -146,6 +158,32 @@ class Records:
         for load in sums.values():
             totals[load.keyspace] += load.reads + load.writes
         return [replace(load, is_hot=_is_hot(load, totals[load.keyspace])) for load in sums.values()]
+
+    def callers(self) -> list[Usage]:
+        """The heaviest callers, on all nodes together."""
+        parts = defaultdict[tuple[str, str], list[Usage]](list)
+        for node, record in self.of.items():
+            for usage in record.callers:
+                parts[usage.kind, usage.name].append(replace(usage, node=self._name(node)))
+        return heaviest([_total(each) for each in parts.values()], MAX_LISTED_CALLERS)
+
+    def slow_calls(self) -> list[SlowCall]:
+        """The last slow calls of all nodes, the newest first."""
+        calls = [replace(call, node=self._name(node)) for node, record in self.of.items() for call in record.slow]
+        return nlargest(MAX_LISTED_CALLERS, calls, key=lambda each: each.time)
+
+
+def heaviest(callers: Sequence[Usage], limit: int) -> list[Usage]:
+    """The callers with the most time. A quarter of the places is for those with the most connections."""
+    by_time = sorted(callers, key=lambda each: (each.time, each.calls), reverse=True)
+    first = limit - limit // 4
+    return by_time[:first] + nlargest(limit - first, by_time[first:], key=lambda each: each.connections)
+
+
+def _total(parts: Sequence[Usage]) -> Usage:
+    fields = "calls", "received", "sent", "refused", "abandoned", "waiting", "connections"
+    sums = {field: min(sum([getattr(each, field) for each in parts]), MAX_COUNT) for field in fields}
+    return replace(max(parts, key=lambda each: each.time), **sums)
 
 
 def trusted_details(records: Mapping[NodeId, NodeRecord], group: Group) -> dict[NodeId, Details]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from ostraka.transport.tls import ClientCertificate, Credentials
@@ -17,3 +17,5 @@ class Vitals:
     volume: int = 0  # Bytes of its smallest volume.
     credentials: Sequence[Credentials] = ()
     clients: Callable[[], Iterable[ClientCertificate]] = tuple  # The connected clients' certificates.
+    connections: Callable[[], Mapping[tuple[str, str], int]] = dict  # By the kind and name of their callers.
+    max_connections: int = 0

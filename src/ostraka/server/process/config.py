@@ -120,6 +120,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     backups: BackupSettings = BackupSettings()
     max_connections: int = 1 << 20  # Open files and memory usually allow fewer.
     watch_progress_interval: Duration = WATCH_PROGRESS_INTERVAL
+    slow_call_time: Duration = 3 * SECOND // 10  # Slower calls are logged.
     has_gateway: bool = True  # Serve the JSON gateway.
     cors: tuple[str, ...] = ()  # Origins whose pages may use the JSON gateway from a browser; `*`: all.
     host_whitelist: tuple[str, ...] = ()  # Further host names of this member in HTTP requests; `*`: all.

@@ -134,6 +134,8 @@ class Server:
             config.max_connections, connections_allowed(platform.open_files, platform.memory, config.is_data_node)
         )
         self.listener = Listener(loop, scheduler, node.member, node.router, make_http1, node.traffic, most)
+        platform.vitals.connections = self.listener.connections_by_caller
+        platform.vitals.max_connections = most
         platform.vitals.clients = self.listener.client_certificates
         self.listener.large_requests.scale = platform.scale
         network.serve_client = self.listener.serve_forwarded

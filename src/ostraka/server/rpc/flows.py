@@ -16,7 +16,7 @@ class Flows:
     """The flows of one connection."""
 
     def __init__(self, accounts: Accounts, address: str) -> None:
-        self.anonymous: Final = Flow(accounts.of(ADDRESS, address), address)
+        self.anonymous: Final = Flow(accounts.of(ADDRESS, address.removeprefix("::ffff:")), address)
         self.last = self.anonymous  # That of the last call. It pays for reading the connection's input.
         self._accounts: Final = accounts
         self._by_token: Final[dict[str | None, Flow]] = {}
@@ -38,7 +38,8 @@ class Flows:
             if len(self._by_token) >= MAX_FLOWS:
                 self._by_token.clear()
             flow = self._by_token[token] = Flow(self._accounts.of(USER, caller.user), self.anonymous.address)
-        return flow
+        # An address's cap also binds the users there. The lower cap counts.
+        return self.anonymous if 0 < self.anonymous.account.cap < (flow.account.cap or 1.0) else flow
 
 
 def flows_of(connection: ServerConnection, accounts: Accounts) -> Flows:

@@ -24,7 +24,7 @@ from ostraka.database.features import Feature
 from ostraka.model.ids import SECOND
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.auth.passwords import MAX_PASSWORD_BYTES, MAX_SUPPLIED_COST
-from ostraka.server.auth.simple_tokens import SimpleTokens
+from ostraka.server.auth.simple_tokens import SimpleTokens, tokens_allowed
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import execute, feature_refusal, wait_for_version
 from ostraka.server.rpc.member import Member
@@ -201,7 +201,11 @@ class Auth:
                 raise CallRefused(NO_SIGNING_KEY)
             return tokens.sign(name, revision)
         letters = tokens.new_letters()
-        done = yield Propose(commands.TokenCreate(name, token_digest(letters), tokens.lifetime // SECOND, revision))
+        create = commands.TokenCreate(name, token_digest(letters), tokens.lifetime // SECOND, revision)
+        if self.member.read(ReadStatus()).knows(Feature.MANY_TOKENS):
+            done = yield Propose(commands.TokenCreateUpTo(create, tokens_allowed(tokens.memory, name)))
+        else:
+            done = yield Propose(create)
         if done == error_messages.AUTH_OLD_REVISION:
             return ""
         if isinstance(done, Failure):

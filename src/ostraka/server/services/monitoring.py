@@ -4,17 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from ipaddress import IPv6Address, ip_address
 from typing import Final
 
 import msgspec
 
 from ostraka.api import etcd
-from ostraka.api.monitoring import EVENTS, LOADS, NODES, SAMPLES
+from ostraka.api.monitoring import CALLERS, CAP, EVENTS, LOADS, NODES, SAMPLES, Callers, Cap
+from ostraka.database.cluster.caps import ListCaps
+from ostraka.database.commands import CapCaller, Code, Failure
+from ostraka.database.features import Feature
+from ostraka.node.scheduling.accounts import ADDRESS, USER
 from ostraka.server.monitoring.status import node_statuses
 from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.commands import read_index_for_root, wait_for_feature
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
-from ostraka.server.rpc.steps import Result
+from ostraka.server.rpc.steps import CallRefused, Propose, Result, Steps
 
 
 class Monitoring:
@@ -29,12 +35,47 @@ class Monitoring:
         methods.unary(EVENTS, partial(_answer, records.events), ServedBy.ALL)
         methods.unary(SAMPLES, partial(_answer, records.samples), ServedBy.ALL)
         methods.unary(LOADS, partial(_answer, records.loads), ServedBy.ALL)
+        methods.unary(CALLERS, partial(_answer, self._callers), ServedBy.ALL)
+        methods.unary(CAP, self.cap)
 
     def nodes(self, rpc: Rpc, ask: etcd.MonitoringRequest) -> Result:
         access = self.member.access
         for_root = not access.enabled or access.root_refusal(rpc.call) is None
         return _answer(partial(node_statuses, self.member, for_root), rpc, ask)
 
+    def cap(self, rpc: Rpc, ask: etcd.CapRequest) -> Steps[Result]:
+        """Set or lift the cap of a user or an address."""
+        if refused := (yield from wait_for_feature(rpc, Feature.CAPS)):
+            return refused
+        rpc.check_size()
+        yield from read_index_for_root(rpc)
+        if ask.kind not in (USER, ADDRESS) or ask.percent > 100:
+            raise _invalid("give the kind user or address, and at most 100 percent")
+        access = self.member.access
+        if ask.kind == USER and ask.percent and not (access.enabled and access.state.user(ask.name)):
+            raise _invalid("there is no such user, or users are not enabled: `ostraka top` lists the callers")
+        done = yield Propose(CapCaller(ask.kind, ask.name if ask.kind == USER else _address(ask.name), ask.percent))
+        return done if isinstance(done, Failure) else _answer(self._caps, rpc, ask)
 
-def _answer(read: Callable[[], object], rpc: Rpc, ask: etcd.MonitoringRequest) -> Result:
+    def _callers(self) -> Callers:
+        return Callers(self.member.records.callers(), self.member.records.slow_calls(), self._caps())
+
+    def _caps(self) -> list[Cap]:
+        return [Cap(*each) for each in self.member.read(ListCaps())]
+
+
+def _address(text: str) -> str:
+    """An IP address in the form that accounts have."""
+    try:
+        address = ip_address(text)
+    except ValueError:
+        raise _invalid("give one IP address, without a port, as `ostraka top` shows it") from None
+    return str((isinstance(address, IPv6Address) and address.ipv4_mapped) or address)
+
+
+def _invalid(reason: str) -> CallRefused:
+    return CallRefused(Failure(Code.INVALID_ARGUMENT, f"ostraka: {reason}; nothing was done"))
+
+
+def _answer(read: Callable[[], object], rpc: Rpc, ask: object) -> Result:
     return bytes(etcd.MonitoringResponse(json=msgspec.json.encode(read()).decode()).SerializeToString())

@@ -37,7 +37,7 @@ EVENTS_PER_CHECK: Final = 1000  # The interval at which the limit is checked.
 
 _is_simulating: Final = ContextVar("is_simulating", default=False)
 # Simulated nodes and clients don't write to the log of the real process.
-for _name in ("ostraka.server", "ostraka.events", "ostraka.client", "ostraka.recipes"):
+for _name in ("ostraka.server", "ostraka.server.slow", "ostraka.events", "ostraka.client", "ostraka.recipes"):
     logging.getLogger(_name).addFilter(lambda record: not _is_simulating.get())
 
 

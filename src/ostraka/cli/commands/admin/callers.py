@@ -1,0 +1,92 @@
+"""`ostraka top` lists the heaviest callers and the slow requests. `ostraka cap` limits a caller."""
+
+from __future__ import annotations
+
+import argparse
+import re
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Final
+
+import msgspec
+
+from ostraka.api import etcd
+from ostraka.api.monitoring import CALLERS, CAP, Callers, Cap, SlowCall, Usage
+from ostraka.cli.connection import open_client
+from ostraka.cli.printing import print_as
+from ostraka.cli.request import DONE, command_parser, print_error
+from ostraka.errors import OstrakaError
+
+COLUMNS: Final = (
+    *("caller", "address", "time", "cap", "calls/s", "kB/s in", "kB/s out"),
+    *("refused/s", "abandoned/s", "waiting", "connections"),
+)
+SLOW_COLUMNS: Final = ("time", "node", "ms", "method", "status", "user", "address", "keys")
+
+
+def top(arguments: Sequence[str]) -> int:
+    """Run `ostraka top`. Returns the exit code."""
+    parser = command_parser("top", "List the callers that took the most time in the last five seconds, on all nodes.")
+    parser.add_argument("--slow", action="store_true", help="list the last slow requests instead, the newest first")
+    options = parser.parse_args(arguments)
+    try:
+        found = _ask_callers(options)
+    except OstrakaError as error:
+        return print_error(error)
+    if options.slow:
+        rows = [_slow_row(each) for each in found.slow]
+        print_as(options.output or "table", (), SLOW_COLUMNS, rows, msgspec.to_builtins(found.slow))
+    else:
+        caps = {(each.kind, each.name): f"{each.percent}%" for each in found.caps}
+        rows = [_row(each, caps.get((each.kind, each.name), "")) for each in found.callers]
+        print_as(options.output or "table", (), COLUMNS, rows, msgspec.to_builtins(found.callers))
+    return DONE
+
+
+def cap(arguments: Sequence[str]) -> int:
+    """Run `ostraka cap`. Returns the exit code."""
+    parser = command_parser("cap", "Limit a caller to a share of each node's time. Without arguments, list the caps.")
+    parser.add_argument("kind", nargs="?", choices=("user", "address"), help="the kind of caller")
+    parser.add_argument("name", nargs="?", help="the user's name, or the IP address")
+    parser.add_argument("percent", nargs="?", type=_percent, help="from 1 to 100; `off` lifts the cap")
+    options = parser.parse_args(arguments)
+    if options.kind and options.percent is None:
+        parser.error("give a caller and its share, as in `ostraka cap user batch 10`")
+    try:
+        caps = _set_cap(options) if options.kind else _ask_callers(options).caps
+    except OstrakaError as error:
+        return print_error(error)
+    rows = [(f"{each.kind} {each.name}", f"{each.percent}%") for each in caps]
+    print_as(options.output or "table", (), ("caller", "cap"), rows, msgspec.to_builtins(caps))
+    return DONE
+
+
+def _ask_callers(options: argparse.Namespace) -> Callers:
+    with open_client(options) as client:
+        return msgspec.json.decode(client.call(CALLERS, etcd.MonitoringRequest()).json, type=Callers)
+
+
+def _set_cap(options: argparse.Namespace) -> list[Cap]:
+    with open_client(options) as client:
+        reply = client.call(CAP, etcd.CapRequest(kind=options.kind, name=options.name, percent=options.percent))
+    return msgspec.json.decode(reply.json, type=list[Cap])
+
+
+def _percent(text: str) -> int:
+    if text == "off":
+        return 0
+    if not re.fullmatch(r"(100|[1-9][0-9]?)%?", text):
+        raise argparse.ArgumentTypeError("give a whole number from 1 to 100, or off")
+    return int(text.removesuffix("%"))
+
+
+def _row(it: Usage, cap: str) -> tuple[str, ...]:
+    rates = it.calls, it.received / 1000, it.sent / 1000, it.refused, it.abandoned
+    figures = [f"{each:.1f}" if 0 < each < 10 else f"{each:.0f}" for each in rates]
+    caller = f"{it.kind} {it.name}", it.address if it.kind == "user" else ""
+    return *caller, f"{it.time:.0%} of {it.node}", cap, *figures, str(it.waiting), str(it.connections)
+
+
+def _slow_row(it: SlowCall) -> tuple[str, ...]:
+    time = datetime.fromtimestamp(it.time).astimezone().isoformat(" ", "seconds")
+    return time, it.node, f"{1000 * it.seconds:.0f}", it.method, it.status, it.user, it.address, it.keys

@@ -12,6 +12,8 @@
 //	lock, renew
 //	        the same with a lease for each caller: see sessions.go;
 //	watch   a fixed number of updates under three watches: see watches.go;
+//	careful, careless
+//	        a light load with locks, and one beyond the capacity: see neighbours.go;
 //	operation
 //	        a fixed amount of lists, locks or other work: see operations.go.
 //
@@ -58,8 +60,9 @@ func main() {
 
 func run() error {
 	var work workload
-	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, previous, transact, stm, lock, renew, watch or operation")
-	name := flag.String("operation", "", "for operation: its name")
+	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, previous, transact, stm, lock, renew, watch, careful, careless or operation")
+	name := flag.String("operation", "", "for operation and careless: its name")
+	rate := flag.Float64("rate", 0, "for careless: calls per second; 0: a closed loop")
 	older := flag.Int64("older", 0, "for operation: the revision of older lists")
 	updates := flag.Int("updates", 8000, "for watch: the number of updates")
 	endpoints := flag.String("endpoints", "", "the nodes' client URLs, with commas between them; the first is used first")
@@ -95,6 +98,10 @@ func run() error {
 		result, err = fill(nodes, work)
 	case "watch":
 		result, err = watchUpdates(nodes, work, *updates)
+	case "careful":
+		result, err = careful(nodes, work)
+	case "careless":
+		result, err = careless(nodes, *name, *rate, work)
 	case "operation":
 		result, err = operate(nodes, *name, work.keyspace, *older)
 	default:

@@ -377,3 +377,12 @@ class Storm:
 @pytest.mark.parametrize("seed", range(share(40)))
 def test_random_operations_miss_and_repeat_no_event(seed, held):
     Storm(seed, held).run(400)
+
+
+def test_an_event_overtakes_those_of_a_range_with_very_many_watchers():
+    db = WatchedDatabase()
+    many, one = [db.watch(Request(b"a")) for _ in range(1000)], db.watch(Request(b"b"))
+    for key in (b"a", b"b"):
+        db.do(put(key))
+        db.watchers.turn()
+    assert events_of(one) and not events_of(many[-1])

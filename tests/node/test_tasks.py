@@ -179,9 +179,7 @@ def test_a_second_large_job_slows_no_writer():
     assert sampled([*range(900, 800, -1), *range(5000, 4950, -1)]) == (MAX_SHARE, 0, False)
 
 
-def test_the_writes_of_a_slowed_keyspace_take_turns():
+def test_the_highest_pressure_counts():
     backlogs = Backlogs()
     backlogs.update([], [Pressure("move", "orders", 2, MILLISECOND), Pressure("move", "orders", 4, 0)])
-    waits = [backlogs.admit_write("orders", SECOND, 2 * MILLISECOND) for _ in range(4)]
-    assert waits == [0, MILLISECOND, 2 * MILLISECOND, None] and backlogs.share("move", "orders") == 4
-    assert [backlogs.admit_write("", SECOND, 0) for _ in range(2)] == [0, 0]
+    assert backlogs.write_gaps == {"orders": MILLISECOND} and backlogs.share("move", "orders") == 4

@@ -11,7 +11,6 @@ from contextlib import asynccontextmanager
 
 from ostraka.api import etcd
 from ostraka.errors import NotLeader
-from ostraka.server.connections.fair_scheduler import FairScheduler
 from ostraka.server.connections.http import Http1Server, HttpPages
 from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.probes import Probes
@@ -120,14 +119,11 @@ async def a_port(
     """`credentials`: the port uses TLS."""
     loop = asyncio.get_running_loop()
     clock = LoopClock(loop)
-    scheduler = FairScheduler(clock.call_soon, loop.call_later)
-    world = World(
-        clock=clock, platform={"call_last": clock.call_last, "pause_after_reads": scheduler.pause_after_reads}
-    )
+    world = World(clock=clock, platform={"call_last": clock.call_last})
     traffic = Traffic()
     registry = metrics_registry(world.member, traffic, Activity(world.member))
     http1 = Http1Server(HttpPages(world.member, Probes(world.member), registry, world.router, **pages), loop)
-    listener = Listener(loop, scheduler, world.member, world.router, lambda: http1, traffic, max_connections)
+    listener = Listener(loop, world.member, world.router, lambda: http1, traffic, max_connections)
     listener.http1 = http1
     sock = bind(host, 0)
     address = sock.getsockname()

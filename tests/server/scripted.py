@@ -9,7 +9,7 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from ostraka.api.services import METHODS
-from ostraka.database.commands import encode
+from ostraka.database.commands import COMMAND_VERSION, ClusterVersion, encode
 from ostraka.errors import StorageError
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members, Request
@@ -123,7 +123,8 @@ class World(Caller):
     def __init__(self, members=MEMBERS, byzantine=False, clock=None, platform=None, **settings: Any) -> None:
         """`platform`: attributes of `Platform`. `settings`: fields of `ServerConfig`."""
         self.clock, self.disk, self.state_size = clock or SteppedClock(), ManualDisk(), 4096
-        self.store = PatchableStore(MemoryStore(self.clock.call_soon))
+        self.memory = MemoryStore(self.clock.call_soon)
+        self.store = PatchableStore(self.memory)
         self.platform = Platform(self.clock, Random(1))
         vars(self.platform).update(platform or {}, state_size=lambda: self.state_size)
         if byzantine:
@@ -146,6 +147,9 @@ class World(Caller):
         for command in commands:
             self.group.propose(Request(encode(command)), lambda reply, error: None)
         self.engine.decide()
+
+    def raise_version(self) -> None:
+        self.execute(ClusterVersion(COMMAND_VERSION))
 
     def damage_state(self, error: StorageError) -> StorageError:
         """Let all reads of the default group's state raise this error. Returns it."""

@@ -96,6 +96,7 @@ class Feature(Enum):
     MANY_TOKENS = VERSION_15, "more than 1,000 tokens of a user"
     CAPS = VERSION_15, "caps on callers", "one faulty member could slow any caller"
     MOVES_BY_KEY = VERSION_15, "moves that read only their range"
+    INDEXED_COUNTS = VERSION_15, "counts within transactions that need not read their keys"
     STUBS = VERSION_15, "tables of format 8"
 
     def __init__(self, version: int, title: str, pbft: Pbft | str = "") -> None:

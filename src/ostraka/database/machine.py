@@ -90,6 +90,7 @@ class Database:
         before = encode(context.state)
         context.index, context.position, context.changes, context.now = entry.index, 0, [], entry.stamp
         context.notices, context.epoch = [], entry.epoch
+        context.indexed_changes, context.efforts = 0, None
         context.budget = budget = ResultBudget(context.state.knows(Feature.RESULT_LIMITS))
         replies: list[list[bytes]] = []
         for batch in entry.batches:
@@ -115,11 +116,11 @@ class Database:
         changes, context.changes = context.changes, []  # Freeing them is faster while they are in the CPU's cache.
         deletions = context.deletions
         if context.indexes is not None:
-            context.indexes.note_changes(changes)
+            context.indexes.note_changes(changes[context.indexed_changes :])
             context.indexes.note_removed(deletions.removed, context.state.revision)
         if not (deletions.begun or deletions.removed):
-            return Outcome(replies, changes, moved, context.notices)
-        outcome = Outcome(replies, changes, moved, context.notices, deletions.begun, deletions.removed)
+            return Outcome(replies, changes, moved, context.notices, (), (), context.efforts)
+        outcome = Outcome(replies, changes, moved, context.notices, deletions.begun, deletions.removed, context.efforts)
         deletions.begun, deletions.removed = [], []
         return outcome
 

@@ -9,7 +9,7 @@ Evidence: tests/database/test_results.py. Reasons: docs/decisions/0024-results-a
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from ostraka.database import error_messages, mvcc
@@ -24,6 +24,10 @@ SMALL_RESULT_BYTES: Final = 64 << 10  # Results up to this size are built on all
 MAX_DELETED_BYTES = 16 << 20  # Long keys that one log entry deletes. That takes 13 times as much memory.
 SHORT_KEY_BYTES: Final = 256  # Only a key's bytes beyond this length count for that limit.
 PAIR_BYTES: Final = mvcc.PAIR_BYTES
+ROWS_PER_PUT: Final = 4  # Reading this number of rows takes about as long as a put.
+
+CountKeys = Callable[[Range, int], int | None]
+"""Counts a range without reading it: see `Context.count_keys`."""
 
 
 class Cost:
@@ -39,6 +43,9 @@ class Cost:
         self.copied_bytes = 0  # Values that puts with `ignore_value` write again.
         self.deleted_bytes = 0  # See `MAX_DELETED_BYTES`.
         self.limits: dict[DeleteRange, int] | None = None  # See `Deletions.limits`. Hidden keys cost nothing.
+        self.rows_read = 0
+        self.count_keys: CountKeys | None = None
+        self.counts: dict[Range, int] | None = None  # The results of `count_keys`, from before the command.
         self._max_bytes: Final = MAX_RESULT_BYTES if strict else 2 * MAX_RESULT_BYTES
         self._rows_left = MAX_READ_ROWS if strict else 2 * MAX_READ_ROWS
         self._puts: Final[list[tuple[bytes, int]]] = []  # Keys with the sizes of their values, sorted.
@@ -55,6 +62,7 @@ class Cost:
     def count_row(self, row: bytes) -> bool:
         """Count a row that is read. Returns False if there are too many."""
         self._rows_left -= mvcc.row_cost(row)
+        self.rows_read += 1
         return self._rows_left >= 0
 
     def count_deletion(self, key: bytes) -> bool:
@@ -75,7 +83,8 @@ class Cost:
             elif type(operation) is Range:
                 while puts:
                     insort(self._puts, puts.pop())
-                self._add_read(table, operation, revision)
+                if not self._add_count(operation):
+                    self._add_read(table, operation, revision)
             elif type(operation) is DeleteRange and (operation.prev_kv or operation.range_end):
                 deleted = Range(operation.key, operation.range_end, count_only=not operation.prev_kv)
                 self._add_read(table, deleted, revision, bool(operation.range_end), self.limit_of(operation))
@@ -83,6 +92,18 @@ class Cost:
     def limit_of(self, deletion: DeleteRange) -> int:
         """The rows that a deletion removes at once."""
         return mvcc.UNLIMITED_ROWS if self.limits is None else self.limits.get(deletion, mvcc.UNLIMITED_ROWS)
+
+    def _add_count(self, query: Range) -> bool:
+        """Count a read by `count_keys`. Returns False if that is not possible."""
+        if self.count_keys is None or not (query.count_only and query.range_end) or query.revision:
+            return False
+        count = self.count_keys(query, self._rows_left) if self.refusal is None else None
+        if count is None:
+            return False
+        self._rows_left -= count  # A replica without the index has just read them all.
+        self.counts = self.counts or {}
+        self.counts[query] = count
+        return True
 
     def _add_put(self, table: TableView, put: Put) -> int:
         """Count a put that reads its key. Returns the size of the new value."""

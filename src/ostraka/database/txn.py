@@ -119,14 +119,15 @@ def execute(
     budget: ResultBudget | None = None,
     deletions: Deletions | None = None,
     entry_changes: int = 0,
+    cost: Cost | None = None,
 ) -> tuple[TxnDone | Failure, list[Change]]:
     """Execute a transaction without `txn_error` on a store that is at `revision`. Returns its result and changes.
 
     `budget`: limits the results. With the result `RESULTS_OMITTED`, the transaction was executed.
     `deletions`: lets large deletions hide keys, which the result and the changes then lack. `table` must be its table.
-    `entry_changes`: the number of earlier changes of the log entry.
+    `entry_changes`: the number of earlier changes of the log entry. `cost`: a new one, which the caller keeps.
     """
-    cost = Cost(budget is not None and budget.strict)
+    cost = cost or Cost(budget is not None and budget.strict)
     branch = _measured_branch(table, txn, revision, compact_revision, cost, deletions, entry_changes)
     if not isinstance(branch, _Branch):
         return branch, []
@@ -277,6 +278,7 @@ def _measured_branch(
     operations = tuple(_flat_operations(branch)) if branch.nested else branch.operations
     if deletions is not None and any(type(each) is _DeleteRange and each.range_end != b"" for each in operations):
         cost.limits = deletions.limits(operations, entry_changes)
+        cost.count_keys = None  # `_Execution._read` would miss hidden keys.
     cost.add(table, operations, revision)
     return branch
 
@@ -372,10 +374,19 @@ class _Execution:
                 responses.append(self.run(next(nested)))
             elif self._with_results:
                 assert type(operation) is _Range, "`txn_error` refuses empty operations"
-                found = read_range(self._table, operation, before + bool(changes), self._compacted)
-                assert type(found) is RangeDone, f"checked before: {found}"
-                responses.append(found)
+                responses.append(self._read(operation))
         return _TxnDone(before + bool(changes), branch.succeeded, tuple(responses))
+
+    def _read(self, query: Range) -> RangeDone:
+        revision, counts = self._before + bool(self.changes), self._cost.counts
+        if counts is not None and query in counts:
+            start, stop = mvcc.present_rows(query.key, query.range_end)
+            within = [each for each in self.changes if start <= b"c" + each.key < stop]
+            added = sum([(each.old is None) - (each.new is None) for each in within])
+            return RangeDone(revision, (), False, counts[query] + added)
+        found = read_range(self._table, query, revision, self._compacted)
+        assert type(found) is RangeDone, f"checked before: {found}"
+        return found
 
     def _put(self, operation: Put) -> PutDone:
         before, changes = self._before, self.changes

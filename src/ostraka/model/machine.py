@@ -68,6 +68,8 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     notices: Sequence[Any] = ()  # Commands that all members react to, beside their effect on the state.
     deletions: Sequence[Any] = ()  # New large deletions. `changes` lacks their hidden keys: see `database.deletions`.
     removed_keys: Sequence[bytes] = ()  # Hidden keys whose present rows were removed.
+    # The estimated further work of costly requests, counted in puts, by their positions in the entry, from 1.
+    efforts: dict[int, int] | None = None
 
 
 class Machine(Protocol):

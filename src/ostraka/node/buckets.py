@@ -157,7 +157,10 @@ class BucketDriver(Driver):
             self._knows_loss = True
             arrived.insert(0 if self.replica.buckets else len(arrived), DataLost())  # After the first `Configure`.
         self.replica.peers.avoided = self._host.health.avoided
+        began = self._host.clock.now()
         wanted = self.replica.step(arrived, now)
+        if self._answers:
+            self._host.apply_costs.share(self._host.clock.now() - began)
         self.deadline = self.replica.deadline
         for effect in wanted:
             match effect:

@@ -22,7 +22,7 @@ from ostraka.model import effects, events
 from ostraka.model.effects import Effect, Record
 from ostraka.model.engine import Consensus, Engine, Status
 from ostraka.model.events import Event
-from ostraka.model.ids import DEFAULT_GROUP, ClusterTime, Epoch, GroupId, Index, Instant, NodeId, Token
+from ostraka.model.ids import DEFAULT_GROUP, ClusterTime, Duration, Epoch, GroupId, Index, Instant, NodeId, Token
 from ostraka.model.machine import Machine, Outcome, Query, QueryAnswer
 from ostraka.model.pieces import digest_of_pieces
 from ostraka.model.requests import Entry, Kind, Members, Request, SnapshotMeta, genesis
@@ -34,6 +34,7 @@ from ostraka.node.reads.waiting import ReadWaiters, Ready
 from ostraka.node.recovery.log_damage import has_quorum_without
 from ostraka.node.refresher import Refresher
 from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE, rejection_error, stopped_error, stranded_error
+from ostraka.node.scheduling.scheduler import LONG_TURN_TIME
 from ostraka.node.signing import GroupSigner
 from ostraka.node.snapshots.group_snapshots import GroupSnapshots
 from ostraka.node.snapshots.log_retention import LogRetention
@@ -59,6 +60,11 @@ TABLE_CACHE_BYTES: Final = 32 << 20
 """Maximum size of the default group's cached rows. A put reads the row that it replaces."""
 KEYSPACE_CACHE_BYTES: Final = 8 << 20
 """The same for each group of a sharded keyspace, since a member may have many of them."""
+
+MAX_APPLY_TIME = LONG_TURN_TIME  # After this time, applying pauses before the next entry.
+MAX_PAUSED_ENTRIES: Final = 1024
+MAX_PAUSED_BYTES: Final = 8 << 20
+"""Applying does not pause before more than this. The engine would accept further entries, and they would pile up."""
 
 _NO_CALLERS: Final[dict[int, tuple[Token, ...]]] = {}
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -115,6 +121,7 @@ class Group(Driver):
         self._decode_record: Final = record_decoder(consensus.record)
         self._can_wait: Final = consensus.can_wait
         self._later_effects: list[Effect] = []  # Effects of the last turn that are still to be carried out.
+        self._unapplied: effects.Commit | None = None  # Committed entries before which applying has paused.
         self._proposals: list[tuple[Token, Request]] = []
         self._token: Token = 0
         self._answers: dict[Token, Answer] = {}
@@ -400,6 +407,12 @@ class Group(Driver):
         """Carry out the remaining effects of the last turn."""
         rest, self._later_effects = self._later_effects, []
         for effect in rest:
+            if (
+                self._unapplied is not None
+                and type(effect) is not effects.Commit
+                and type(effect) is not effects.ReadAt
+            ):
+                self._continue_applying(False)  # The engine relies on the order of its effects.
             self._handlers[type(effect)](effect)
 
     def commit_table(self) -> None:
@@ -422,6 +435,7 @@ class Group(Driver):
         self.snapshots.stop_pull()
         self.unsent.clear()
         self._later_effects.clear()
+        self._set_unapplied(None)
         self.inbox = [events.SaveFailed(str(failure))]
         self.step(self._host.clock.now())
         self.finish_turn()
@@ -484,39 +498,54 @@ class Group(Driver):
         self.retention.load(effect, loaded)
 
     def _commit(self, effect: effects.Commit) -> None:
+        earlier = self._unapplied
+        if earlier is None:
+            self._apply(effect, True)
+            return
+        self._unapplied = effects.Commit(earlier.entries + effect.entries, earlier.named + effect.named, effect.ledger)
+        if not self._may_pause(self._unapplied, 0):
+            self._continue_applying(True)
+
+    def _continue_applying(self, may_pause: bool) -> None:
+        rest = self._unapplied
+        if rest is not None:
+            self._set_unapplied(None)
+            self._apply(rest, may_pause)
+            self._turns.schedule(self)
+
+    def _set_unapplied(self, rest: effects.Commit | None) -> None:
+        self._host.apply_costs.backlogs += (rest is not None) - (self._unapplied is not None)
+        self._unapplied = rest
+
+    def _may_pause(self, effect: effects.Commit, place: int) -> bool:
+        """True if applying may pause before the entry at this place. A `ledger` fits only the state after the last."""
+        if effect.ledger or self.byzantine or len(effect.entries) - place > MAX_PAUSED_ENTRIES:
+            return False
+        return sum([entry.size() for entry in effect.entries[place:]]) <= MAX_PAUSED_BYTES
+
+    def _apply(self, effect: effects.Commit, may_pause: bool) -> None:
+        """Apply entries. After a long turn, the rest waits for the next, so that heartbeats and probes get through."""
         awaited: dict[Index, dict[int, tuple[Token, ...]]] = {}
         for named in effect.named:
             awaited.setdefault(named.index, {})[named.batch] = named.tokens
-        began = self._host.clock.now()
-        for entry in effect.entries:
-            if self.table.is_full():  # After a start, a single event commits all entries of the log.
-                self.commit_table()
-            assert entry.index == self.meta.index + 1, f"entry {entry.index} committed after {self.meta.index}"
-            members = entry.members if entry.kind == Kind.MEMBERS and entry.members else self.meta.members
-            self.has_partial_entry = True
+        clock = self._host.clock
+        began = clock.now()
+        until = began + MAX_APPLY_TIME
+        for place, entry in enumerate(effect.entries):
+            if may_pause and place and began > until:
+                if self._may_pause(effect, place):
+                    rest = tuple([each for each in effect.named if each.index >= entry.index])
+                    self._set_unapplied(effects.Commit(effect.entries[place:], rest))
+                    clock.call_soon(partial(self._host.attempt, partial(self._continue_applying, True)))
+                    break
+                until = began + MAX_APPLY_TIME
             callers = awaited.get(entry.index, _NO_CALLERS)
-            given = msgspec.structs.replace(entry, members=members) if self.byzantine else entry
-            outcome = self.machine.apply(given, self.table, callers)
-            self.has_partial_entry = False
-            if not self.byzantine:  # PBFT needs no eras: its checkpoints have digests.
-                self.eras.note(entry, self.meta.epoch)
-            self.meta = SnapshotMeta(entry.epoch, entry.index, entry.stamp, members, ledger=effect.ledger)
-            size = entry.size()
-            self.unflushed_bytes += size
-            self._host.metrics.proposals_applied += sum(map(len, outcome.replies))
-            self._uncommitted += 1 + size
-            for observer in self.observers:
-                observer(entry, outcome)
-            if outcome.notices or outcome.members_changed:
-                for observer in self.notice_observers:
-                    observer(entry, outcome)
-            if outcome.members_changed:
-                self.on_members_changed()
-            if callers:  # Now, because the replies of all entries together may not fit into memory.
-                self.unflushed_time += self._host.clock.now() - began
-                self._answer(callers, outcome)
-                began = self._host.clock.now()
-        self.unflushed_time += self._host.clock.now() - began
+            outcome = self._apply_entry(entry, effect.ledger, callers)
+            ended = clock.now()
+            self.unflushed_time += ended - began
+            # Now, because the replies of all entries together may not fit into memory.
+            self._answer(callers, outcome, ended - began, ended)
+            began = clock.now() if callers and entry is not effect.entries[-1] else ended
         self.read_waiters.serve(self.applied)
         if self._uncommitted > STORE_BATCH_BYTES:  # Not in this call, so that the answers are sent first.
             self._host.clock.call_soon(partial(self._host.attempt, self.commit_table))
@@ -524,12 +553,50 @@ class Group(Driver):
         # This event can wait for the next turn, so it does not schedule one.
         self.inbox.append(events.Applied(self.applied, self.flushed, self.retention.first))
 
-    def _answer(self, callers: dict[int, tuple[Token, ...]], outcome: Outcome) -> None:
-        """Pass an entry's replies to their callers. `callers`: their tokens, by the position of their batch."""
+    def _apply_entry(self, entry: Entry, ledger: bytes, callers: dict[int, tuple[Token, ...]]) -> Outcome:
+        if self.table.is_full():  # After a start, a single event commits all entries of the log.
+            self.commit_table()
+        assert entry.index == self.meta.index + 1, f"entry {entry.index} committed after {self.meta.index}"
+        members = entry.members if entry.kind == Kind.MEMBERS and entry.members else self.meta.members
+        self.has_partial_entry = True
+        given = msgspec.structs.replace(entry, members=members) if self.byzantine else entry
+        outcome = self.machine.apply(given, self.table, callers)
+        self.has_partial_entry = False
+        if not self.byzantine:  # PBFT needs no eras: its checkpoints have digests.
+            self.eras.note(entry, self.meta.epoch)
+        self.meta = SnapshotMeta(entry.epoch, entry.index, entry.stamp, members, ledger=ledger)
+        size = entry.size()
+        self.unflushed_bytes += size
+        self._uncommitted += 1 + size
+        for observer in self.observers:
+            observer(entry, outcome)
+        if outcome.notices or outcome.members_changed:
+            for observer in self.notice_observers:
+                observer(entry, outcome)
+        if outcome.members_changed:
+            self.on_members_changed()
+        return outcome
+
+    def _answer(self, callers: dict[int, tuple[Token, ...]], outcome: Outcome, took: Duration, now: Instant) -> None:
+        """Pass an entry's replies to their callers, each with its part of the time for which the entry was applied.
+
+        `callers`: their tokens, by the position of their batch.
+        """
+        costs, efforts = self._host.apply_costs, outcome.efforts
+        requests = sum(map(len, outcome.replies))
+        self._host.metrics.proposals_applied += requests
+        costs.note_entry(took, requests, now)
+        if not callers and not efforts and outcome.changes and self.id == DEFAULT_GROUP:
+            costs.foreign_write_at = now
+        unit = took // max(requests + (sum(efforts.values()) if efforts else 0), 1)
         for batch, tokens in callers.items():
+            position = sum(map(len, outcome.replies[:batch])) if efforts else 0
             for token, reply in zip(tokens, outcome.replies[batch], strict=True):
+                position += 1
+                costs.present = unit * (1 + efforts.get(position, 0)) if efforts else unit
                 self._answers.pop(token)(reply, None)
             self._host.metrics.proposals_committed += len(tokens)
+        costs.present = 0
 
     def _read_at(self, effect: effects.ReadAt) -> None:
         self.read_waiters.wait(effect.index, effect.tokens)

@@ -15,6 +15,8 @@ from ostraka.node.flush_policy import COMMIT_INTERVAL, FlushPolicy
 from ostraka.node.health import NodeHealth
 from ostraka.node.metrics import NodeMetrics
 from ostraka.node.scheduling.accounts import Accounts
+from ostraka.node.scheduling.apply_costs import ApplyCosts
+from ostraka.node.scheduling.scheduler import Scheduler
 from ostraka.node.snapshots.state_location import DESCRIPTORS
 from ostraka.node.tasks.backlog import Backlogs
 from ostraka.node.timeline import Timeline
@@ -63,6 +65,8 @@ class HostCore:
         self.timeline: Final = Timeline()
         self.health: Final = NodeHealth()
         self.accounts: Final = Accounts()
+        self.scheduler: Final = Scheduler(clock, self.accounts)
+        self.apply_costs: Final = ApplyCosts()
         self.backlogs: Final = Backlogs()
         self.room: Callable[[], int | None] = lambda: None  # The bytes by which the groups' `live_size` may still grow.
         # The free bytes that retained segments may take. Negative: the disk is nearly full.

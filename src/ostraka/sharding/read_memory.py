@@ -16,6 +16,10 @@ SMALL_READ_BYTES = 2 << 20
 """A request with fewer bytes is never refused because of other requests."""
 
 
+class ReadMemoryFull(Overloaded):
+    """Other requests hold the memory that this one needs."""
+
+
 class ReadMemory:
     """The memory of all running requests, in all keyspaces."""
 
@@ -51,7 +55,9 @@ class Share:
         if self.used > MAX_READ_BYTES:
             return False
         if self._memory.used > MAX_READ_BYTES and self.used > SMALL_READ_BYTES:
-            raise Overloaded("other large requests use the memory of this member; nothing was done: try again later")
+            raise ReadMemoryFull(
+                "other large requests use the memory of this member; nothing was done: try again later"
+            )
         return True
 
     def clear(self) -> None:

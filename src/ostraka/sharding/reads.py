@@ -143,7 +143,7 @@ def read_packed(
     if isinstance(listing, Failure):
         return listing
     for _ in listing.pack(header(listing.revision)):
-        yield Pause(0)
+        yield Pause(0, gives_way=True)
     return listing.response
 
 
@@ -231,7 +231,7 @@ class PageFetcher:
             if self._was_full or share.rows > ROWS_PER_TURN:
                 share.rows = 0
                 is_long = self._was_full and not (listing.packs or listing.unread.limit or listing.unread.count_only)
-                yield Pause(PAGE_PAUSE if is_long else 0)  # Let other requests run.
+                yield Pause(PAGE_PAUSE if is_long else 0, gives_way=True)
         return None
 
     def add_page(self, listing: Listing) -> Work[Page | Failure]:

@@ -71,6 +71,7 @@ class Pause(msgspec.Struct, frozen=True, gc=False):
     """Wait for this time. Result: None."""
 
     duration: Duration
+    gives_way: bool = False  # It only lets others run. The work of a call waits for its next turn instead.
 
 
 class Released(msgspec.Struct, frozen=True, gc=False):

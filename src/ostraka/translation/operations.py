@@ -11,7 +11,7 @@ from collections.abc import Callable, Generator
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.api.packing import Packer, pack_more_keys
+from ostraka.api.packing import Packer, pack_more_keys, pack_range_end
 from ostraka.database.commands import (
     Compare,
     DeleteDone,
@@ -132,7 +132,7 @@ def txn_response(packer: Packer, done: TxnDone) -> bytes:
 
 
 def response_in_steps(packer: Packer, done: DeleteDone | TxnDone, pause: object) -> Generator[Any, Any, bytes]:
-    """The same as `delete_response` or `txn_response`, but it yields `pause` between the parts of many deleted keys."""
+    """The same as `delete_response` or `txn_response`, but it yields `pause` between the parts of many keys."""
     if isinstance(done, DeleteDone):
         parts = [packer.delete_response(done.revision, done.deleted, done.previous[:PAIRS_PER_STEP])]
         for first in range(PAIRS_PER_STEP, len(done.previous), PAIRS_PER_STEP):
@@ -144,6 +144,12 @@ def response_in_steps(packer: Packer, done: DeleteDone | TxnDone, pause: object)
         if isinstance(each, DeleteDone):
             packed = yield from response_in_steps(_NESTED, each, pause)
             responses.append((b"\x1a", packed))
+        elif isinstance(each, RangeDone) and len(each.kvs) > PAIRS_PER_STEP:
+            parts = [_NESTED.header(each.revision)]
+            for first in range(0, len(each.kvs), PAIRS_PER_STEP):
+                yield pause
+                parts.append(pack_more_keys(each.kvs[first : first + PAIRS_PER_STEP]))
+            responses.append((b"\x0a", b"".join([*parts, pack_range_end(each.more, each.count)])))
         else:
             responses.append(_response_op(each))
     return packer.txn_response(done.revision, done.succeeded, responses)

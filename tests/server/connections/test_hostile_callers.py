@@ -13,6 +13,7 @@ from ostraka.transport.http2 import PREFACE
 from ostraka.transport.http2 import frames as f
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.connection import MAX_INCOMPLETE_BYTES
+from ostraka.transport.http2.frames import window_update
 from ostraka.transport.http2.headers import literal
 from tests.server.ports import RANGE, STATUS, a_port, in_loop
 
@@ -90,13 +91,19 @@ async def test_a_client_with_many_open_calls_is_queued():
         client = await port.grpc()
         await client.answered(client.send(STATUS, etcd.StatusRequest()))
         [protocol] = port.listener.grpc
-        assert protocol in port.listener.scheduler._active
+
+        async def is_queued():
+            await port.until(lambda: not port.listener.scheduler._is_in_turn)
+            protocol.data_received(window_update(0, 1))
+            return not port.listener.scheduler.is_idle
+
+        assert not await is_queued()
         unanswered = etcd.RangeRequest(key=b"k")
         for _ in range(MAX_IMMEDIATE_CALLS + 1):
             client.send(RANGE, unanswered)
         await port.until(lambda: len(protocol.connection.streams) > MAX_IMMEDIATE_CALLS)
         await client.answered(client.send(STATUS, etcd.StatusRequest()))
-        assert protocol not in port.listener.scheduler._active
+        assert await is_queued()
 
 
 @in_loop

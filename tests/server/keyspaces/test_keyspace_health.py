@@ -1,7 +1,6 @@
 """Watches, readiness and status follow their keyspace, and not the members."""
 
 from functools import partial
-from types import SimpleNamespace
 
 import pytest
 
@@ -9,11 +8,11 @@ from ostraka.api import etcd
 from ostraka.consensus.engines import ENGINES
 from ostraka.database import commands as c
 from ostraka.node.catalog.registration import publish_keyspace_urls
+from ostraka.server.admission import gates
 from ostraka.server.keyspaces.readiness import confirm_node, lag
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.metrics import metrics_registry
-from ostraka.server.rpc import large_requests
 from ostraka.server.services.watch import service
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor, Reserves
 from ostraka.sharding.commands import BeginMove, Decide, Prepare, TxnId, Write
@@ -192,14 +191,16 @@ def test_the_limit_and_the_metrics_of_watches_cover_all_keyspaces(monkeypatch):
 
 
 def test_large_requests_wait_for_each_other_without_the_members(monkeypatch):
-    monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 1)
-    cluster, begun = Placed(), []
+    monkeypatch.setattr(gates, "MAX_LARGE_REQUEST_BYTES", 1)
+    cluster = Placed()
     cluster.cut((4,), MEMBERS)
     cluster.wait(6)
+    port = Port(cluster, 4)
+    gate = port.member.gates.large_requests
+    port.server.on_large_request = gate.handle
     for _ in range(2):
-        call = SimpleNamespace(handle=begun.append, open_inbox=SimpleNamespace, connection=SimpleNamespace())
-        cluster.nodes[4].server.member.large_requests.handle(call, bytes(1 << 20))
-    assert len(begun) == 1
+        port.call("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"a", value=bytes(20_000)))
+    assert gate.used and gate.queue.size == 1
 
 
 def test_the_disk_is_checked_after_large_writes_to_a_sharded_keyspace():

@@ -11,8 +11,9 @@ import pytest
 from ostraka.api import etcd
 from ostraka.database.commands import DeleteRange, Put, encode
 from ostraka.model.requests import Members, Request
+from ostraka.server.admission.gates import MAX_LONG_READS
 from ostraka.server.kv import ranges
-from ostraka.server.kv.ranges import CLIENT_BYTES_PER_TURN, MAX_LONG_READS, ROWS_PER_TURN
+from ostraka.server.kv.ranges import CLIENT_BYTES_PER_TURN, ROWS_PER_TURN
 from ostraka.server.process.counters import Activity, Traffic
 from ostraka.server.process.metrics import metrics_registry
 from ostraka.transport.http2.client import ClientConnection
@@ -39,7 +40,7 @@ def with_keys() -> World:
             propose(made, Put(b"k%05d" % number, b"%d" % version))
     made.engine.decide()
     looks = count()
-    made.clock.now = lambda: next(looks) * ranges.MAX_TURN_TIME  # type: ignore[method-assign]
+    made.clock.now = lambda: next(looks) * ranges.SHORT_TURN_TIME  # type: ignore[method-assign]
     return made
 
 

@@ -10,8 +10,9 @@ from ostraka.api import etcd
 from ostraka.database.commands import Compact, DeleteRange, Put, encode
 from ostraka.errors import StorageError
 from ostraka.model.requests import Request
+from ostraka.server.admission.gates import MAX_LONG_READS
 from ostraka.server.kv import ranges
-from ostraka.server.kv.ranges import CALL_COST, MAX_LONG_READS, NANOSECONDS_PER_ROW, ROWS_PER_TURN
+from ostraka.server.kv.ranges import ROWS_PER_CALL, ROWS_PER_TURN
 from ostraka.sharding import read_memory
 from ostraka.transport.http2.errors import Status
 from tests.server.scripted import World
@@ -35,7 +36,7 @@ def quick() -> World:
 def world(quick: World) -> World:
     """A member like `quick`, but its clock advances so fast that every turn reaches its time limit."""
     looks = count()
-    quick.clock.now = lambda: next(looks) * ranges.MAX_TURN_TIME  # type: ignore[method-assign]
+    quick.clock.now = lambda: next(looks) * ranges.SHORT_TURN_TIME  # type: ignore[method-assign]
     return quick
 
 
@@ -151,16 +152,16 @@ def test_pages_report_the_number_of_keys_left(world, size):
 
 def test_later_pages_use_the_count_of_the_first(quick):
     behind = asked(quick, all_keys(limit=10)).kvs[-1].key + b"\0"
-    quick.server.spent = 0
+    quick.clock.run()
     assert asked(quick, etcd.RangeRequest(key=behind, range_end=b"l", limit=10)).count == KEYS - 10
-    assert quick.server.spent == (CALL_COST + 11) * NANOSECONDS_PER_ROW
+    assert quick.host.scheduler._rows == ROWS_PER_CALL + 11
 
 
 def test_a_page_without_a_count_costs_only_its_own_keys(quick):
-    quick.server.spent = 0
+    quick.clock.run()
     page = asked(quick, all_keys(limit=10), **{ranges.UNCOUNTED: "1"})
     assert (len(page.kvs), page.more, page.count) == (10, True, 0)
-    assert quick.server.spent == (CALL_COST + 11) * NANOSECONDS_PER_ROW
+    assert quick.host.scheduler._rows == ROWS_PER_CALL + 11
     assert asked(quick, all_keys(limit=10)).count == KEYS, "this count was not cached"
 
 

@@ -232,5 +232,5 @@ def test_writes_beyond_the_rate_are_refused_without_effect_and_reads_do_not_wait
     assert port.ask(RANGE, key=b"a").count == 1 and not calls[1]
     assert Port(cluster, 1, "").ask(PUT, key=b"a").header and not calls[1]
     port.until(lambda: all(calls))
-    assert [each.message for [each] in calls] == [""] * turns + ["etcdserver: too many requests"]
+    assert [each.message for [each] in calls] == [""] * turns + ["there is no connection available"]
     assert port.ask(RANGE, key=b"k", range_end=b"l").count == turns

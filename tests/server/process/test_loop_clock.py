@@ -4,7 +4,7 @@ import re
 from pathlib import Path
 
 from ostraka.model.ids import MILLISECOND
-from ostraka.server.connections import fair_scheduler, listener
+from ostraka.server.connections import listener
 from ostraka.server.process import loop_clock
 from ostraka.server.process.loop_clock import LoopClock
 from tests.server.ports import TEST_TIMEOUT, in_loop
@@ -71,4 +71,4 @@ def test_node_and_client_ports_use_the_same_clock():
         file.name for file in server.rglob("*.py") if re.search("monotonic|perf_counter|clock_get", file.read_text())
     ]
     assert others == ["loop_clock.py"]
-    assert listener.now is fair_scheduler.now is loop_clock.now
+    assert listener.now is loop_clock.now

@@ -13,7 +13,7 @@ from ostraka.database.commands import CreateKeyspace, ForUser, InKeyspace, Put, 
 from ostraka.errors import NotLeader, OutcomeUnknown, StorageError, TimedOut
 from ostraka.model.requests import Members, Request
 from ostraka.node.sharding.reservations import RESERVATION_TIMEOUT
-from ostraka.server.rpc import large_requests
+from ostraka.server.admission import gates
 from ostraka.server.rpc.options import OPENING_CHECK_INTERVAL
 from ostraka.server.rpc.router import MAX_OPENING_CHECKS, port_router
 from ostraka.sharding import read_memory
@@ -571,8 +571,8 @@ def test_a_stream_for_transactions_answers_reads_and_commits_in_order(world):
 
 
 def test_large_commits_on_streams_wait_for_other_large_requests(world, monkeypatch):
-    monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
-    world.server.on_large_request = world.member.large_requests.handle
+    monkeypatch.setattr(gates, "MAX_LARGE_REQUEST_BYTES", 20_000)
+    world.server.on_large_request = world.member.gates.large_requests.handle
 
     def large_commit(number: int) -> Any:
         write = {"key": b"%d" % number, "value": bytes(20_000)}
@@ -619,8 +619,8 @@ def test_the_timeout_of_a_request_on_a_stream_begins_after_the_response_to_the_o
 
 
 def test_the_timeout_of_a_large_request_begins_after_it_has_waited(world, monkeypatch):
-    monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
-    world.server.on_large_request = world.member.large_requests.handle
+    monkeypatch.setattr(gates, "MAX_LARGE_REQUEST_BYTES", 20_000)
+    world.server.on_large_request = world.member.gates.large_requests.handle
     write = {"key": b"k", "value": bytes(20_000)}
     steps = [etcd.RunRequest(commit={"request": each * 16, "writes": [write]}) for each in (b"1", b"2")]
     first, second = [world.stream(RUN, step, **ORDERS) for step in steps]
@@ -781,3 +781,11 @@ def test_an_uncounted_range_ends_at_its_limit(world):
         ask = etcd.RangeRequest(key=b"a", range_end=b"z", limit=limit)
         found = world.sharded(RANGE, ask, **{"ostraka-uncounted": "1"})
         assert (len(found.kvs), found.more, found.count) == (limit, True, 0)
+
+
+def test_a_count_after_a_put_has_the_same_answer_as_in_the_default_keyspace(world):
+    count = {"request_range": {"key": b"a", "range_end": b"\0", "count_only": True}}
+    for key in (b"a", b"z", b"a", b"m", b"z"):
+        put, is_new = {"request_put": {"key": key}}, {"key": key, "version": 0}
+        request = etcd.TxnRequest(compare=[is_new], success=[put, count, count], failure=[count, put, count])
+        assert without_term(world.sharded(TXN, request)) == without_term(world.end(TXN, request))

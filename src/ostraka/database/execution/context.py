@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from ostraka.database import error_messages, lease
+from ostraka.database import error_messages, lease, mvcc
 from ostraka.database.access.auth import AuthState
 from ostraka.database.cluster import keyspaces, members
 from ostraka.database.cluster.alarms import AlarmKind, Alarms
@@ -18,6 +18,7 @@ from ostraka.database.commands import (
     Command,
     Done,
     Failure,
+    Range,
     Reply,
 )
 from ostraka.database.deletions.steps import Deletions
@@ -67,6 +68,8 @@ class Context:
         self.epoch = 0  # The epoch of the present entry.
         self.now: ClusterTime = 0  # The cluster time of the present entry.
         self.changes: list[Change] = []
+        self.indexed_changes = 0  # The number of `changes` that the indexes include.
+        self.efforts: dict[int, int] | None = None  # See `Outcome`.
         self.budget = ResultBudget()  # The budget of the present entry.
         self.members_changed = False  # True if the present entry has changed members or their addresses.
         self.notices: list[Command] = []
@@ -76,6 +79,33 @@ class Context:
         """Pass a command to the observers of the log."""
         self.notices.append(command)
         return Done()
+
+    def add_effort(self, puts: int) -> None:
+        """Report that the present request does further work, as much as this number of puts."""
+        if puts > 0:
+            self.efforts = self.efforts or {}
+            self.efforts[self.position] = self.efforts.get(self.position, 0) + puts
+
+    def current_indexes(self) -> RangeIndexes:
+        """The indexes, with the changes of the present entry so far."""
+        if self.indexes is None:
+            self.indexes = RangeIndexes(self.state.revision)
+        elif self.changes:
+            self.indexes.note_changes(self.changes[self.indexed_changes :])
+        self.indexed_changes = len(self.changes)
+        self.indexes.note_compaction(self.state.compact_revision)
+        return self.indexes
+
+    def count_keys(self, query: Range, most: int) -> int | None:
+        """The present number of keys in a range, or any number above `most` if it has more. None: read them."""
+        if self.deletions.pending or self.deletions.removed or not self.state.knows(Feature.INDEXED_COUNTS):
+            return None  # The indexes include hidden keys. Older members count large values against the limit.
+        counts, total = self.current_indexes().keys, 0
+        start, stop = mvcc.present_rows(query.key, query.range_end)
+        while start and total <= most:
+            found, start = counts.count(self.table, start, stop, self.state.revision)
+            total += found
+        return total
 
     def supports(self, feature: Feature) -> bool:
         """True if the cluster has a feature, with its engine and its present command version."""

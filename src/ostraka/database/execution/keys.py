@@ -12,7 +12,7 @@ from ostraka.database.commands import DeleteRange, Deleting, Failure, Put, Range
 from ostraka.database.deletions.events import MIN_KEYS_FOR_EVENT, KeysDeleted
 from ostraka.database.execution.context import Context
 from ostraka.database.features import Feature
-from ostraka.database.results import Cost, ResultBudget
+from ostraka.database.results import ROWS_PER_PUT, Cost, ResultBudget
 from ostraka.model.machine import Change
 
 # Compiled code reads a constant of its own module much faster than an imported name.
@@ -67,9 +67,12 @@ def execute_txn(context: Context, command: Txn, budget: ResultBudget) -> Reply:
         return refused.failure
     deletions = context.deletions
     earlier, hiding = len(deletions.begun), deletions if context.may_hide_keys() else None
+    cost = Cost(budget.strict)
+    cost.count_keys = context.count_keys
     done, changes = txn.execute(
-        deletions.table, command, state.revision, state.compact_revision, budget, hiding, len(context.changes)
+        deletions.table, command, state.revision, state.compact_revision, budget, hiding, len(context.changes), cost
     )
+    context.add_effort(len(changes) - 1 + cost.rows_read // ROWS_PER_PUT)
     if changes:
         state.revision += 1
         context.changes += changes

@@ -127,9 +127,7 @@ def _indexes_for(context: Context, query: Range, revision: int) -> RangeIndexes 
     stop = None if query.range_end == mvcc.OPEN_END else query.range_end
     if any(each.overlaps(query.key, stop) for each in context.deletions.pending):
         return None  # They include the hidden keys.
-    context.indexes = context.indexes or RangeIndexes(context.state.revision)
-    context.indexes.note_compaction(context.state.compact_revision)
-    return context.indexes
+    return context.current_indexes()
 
 
 def _size_error(context: Context, query: CheckSize) -> Failure | None:

@@ -1,6 +1,6 @@
 """The indexes of one table in memory, which save range reads from reading keys that they don't return.
 
-Reads create the indexes, so they differ between replicas, and no command may depend on them.
+Reads create the indexes, so they differ between replicas. Only the speed of a command may depend on them.
 """
 
 from __future__ import annotations

@@ -22,6 +22,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Sequence
+from itertools import islice
 from operator import attrgetter
 from typing import Final, NamedTuple, Protocol
 
@@ -366,6 +367,8 @@ class Watchers:
     def turn(self) -> bool:
         """Do a limited part of the work. Returns True if more remains."""
         budget = self._limits.deliveries_per_turn
+        if self._round and self._changed:
+            self._overtake()
         while budget > 0:
             if not self._round:
                 rows = self._begin_round()
@@ -393,20 +396,43 @@ class Watchers:
         """Begin a round. Returns the number of changes read from the history, or None if the state can't be read."""
         self._round_revision = self.revision
         changed, self._changed = self._changed, {}
-        for watched in changed:
-            if watched.pending:
-                watched.sending, watched.pending = watched.pending, []
-                for part in self._split(watched.sending):
-                    revision = upto = part[-1].revision
-                    self._round.append(ChangeBatch(watched, part, revision, upto, list(watched.watchers)))
-                self._round[-1].upto, self._round[-1].pending_bytes = self._round_revision, watched.pending_bytes
-                watched.pending_bytes = 0
+        for watched in sorted(changed, key=self._is_crowded) if len(changed) > 1 else changed:
+            self._round += self._take_batches(watched)
         rows = self._sync_from_history() if self._unsynced else 0
         if rows is None or not self._long_reads:
             return rows
         if (more := next(self._long_reads[0], None)) is None:
             self._long_reads.popleft()
         return rows + (more or 0)
+
+    def _take_batches(self, watched: WatchedRange) -> list[ChangeBatch]:
+        """Begin to send the pending changes of a range."""
+        if not watched.pending:
+            return []
+        watched.sending, watched.pending = watched.pending, []
+        batches = [
+            ChangeBatch(watched, part, part[-1].revision, part[-1].revision, list(watched.watchers))
+            for part in self._split(watched.sending)
+        ]
+        batches[-1].upto, batches[-1].pending_bytes = self.revision, watched.pending_bytes
+        watched.pending_bytes = 0
+        return batches
+
+    def _is_crowded(self, watched: WatchedRange) -> bool:
+        return len(watched.watchers) > self._limits.deliveries_per_turn
+
+    def _overtake(self) -> None:
+        """Put new changes of other ranges before a range whose watchers take many turns. It keeps half of each turn."""
+        first, room = self._round[0].watched_range, self._limits.deliveries_per_turn // 2
+        # Progress is known only if all watchers end a round at the same revision.
+        if first is None or not self._is_crowded(first) or self._progress_requests:
+            return
+        for watched in list(islice(self._changed, room)):
+            cost = len(watched.watchers) * (1 + (watched.pending_bytes >> 12))
+            if not watched.sending and cost <= room:
+                room -= cost
+                del self._changed[watched]
+                self._round.extendleft(reversed(self._take_batches(watched)))
 
     def _split(self, changes: Sequence[Change]) -> Iterator[Sequence[Change]]:
         """Split changes into parts of whole revisions. A part ends with the revision that exceeds `batch_bytes`."""

@@ -9,7 +9,7 @@ from ostraka.model.ids import MILLISECOND, Duration, Instant
 
 USER: Final = "user"
 ADDRESS: Final = "address"
-NODE: Final = "node"  # Another node that reads this one's replicas for its clients, or this node itself.
+NODE: Final = "node"  # The other nodes, which read this one's replicas for their clients.
 
 MAX_ACCOUNTS = 1 << 14  # Each takes about 500 bytes. Beyond it, the quarter that was idle longest is closed.
 HALF_LIFE_BITS: Final = 27  # A load is halved each 2^27 ns, which is 134 ms.
@@ -58,6 +58,8 @@ class Account:
         self.connections = 0
         self.cap = 0.0  # The largest part of the node's time that it may use; 0: any.
         self.capped_until: Instant = 0
+        self.write_time: Duration = 0  # The last `Flow.write_time`, as the estimate for new flows.
+        self.conversions = 0  # Its long replies that wait for a turn to be converted to JSON.
         self.is_closed = False  # True once `Accounts` has forgotten it.
         self.load: Final = Load()
         self.heaviest_flow: Final = Load()
@@ -76,7 +78,16 @@ class Flow:
         self.account: Final = account
         self.address: Final = address
         self.load: Final = Load()
+        self.last_cost: Duration = 0  # The time of its last call, without that for reading its input.
+        self.read_time: Duration = 0  # The same for its last long read; 0: it had none.
+        self.write_time: Duration = 0  # The average time of its recent writes that may be costly.
+        self.write_measured: Instant = 0  # The end of the last one; 0: it had none.
         account.address = address
+
+    def note_write(self, took: Duration, now: Instant) -> None:
+        self.write_time = (3 * self.write_time + took) // 4 if self.write_measured else took
+        self.write_measured = now or 1
+        self.account.write_time = self.write_time
 
     def charge(self, took: Duration, now: Instant) -> None:
         account = self.account

@@ -18,11 +18,14 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.reads.cold import KeyLoader
 from ostraka.node.reads.waiting import Ready
+from ostraka.node.scheduling.scheduler import ROWS_PER_CALL, ROWS_PER_TURN, SHORT_TURN_TIME, Scheduler
 from ostraka.node.sharding.backup_holds import BackupHolds
 from ostraka.node.sharding.calls import NO_REPLICA, Respond
 from ostraka.node.sharding.reservations import Reservations
 from ostraka.sharding.balancing import MAX_SAMPLE_BYTES, READ_WEIGHT, SCAN_WEIGHT, Sampler
 from ostraka.sharding.commands import (
+    FoundAt,
+    FoundPacked,
     GroupLoad,
     IsQueued,
     OwnedRange,
@@ -60,6 +63,7 @@ class LocalReplica:
         self._digest = b""  # That of `_ranges`.
         self._snapshot: Snapshot | None = None
         self._without_ranges = b""  # `_snapshot`, encoded.
+        self._page_time: Duration = 0  # The time of the last page for another node.
         self._reservations: Final = Reservations(host.clock)
         group.notice_observers.append(self._reservations.applied)
         group.observers.append(self._applied)
@@ -93,12 +97,21 @@ class LocalReplica:
             self._reads.observe_reads(query.keys, READ_WEIGHT)
         elif type(query) is ReadAt:
             self._reads.observe_reads([query.query.key], SCAN_WEIGHT if query.query.range_end else READ_WEIGHT)
+            if query.max_rows:
+                return self._read_short_page(query)
         found = self.group.query(query)
         if type(query) is not ReadLoad:
             return found
         size = self.group.live_size() if query.stored else 0
         stored, now = [key[:MAX_SAMPLE_BYTES] for key in found.stored], self._host.clock.now()
         return GroupLoad(stored, size, self._sampler.take(now), self._reads.take(now), self._host.room())
+
+    def _read_short_page(self, query: ReadAt) -> Any:
+        began = self._host.clock.now()
+        page = self.group.query(query)
+        if isinstance(page, FoundAt) and page.next and not 0 < query.query.limit < page.count:
+            self._host.scheduler.note_full_page(self._host.clock.now() - began)
+        return page
 
     def prepare(self, seen: Index, query: Any, wait: Duration, ready: Ready) -> None:
         """Call `ready` when the entry `seen` is applied, and then the query's answer is False or `wait` has passed."""
@@ -174,12 +187,30 @@ class LocalReplica:
         else:
 
             def ready(error: OstrakaError | None) -> None:
-                respond(partial(self._answer, step, query, error))
+                if error is None and type(query) is ReadAt and query.query.range_end:
+                    scheduler = self._host.scheduler
+                    scheduler.run(scheduler.peers, partial(self._offer_page, step, query, respond))
+                else:
+                    respond(partial(self._answer, step, query, error))
 
             if step.action is Action.READ_INDEX:
                 self.group.read_index(ready)
             else:
                 self.prepare(step.seen, query, step.wait, ready)
+
+    def _offer_page(self, step: RemoteStep, query: ReadAt, respond: Respond) -> None:
+        """The page is read only when it can be sent. So this turn counts the time of the last one."""
+        self._host.scheduler.count_rows(ROWS_PER_TURN * self._page_time // SHORT_TURN_TIME)
+        respond(partial(self._page, step, query))
+
+    def _page(self, step: RemoteStep, query: ReadAt) -> bytes:
+        scheduler = self._host.scheduler
+        began = scheduler.begin()
+        # Short pages need more round trips, so they are used only if this node is busy with them.
+        is_busy = not scheduler.peers.is_light(self._host.clock.now())
+        page = self._answer(step, shortened(query, scheduler) if is_busy else query, None)
+        self._page_time = scheduler.finish(scheduler.peers, began)
+        return page
 
     def _answer(self, step: RemoteStep, query: Any, error: OstrakaError | None) -> bytes:
         if self.has_ended:
@@ -219,6 +250,16 @@ class LocalReplica:
         if step.ranges == self._digest:
             return self._without_ranges
         return encode(snapshot) if step.action in (Action.READ_INDEX, Action.READ_CLOCK) else b""
+
+
+def shortened(query: ReadAt, scheduler: Scheduler) -> ReadAt:
+    """The same query, for a page that fits into a turn. One with `outcomes` is known to be small."""
+    return query if query.outcomes else replace(query, max_rows=scheduler.page_rows)
+
+
+def rows_in(page: FoundAt) -> int:
+    """The cost of a page for `Scheduler.count_rows`. A page with only a count has read few of its keys."""
+    return ROWS_PER_CALL + (page.count if page.kvs or isinstance(page, FoundPacked) else 0)
 
 
 def _single_keys(query: Any) -> list[tuple[bytes, int]]:

@@ -24,7 +24,7 @@ from ostraka.node.sharding.contacts import Contacts
 from ostraka.node.sharding.range_load import RangeLoad
 from ostraka.node.sharding.read_rounds import ReadRounds
 from ostraka.node.sharding.routes import MUST_WAIT, ROUND_PAUSE, Routes
-from ostraka.node.sharding.step_runner import Abort, StepRunner
+from ostraka.node.sharding.step_runner import Abort, Payer, StepRunner
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Wait
 from ostraka.sharding import mirroring
@@ -166,19 +166,27 @@ class OpenKeyspace:
         return found if isinstance(found, Snapshot) and not self.checks.tears else None
 
     def run(
-        self, work: Work[T], done: Callable[[T | None, OstrakaError | None], None], abort: Abort | None = None
+        self,
+        work: Work[T],
+        done: Callable[[T | None, OstrakaError | None], None],
+        abort: Abort | None = None,
+        payer: Payer | None = None,
     ) -> None:
         """Run a work of the coordinator: see `StepRunner.run`."""
-        self.run_even_if_torn(_refuse(self.checks.refusal()) if self.checks.tears else work, done, abort)
+        self.run_even_if_torn(_refuse(self.checks.refusal()) if self.checks.tears else work, done, abort, payer)
 
     def run_even_if_torn(
-        self, work: Work[T], done: Callable[[T | None, OstrakaError | None], None], abort: Abort | None = None
+        self,
+        work: Work[T],
+        done: Callable[[T | None, OstrakaError | None], None],
+        abort: Abort | None = None,
+        payer: Payer | None = None,
     ) -> None:
         """Run a work that neither shows nor changes keys."""
         if self.is_deleted:
             done(None, NotExecuted(f"the keyspace {self.keyspace.name} was deleted"))  # A retry may find a new one.
         else:
-            self._runner.run(work, done, abort)
+            self._runner.run(work, done, abort, payer)
 
     def end(self) -> None:
         """End all works and streams, since the keyspace was deleted."""

@@ -13,12 +13,14 @@ from typing import Any, Final, TypeVar
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, TimedOut
 from ostraka.model.ids import Duration, Instant
 from ostraka.node.clock import Clock
+from ostraka.node.scheduling.scheduler import ROWS_PER_TURN
+from ostraka.node.sharding.local_replica import rows_in, shortened
 from ostraka.node.sharding.long_proposals import LongProposals
 from ostraka.node.sharding.reservations import RESERVATION_TIMEOUT
 from ostraka.node.sharding.routes import MUST_WAIT, ROUND_PAUSE, Done, GroupRoute, Routes
 from ostraka.node.tasks import steps as task_steps
 from ostraka.node.tasks.runner import Resumable, Task
-from ostraka.sharding.commands import HasLocks, IsNewest, IsQueued, decode_reply, encode
+from ostraka.sharding.commands import FoundAt, HasLocks, IsNewest, IsQueued, ReadAt, decode_reply, encode
 from ostraka.sharding.steps import (
     Applied,
     Ask,
@@ -41,6 +43,21 @@ Abort = Callable[[Exception], None]
 """Called with an unexpected error in the work of a client's call."""
 
 
+class Payer:
+    """The call for which a work runs."""
+
+    def __init__(self, only_reads: bool) -> None:
+        self.only_reads: Final = only_reads
+
+    def charge(self, began: int, applied: Duration) -> None:
+        """Pay for the time since `Scheduler.begin`, and for the time of applying a proposal."""
+        raise NotImplementedError
+
+    def take_turn(self, is_long: bool, resume: Done) -> None:
+        """Call `resume` when the work may read its next page. `is_long`: it has read a full one."""
+        raise NotImplementedError
+
+
 class StepRunner:
     """Runs any number of works at the same time, each until its time limit."""
 
@@ -55,7 +72,11 @@ class StepRunner:
         self.is_stopped = False
 
     def run(
-        self, work: Work[T], done: Callable[[T | None, OstrakaError | None], None], abort: Abort | None = None
+        self,
+        work: Work[T],
+        done: Callable[[T | None, OstrakaError | None], None],
+        abort: Abort | None = None,
+        payer: Payer | None = None,
     ) -> None:
         """Run a work. `done` gets its result or error, maybe before this call returns.
 
@@ -65,7 +86,7 @@ class StepRunner:
             refused = partial(done, None, NotExecuted(self.host.suspension))
             self.clock.call_at(self.clock.now() + ROUND_PAUSE, partial(self.host.attempt, refused))
             return
-        self._begin(_Run(self, work, done, abort))
+        self._begin(_Run(self, work, done, abort, payer))
 
     def start(self, work: Work[Any], abort: Abort | None) -> None:
         """Run the work of a `Start`. On a suspended node it times out: unlike a refusal, that runs its clean-up."""
@@ -103,10 +124,21 @@ class _Run(Resumable):
     """A work that is running, and the step that it waits for."""
 
     def __init__(
-        self, runner: StepRunner, work: Work[Any], done: Done, abort: Abort | None, is_late: bool = False
+        self,
+        runner: StepRunner,
+        work: Work[Any],
+        done: Done,
+        abort: Abort | None,
+        payer: Payer | None = None,
+        is_late: bool = False,
     ) -> None:
         super().__init__(work)
         self._abort = abort
+        self._payer = payer
+        self._page: Ask | None = None  # A read of a range that waits for its turn.
+        self._limit = 0  # That of the last such read.
+        self._has_turn = False  # True if the scheduler resumes the present step.
+        self._is_long = False
         self._runner = runner
         self._done = done
         self._timed_out = is_late or runner.is_stopped
@@ -122,6 +154,43 @@ class _Run(Resumable):
             self.resume(self.number, None, _timed_out())
 
     def advance(self, value: Any, error: Exception | None) -> None:
+        payer, host = self._payer, self._runner.host
+        if payer is None:
+            self._advance(value, error)
+            return
+        began = host.scheduler.begin()
+        page, self._page = self._page, None
+        if page is not None and error is None:
+            value = self._read_page(page, payer)
+        elif isinstance(value, FoundAt):
+            self._note_page(value)
+        if value is not MUST_WAIT:
+            self._advance(value, error)
+        payer.charge(began, 0)
+
+    def _read_page(self, step: Ask, payer: Payer) -> Any:
+        """Returns the page, or `MUST_WAIT`. A write may hold locks, so it waits for a turn only after a full page."""
+        query = step.query
+        assert isinstance(query, ReadAt), "other queries need no turn"
+        if payer.only_reads and not self._has_turn:
+            self._page = step
+            return self._wait_for_turn(payer)
+        self._has_turn, self._limit = False, query.query.limit
+        found = self._runner.routes.to(step.group).ask_now(shortened(query, self._runner.host.scheduler))
+        if isinstance(found, FoundAt):
+            self._note_page(found)
+        return self._begin(step) if found is MUST_WAIT else found
+
+    def _note_page(self, found: FoundAt) -> None:
+        self._is_long = self._is_long or (bool(found.next) and not 0 < self._limit < found.count)
+        self._runner.host.scheduler.count_rows(rows_in(found))
+
+    def _wait_for_turn(self, payer: Payer) -> Any:
+        self._has_turn = True
+        payer.take_turn(self._is_long, partial(self.resume, self.number))
+        return MUST_WAIT
+
+    def _advance(self, value: Any, error: Exception | None) -> None:
         """Run up to the next step that must wait. Most steps don't, so they take neither a number nor a callback."""
         runner, work = self._runner, self.steps
         assert work is not None, "only a step resumes it"
@@ -136,7 +205,12 @@ class _Run(Resumable):
                 return
             error = None
             if type(step) is Ask:  # Faster than `match`: these steps are frequent.
-                value = runner.routes.to(step.group).ask_now(step.query)
+                query, payer = step.query, self._payer
+                if payer is not None and type(query) is ReadAt and query.query.range_end and not self._timed_out:
+                    if (value := self._read_page(step, payer)) is MUST_WAIT:
+                        return
+                    continue
+                value = runner.routes.to(step.group).ask_now(query)
                 if value is not MUST_WAIT:
                     continue
             if type(step) is Start:
@@ -185,6 +259,9 @@ class _Run(Resumable):
                     route.require(index)  # The next query takes it along.
                     return None
                 route.read_index(partial(self.resume, number))  # Other works can still read the local replica.
+            case Pause(_, True) if self._payer is not None:
+                self._runner.host.scheduler.count_rows(0 if self._limit and not self._is_long else ROWS_PER_TURN)
+                return self._wait_for_turn(self._payer)
             case Pause(0):
                 runner.clock.call_soon(partial(self._on_result, number, None))
             case Pause(duration):
@@ -225,7 +302,9 @@ class _Run(Resumable):
                 self._children = []
                 self._on_result(number, results)
 
-        self._children = [_Run(self._runner, work, partial(done, at), self._abort) for at, work in enumerate(works)]
+        self._children = [
+            _Run(self._runner, work, partial(done, at), self._abort, self._payer) for at, work in enumerate(works)
+        ]
         for child in self._children:
             child.resume(0)
 
@@ -236,6 +315,12 @@ class _Run(Resumable):
             self.resume(number, result)
 
     def _on_reply(self, number: int, reply: bytes | None, error: OstrakaError | None) -> None:
+        host = self._runner.host
+        applied = host.apply_costs.take_present()
+        if self._payer is None:
+            host.apply_costs.share(applied)
+        else:
+            self._payer.charge(host.scheduler.begin(), applied)
         self.resume(number, None if reply is None else decode_reply(reply), error)
 
 

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
+from ostraka.model.ids import MILLISECOND, Duration, GroupId
 
 GATHERING_SAMPLES: Final = 3  # In its first samples, a backlog may grow: a job can arrive in parts.
 MAX_SHARE: Final = 16  # The share doubles with each sample in which the backlog is behind.
@@ -100,7 +100,6 @@ class Backlogs:
         self.for_space: list[Pressure] = []  # While history fills this node's quota: see `tasks.early_compaction`.
         self.space_returns = False  # True while a compaction frees a part of this node's tight quota.
         self._shares: dict[tuple[str, str], int] = {}
-        self._next_write: dict[str, Instant] = {}
 
     def update(self, samples: Iterable[Pending], of_others: Iterable[Pressure]) -> None:
         """Take one sample of each backlog. Those without a sample are forgotten."""
@@ -115,7 +114,6 @@ class Backlogs:
         self.write_gaps = {each.keyspace: each.write_gap for each in slowing}
         rates = [(rate, group) for each in known for group, rate in each.copy_rates.items()]
         self.copy_rates = {group: rate for rate, group in sorted(rates, reverse=True)}
-        self._next_write = {name: when for name, when in self._next_write.items() if name in self.write_gaps}
 
     def pressures(self) -> tuple[Pressure, ...]:
         """The needs of this node's backlogs."""
@@ -126,11 +124,3 @@ class Backlogs:
     def share(self, kind: str, keyspace: str = "") -> int:
         """The factor by which this kind of work should run faster than usual."""
         return self._shares.get((kind, keyspace), 1)
-
-    def admit_write(self, keyspace: str, now: Instant, limit: Duration) -> Duration | None:
-        """The time for which a write must wait for its turn. None: longer than `limit`, so it gets none."""
-        turn = max(self._next_write.get(keyspace, now), now)
-        if turn - now > limit:
-            return None
-        self._next_write[keyspace] = turn + self.write_gaps.get(keyspace, 0)
-        return turn - now

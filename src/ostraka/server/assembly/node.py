@@ -230,8 +230,8 @@ class ServerNode:
             start_backup=platform.start_backup,
             ready=self._has_state() and not checks.at_start,
             call_last=platform.call_last,
-            pause_after_reads=platform.pause_after_reads,
         )
+        self.member.gates.large_requests.scale = platform.scale
         self._configure_logins()
         self.monitor = Monitor(
             self.member,

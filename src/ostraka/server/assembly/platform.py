@@ -13,7 +13,6 @@ from ostraka.errors import (
     Corruption,
     StorageError,
 )
-from ostraka.model.ids import Duration
 from ostraka.model.machine import Machine, Table
 from ostraka.node.clock import Clock
 from ostraka.node.flush_policy import FlushPolicy
@@ -37,7 +36,6 @@ class Platform:
         self.secrets = dice  # The source of tokens and keys.
         self.wall_clock: Callable[[], int] = clock.now  # Nanoseconds since 1970.
         self.call_last: Callable[[Callable[[], None]], object] = clock.call_soon  # See `LoopClock`.
-        self.pause_after_reads: Callable[[Duration], Duration] | None = None  # See `FairScheduler`.
         self.jitter: Callable[[], float] = lambda: 1.0  # A factor for the interval of a timer that takes samples.
         self.run_in_thread: RunInThread = run_at_once
         self.version = COMMAND_VERSION  # The newest commands that the installed program knows.

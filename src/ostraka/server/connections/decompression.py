@@ -1,7 +1,7 @@
 """Decompression of large messages, one at a time in the whole server.
 
 A message of 2 KB may have 2 MB of content, which takes 10 ms to decompress. So many such messages could fill the memory
-and keep other clients waiting. This queue decompresses them one after the other, in short steps. The fair scheduler
+and keep other clients waiting. This queue decompresses them one after the other, in short steps. The scheduler
 gives it a turn as it does to a busy client.
 """
 
@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from typing import Final, Protocol
 
-from ostraka.server.connections.fair_scheduler import FairScheduler
+from ostraka.node.scheduling.accounts import Flow
+from ostraka.node.scheduling.scheduler import Scheduler
 
 
 class CompressedInput(Protocol):
@@ -22,14 +23,14 @@ class CompressedInput(Protocol):
 class DecompressionQueue:
     """The connections with large compressed messages, in the order of their arrival."""
 
-    def __init__(self, scheduler: FairScheduler) -> None:
+    def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler: Final = scheduler
         self._connections: Final[dict[CompressedInput, None]] = {}
 
-    def add(self, connection: CompressedInput) -> None:
+    def add(self, connection: CompressedInput, flow: Flow) -> None:
         """Put the connection at the end of the queue, unless it has a place already."""
         self._connections[connection] = None
-        self._scheduler.enqueue(self)
+        self._scheduler.enqueue(flow, self)
 
     def remove(self, connection: CompressedInput) -> None:
         """Remove a connection that has ended."""

@@ -15,9 +15,7 @@ import asyncio
 import json
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import nullcontext
 from http import HTTPStatus
-from itertools import chain
 from typing import Any, Final
 from urllib.parse import parse_qs
 
@@ -29,9 +27,12 @@ from ostraka.api.gateway_paths import method_at
 from ostraka.api.json_mapping import ObjectReader
 from ostraka.api.services import Method
 from ostraka.model.ids import Instant
+from ostraka.node.scheduling.accounts import Flow
+from ostraka.node.scheduling.scheduler import ROWS_PER_CALL, ROWS_PER_TURN
 from ostraka.server.process.loop_clock import now
 from ostraka.server.rpc.backpressure import unread_bytes
 from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
+from ostraka.server.rpc.flows import flows_of
 from ostraka.server.rpc.member import Member
 from ostraka.transport.http2.client import ClientCall, ClientConnection, Outcome
 from ostraka.transport.http2.errors import Status
@@ -50,9 +51,6 @@ MAX_REPLY_BYTES = 128 << 20
 
 MAX_IDLE_CONNECTIONS: Final = 16
 """Maximum number of unused connections in memory that are kept for later requests."""
-
-MAX_EVENTS_PER_TURN: Final = 16
-"""Messages of watches and observers that are converted at a time. One put can wake thousands of them."""
 
 BODY_TIMEOUT: Final = 30.0
 """Seconds within which a request's body, or a stream's first object, must arrive."""
@@ -98,7 +96,6 @@ class JsonGateway:
         self.max_body_bytes: Final = 2 * self.max_message_bytes  # JSON is longer, because of base64.
         self.exchanges: Final[dict[Exchange, None]] = {}
         self.with_deadline: Final[dict[Exchange, None]] = {}
-        self.event_turns: Final = asyncio.Semaphore(MAX_EVENTS_PER_TURN)
         self.body_bytes = 0
         self._idle: Final[list[InMemoryConnection]] = []
 
@@ -120,7 +117,7 @@ class JsonGateway:
 
     def _connect(self) -> InMemoryConnection:
         connection = InMemoryConnection(self.router, self.now, self.max_message_bytes)
-        connection.server.on_large_request = self.member.large_requests.handle
+        connection.server.on_large_request = self.member.gates.large_requests.handle
         return connection
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -223,6 +220,7 @@ class Exchange:
         self._receive: Final = receive
         self._send: Final = send
         self._call: ClientCall
+        self._arrived: Final = gateway.now()
         self._more_body = True
         self._begun = False  # True once the response has begun.
         self._messages: Final[deque[bytes]] = deque()
@@ -237,6 +235,10 @@ class Exchange:
     def unread_bytes(self) -> int:
         """Bytes of replies that the client has not read."""
         return self._held_bytes + unread_bytes(self.connection.server)
+
+    @property
+    def _flow(self) -> Flow:
+        return flows_of(self.connection.server, self.gateway.member.host.accounts).last
 
     # Methods of `Caller`, for the events of the gRPC call.
 
@@ -314,7 +316,9 @@ class Exchange:
                     data = await self._next_data()
                     gathered += len(data)
                     self._count_body(len(data), gathered)
-                    if gathered > DEFAULT_FRAME_SIZE and self.gateway.member.large_requests.must_wait(self):
+                    if gathered > DEFAULT_FRAME_SIZE and self.gateway.member.gates.large_requests.must_wait(
+                        self, self._flow
+                    ):
                         await self._wait_for_large_requests(timer)
                     if not self.method.client_streaming:
                         whole.append(data)
@@ -328,7 +332,7 @@ class Exchange:
             ) from None
         finally:
             self.gateway.body_bytes -= gathered
-            self.gateway.member.large_requests.forget(self)
+            self.gateway.member.gates.large_requests.forget(self)
         if not self.method.client_streaming:
             return [b"".join(whole)]
         raise RequestRefused(Status.INVALID_ARGUMENT, "the body must be JSON objects, and has no whole one")
@@ -414,15 +418,19 @@ class Exchange:
         if self._outcome.status or not self._messages:
             await self._send_error(self._outcome)
             return
-        parts = json_mapping.pieces(self.method.response.FromString(self._messages.popleft()), self._utf8)
-        first = next(parts)
+        parts, began = self._parts_of(self._messages.popleft()), self.gateway.now()
+        first, second = await self._convert(parts, 2)
         fields = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in self._outcome.trailers.items()]
-        if (second := next(parts, None)) is None:
-            await _send_response(self._send, 200, first.encode(), fields=[*self.gateway.router.fields, *fields])
+        if second is None:
+            await _send_response(self._send, 200, (first or "").encode(), fields=[*self.gateway.router.fields, *fields])
             return
         await self._start(200, fields)
-        for part in chain((first, second), parts):
+        part: str | None = f"{first}{second}"
+        while part is not None:
             await self._send_part(part)
+            [part] = await self._convert(parts, 1)
+        abandoned = self._arrived if self._disconnected else None
+        self.gateway.member.gates.long_reads.note_stay(self._flow.account, began, abandoned)
         await self._send({"type": "http.response.body", "body": b""})
 
     async def _answer_stream(self) -> None:
@@ -443,15 +451,39 @@ class Exchange:
 
     async def _send_line(self, message: bytes) -> None:
         """Send a message as one HTTP chunk, as etcd does: some clients take chunks for messages."""
-        parts = []
-        async with self.gateway.event_turns if self.method.path.endswith(("/Watch", "/Observe")) else nullcontext():
-            for part in json_mapping.pieces(self.method.response.FromString(message), self._utf8):
-                parts.append(part)
-                await asyncio.sleep(0)
-        await self._send_part(f'{{"result":{"".join(parts)}}}\n')
+        parts = self._parts_of(message)
+        texts = await self._convert(parts, 2)
+        while texts[-1] is not None:
+            texts += await self._convert(parts, 1)
+        await self._send_part(f'{{"result":{"".join(filter(None, texts))}}}\n')
         self._held_bytes -= len(message)
         if self._held_bytes <= MAX_HELD_BYTES // 2:
             self._call.resume()
+
+    def _parts_of(self, message: bytes) -> Iterator[str]:
+        yield from json_mapping.pieces(self.method.response.FromString(message), self._utf8)
+
+    async def _convert(self, parts: Iterator[str], count: int) -> list[str | None]:
+        """The next parts, in a turn of the scheduler. None stands for the end, also after the client has gone."""
+        scheduler, flow = self.gateway.member.host.scheduler, self._flow
+        converted: asyncio.Future[list[str | None]] = asyncio.get_running_loop().create_future()
+        is_long = count == 1  # The first two parts show if a reply is long.
+
+        def convert() -> None:
+            flow.account.conversions -= is_long
+            if converted.cancelled():
+                return
+            try:
+                texts = [None if self._disconnected else next(parts, None) for _ in range(count)]
+            except Exception as error:  # noqa: BLE001
+                converted.set_exception(error)
+            else:
+                scheduler.count_rows(ROWS_PER_CALL if texts[-1] is None else ROWS_PER_TURN)
+                converted.set_result(texts)
+
+        flow.account.conversions += is_long
+        scheduler.run(flow, convert, is_long)
+        return await converted
 
     async def _send_error(self, outcome: Outcome) -> None:
         await send_error(self._send, outcome, self.gateway.router.fields)

@@ -4,7 +4,7 @@ gRPC connections wait until this member is ready to serve clients, as etcd's do.
 Other requests don't wait, also in HTTP/2 (`http2_bridge`).
 
 The output of a gRPC connection is collected and written once in each turn of the loop. The server stops reading from a
-client that does not read, so its unread replies are bounded. Large input is processed in parts (`fair_scheduler`). A
+client that does not read, so its unread replies are bounded. Large input is processed in parts, by the scheduler. A
 client that breaks the protocol gets an error, and its connection is closed only after a delay, so that it can't repeat
 this quickly. When there are too many connections, `eviction` chooses one to close for a new one.
 """
@@ -25,17 +25,10 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, cast
 
 from ostraka.errors import NotExecuted
-from ostraka.model.ids import MILLISECOND, SECOND, Duration
-from ostraka.node.scheduling.accounts import ADDRESS, USER
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
+from ostraka.node.scheduling.accounts import ADDRESS, USER, Flow
 from ostraka.server.connections.decompression import DecompressionQueue
 from ostraka.server.connections.eviction import IDLE_SECONDS, ConnectionTable, Evictable, Use
-from ostraka.server.connections.fair_scheduler import (
-    BUSY_TURN_TIME,
-    HEAVY_CLIENT_TIME,
-    IMMEDIATE_READ_BYTES,
-    IMMEDIATE_TIME,
-    FairScheduler,
-)
 from ostraka.server.connections.first_request import FirstRequest
 from ostraka.server.connections.plain_http import read_get, text_response
 from ostraka.server.connections.probes import Probes
@@ -45,6 +38,7 @@ from ostraka.server.process.counters import Traffic
 from ostraka.server.process.loop_clock import now
 from ostraka.server.rpc.backpressure import unread_bytes
 from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
+from ostraka.server.rpc.flows import flows_of
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import port_router
 from ostraka.transport.http2.connection import MAX_INCOMPLETE_BYTES
@@ -65,8 +59,12 @@ TICK_SECONDS: Final = 0.1  # The interval at which deadlines are checked.
 FIRST_BYTES_TICKS: Final = 100  # A connection without a request is closed after this number of ticks.
 MAX_EARLY_BYTES: Final = 64 << 10  # Bytes that are read from a gRPC client before this member is ready, roughly.
 PENALTY_TICKS: Final = 10  # Ticks before a connection with a protocol error is closed. It is not read meanwhile.
+IMMEDIATE_READ_BYTES: Final = 2 << 10  # Input up to this size is processed at once, and larger input in parts.
+QUEUED_READ_BYTES: Final = 128 << 10  # Input above this size is always queued.
+IMMEDIATE_TIME: Final = MILLISECOND // 2  # Larger input is processed for this time, and the rest of it is queued.
+PART_TIME: Final = MILLISECOND // 4
 MIN_PART_BYTES: Final = 256  # The smallest part in which queued input is processed.
-MAX_PART_BYTES: Final = 4 << 10  # The largest part. Parts shrink if one takes longer than `BUSY_TURN_TIME`.
+MAX_PART_BYTES: Final = 4 << 10  # The largest part. Parts shrink if one takes longer than `PART_TIME`.
 MAX_IMMEDIATE_CALLS: Final = 32  # The input of a connection with more open calls is queued.
 MEMORY_CHECK_BYTES: Final = MAX_INCOMPLETE_BYTES // 8  # Growth of incomplete messages that causes a check.
 MAX_OPEN_CALLS = 1 << 14  # Open calls on all connections, roughly: each takes one to two kilobytes.
@@ -85,7 +83,6 @@ class Listener:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        scheduler: FairScheduler,
         member: Member,
         router: Router,
         make_http1: Callable[[], Http1Server],
@@ -108,9 +105,9 @@ class Listener:
         self._unswept_ticks = 0
         self._max_streams = MAX_STREAMS
         self.ending: Final[dict[asyncio.Transport, int]] = {}  # Connections to close soon, and their age in ticks.
-        self.scheduler: Final = scheduler
+        self.scheduler: Final = member.host.scheduler
         self.decompression: Final = DecompressionQueue(self.scheduler)
-        self.large_requests: Final = member.large_requests
+        self.large_requests: Final = member.gates.large_requests
         self._call_last: Final = member.call_last
         member.access.on_change.append(self._disconnect_revoked)
         member.unread.measure = self._unread_by_connection
@@ -187,7 +184,7 @@ class Listener:
         self.http1 = loading.result()
         for waiting in self.undecided:
             if waiting.is_http1:
-                self.scheduler.enqueue(waiting)
+                waiting.enqueue()
 
     async def stop(self) -> None:
         """Accept no new connections, let open calls finish, and close.
@@ -399,12 +396,11 @@ class Listener:
         for protocol in list(self.active):
             protocol.note_calls(moment)
             protocol.connection.limit_streams(self._max_streams)
-            protocol.connection.spent //= 2
             protocol.connection.send_ping_acks()
             deadline = protocol.connection.next_deadline()
             if deadline is not None and deadline <= moment:
                 protocol.connection.expire(moment)
-            elif deadline is None and not protocol.connection.spent:
+            elif deadline is None:
                 self.active.pop(protocol, None)
         if self.http1 is not None:
             self.http1.expire_calls()
@@ -499,7 +495,12 @@ class ProtocolDetector(asyncio.Protocol):
                 return
             self.is_http1 = True
             self._transport.pause_reading()
-            self._listener.scheduler.enqueue(self)
+            self.enqueue()
+
+    def enqueue(self) -> None:
+        """Wait for a turn to begin with HTTP/1.1."""
+        address = _address_of(self._transport)
+        self._listener.scheduler.enqueue(Flow(self._listener.member.host.accounts.of(ADDRESS, address), address), self)
 
     def _begin_http2(self) -> None:
         """Serve this connection, unless it is one for gRPC, and this member is not ready."""
@@ -633,15 +634,18 @@ class GrpcProtocol(asyncio.Protocol):
         self.connection = ServerConnection(
             self._router, lambda: listener.write_later(self), now(), listener.max_message_bytes
         )
-        address = transport.get_extra_info("peername")
-        self.connection.client_address = str(address[0]) if isinstance(address, tuple) else ""
+        self.connection.client_address = _address_of(transport)
         self.connection.on_large_message = self._wait_for_decompression
         self.connection.on_large_request = listener.large_requests.handle
         self.connection.plain_route = Route(None, self._serve_plain)
         self.certificate = certificate = listener.client_of(transport)
         self.connection.client_name = "" if certificate is None else certificate.user
         self.connection.delays_ping_acks = True  # `Listener._tick` sends the acknowledgements.
-        self.connection.spent = HEAVY_CLIENT_TIME // 2  # New clients get less time, since there may be many.
+
+    @property
+    def flow(self) -> Flow:
+        """The flow that pays for the input."""
+        return flows_of(self.connection, self._listener.member.host.accounts).last
 
     def close_if_revoked(self) -> None:
         if reason := self._listener.revocation_of(self.certificate):
@@ -658,14 +662,16 @@ class GrpcProtocol(asyncio.Protocol):
         connection = self.connection
         if connection.closed:
             return
+        moment = now()
         at_once = (
             not self._input
             and len(connection.streams) <= MAX_IMMEDIATE_CALLS
-            and self._listener.scheduler.may_run_now(self, len(data), connection.spent, now())
+            and len(data) <= QUEUED_READ_BYTES
+            and self._listener.scheduler.may_run_now(self.flow, moment)
         )
-        must_wait = connection.incomplete_bytes and self._listener.large_requests.must_wait(self)
+        must_wait = connection.incomplete_bytes and self._listener.large_requests.must_wait(self, self.flow)
         if at_once and len(data) <= IMMEDIATE_READ_BYTES and not must_wait:
-            self._feed(data)
+            self._feed(data, moment)
             return
         if self._input or len(data) > MAX_PART_BYTES:
             self.transport.pause_reading()
@@ -674,19 +680,24 @@ class GrpcProtocol(asyncio.Protocol):
         while at_once and now() < end:
             at_once = self.process_next()
         if self._input:
-            self._listener.scheduler.enqueue(self)
+            self._listener.scheduler.enqueue(self.flow, self)
 
-    def _feed(self, data: bytes) -> Duration:
+    def _feed(self, data: bytes, moment: Instant) -> Duration:
         """Process these bytes, and return the time that it took."""
-        began, before = now(), self.connection.incomplete_bytes
+        scheduler, connection = self._listener.scheduler, self.connection
+        began, before = moment - scheduler.charged, connection.incomplete_bytes
         self._listener.active[self] = None
         try:
-            self.connection.feed(data, began)
+            self.connection.feed(data, moment)
         except Exception as error:  # Not in a call, so the state of the connection is unknown.  # noqa: BLE001
             self._listener.router.on_error("a client's connection", error)
             self.transport.abort()
-        took = now() - began
-        self.connection.spent += min(took, MILLISECOND)  # A longer time means that the whole process was stopped.
+        flow = self.flow
+        took = scheduler.finish(flow, began, MILLISECOND)
+        flow.account.calls += connection.batched_calls
+        connection.batched_calls = 0
+        if flow.account.cap:
+            connection.batched_head = None  # A batch passes no gate.
         if self.connection.incomplete_bytes // MEMORY_CHECK_BYTES > before // MEMORY_CHECK_BYTES:
             self._listener.share_message_memory()
         return took
@@ -699,13 +710,13 @@ class GrpcProtocol(asyncio.Protocol):
         """
         if self._congested or self.connection.decompressing or self.transport.is_closing():
             return False
-        if self.connection.incomplete_bytes and self._listener.large_requests.must_wait(self):
+        if self.connection.incomplete_bytes and self._listener.large_requests.must_wait(self, self.flow):
             return False
         start, self._processed = self._processed, self._processed + self._part_bytes
-        took = self._feed(self._input[start : self._processed])
-        if took > BUSY_TURN_TIME:
+        took = self._feed(self._input[start : self._processed], now())
+        if took > PART_TIME:
             self._part_bytes = max(self._part_bytes // 2, MIN_PART_BYTES)
-        elif 2 * took < BUSY_TURN_TIME:
+        elif 2 * took < PART_TIME:
             self._part_bytes = min(self._part_bytes * 2, MAX_PART_BYTES)
         if self._processed < len(self._input) and not self.connection.closed:
             return True
@@ -719,20 +730,20 @@ class GrpcProtocol(asyncio.Protocol):
         if self._congested or self.connection.decompressing:
             return
         if self._input:
-            self._listener.scheduler.enqueue(self)
+            self._listener.scheduler.enqueue(self.flow, self)
         elif not self.connection.closed:
             self.transport.resume_reading()
 
     def _wait_for_decompression(self) -> None:
         """Stop reading until the large messages of this connection are decompressed."""
         self.transport.pause_reading()
-        self._listener.decompression.add(self)
+        self._listener.decompression.add(self, self.flow)
 
     def decompress_next(self) -> bool:
         """Decompress the next part of a large message. Returns False if no message is left."""
-        began = now()
-        self.connection.decompress_next(began)
-        self.connection.spent += min(now() - began, MILLISECOND)
+        began = self._listener.scheduler.begin()
+        self.connection.decompress_next(now())
+        self._listener.scheduler.finish(self.flow, began, MILLISECOND)
         if self.connection.decompressing:
             return True
         self.continue_reading()
@@ -811,6 +822,11 @@ class GrpcProtocol(asyncio.Protocol):
         self._listener.large_requests.forget(self)
         self.connection.plain_route = None  # It refers to this object.
         self.connection.lost("the client is gone" if exc is None else str(exc))
+
+
+def _address_of(transport: asyncio.BaseTransport) -> str:
+    address = transport.get_extra_info("peername")
+    return str(address[0]) if isinstance(address, tuple) else ""
 
 
 def unacknowledged_bytes(transport: asyncio.Transport) -> int:

@@ -46,8 +46,8 @@ from ostraka.node.sharding.reservations import Reservations
 from ostraka.server.kv import deletions
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, parse_point_read, response_of
 from ostraka.server.kv.levels import Levels
-from ostraka.server.kv.ranges import RangeReader, has_unread_reply, note_long_reply
-from ostraka.server.rpc.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES
+from ostraka.server.kv.ranges import answer_range, answer_txn, stream_range
+from ostraka.server.rpc.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES, has_unread_reply, note_long_reply
 from ostraka.server.rpc.calls import PendingCall, Rpc
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.options import level_of
@@ -88,7 +88,6 @@ class DefaultKV(KeyspaceKV):
         self._tally: Final = member.tally("/etcdserverpb.KV/Range")
         self._prefetcher: Final = member.host.store.prefetcher
         self._levels: Final = Levels(member)
-        self._ranges: Final = RangeReader(member)
         self._points: Final = ReadBatches(self._answer_points)
         self._cache: dict[bytes, bytes] = {}
         self._cache_bytes = 0
@@ -174,20 +173,21 @@ class DefaultKV(KeyspaceKV):
         if read.query is None and not read.revision:
             if self._levels.is_recent(rpc.level, read.serializable):
                 self._points.add(rpc, read, None)
-                rpc.call.allow_batches(self._answer_batch)
+                if not rpc.flow.account.cap:
+                    rpc.call.allow_batches(self._answer_batch)
                 return None
             if rpc.level is None or rpc.level.consistency is Consistency.LINEARIZABLE:
                 self._points.add(rpc, read, self._member.group)
                 return None
         query = read.as_range()
-        then = self._ranges.answer if query.range_end else self._answer_key
+        then = answer_range if query.range_end else self._answer_key
         return self._levels.when_recent(rpc, read.serializable, then, query)
 
     def stream(self, rpc: Rpc, read: Read) -> Steps[Result] | None:
-        return self._levels.when_recent(rpc, read.serializable, self._ranges.stream, read.as_range())
+        return self._levels.when_recent(rpc, read.serializable, stream_range, read.as_range())
 
     def query(self, rpc: Rpc, txn: Txn, serializable: bool) -> Steps[Result] | None:
-        return self._levels.when_recent(rpc, serializable, self._ranges.answer_txn, txn)
+        return self._levels.when_recent(rpc, serializable, answer_txn, txn)
 
     def _answer_key(self, rpc: Rpc, query: Range) -> None:
         """Answer a read of one key with any options. A long reply waits until the client has read earlier ones."""
@@ -202,7 +202,7 @@ class DefaultKV(KeyspaceKV):
         if not isinstance(found, RangeDone):
             answer(rpc, found or SERVER_STOPPED)
         elif found.kvs and len(found.kvs[0].value) > LARGE_REPLY_BYTES and has_unread_reply(call.connection):
-            self._ranges.answer(rpc, query)
+            answer_range(rpc, query)
         else:
             rpc.reply(response_of(member.packer, found), now)
             note_long_reply(call)
@@ -226,13 +226,13 @@ class DefaultKV(KeyspaceKV):
             elif may_refuse and (refused := self._levels.refusal(call.head, Range(key))) is not None:
                 answer(rpc, refused)
             elif place >= len(rows):
-                self._ranges.answer(rpc, Range(key))
+                answer_range(rpc, Range(key))
             elif (row := rows[place]) is None:
                 rpc.reply(header, now)
             elif len(row) <= LARGE_REPLY_BYTES:
                 rpc.reply(header + (self._cache.get(row) or self._pack(row)), now)
             elif has_unread_reply(call.connection):
-                self._ranges.answer(rpc, Range(key))
+                answer_range(rpc, Range(key))
             else:
                 rpc.reply(pack_found_key(decode_pair(row), header))
                 note_long_reply(call)

@@ -1,18 +1,15 @@
-"""Scheduling of the default keyspace's range reads, in small pieces so that other requests don't have to wait.
+"""The default keyspace's range reads, in small pieces so that other requests don't have to wait.
 
-A turn is one pass of the event loop. In each turn, all range reads together read a limited number of rows. A read that
-takes longer than `MAX_TURN_TIME` continues in later turns, with the next page at the same revision. At most
-`MAX_LONG_READS` do so at the same time. Other long reads wait until one of these has finished, and then start again.
+The node's scheduler runs the pieces. Each reads the next page at the same revision. A read with more than one piece
+needs a seat at the gate `LongReads`.
 
-The clients are served in rotation. A client gets no further long reply until it has read the previous one. So the
-server holds at most one such reply for each client, and further requests cost almost nothing until the client reads.
-All reads share one `ReadMemory`, until their replies are sent. A read that finds it full waits, and starts again.
+A client gets no further long reply until it has read the previous one. So further requests cost almost nothing until
+the client reads. All reads share one `ReadMemory`, until their replies are sent.
 """
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
 from functools import partial
 from typing import Any, Final
 
@@ -42,260 +39,51 @@ from ostraka.database.ranges.pages import Page, PageReader
 from ostraka.database.ranges.queries import GetIndexes
 from ostraka.database.watches.history import PinnedHistory
 from ostraka.errors import Overloaded, StorageError
-from ostraka.model.ids import MILLISECOND, Duration, Instant
+from ostraka.model.ids import MILLISECOND, Instant
 from ostraka.model.machine import TableView
 from ostraka.model.queue_items import COUNT_ITEMS
+from ostraka.node.scheduling.scheduler import CHEAP_CALL_TIME, ROWS_PER_CALL, ROWS_PER_TURN, SHORT_TURN_TIME
 from ostraka.server.auth.access import AccessControl, refusal_of
 from ostraka.server.process.allocator import MAX_UNUSED_BYTES, release_unused_memory
-from ostraka.server.rpc.calls import Rpc
-from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.backpressure import CLIENT_BYTES_PER_TURN, has_unread_reply, note_long_reply
+from ostraka.server.rpc.calls import CANCELLED, Rpc
 from ostraka.server.rpc.runner import answer
 from ostraka.server.rpc.steps import CallRefused
 from ostraka.sharding.read_memory import SMALL_READ_BYTES, Share
 from ostraka.sharding.reads import RANGE_TOO_LARGE
-from ostraka.translation.operations import txn_response
+from ostraka.translation.operations import response_in_steps
 from ostraka.translation.refusals import SERVER_STOPPED, TOO_MANY_REQUESTS, Refusal
-from ostraka.transport.http2.connection import Connection
-from ostraka.transport.http2.server import ServerCall
 from ostraka.transport.http2.stream import MAX_UNSENT_BYTES
-
-ROWS_PER_TURN: Final = 250
-"""Maximum number of rows that are read in one turn, and in one piece of a read."""
 
 COLD_ROWS: Final = 4
 """Rows between two readings of the clock while reads go to the disk, since each row may wait for it."""
 
-NANOSECONDS_PER_ROW: Final = 2_000
-"""The time of reading one row, charged to the client."""
-
-CALL_COST: Final = 20
-"""The fixed cost of a range read, in rows."""
-
 MAX_PAGE_ROWS: Final = 4 * ROWS_PER_TURN
 """Maximum number of rows in a page while its turn has time left. A part of a stream has only `ROWS_PER_TURN`."""
-
-CLIENT_BYTES_PER_TURN: Final = 1 << 20
-"""Approximate maximum size of the long replies to one client in one turn, in bytes."""
 
 TXN_COST: Final = 100
 """The cost of a read-only transaction, in rows."""
 
-MAX_TURN_TIME: Final = MILLISECOND // 2
-"""Approximate maximum time of the range reads in one turn. If other clients are active, a pause follows the turn."""
-
 CLIENT_CHECK_INTERVAL: Final = 2 * MILLISECOND
-"""Interval of the checks for clients that have read their replies. It is used while all range reads wait for them."""
-
-MAX_LONG_READS: Final = 8
-"""Maximum number of long reads at the same time. Each holds the keys found so far."""
-
-
-class RangeReader:
-    """Reads the ranges that the clients of one member request."""
-
-    def __init__(self, member: Member) -> None:
-        self.member: Final = member
-        self._rows_left = ROWS_PER_TURN  # Rows that this turn may still read.
-        self._time_used: Duration = 0  # The time that this turn has used.
-        self._turn_is_due = False  # True if a call of `_schedule_turn` or `_run_turn` is scheduled.
-        self._check_is_due = False  # True if a call of `_check_clients` is scheduled.
-        self._last_was_new = False  # True if the last piece was the first one of a new read.
-        self._new_reads: Final = _ReadQueue()
-        self._long_reads: Final = _ReadQueue()  # Reads that need more than one piece.
-        self._running: Final[deque[_RangeRead]] = deque()  # Long reads that have started.
-        # After a streamed read has sent more bytes than this, it waits until its client has read them. 0: it waits
-        # after each part, because the parts can be very large.
-        self._max_unread_bytes: Final = (
-            CLIENT_BYTES_PER_TURN if member.max_request_bytes <= MAX_UNSENT_BYTES // 2 else 0
-        )
-
-    def answer(self, rpc: Rpc, query: Range) -> None:
-        """Answer a range request."""
-        self._start(_RangeRead(self, rpc, query, False))
-
-    def stream(self, rpc: Rpc, query: Range) -> None:
-        """Answer with a stream of parts; with one part if only the count is requested, or another order of the keys."""
-        self._start(_RangeRead(self, rpc, query, True))
-
-    def answer_txn(self, rpc: Rpc, txn: Txn) -> None:
-        """Answer a read-only transaction."""
-        self._start(_TxnRead(self, rpc, txn))
-
-    def _start(self, reading: _RangeRead) -> None:
-        """Start a read from the local state, now or in a later turn."""
-        self._new_reads.add(reading)
-        if not self._turn_is_due:
-            self._begin_turn()
-        self._do_pieces()
-
-    def _begin_turn(self) -> None:
-        self._turn_is_due = True
-        self._rows_left, self._time_used = ROWS_PER_TURN, 0
-        self.member.host.clock.call_soon(self._schedule_turn)
-
-    def _schedule_turn(self) -> None:
-        clock = self.member.host.clock
-        if rest := self.member.pause_after_reads(self._time_used):
-            clock.call_at(clock.now() + rest, self._run_turn)
-        else:
-            self._run_turn()
-
-    def _run_turn(self) -> None:
-        self._turn_is_due = False
-        self._new_reads.requeue_clients()
-        self._long_reads.requeue_clients()
-        if self._new_reads.ready or self._long_reads.ready or self._running:
-            self._begin_turn()
-            self._do_pieces()
-        elif (self._new_reads or self._long_reads) and not self._check_is_due:
-            self._check_is_due = True
-            self._check_later(self._check_clients)
-
-    def _check_clients(self) -> None:
-        self._check_is_due = False
-        if not self._turn_is_due:
-            self._run_turn()
-
-    def _do_pieces(self) -> None:
-        """Do pieces of new and of long reads in alternation until the turn is used up."""
-        while self._rows_left > 0:
-            if len(self._running) < MAX_LONG_READS and (long := self._long_reads.next()) is not None:
-                self._running.append(long)
-            new = None if self._running and self._last_was_new else self._new_reads.next()
-            self._last_was_new = new is not None
-            if new is not None:
-                self._do_piece(new, self._continue_later)
-            elif self._running:
-                self._do_piece(self._running.popleft(), self._running.append)
-            else:
-                return
-
-    def _continue_later(self, reading: _RangeRead) -> None:
-        """Continue this read in later turns.
-
-        If too many long reads have started, this one drops its keys, waits, and then starts again.
-        """
-        if len(self._running) < MAX_LONG_READS and not self._long_reads:
-            self._running.append(reading)
-        else:
-            reading.restart()
-            self._long_reads.add(reading)
-
-    def _wait_for_client(self, reading: _RangeRead) -> None:
-        """Pause a streamed read until its client has read all sent parts."""
-        reading.restart()
-        reading.call.on_drained, reading.call.on_cancel = partial(self._resume, reading), reading.cancel
-
-    def _wait_for_memory(self, reading: _RangeRead) -> None:
-        """Pause a read until the other large ones have ended. If it started again at once, none might ever end."""
-        if reading.call.over:
-            return
-        if self.member.host.read_memory.is_scarce:
-            self._check_later(partial(self._wait_for_memory, reading))
-        else:
-            self._resume(reading)
-
-    def _resume(self, reading: _RangeRead) -> None:
-        self._long_reads.add(reading)
-        if not self._turn_is_due:
-            self._begin_turn()
-
-    def _release_when_sent(self, call: ServerCall, share: Share) -> None:
-        if share.used > SMALL_READ_BYTES and call.unsent and not call.connection.closed:
-            self._check_later(partial(self._release_when_sent, call, share))
-        else:
-            share.clear()
-
-    def _check_later(self, check: Callable[[], None]) -> None:
-        clock = self.member.host.clock
-        clock.call_at(clock.now() + CLIENT_CHECK_INTERVAL, check)
-
-    def _do_piece(self, reading: _RangeRead, unfinished: Callable[[_RangeRead], None]) -> None:
-        clock = self.member.host.clock
-        began = clock.now()
-        try:
-            has_more = reading.do_piece()
-        except Overloaded:
-            has_more = False
-            reading.restart()
-            self._wait_for_memory(reading)
-        except Exception as error:  # noqa: BLE001
-            has_more = False
-            reading.cancel()
-            reading.call.abort(error)
-        if has_more:
-            if reading.sent > self._max_unread_bytes and reading.call.unsent:
-                self._wait_for_client(reading)
-            else:
-                unfinished(reading)
-        else:
-            self._release_when_sent(reading.call, reading.share)
-        took = clock.now() - began
-        self._time_used += took
-        reading.took += took
-        if reading.succeeded is not None and not isinstance(reading, _TxnRead):
-            self.member.count_ranges(reading.took, reading.succeeded)
-        reading.call.connection.spent += reading.cost * NANOSECONDS_PER_ROW
-        self._rows_left -= reading.cost if self._time_used < MAX_TURN_TIME else ROWS_PER_TURN
-
-
-class _ReadQueue:
-    """The waiting reads of each client. Clients are served in rotation, except those with an unread long reply."""
-
-    def __init__(self) -> None:
-        self.ready: Final[dict[Connection[ServerCall], dict[ServerCall, _RangeRead]]] = {}
-        self._clients_behind: Final[dict[Connection[ServerCall], dict[ServerCall, _RangeRead]]] = {}
-
-    def __bool__(self) -> bool:
-        return bool(self.ready or self._clients_behind)
-
-    def add(self, reading: _RangeRead) -> None:
-        call = reading.call
-
-        def leave() -> None:
-            if waiting.pop(call, None) is not None:
-                reading.cancel()
-
-        clients = self._clients_behind if call.connection in self._clients_behind else self.ready
-        waiting = clients.setdefault(call.connection, {})
-        waiting[call] = reading
-        call.on_cancel = leave
-
-    def next(self) -> _RangeRead | None:
-        """Take the first read of the next client."""
-        while self.ready:
-            connection = next(iter(self.ready))
-            waiting = self.ready.pop(connection)
-            if has_unread_reply(connection):
-                self._clients_behind[connection] = waiting
-            elif waiting:  # `waiting` is empty if all reads of this client were cancelled.
-                reading = waiting.pop(next(iter(waiting)))
-                reading.call.on_cancel = None
-                if waiting:
-                    self.ready[connection] = waiting
-                return reading
-        return None
-
-    def requeue_clients(self) -> None:
-        """Put clients that have read their last long reply back into the queue."""
-        for connection in [each for each in self._clients_behind if not has_unread_reply(each)]:
-            self.ready[connection] = self._clients_behind.pop(connection)
-
-
-def note_long_reply(call: ServerCall) -> None:
-    """Record that the client has not read this long reply yet. It gets no other long reply until it has."""
-    if call.unsent:
-        call.connection.last_large_reply = call
-
-
-def has_unread_reply(connection: Connection[ServerCall]) -> bool:
-    """True if the client must read earlier replies before it gets another long one."""
-    before = connection.last_large_reply
-    return (before is not None and before.unsent > 0) or sum(map(len, connection.out)) > CLIENT_BYTES_PER_TURN
-
+"""Interval of the checks if a client has read a large reply."""
 
 UNCOUNTED: Final = "ostraka-uncounted"
 """Metadata of reads with a limit whose replies need no `count`. So the server need not read the rest of the range."""
+
+
+def answer_range(rpc: Rpc, query: Range) -> None:
+    """Answer a range request from the local state."""
+    _RangeRead(rpc, query, False).schedule()
+
+
+def stream_range(rpc: Rpc, query: Range) -> None:
+    """Answer with a stream of parts; with one part if only the count is requested, or another order of the keys."""
+    _RangeRead(rpc, query, True).schedule()
+
+
+def answer_txn(rpc: Rpc, txn: Txn) -> None:
+    """Answer a read-only transaction."""
+    _TxnRead(rpc, txn).schedule()
 
 
 def counting_of(rpc: Rpc, usual: Counting, knows_items: bool = True) -> Counting:
@@ -316,42 +104,111 @@ def send_part(rpc: Rpc, listing: Listing) -> int:
     if not unread.has_room(call, len(part)):
         raise CallRefused(TOO_MANY_REQUESTS)
     call.send(part)
+    rpc.flow.account.sent += len(part)
     if call.unsent:
         unread.total += len(part)
     return len(part)
 
 
+def _release_when_sent(rpc: Rpc, share: Share) -> None:
+    call, clock = rpc.call, rpc.member.host.clock
+    if share.used > SMALL_READ_BYTES and call.unsent and not call.connection.closed:
+        clock.call_at(clock.now() + CLIENT_CHECK_INTERVAL, partial(_release_when_sent, rpc, share))
+    else:
+        share.clear()
+
+
 class _RangeRead:
     """One range read."""
 
-    def __init__(self, reader: RangeReader, rpc: Rpc, query: Range, is_stream: bool) -> None:
+    def __init__(self, rpc: Rpc, query: Range, is_stream: bool) -> None:
         self.cost = 0  # The cost of the last piece, in rows.
         self.sent = 0  # Bytes of the parts that were sent since the read started or resumed.
-        self.took: Duration = 0  # The time of all its pieces.
         self.succeeded: bool | None = None  # None until the read has a result.
         self.call: Final = rpc.call
-        self.share: Final = Share(reader.member.host.read_memory)
-        self._member: Final = reader.member
+        self.share: Final = Share(rpc.member.host.read_memory)
+        self._member: Final = rpc.member
         self._rpc: Final = rpc
         self._query: Final = query
         self._is_stream: Final = is_stream
         self._has_sent = False  # True after the first part of a stream.
         self._until: Instant = 0  # The time at which the present piece ends.
         self._page_rows = 0  # The rows that the present page may still read.
-        self._pieces = self._read()
+        self._is_long = False  # True once a piece has not finished it.
+        self._subject: object = query  # Reads with equal subjects take equally long.
+        # None while it waits at its gate: the generator refers to this object, so a refused read would not be freed.
+        self._pieces: Generator[None, None, bytes | Refusal] | None = None
 
-    def do_piece(self) -> bool:
+    def schedule(self) -> None:
+        """Do the next piece, now or in a later turn."""
+        self._member.host.scheduler.run(self._rpc.flow, self._take_turn, self._rpc.cost > CHEAP_CALL_TIME)
+
+    def _take_turn(self) -> None:
+        member, rpc = self._member, self._rpc
+        if not self._is_long and not self.call.over and not self._may_begin():
+            return
+        began = member.host.clock.now()
+        self._until = began + SHORT_TURN_TIME
+        has_more = False
+        try:
+            has_more = self._do_piece()
+        except Overloaded:
+            self.restart()
+            member.gates.long_reads.wait_for_memory(rpc, self.schedule)
+        except Exception as error:  # noqa: BLE001
+            self.cancel()
+            self.call.abort(error)
+        took = member.host.clock.now() - began
+        rpc.cost += took
+        member.host.scheduler.count_rows(self.cost if took < SHORT_TURN_TIME else ROWS_PER_TURN)
+        if self.succeeded is not None and not isinstance(self, _TxnRead):
+            member.count_ranges(rpc.cost, self.succeeded)
+        if has_more:
+            self._continue()
+        else:
+            _release_when_sent(rpc, self.share)
+
+    def _may_begin(self) -> bool:
+        gate = self._member.gates.long_reads
+        if has_unread_reply(self.call.connection):
+            gate.leave(self.call)
+        elif not gate.is_known(self._subject):
+            return True
+        return gate.admit(self._rpc, self._subject if gate.is_known(self._subject) else None, self.schedule)
+
+    def _continue(self, has_begun: bool = False) -> None:
+        """Go on after a piece, as soon as the client has read the sent parts, and this read has a seat."""
+        call, gate = self.call, self._member.gates.long_reads
+        self._is_long = True
+        # If parts can be very large, a stream waits after each.
+        max_unread = CLIENT_BYTES_PER_TURN if self._member.max_request_bytes <= MAX_UNSENT_BYTES // 2 else 0
+        if self.sent > max_unread and call.unsent:
+            self.restart()
+            gate.leave(call)
+            call.on_drained, call.on_cancel = self._drained, self.cancel
+        elif gate.admit(self._rpc, self._subject, self.schedule, has_begun):
+            self.schedule()
+        else:
+            self.restart()
+
+    def _drained(self) -> None:
+        self.call.on_cancel = None
+        self._member.host.clock.call_soon(partial(self._continue, True))
+
+    def _do_piece(self) -> bool:
         """Do one piece of the read. Returns False if the read is finished. Raises as `Share.add`."""
-        self.cost = CALL_COST
+        self.cost = ROWS_PER_CALL
         if self.call.over:
             self.cancel()
+            self._rpc.refuse(CANCELLED)
             return False
         access = self._member.access
         if access.enabled and (refusal := self._permission_refusal(access)) is not None:
             self.cancel()
             self._rpc.refuse(refusal)
             return False
-        self._until = self._member.host.clock.now() + MAX_TURN_TIME
+        if self._pieces is None:
+            self._pieces = self._read()
         try:
             next(self._pieces)
         except CallRefused as refused:
@@ -377,7 +234,9 @@ class _RangeRead:
 
     def cancel(self) -> None:
         """Drop the keys, since the client has stopped waiting."""
-        self._pieces.close()
+        if self._pieces is not None:
+            self._pieces.close()
+            self._pieces = None
         self.share.clear()
 
     def restart(self) -> None:
@@ -385,7 +244,6 @@ class _RangeRead:
         self.sent = 0
         if not self._has_sent:
             self.cancel()
-            self._pieces = self._read()
 
     def _read(self) -> Generator[None, None, bytes | Refusal]:
         if refused := range_error(self._query):
@@ -473,11 +331,12 @@ class _RangeRead:
 
 
 class _TxnRead(_RangeRead):
-    """A read-only transaction. It is done in one piece, except for ranges that return only a part of their keys."""
+    """A read-only transaction. It is done in one piece, except for the ranges in its branches."""
 
-    def __init__(self, reader: RangeReader, rpc: Rpc, txn: Txn) -> None:
-        super().__init__(reader, rpc, Range(b""), False)
+    def __init__(self, rpc: Rpc, txn: Txn) -> None:
+        super().__init__(rpc, Range(b""), False)
         self._txn: Final = txn
+        self._subject = txn
 
     def _permission_refusal(self, access: AccessControl) -> Refusal | None:
         return access.command_refusal(self.call, self._txn)
@@ -485,26 +344,31 @@ class _TxnRead(_RangeRead):
     def _read(self) -> Generator[None, None, bytes | Refusal]:
         self.cost = TXN_COST
         txn = self._txn
-        is_paged = any(map(_is_partial, txn.success + txn.failure))
+        is_paged = any(map(_has_pages, txn.success + txn.failure))
         found = (yield from self._with_pages()) if is_paged else self._member.query(txn)
         if found is None:
             return SERVER_STOPPED
-        return refusal_of(found) if isinstance(found, Failure) else txn_response(self._member.packer, found)
+        if isinstance(found, Failure):
+            return refusal_of(found)
+        return (yield from response_in_steps(self._member.packer, found, None))
 
     def _with_pages(self) -> Generator[None, None, Any]:
-        """Execute the transaction without its partial ranges, and then read these at its revision."""
+        """Execute the transaction without its ranges, and then read these at its revision."""
         txn = self._txn
         done = self._member.query(Txn(txn.compares, _shortened(txn.success), _shortened(txn.failure)))
         if not isinstance(done, TxnDone):
             return done
         responses = list(done.responses)
         for place, query in enumerate(txn.success if done.succeeded else txn.failure):
-            if isinstance(query, Range) and _is_partial(query):
+            if isinstance(query, Range) and _has_pages(query):
                 if self._is_late():
                     yield
                 listing = Listing(query, done.revision, Counting.FIRST)
                 try:
-                    yield from self._complete(listing, self._status(), None)
+                    for _ in self._complete(listing, self._status(), None):
+                        if self.share.used > results.MAX_RESULT_BYTES:
+                            break
+                        yield
                 except CallRefused:  # Probably after a compaction. One piece has the result, or the proper error.
                     return self._member.query(txn)
                 if self.share.used > results.MAX_RESULT_BYTES:
@@ -513,12 +377,12 @@ class _TxnRead(_RangeRead):
         return replace(done, responses=tuple(responses))
 
 
-def _is_partial(operation: Operation | None) -> bool:
-    return type(operation) is Range and bool(operation.range_end) and (operation.limit > 0 or operation.count_only)
+def _has_pages(operation: Operation | None) -> bool:
+    return type(operation) is Range and bool(operation.range_end)
 
 
 def _shortened(operations: tuple[Operation | None, ...]) -> tuple[Operation | None, ...]:
-    """These operations, with a count of one key in place of each partial one. It has the same errors."""
+    """These operations, with a count of one key in place of each range. It has the same errors."""
     return tuple(
-        [replace(each, range_end=b"", count_only=True) if each and _is_partial(each) else each for each in operations]
+        [replace(each, range_end=b"", count_only=True) if each and _has_pages(each) else each for each in operations]
     )

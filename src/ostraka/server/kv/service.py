@@ -41,6 +41,8 @@ MAX_TXN_OPERATIONS: Final = 20_000
 
 Each operation takes a microsecond."""
 
+MAX_CHEAP_OPERATIONS: Final = 16  # A transaction with more may be costly, even if each has only one key.
+
 _SERVICE: Final = "/etcdserverpb.KV"
 _NO_ORDERS: Final[Refusal] = (Status.UNIMPLEMENTED, "RangeStream does not support custom sort orders")
 _NO_FILTERS: Final[Refusal] = (Status.UNIMPLEMENTED, "RangeStream does not support revision filters")
@@ -57,8 +59,15 @@ class KV:
         methods.unary(f"{_SERVICE}/Put", self.put, parse=_parse_put, recall=partial(recall_write, Put))
         methods.unary(f"{_SERVICE}/Range", self.range, _range_served_by, parse_read)
         methods.unary(f"{_SERVICE}/RangeStream", self.range_stream, lambda rpc, _: read_served_by(rpc), parse_read)
-        methods.unary(f"{_SERVICE}/DeleteRange", self.delete_range, recall=partial(recall_write, DeleteRange))
-        methods.unary(f"{_SERVICE}/Txn", self.txn, _txn_served_by, self._parse_txn, partial(recall_write, Txn))
+        methods.unary(
+            f"{_SERVICE}/DeleteRange",
+            self.delete_range,
+            recall=partial(recall_write, DeleteRange),
+            may_be_costly=lambda ask: bool(ask.range_end),
+        )
+        methods.unary(
+            f"{_SERVICE}/Txn", self.txn, _txn_served_by, self._parse_txn, partial(recall_write, Txn), _may_be_costly
+        )
         methods.unary(f"{_SERVICE}/Compact", self.compact)
 
     def put(self, rpc: Rpc, command: Put) -> Result | Steps[Result]:
@@ -130,6 +139,17 @@ class KV:
 
 def _parse_put(message: bytes) -> Put:
     return parse_put(message) or put_of(etcd.PutRequest.FromString(message))
+
+
+def _may_be_costly(parsed: tuple[Txn, bool, bool]) -> bool:
+    txn, only_reads, _ = parsed
+    if only_reads:
+        return False
+    operations = txn.success + txn.failure
+    for each in operations:
+        if not (each is None or isinstance(each, Put)) and (isinstance(each, Txn) or each.range_end):
+            return True
+    return len(txn.compares) + len(operations) > MAX_CHEAP_OPERATIONS or any(each.range_end for each in txn.compares)
 
 
 def _range_served_by(rpc: Rpc, read: Read) -> ServedBy:

@@ -70,6 +70,7 @@ NO_REQUEST: Final[Refusal] = (
     Status.INVALID_ARGUMENT,
     "ostraka: this message of Run has neither the field range nor the field commit; it changed nothing",
 )
+MAX_CHEAP_COMMIT_BYTES: Final = 2 << 10
 _RUN_FIELDS: Final = {"range": 1, "commit": 2}
 _RUN_METHODS: Final = {1: "/etcdserverpb.KV/Range", 2: "/ostraka.v1.Transactions/Commit"}
 """The fields of `RunRequest` by name, and the method for each. Responses have the same fields in `RunResponse`."""
@@ -86,7 +87,13 @@ class Transactions:
 
     def register(self, methods: Methods) -> None:
         # The parser depends on the keyspace.
-        methods.unary("/ostraka.v1.Transactions/Commit", self.commit, parse=bytes, recall=_recall_commit)
+        methods.unary(
+            "/ostraka.v1.Transactions/Commit",
+            self.commit,
+            parse=bytes,
+            recall=_recall_commit,
+            may_be_costly=lambda message: len(message) > MAX_CHEAP_COMMIT_BYTES,
+        )
         methods.unary("/ostraka.v1.Transactions/Reserve", self.reserve)
         methods.stream("/ostraka.v1.Transactions/Run", partial(self.run, methods), ServedBy.ALL)
 

@@ -22,7 +22,6 @@ from ostraka.errors import (
 )
 from ostraka.model.ids import SECOND, NodeId
 from ostraka.server.assembly.node import ServerNode
-from ostraka.server.connections.fair_scheduler import FairScheduler
 from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.ports import Ports
 from ostraka.server.connections.sockets import BACKLOG
@@ -103,9 +102,7 @@ class Server:
         key, keys = bootstrap.read_keys(config)
         # The directories come first, because an embedded member has a socket there.
         self.platform = platform = ServerPlatform(loop, clock, config, self._closers)
-        scheduler = FairScheduler(clock.call_soon, loop.call_later)
         platform.signer, platform.make_application = key, make_application
-        platform.pause_after_reads = scheduler.pause_after_reads
         has_processes = max(config.processes, config.process) > 1 or any(config.data_dir.glob("process-*"))
         self.ports = ports = Ports(config, has_processes, self._closers)
         self._client_credentials = bootstrap.load_client_credentials(config)
@@ -133,11 +130,10 @@ class Server:
         most = min(
             config.max_connections, connections_allowed(platform.open_files, platform.memory, config.is_data_node)
         )
-        self.listener = Listener(loop, scheduler, node.member, node.router, make_http1, node.traffic, most)
+        self.listener = Listener(loop, node.member, node.router, make_http1, node.traffic, most)
         platform.vitals.connections = self.listener.connections_by_caller
         platform.vitals.max_connections = most
         platform.vitals.clients = self.listener.client_certificates
-        self.listener.large_requests.scale = platform.scale
         network.serve_client = self.listener.serve_forwarded
         if config.backups.directory is not None:
             platform.backup_saver = backups = RegularBackups(self.listener, config)

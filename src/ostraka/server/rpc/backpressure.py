@@ -14,6 +14,7 @@ from ostraka.transport.http2.server import ServerCall
 
 SMALL_REPLY_BYTES: Final = 4 << 10  # Smaller replies are counted as unread only if they have to wait.
 LARGE_REPLY_BYTES: Final = 64 << 10  # Larger replies wait until the client has read earlier ones.
+CLIENT_BYTES_PER_TURN: Final = 1 << 20  # Bytes of long replies to one client in one turn, roughly.
 MAX_UNREAD_PER_CONNECTION: Final = 64 << 20  # Bytes of large replies that one connection may leave unread.
 MAX_UNREAD_TOTAL = 256 << 20  # Bytes of replies that all connections together may leave unread.
 DISCONNECT_THRESHOLD_BYTES = 24 << 20  # With more unread replies, clients that read nothing are disconnected.
@@ -88,3 +89,15 @@ class UnreadReplies(Generic[Client]):
 def unread_bytes(connection: Connection[ServerCall]) -> int:
     """Bytes of replies that wait until the client of this connection reads."""
     return sum(map(len, connection.out)) + sum([stream.unsent for stream in connection.streams.values()])
+
+
+def note_long_reply(call: ServerCall) -> None:
+    """Record that the client has not read this long reply yet. It gets no other long reply until it has."""
+    if call.unsent:
+        call.connection.last_large_reply = call
+
+
+def has_unread_reply(connection: Connection[ServerCall]) -> bool:
+    """True if the client must read earlier replies before it gets another long one."""
+    before = connection.last_large_reply
+    return (before is not None and before.unsent > 0) or sum(map(len, connection.out)) > CLIENT_BYTES_PER_TURN

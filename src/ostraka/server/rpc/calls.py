@@ -36,6 +36,7 @@ from ostraka.translation.refusals import (
     LOG_RECOVERY,
     NO_LEADER,
     SERVER_STOPPED,
+    SHORTAGE,
     STALL_REASON,
     STALLED,
     TIMED_OUT,
@@ -91,7 +92,21 @@ class Tally:
 class Rpc:
     """A call, with what the router has found out about it."""
 
-    __slots__ = ("ask", "call", "flow", "keyspace", "level", "member", "mirror_loaded", "size", "tally", "writes")
+    __slots__ = (
+        "ask",
+        "call",
+        "cost",
+        "flow",
+        "is_long_read",
+        "keyspace",
+        "level",
+        "may_be_costly",
+        "member",
+        "mirror_loaded",
+        "size",
+        "tally",
+        "writes",
+    )
 
     def __init__(self, member: Member, tally: Tally, call: ServerCall, size: int) -> None:
         self.member = member
@@ -104,6 +119,8 @@ class Rpc:
         self.writes = False  # True if it may have changed something. Then no error may say that nothing was done.
         self.ask: Any = None  # The parsed request of a unary call, once its handler has it.
         self.flow = flows_of(call.server, member.host.accounts).of(call, member.access)
+        self.cost: Duration = 0  # The time that was charged for its pieces, and for applying it.
+        self.is_long_read = self.may_be_costly = False  # The gates set these, to learn the cost of such calls.
         self.flow.account.calls += 1
         self.flow.account.received += size
         tally.started += 1
@@ -144,9 +161,12 @@ class Rpc:
                 self.refuse(TIMED_OUT, f"it was executed, but there is no room for a reply of {size} bytes")
                 return
         tally.handled[0] += 1
-        took = (now or tally.now()) - call.started
+        now = now or tally.now()
+        took = now - call.started
         tally.successes.observe(took * 1e-9)
         self.flow.account.sent += size
+        self._settle(now)
+        self.flow.last_cost = self.cost
         self._end(0, took)
         call.reply(message)
         if size > SMALL_REPLY_BYTES or call.outbox is not None:
@@ -154,8 +174,30 @@ class Rpc:
 
     def refuse(self, refusal: Refusal, detail: str = "", error: str = "") -> None:
         """End the call with an error: see `refuse`."""
-        self._end(refusal[0], self.tally.now() - self.call.started)
+        now = self.tally.now()
+        if self.writes:
+            self._settle(now)
+        self._end(refusal[0], now - self.call.started)
         refuse(self.call, self.tally, refusal, detail, error)
+
+    def refuse_for_shortage(self, reason: str) -> None:
+        """End a call that has waited at a gate in vain."""
+        if self.call.over:
+            self.refuse(CANCELLED)
+            return
+        error = NotExecuted if self.member.is_stopping else Overloaded
+        self.refuse(SHORTAGE, f"nothing was done: {reason}; try again later, and see `ostraka top`", error.__name__)
+
+    def _settle(self, now: Instant) -> None:
+        """Charge the time of applying a write, and remember the cost for the flow's next calls."""
+        if self.writes:
+            applied = self.member.host.apply_costs.take_for(self.size)
+            self.flow.charge(applied, now)
+            self.cost += applied
+            if self.may_be_costly:
+                self.flow.note_write(self.cost, now)
+        elif self.is_long_read:
+            self.flow.read_time = self.cost
 
     def _end(self, status: int, took: Duration) -> None:
         if self.call.over:
@@ -184,7 +226,7 @@ def refuse(call: Call, tally: Tally, refusal: Refusal, detail: str = "", error: 
     detail = _as_trailer(detail) if detail else LOGIN_DETAILS.get(refusal[1], "")
     if refusal[1].startswith(NOT_EXECUTED):  # Clients of earlier releases don't know this text.
         error = error or NotExecuted.__name__
-    elif refusal == STALLED:
+    elif refusal == STALLED and not error:
         detail, error = f"nothing was done: {STALL_REASON}", NotExecuted.__name__
     tally.handled[refusal[0]] += 1
     if isinstance(call, ServerCall):

@@ -13,13 +13,13 @@ from ostraka.model.machine import Query, QueryAnswer
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.metrics import Histogram
+from ostraka.server.admission.gates import Gates
 from ostraka.server.auth.access import AccessControl
 from ostraka.server.keyspaces.interface import ServedKeyspaces, requires_leader
 from ostraka.server.monitoring.records import Records
 from ostraka.server.rpc.backpressure import UnreadReplies
 from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES, PendingCall, Rpc, Tally, refusal_for_error
 from ostraka.server.rpc.internal_errors import InternalErrors
-from ostraka.server.rpc.large_requests import LargeRequests
 from ostraka.server.rpc.steps import CallRefused
 from ostraka.server.rpc.write_fence import WriteFence
 from ostraka.translation.refusals import LOG_RECOVERY, NO_LEADER, NOT_FOR_LEARNERS, SERVER_STOPPED, STALLED, Refusal
@@ -77,7 +77,6 @@ class Member:
         start_backup: StartBackup | None = None,
         ready: bool = True,
         call_last: Callable[[Callable[[], None]], object] | None = None,
-        pause_after_reads: Callable[[Duration], Duration] | None = None,
     ) -> None:
         """`addresses`: each member's peer URL. `state_size`: bytes of the state's files."""
         self.host: Final = host
@@ -112,12 +111,11 @@ class Member:
         self.range_successes: Final = Histogram()  # Durations of local reads.
         self.range_failures: Final = Histogram()
         self.call_last: Final = call_last or host.clock.call_soon  # Runs a callback before this turn's sync.
-        self.pause_after_reads: Final = pause_after_reads or (lambda took: 0)  # See `FairScheduler`.
         self.unread: Final[UnreadReplies[Any]] = UnreadReplies()
         self._restored_term: Final = group.status().epoch  # `group.epoch` is known only from its first turn on.
         self._packer = Packer(self.cluster_id, self.id, self.term)
         self._leader_seen_at: Instant = host.clock.now()  # When a leader was last known.
-        self.large_requests: Final = LargeRequests(self)
+        self.gates: Final[Gates] = Gates(self)
 
     @property
     def failed(self) -> OstrakaError | None:

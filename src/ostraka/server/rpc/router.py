@@ -5,7 +5,8 @@
    got its token, or created its keyspace, at another member. So a refused call is checked again after a read index.
 3. After a start, local reads wait until this member has caught up: see `catching_up`. See also `closed_mirrors`.
 4. Its consistency level and its request are parsed.
-5. It is admitted, if this member can serve it now: see `Member.admission_refusal`.
+5. It is admitted, if this member can serve it now: see `Member.admission_refusal`. If it has to wait at one of
+   the `admission.gates`, it continues with step 2.
 6. Its handler runs, and the call is answered with the result: see `steps`.
 
 Evidence: tests/server/services/test_services.py, tests/server/auth/test_access.py,
@@ -22,7 +23,8 @@ from google.protobuf.message import DecodeError
 
 from ostraka.api.services import KEYSPACE, KEYSPACE_PORT, METHODS
 from ostraka.database.mirror.steps import FINISHED
-from ostraka.node.tasks.backlog import MAX_WRITE_GAP, Backlogs
+from ostraka.node.tasks.backlog import MAX_WRITE_GAP
+from ostraka.server.admission.gate import Applicant, Gate
 from ostraka.server.auth.guard import Guard
 from ostraka.server.keyspaces.interface import requires_leader
 from ostraka.server.rpc.calls import CANCELLED, Rpc, malformed
@@ -44,8 +46,8 @@ from ostraka.server.rpc.options import (
     restore_refusal,
 )
 from ostraka.server.rpc.runner import answer
-from ostraka.server.rpc.steps import CallRefused, Pause, ReadIndex, Result, Steps
-from ostraka.translation.refusals import TOO_MANY_REQUESTS, Refusal
+from ostraka.server.rpc.steps import CallRefused, Pause, ReadIndex, Result, Steps, Wait
+from ostraka.translation.refusals import Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import Receiver, Router, ServerCall, StreamHandler, UnaryHandler
@@ -61,6 +63,13 @@ It returns None if there was none, so that outsiders don't learn of the keyspace
 
 SLOWED_METHODS: Final = "KV/Put", "KV/Txn", "KV/DeleteRange", "Transactions/Commit", "Lease/LeaseGrant"
 """The methods that cause background work."""
+
+DATA_METHODS: Final = (
+    *SLOWED_METHODS,
+    *("KV/Range", "KV/RangeStream", "Transactions/Reserve", "Buckets/Get", "Buckets/Change", "Buckets/Scan"),
+    *("Lease/LeaseLeases", "Lease/LeaseTimeToLive", "Lock/Lock", "Election/Campaign", "Election/Leader"),
+)
+"""The methods that a cap delays. Renewals, probes and the operator's calls are not among them."""
 
 MAX_OPENING_CHECKS: Final = 150
 """Maximum number of checks if a keyspace is open, before a call is refused. They take three seconds."""
@@ -81,12 +90,14 @@ class Methods:
         served_by: ServedBy | Callable[[Rpc, Any], ServedBy] = ServedBy.VOTERS,
         parse: Callable[[bytes], Any] | None = None,
         recall: Recall | None = None,
+        may_be_costly: Callable[[Any], bool] | None = None,
     ) -> None:
         """Register a method with one request. `served_by` may depend on the call and its parsed request.
 
-        `parse` replaces protobuf's parser. It raises DecodeError or CallRefused.
+        `parse` replaces protobuf's parser. It raises DecodeError or CallRefused. `may_be_costly` gets the parsed
+        request, and says if it must pass the gate `CostlyWrites`.
         """
-        self.pipelines[path] = Pipeline(self.member, path, handler, served_by, parse, recall)
+        self.pipelines[path] = Pipeline(self.member, path, handler, served_by, parse, recall, may_be_costly)
         self.router.unary(path, self.pipelines[path].serve)
 
     def stream(self, path: str, handler: Callable[[Rpc], Receiver], served_by: ServedBy = ServedBy.VOTERS) -> None:
@@ -105,6 +116,7 @@ class Pipeline:
         served_by: ServedBy | Callable[[Rpc, Any], ServedBy],
         parse: Callable[[bytes], Any] | None,
         recall: Recall | None = None,
+        may_be_costly: Callable[[Any], bool] | None = None,
     ) -> None:
         self._member: Final = member
         self._tally: Final = member.tally(path)
@@ -119,24 +131,30 @@ class Pipeline:
         self._needs_whole_data: Final = self._is_sharded and not is_exempt
         self._not_sharded: Final = not_sharded(path)
         self._backlogs: Final = member.host.backlogs if path.endswith(SLOWED_METHODS) else None
+        self._is_for_data: Final = path.endswith(DATA_METHODS)
+        self._may_be_costly: Final = may_be_costly
 
     def serve(self, call: ServerCall, message: bytes) -> None:
         """Serve a unary call."""
         rpc = Rpc(self._member, self._tally, call, len(message))
-        if self._backlogs is not None and (self._backlogs.write_gaps or self._backlogs.space_returns):
-            answer(rpc, self._wait_for_turn(rpc, message, self._backlogs))
+        # Outsiders must not take the turns of others.
+        if self._is_for_data and self._is_slowed(rpc) and self._refusal(rpc, message, False) is None:
+            answer(rpc, self._wait_for_turn(rpc, message))
         elif self._refusal(rpc, message, False) is None and not (
             rpc.keyspace.is_behind(call.head) or _may_be_closed(rpc)
         ):
             self._handle(rpc, message)
         else:
-            answer(rpc, self._wait(rpc, message, partial(self._handle, rpc, message)))
+            self._check_again(rpc, message)
 
     def serve_within(self, stream: Rpc, call: ServerCall, message: bytes) -> None:
         """Serve a request that came on a stream, which has passed steps 2 and 3 for it."""
         rpc = Rpc(self._member, self._tally, call, len(message))
         rpc.keyspace = stream.keyspace
-        self._handle(rpc, message)
+        if self._is_slowed(rpc):
+            answer(rpc, self._wait_for_turn(rpc, message))
+        else:
+            self._handle(rpc, message)
 
     def open(self, call: ServerCall) -> Receiver:
         """Serve a new stream."""
@@ -159,19 +177,31 @@ class Pipeline:
             return found
         return found.refusal() or (restore_refusal(rpc) if found.sharded.may_be_restoring else None)
 
-    def _wait_for_turn(self, rpc: Rpc, message: bytes, backlogs: Backlogs) -> Steps[Result]:
-        """Slow a write while the background work of its keyspace falls behind: see `node.tasks.backlog`."""
-        if self._refusal(rpc, message, False) is None:  # Outsiders must not take the turns of others.
-            member = self._member
-            wait = backlogs.admit_write(rpc.keyspace.name, member.host.clock.now(), member.request_timeout // 4)
-            if wait is None:
-                raise CallRefused(TOO_MANY_REQUESTS, "background work must catch up with the writes; nothing was done")
-            if wait:
-                yield Pause(wait)
+    def _is_slowed(self, rpc: Rpc) -> bool:
+        """Tell the scheduler of a call. True if it may have to wait for its caller's cap, or for background work."""
+        self._member.host.scheduler.note_call(rpc.flow, rpc.call.started)
+        if self._backlogs is not None and (self._backlogs.write_gaps or self._backlogs.space_returns):
+            return True
+        return rpc.flow.account.cap > 0
+
+    def _wait_for_turn(self, rpc: Rpc, message: bytes) -> Steps[Result]:
+        member, backlogs = self._member, self._backlogs
+        if rpc.flow.account.cap:
+            yield Wait(partial(_pass, member.gates.capped_calls, rpc), has_timeout=False)
+        if backlogs is not None:
+            if rpc.keyspace.name in backlogs.write_gaps:
+                yield Wait(partial(_pass, member.gates.slowed_writes(rpc.keyspace.name), rpc), has_timeout=False)
             deadline = member.host.clock.now() + member.request_timeout // 2
             while backlogs.space_returns and member.nears_quota(len(message)) and member.host.clock.now() < deadline:
                 yield Pause(MAX_WRITE_GAP)
-        return (yield from self._wait(rpc, message, partial(self._handle, rpc, message)))
+        self._check_again(rpc, message)
+        return None
+
+    def _check_again(self, rpc: Rpc, message: bytes) -> None:
+        if rpc.call.head.path == self._tally.path:
+            answer(rpc, self._wait(rpc, message, partial(self._handle, rpc, message)))
+        else:  # See `serve_within`.
+            self._handle(rpc, message)
 
     def _wait(self, rpc: Rpc, message: bytes, handle: Callable[[], None]) -> Steps[Result]:
         """Call `handle` when steps 2 and 3 allow it. Each wait can change their results, so both are repeated."""
@@ -209,9 +239,11 @@ class Pipeline:
         try:
             if rpc.call.head.has_options and has_levels(rpc):
                 rpc.level = level_of(self._member.cluster_id, rpc.call.head)
-            rpc.ask = ask = self._parse(message)
+            rpc.ask = ask = self._parse(message) if rpc.ask is None else rpc.ask
             self._admit(rpc, ask)
-            answer(rpc, self._handler(rpc, ask))
+            is_gated = self._may_be_costly is not None and not rpc.may_be_costly and self._may_be_costly(ask)
+            if not is_gated or self._member.gates.costly_writes.admit(rpc, partial(self._check_again, rpc, message)):
+                answer(rpc, self._handler(rpc, ask))
         except DecodeError as error:
             rpc.refuse(malformed(error))
         except CallRefused as refused:
@@ -231,6 +263,11 @@ class Pipeline:
             refusal = self._member.admission_refusal(rpc.call.head, rule(rpc, ask) if callable(rule) else rule)
             if refusal is not None:
                 raise CallRefused(refusal)
+
+
+def _pass(gate: Gate, rpc: Rpc, passed: Callable[[], None]) -> None:
+    if gate.enter(Applicant(rpc.call, rpc.flow, passed, rpc.refuse_for_shortage, 0)):
+        passed()
 
 
 def _may_be_closed(rpc: Rpc) -> bool:

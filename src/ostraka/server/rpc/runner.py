@@ -11,6 +11,7 @@ from ostraka.database.error_messages import FUTURE_REVISION
 from ostraka.errors import Conflict, FutureRevision, OstrakaError, Refused
 from ostraka.model.requests import Request
 from ostraka.node.tasks.runner import Resumable
+from ostraka.server.admission.payer import CallPayer
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.rpc.calls import PendingCall, Rpc
 from ostraka.server.rpc.closed_mirrors import unless_reloaded
@@ -102,7 +103,8 @@ class _RunningHandler(Resumable):
             self._timeout = _Timeout(rpc, self)
 
         if type(step) is Coordinate:  # Faster than `match`.
-            rpc.sharded.run(unless_reloaded(rpc, step.work) if rpc.mirror_loaded else step.work, done, self._abort)
+            work = unless_reloaded(rpc, step.work) if rpc.mirror_loaded else step.work
+            rpc.sharded.run(work, done, self._abort, step.payer or CallPayer(rpc))
         elif type(step) is ReadIndex:
             member.group.read_index(done)
         elif type(step) is Wait:

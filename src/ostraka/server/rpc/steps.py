@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from ostraka.database.commands import Command, Failure
+from ostraka.node.sharding.step_runner import Payer
 from ostraka.node.tasks.steps import Pause as Pause
 from ostraka.node.tasks.steps import Wait as Wait
 from ostraka.sharding.steps import Work
@@ -58,6 +59,7 @@ class Coordinate(msgspec.Struct, frozen=True):
     """Run a work of the coordinator of the call's sharded keyspace. Result: that of the work."""
 
     work: Work[Any]
+    payer: Payer | None = None  # None: a plain `CallPayer`.
 
 
 class StopTimeout(msgspec.Struct, frozen=True, gc=False):

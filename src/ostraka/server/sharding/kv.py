@@ -29,6 +29,7 @@ from ostraka.model.consistency import Consistency
 from ostraka.model.ids import GroupId
 from ostraka.node.sharding.read_rounds import ReadRounds, Round
 from ostraka.node.sharding.routes import MUST_WAIT, Done
+from ostraka.server.admission.payer import CallPayer, NoSeat
 from ostraka.server.kv import deletions
 from ostraka.server.kv.default import NUMBER_USED, session_named_by
 from ostraka.server.kv.keyspace import KeyspaceKV, Read, ReadBatches, response_of
@@ -43,6 +44,7 @@ from ostraka.server.sharding.pages import stream_pages
 from ostraka.server.sharding.writes import SmallWrites
 from ostraka.sharding.commands import FoundKeys, ReadKeys, SessionRequest, Snapshot, Timestamp
 from ostraka.sharding.permissions import PermissionsChanged, permitted, permitted_before
+from ostraka.sharding.read_memory import ReadMemoryFull
 from ostraka.sharding.reads import KNOWN, fresh_snapshot, read_keys, snapshot_since
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Work
@@ -314,19 +316,32 @@ def coordinate(
     """Run a work, if the caller has the permissions for the command that `needs` returns.
 
     `begin` creates the work for the present version of users and roles: see `sharding.permissions`. If the caller lacks
-    a permission, or if users or roles change meanwhile, the permissions are checked again after a read index.
+    a permission, or if users or roles change meanwhile, the permissions are checked again after a read index. A
+    long read also begins again after it has waited for a seat.
     """
     access, is_current = rpc.member.access, False
+    may_wait = not rpc.writes and rpc.tally.path.startswith("/etcdserverpb.KV/")
+    payer = CallPayer(rpc, (rpc.keyspace.name, needs()) if may_wait else None)
     while True:
+        must_wait = lacks_memory = False
         refusal = access.command_refusal(rpc.call, needs(), rpc.keyspace.name) if access.enabled else None
         if refusal is None:
             try:
-                done = yield Coordinate(begin(access.state.version))
+                done = yield Coordinate(begin(access.state.version), payer)
             except PermissionsChanged:
                 pass
+            except NoSeat:
+                must_wait = True
+            except ReadMemoryFull as error:
+                if not may_wait:
+                    raise error
+                must_wait = lacks_memory = True
             else:
                 return done if isinstance(done, Failure) else pack(rpc.keyspace.packer, done)
         elif is_current:
             return refusal
-        yield ReadIndex()
-        is_current = True
+        if must_wait:
+            yield from payer.wait_for_seat(lacks_memory)
+        else:
+            yield ReadIndex()
+            is_current = True

@@ -49,6 +49,7 @@ class ReadAt(msgspec.Struct, Query[FoundAt | FoundBackwards | FoundPacked | NotM
     packs: bool = False  # Answer with `FoundPacked`. They ignore this, too.
     item_depth: int = 0  # See `key_counts.is_counted`. It needs version 13.
     outcomes: tuple[tuple[TxnId, GroupOutcome], ...] = ()  # Show these commits' intents, too. A replica may ignore it.
+    max_rows: int = 0  # End the page earlier than usual. Nodes before version 15 ignore it.
 
 
 FoundKeys = list[tuple[KeyValue, ...] | None]

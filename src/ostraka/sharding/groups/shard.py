@@ -310,7 +310,8 @@ class Shard(GroupMachine):
         if needs_indexes(query, timestamp, self._newest):
             self._indexes = self._indexes or RangeIndexes(self._newest)
             self._indexes.note_compaction(self._state.compacted)
-        max_rows = MAX_ROWS_TO_READ if ask.packs else MAX_ROWS_TO_READ // 2 + 1  # Decoded keys take longer.
+        most = ask.max_rows if 0 < ask.max_rows < MAX_ROWS_TO_READ else MAX_ROWS_TO_READ
+        max_rows = most if ask.packs else most // 2 + 1  # Decoded keys take longer.
         reader = PageReader(self._table, self._newest, self._indexes, max_rows)
         shown: set[TxnId] = set()
         if ask.outcomes:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from ostraka.database.commands import (
     DeleteRange,
     Failure,
+    Operation,
     Put,
     Range,
     Reply,
@@ -23,6 +24,7 @@ from ostraka.database.commands import (
 )
 from ostraka.database.error_messages import COMPACTED, LEASE_NOT_FOUND
 from ostraka.database.features import Feature
+from ostraka.database.mvcc import range_error
 from ostraka.database.txn import txn_error
 from ostraka.errors import (
     NotExecuted,
@@ -71,8 +73,11 @@ class Executor:
         self, command: Put | DeleteRange | Txn, session: SessionRequest | None, ticket: Ticket | None
     ) -> Work[Response | Failure]:
         """See `Coordinator.execute`."""
-        if session is None and isinstance(command, Txn) and (query := _read_of_own_queue(command)):
-            return self._write_then_read(command, query)
+        if session is None and isinstance(command, Txn):  # A session would store a reply without the last reads.
+            success = command.success[:-1] if _read_of_own_queue(command) else _without_final_counts(command.success)
+            failure = _without_final_counts(command.failure)
+            if len(success) + len(failure) < len(command.success) + len(command.failure):
+                return self._write_then_read(command, Txn(command.compares, success, failure))
         return self._write(command, session, ticket)
 
     def query(self, command: Txn, share: Share) -> Work[Response | Failure]:
@@ -87,21 +92,26 @@ class Executor:
         response, _ = yield from Evaluation(self._ledger, snapshot, command, share).run()
         return response if isinstance(response, Failure) else with_revision(response, snapshot.timestamp)
 
-    def _write_then_read(self, command: Txn, query: Range) -> Work[Response | Failure]:
-        """Commit a transaction without its last operation, and answer that read at the commit's timestamp.
+    def _write_then_read(self, command: Txn, shortened: Txn) -> Work[Response | Failure]:
+        """Commit a transaction without its last reads, and answer those at the commit's timestamp.
 
-        The answer is the same, but the read needs no lock. So the callers of etcd's `Mutex` have no conflicts.
+        The answers are the same, but need no locks. So the callers of etcd's `Mutex` have no conflicts, and a count
+        does not read its keys.
         """
-        done = yield from self._write(replace(command, success=command.success[:-1]), None, None)
-        if not (isinstance(done, TxnDone) and done.succeeded):
+        done = yield from self._write(shortened, None, None)
+        if not isinstance(done, TxnDone):
             return done
-        try:
-            found = yield from self._memory.run(partial(read, self._ledger, query, done.revision))
-        except NotExecuted:
-            raise OutcomeUnknown(RESULT_LOST) from None
-        if isinstance(found, Failure):
-            raise OutcomeUnknown(RESULT_LOST)
-        return TxnDone(done.revision, True, (*done.responses, replace(found, revision=done.revision)))
+        responses = list(done.responses)
+        for query in (command.success if done.succeeded else command.failure)[len(responses) :]:
+            assert isinstance(query, Range), "only reads were left out"
+            try:
+                found = yield from self._memory.run(partial(read, self._ledger, query, done.revision))
+            except NotExecuted:
+                raise OutcomeUnknown(RESULT_LOST) from None
+            if isinstance(found, Failure):
+                raise OutcomeUnknown(RESULT_LOST)
+            responses.append(replace(found, revision=done.revision))
+        return TxnDone(done.revision, done.succeeded, tuple(responses))
 
     def _write(
         self, command: Put | DeleteRange | Txn, session: SessionRequest | None, ticket: Ticket | None
@@ -164,6 +174,15 @@ def _reevaluate(
 ) -> Work[Terms | None]:
     response, needed = yield from evaluation.run_again(leases)
     return in_session(terms, terms.session, response) if needed == footprint else None
+
+
+def _without_final_counts(branch: tuple[Operation | None, ...]) -> tuple[Operation | None, ...]:
+    """A branch without the counts of ranges at its end, if they follow a put."""
+    for end in range(len(branch), 0, -1):
+        last = branch[end - 1]
+        if not (isinstance(last, Range) and last.count_only and last.range_end) or last.revision or range_error(last):
+            return branch[:end] if isinstance(last, Put) else branch
+    return branch
 
 
 def _read_of_own_queue(command: Txn) -> Range | None:

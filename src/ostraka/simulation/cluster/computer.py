@@ -96,13 +96,16 @@ class Process:
         if self._world.now < self.busy_until:  # The process was paused after this turn was scheduled.
             self._world.at(self.busy_until, self._turn)
             return
+        self._computer.is_in_turn = True
         try:
             for _ in range(len(self._ready)):
                 self._ready.popleft()()
         except self._computer.fatal_errors:
             self._computer.died()
             return
-        self.busy_until = self._world.now + self._computer.turn_cost()
+        finally:
+            self._computer.is_in_turn = False
+        self.busy_until = max(self._world.now, self._computer.works_until) + self._computer.turn_cost()
         self._turn_due = bool(self._ready)
         if self._turn_due:
             self._world.at(self.busy_until, self._turn)
@@ -124,6 +127,9 @@ class Computer:
         self.fatal_errors: tuple[type[BaseException], ...] = (Crashed,)  # Errors that end the process, but not the run.
         self.on_death: Callable[[], None] = lambda: None
         self.on_turn: Callable[[], None] = lambda: None
+        self.is_in_turn = False
+        self.worked: Duration = 0  # The sum of all `work`.
+        self.works_until: Instant = 0
         self._dice: Final = dice
         self._offset: Duration = roll(dice, 1 << 50)
         self._drift = 0
@@ -147,8 +153,14 @@ class Computer:
         """The clock's drift in parts per million. It is negative if the clock is slow."""
         return self._drift
 
+    def work(self, duration: Duration) -> None:
+        """Let time pass within a turn. The process sees it on its clock, and its next turn begins later."""
+        if self.is_in_turn:  # Otherwise a judge is at work.
+            self.worked += duration
+            self.works_until = max(self.works_until, self.world.now) + duration
+
     def clock_now(self) -> Instant:
-        now = self.world.now
+        now = self.world.now if self.world.now > self.works_until else self.works_until
         return self._offset + now + now * self._drift // MILLION
 
     def instant_of(self, local: Instant) -> Instant:

@@ -47,6 +47,7 @@ from ostraka.simulation.workloads.membership import SlowOrganisations
 from ostraka.simulation.workloads.mix.clients import Mix
 from ostraka.simulation.workloads.object_calls import as_workload
 from ostraka.simulation.workloads.operator.operator import Operator, require_fitting_faults
+from ostraka.simulation.workloads.overload import Overload
 from ostraka.simulation.workloads.permissions import Permissions
 from ostraka.simulation.workloads.programs import Programs
 from ostraka.simulation.workloads.registers import Registers, StagedWorkload, Undecided
@@ -141,7 +142,7 @@ class World(Simulation):
         if isinstance(self.workload, Operator):
             return self.workload.draw_faults()
         kinds = drawable_faults(self.consensus, nodes, self.seed)
-        if self.scenario.data_nodes and not isinstance(self.workload, SteadyService):
+        if self.scenario.data_nodes and not isinstance(self.workload, SteadyService | Overload):
             further = () if self._staged is None else (*MIX_FAULTS, ReplicaMoves)
             return draw_with_data_nodes(self.dice, (*kinds, *further))
         return draw_faults(self.dice, kinds) if self._staged is None else self._staged.draw_faults(kinds)
@@ -192,7 +193,9 @@ class World(Simulation):
 
     def _run(self, fault_duration: Duration) -> None:
         # Clocks can't begin to drift later. Neither can traitors begin later, but they need no set-up.
-        is_staged = self._staged is not None and (not self.consensus.signs or isinstance(self.workload, SteadyService))
+        is_staged = self._staged is not None and (
+            not self.consensus.signs or isinstance(self.workload, SteadyService | Overload)
+        )
         late = [each for each in self.faults if is_staged and not isinstance(each, Drift)]
         self.start(late)
         if isinstance(self.workload, Operator):
@@ -358,5 +361,6 @@ WORKLOADS: Final[dict[str, Callable[[World, Dice], Workload]]] = {
     "mix": Mix,
     "operator": Operator,
     "service": SteadyService,
+    "overload": Overload,
 }
 """Workloads by the names that `--workload` accepts."""

@@ -94,6 +94,7 @@ class ClientPort:
             return
         output, now = partial(self._has_output, connection), self._host.clock.now()
         self._connections[connection] = ServerConnection(self._server.router, output, now)
+        self._connections[connection].client_address = getattr(connection, "address", "")
         self._has_output(connection)
 
     def _feed(self, connection: ClientEnd, data: bytes) -> None:

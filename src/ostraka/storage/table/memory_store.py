@@ -6,7 +6,7 @@ from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 from ostraka.errors import Corruption
 from ostraka.storage.disk import Post
@@ -16,6 +16,14 @@ from ostraka.storage.table.table import Compacted, Flushed, Prefetcher, Table
 
 UNLIMITED: Final = 1 << 62  # A number of misses that no table reaches.
 _MEMORY_MARK: Final = b"\xc1 reference to: "  # Not random: simulated clients never write it.
+
+Row = TypeVar("Row")
+
+
+def _reported(rows: Iterator[Row], report: Callable[[], None]) -> Iterator[Row]:
+    for row in rows:
+        report()
+        yield row
 
 
 class MemoryStore:
@@ -27,6 +35,7 @@ class MemoryStore:
     def __init__(self, post: Post, misses_before_index: int = UNLIMITED) -> None:
         self.misses_before_index: Final = misses_before_index
         self.prefetcher: Prefetcher | None = None
+        self.on_row: Callable[[], None] | None = None  # Called for each row that a scan reads, to let time pass.
         self._post: Final = post
         self._values: dict[bytes, bytes] = {}
         self._keys: list[bytes] = []
@@ -127,11 +136,13 @@ class MemoryStore:
     def items(self, start: bytes, stop: bytes, reverse: bool) -> Iterator[Pair]:
         values, keys = self._values, self._keys
         found = [(key, self._resolve(values[key])) for key in keys[bisect_left(keys, start) : bisect_left(keys, stop)]]
-        return reversed(found) if reverse else iter(found)
+        rows: Iterator[Pair] = reversed(found) if reverse else iter(found)
+        return rows if self.on_row is None else _reported(rows, self.on_row)
 
     def keys(self, start: bytes, stop: bytes, most: int) -> Iterator[bytes]:
         first = bisect_left(self._keys, start)
-        return iter(self._keys[first : min(first + most, bisect_left(self._keys, stop))])
+        keys = iter(self._keys[first : min(first + most, bisect_left(self._keys, stop))])
+        return keys if self.on_row is None else _reported(keys, self.on_row)
 
     def write(self, batch: Batch) -> None:
         undo = self._undo[-1]

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Generic, TypeVar
 
-from ostraka.model.ids import Duration, Instant
+from ostraka.model.ids import Instant
 from ostraka.transport.http2 import frames
 from ostraka.transport.http2.compression import STEP_BYTES, Decompressor
 from ostraka.transport.http2.deadlines import Deadlines
@@ -100,8 +100,7 @@ class Connection(FrameReader, Generic[StreamType]):
         self.queued_bytes_sent = 0  # Total bytes that were sent only after waiting for the peer.
         self.peer_stream_window = DEFAULT_WINDOW  # The peer's INITIAL_WINDOW_SIZE.
         self.peer_frame_size = DEFAULT_FRAME_SIZE  # Maximum payload in bytes of the frames that we send.
-        self.spent: Duration = 0  # The time that the owner has used for this connection's recent input.
-        self.last_large_reply: StreamType | None = None  # The last call with a large reply: `services.ranges` sets it.
+        self.last_large_reply: StreamType | None = None  # The last call with a large reply: its owner sets it.
         self.useful_frames = 0  # The approximate number of DATA frames. Overhead frames are compared with it.
         self.out: list[bytes | memoryview] = []  # Output for the next `take`.
         self.blocks = BlockReader()

@@ -480,6 +480,7 @@ class ServerConnection(Connection[ServerCall]):
         # Requests with this head are given to the handler together: see `ServerCall.allow_batches`.
         self.batched_head: RequestHead | None = None
         self.batch_handler: BatchHandler | None = None
+        self.batched_calls = 0  # The calls that were answered in this way, since the owner has reset the number.
         # Called with each unary request that came in several frames. The callback must call `ServerCall.handle`, now or
         # later. None: such requests are handled at once.
         self.on_large_request: Callable[[ServerCall, bytes], None] | None = None
@@ -605,6 +606,7 @@ class ServerConnection(Connection[ServerCall]):
             self._unbatched = streams[-1]
             return 0
         self._last_id = streams[-1]
+        self.batched_calls += len(streams)
         self.consumed += sum(map(len, messages)) + prefixes
         if self.consumed >= CONNECTION_UPDATE_BYTES:
             self.consume(0)

@@ -69,14 +69,14 @@ class Inbox:
         self.end_delivered = False
         self.unreported_bytes = 0  # Received bytes that no WINDOW_UPDATE has reported yet.
         self.held = 0  # Received bytes that wait because the stream is paused.
-        self.on_answered: Callable[[], None] | None = None  # Called once, when the call is answered or has ended.
+        # Called once, when the call is answered or has ended. The keys are their owners.
+        self.on_answered: dict[object, Callable[[], None]] = {}
         self.content_length_left = content_length  # Bytes that must still arrive; None without a content-length.
 
     def answered(self) -> None:
         """Report that the call is answered, or has ended."""
-        on_answered, self.on_answered = self.on_answered, None
-        if on_answered is not None:
-            on_answered()
+        while self.on_answered:
+            self.on_answered.popitem()[1]()
 
 
 class Outbox:

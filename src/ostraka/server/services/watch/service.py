@@ -45,9 +45,12 @@ from ostraka.model.ids import MILLISECOND, Duration, roll
 from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.clock import Timer
+from ostraka.node.scheduling.accounts import Flow
+from ostraka.node.scheduling.scheduler import ROWS_PER_TURN
 from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.backpressure import MAX_UNREAD_TOTAL
 from ostraka.server.rpc.calls import abort_all, parse_message, refuse
+from ostraka.server.rpc.flows import flows_of
 from ostraka.storage.table.backing import Pinned
 from ostraka.translation.refusals import Refusal
 from ostraka.translation.watches import ALL_WATCHES, cancel_reason, canceled_watch, refused_watch, watch_error
@@ -89,6 +92,7 @@ class Watch:
         # compaction of such a revision would otherwise remove its previous values before the watches have them.
         self.pinned: Final[dict[range, Pinned]] = {}
         self._turn_is_due = False
+        self.payer: Flow | None = None  # The last receiver of a turn pays for it. Over many turns, that is fair.
         self._observe()
         member.access.on_change.append(self._permissions_changed)
         member.on_stop.append(self._stop)
@@ -124,14 +128,27 @@ class Watch:
             self.member.call_last(self._turn)
 
     def _turn(self) -> None:
+        scheduler, has_more = self.member.host.scheduler, False
+        began = scheduler.begin()
         self._turn_is_due = False
         try:
-            if self.member.failed is None and self.watchers.turn():
-                self.schedule()
+            has_more = self.member.failed is None and self.watchers.turn()
         except Exception as error:  # noqa: BLE001
             self._failed(error)
+        payer, self.payer = self.payer, None
+        if payer is not None:
+            scheduler.finish(payer, began)
+        if has_more and payer is not None and not self._turn_is_due:
+            self._turn_is_due = True
+            self.member.call_last(partial(scheduler.run, payer, self._further_turn))
+        elif has_more:
+            self.schedule()
         while self.pinned and not self.watchers.may_read((oldest := next(iter(self.pinned)))[-1]):
             self.pinned.pop(oldest).release()
+
+    def _further_turn(self) -> None:
+        self.member.host.scheduler.count_rows(ROWS_PER_TURN)
+        self._turn()
 
     def _failed(self, error: Exception) -> None:
         if isinstance(error, StorageError):
@@ -248,6 +265,7 @@ class WatchStream:
         self._member: Final = service.member
         self._keyspace: Final = service.keyspace
         self.call: Final = call
+        self._flow: Final = flows_of(call.server, service.member.host.accounts).of(call, service.member.access)
         self._next_id = 0
         self._timer: Timer | None = None
         self._ended = False
@@ -420,6 +438,8 @@ class WatchStream:
         if not self._member.unread.admit_message(call, size, self.on_drained):
             return None
         watcher.quiet = False
+        self._service.payer = self._flow
+        self._flow.account.sent += size
         self._service.events_sent += len(batch.changes) if batch.long is None else batch.long.count
         if watcher.fragment and size >= self._member.max_message_bytes:
             parts = split_watch_response(start, _events(batch, view), self._member.max_message_bytes)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Container, Sequence
 from typing import Any, Final
 
 from ostraka.api.services import KEYSPACE, METHODS
-from ostraka.model.ids import MILLISECOND, Duration, NodeId
+from ostraka.model.ids import MILLISECOND, Duration, Instant, NodeId
 from ostraka.simulation.cluster.base import RECOVERY_TIMEOUT
 from ostraka.simulation.cluster.client_process import DELAY, Service
 from ostraka.simulation.cluster.simulation import Simulation
@@ -21,7 +21,13 @@ class PlainCall:
     """A call with one request, on a connection of its own. Implements `ClientEnd`, and the `Caller` of HTTP/2."""
 
     def __init__(
-        self, world: Simulation, port: Service | None, path: str, request: Any, metadata: Sequence[tuple[str, str]]
+        self,
+        world: Simulation,
+        port: Service | None,
+        path: str,
+        request: Any,
+        metadata: Sequence[tuple[str, str]],
+        deadline: Instant | None = None,
     ) -> None:
         """`port`: None if the node is down."""
         self.replies: Final[list[Any]] = []
@@ -30,7 +36,7 @@ class PlainCall:
         self._port: Final = port
         self._method: Final = METHODS[path]
         self._http2: Final = ClientConnection("node", lambda: world.at(world.now + DELAY, self._write), world.now)
-        call = self._http2.stream(path, self, world.now, metadata=metadata)
+        call = self._http2.stream(path, self, world.now, deadline, metadata)
         call.send(request.SerializeToString())
         if not self._method.client_streaming:
             call.half_close()

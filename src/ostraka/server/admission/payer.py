@@ -1,0 +1,69 @@
+"""The link between a call and the work of a sharded keyspace's coordinator for it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from ostraka.errors import NotExecuted, OstrakaError
+from ostraka.model.ids import Duration
+from ostraka.node.scheduling.scheduler import CHEAP_CALL_TIME
+from ostraka.node.sharding.step_runner import Payer
+from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.steps import Steps, Wait
+
+
+class NoSeat(NotExecuted):
+    """A long read has to wait at its gate. Its work ends, so that it holds no keys meanwhile."""
+
+
+class CallPayer(Payer):
+    """Charges a call's account, and gives its work turns. A read ends when its caller has gone."""
+
+    def __init__(self, rpc: Rpc, query: object = None) -> None:
+        """`query`: that of a read which can begin again after `NoSeat`."""
+        super().__init__(not rpc.writes)
+        self._rpc: Final = rpc
+        self._query: Final = query
+        self._is_waiting = False
+        self._on_seat: Callable[..., None] | None = None
+
+    def charge(self, began: int, applied: Duration) -> None:
+        rpc = self._rpc
+        rpc.cost += rpc.member.host.scheduler.finish(rpc.flow, began) + applied
+        if applied:
+            rpc.flow.charge(applied, rpc.tally.now())
+
+    def take_turn(self, is_long: bool, resume: Callable[[Any, OstrakaError | None], None]) -> None:
+        rpc = self._rpc
+        rpc.member.host.scheduler.run(rpc.flow, partial(self._resume, is_long, resume), rpc.cost > CHEAP_CALL_TIME)
+
+    def wait_for_seat(self, lacks_memory: bool) -> Steps[None]:
+        """Wait after `NoSeat` or `Overloaded`. If the gate refuses the call, this never returns."""
+        if lacks_memory and not self._is_waiting:
+            self._is_waiting = True
+            self._rpc.member.gates.long_reads.wait_for_memory(self._rpc, self._seated)
+        if self._is_waiting:
+            yield Wait(self._when_seated, has_timeout=False)
+
+    def _resume(self, is_long: bool, resume: Callable[[Any, OstrakaError | None], None]) -> None:
+        rpc, query = self._rpc, self._query
+        gate = rpc.member.gates.long_reads
+        if rpc.member.host.stopped:
+            return
+        if self.only_reads and rpc.call.over:
+            resume(None, NotExecuted("the caller has gone"))
+            return
+        if query is not None and not self._is_waiting and (is_long or gate.is_known(query)):
+            self._is_waiting = not gate.admit(rpc, query, self._seated)
+        resume(None, NoSeat("other long reads come first") if self._is_waiting else None)
+
+    def _when_seated(self, done: Callable[..., None]) -> None:
+        self._on_seat = done
+
+    def _seated(self) -> None:
+        self._is_waiting = False
+        on_seat, self._on_seat = self._on_seat, None
+        if on_seat is not None:
+            on_seat()

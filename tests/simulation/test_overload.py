@@ -1,0 +1,36 @@
+"""A careful program is served beside a careless one, and the careless one still gets much done."""
+
+from __future__ import annotations
+
+import pytest
+
+from ostraka.consensus.engines import ENGINES
+from ostraka.node import group
+from ostraka.simulation.cluster.world import World
+from ostraka.simulation.workloads.overload import KINDS
+from tests.seeds import long_search, share
+
+
+def run(name, nodes=3):
+    World([each.name for each in KINDS].index(name), nodes=nodes, workload="overload").run()
+
+
+def test_sharded_lists():
+    run("sharded lists")
+
+
+def test_puts_with_a_count():
+    run("puts with a count", nodes=1)
+
+
+@long_search
+@pytest.mark.parametrize("name", [each.name for each in KINDS])
+def test_each_careless_program(name):
+    run(name)
+
+
+@pytest.mark.parametrize("engine", ["raft", "multipaxos"])
+def test_applying_may_pause_after_any_entry(engine, monkeypatch):
+    monkeypatch.setattr(group, "MAX_APPLY_TIME", -1)
+    for seed in range(share(6)):
+        World(seed, consensus=ENGINES[engine], nodes=3).run()

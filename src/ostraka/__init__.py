@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 from ostraka import aliases
 
 if TYPE_CHECKING:
-    from ostraka.embed import Node, Replicable, Replicated, blocking, read, replicate, write
+    from ostraka.embed import Node, Replicable, Replicated, blocking, read, replicate, unchanged, write
 
 __version__ = "0.6.0"
-__all__ = ["Node", "Replicable", "Replicated", "blocking", "is_compiled", "read", "replicate", "write"]
+__all__ = ["Node", "Replicable", "Replicated", "blocking", "is_compiled", "read", "replicate", "unchanged", "write"]
 
 aliases.register()
 

@@ -24,7 +24,7 @@ ATTEMPTS = 3  # The cheapest one counts: the first fills the indexes, and anothe
 NOT_COUNTED = {
     "all keys are their subject": "KV/Compact Maintenance/Defragment Maintenance/Hash Maintenance/Snapshot Mirror/",
     "they manage the cluster": "Auth/ Cluster/ Joining/ Keyspaces/ Maintenance/Downgrade Maintenance/MoveLeader Nodes/",
-    "they use no keyspace": "Buckets/ Health/ Monitoring/ ServerReflection/",
+    "they use no keyspace": "Buckets/ Health/ Monitoring/ Objects/ ServerReflection/",
     "they carry the other requests": "Signed/",
 }
 

@@ -100,7 +100,7 @@ def test_a_command_is_unknown_before_its_feature():
 
 def test_a_command_gets_its_declared_reply():
     succeeded = set()
-    kinds = [kind for kind in DECLARATIONS if kind is not c.Calls]
+    kinds = [kind for kind in DECLARATIONS if kind not in (c.Calls, c.CallObjects)]
     for seed in range(10):
         dice = Random(seed)
         database = database_at(c.COMMAND_VERSION)

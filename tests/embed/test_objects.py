@@ -9,6 +9,7 @@ import pytest
 from ostraka.database.commands import COMMAND_VERSION
 from ostraka.database.digest import TrackedTable
 from ostraka.embed import objects as objects_module
+from ostraka.embed import unchanged
 from ostraka.embed.definition import Definition, encode
 from ostraka.embed.objects import ReplicatedObjects, decode_replies
 from ostraka.errors import ConfigurationError, NewerFormat
@@ -207,3 +208,35 @@ def test_replies_don_t_depend_on_the_order_of_a_set_or_on_addresses(method, one,
     reply, kept = first.execute(encode([(f"Careless.{method}", one)])), [Careless() for _ in range(100)]
     assert second.execute(encode([(f"Careless.{method}", other)])) == reply
     del kept  # Until here, these objects have kept the addresses that the first ones had.
+
+
+class Stock:
+    def __init__(self):
+        self.count = 1
+
+    def take(self) -> None:
+        if not self.count:
+            raise unchanged(ValueError("sold out"))
+        self.count -= 1
+
+    def take_two(self) -> None:
+        self.take()
+        self.take()
+
+    def mistaken(self) -> None:
+        self.count += 1
+        raise unchanged(ValueError("too late"))
+
+
+def test_an_exception_with_the_mark_needs_no_rollback_unless_a_helper_raises_it():
+    objects = load(DictTable(), Stock, checkpoint_bytes=10_000)
+    stock = objects.objects["Stock"]
+    assert call(objects, "Stock", "take_two").message == "sold out"
+    assert stock.value.count == 1
+    call(objects, "Stock", "take")
+    before = stock.value
+    assert call(objects, "Stock", "take").message == "sold out"
+    assert stock.value is before
+    call(objects, "Stock", "mistaken")
+    call(objects, "Stock", "take_two")
+    assert stock.value.count == 1, "the effect of a wrong mark must not depend on a later rollback"

@@ -59,7 +59,7 @@ def cross(directory, engine):
         def others(at):
             # A new method or command needs a scenario only if it needs arguments.
             for method in sorted(METHOD_NAMES.keys() - used):
-                at.call(method)
+                at.call(method, refusal="no replicated objects" if method == "Objects/Call" else "")
             for command in sorted(commands().keys() - used - PROGRAMS):
                 at.run(command)
 

@@ -37,6 +37,7 @@ FILES = (
     "reflection_v1alpha.proto",
     "sessions.proto",
     "history.proto",
+    "objects.proto",
     "mirror.proto",
     "joining.proto",
     "keyspaces.proto",

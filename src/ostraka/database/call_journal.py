@@ -14,6 +14,10 @@ from ostraka.model.ids import Index
 
 OBJECT_ROWS: Final = b"\0w", b"\0x"
 """The rows with the state of all objects. Comparisons of members leave them out."""
+CHECKSUM: Final = b"w"
+"""Key of the checksum of all replies. It is outdated on a member that doesn't run the active code."""
+CHECKPOINT: Final = b"\0wc"
+"""This and a number are the key of a part of the checkpoint."""
 JOURNAL: Final = b"\0wj"
 """This and the index of a log entry are the key of a row with the entry's calls."""
 PLAIN_CALLS: Final = b"\0wu"
@@ -24,6 +28,8 @@ the same forms.
 """
 EXACT: Final = b"\xc1"
 """The prefix of lists of calls with `Feature.EXACT_OBJECTS`, so that each call is repeated by its own rules."""
+SAVE: Final = EXACT + b"save"
+"""Stands in the journal, in place of calls, where members have written a checkpoint before it was due."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -38,6 +44,13 @@ class CallRecorder:
         self._journal: Final = JOURNAL[1:] if byzantine else JOURNAL  # With PBFT, the digest covers these rows.
         self._table: Final = table.table
         self._calls: list[bytes] = []
+
+    @property
+    def executes(self) -> bool:
+        return False
+
+    def load(self) -> None:
+        self._calls = []
 
     def execute(self, calls: bytes) -> bytes:
         self._calls.append(calls)

@@ -178,3 +178,6 @@ def not_a_number(key: bytes) -> Failure:
         f"ostraka: can't add to the key {key[:64]!r}: its value and the sum must be whole numbers of 64 bits, in "
         "decimal digits; nothing was done",
     )
+
+
+CODE_CHANGES = Failure(Code.UNAVAILABLE, "ostraka: not executed: the replicated objects change to another code")

@@ -97,6 +97,7 @@ class Feature(Enum):
     CAPS = VERSION_15, "caps on callers", "one faulty member could slow any caller"
     MOVES_BY_KEY = VERSION_15, "moves that read only their range"
     INDEXED_COUNTS = VERSION_15, "counts within transactions that need not read their keys"
+    OBJECT_DEPLOYS = VERSION_15, "clients and safe deploys of replicated objects", _FIRST_FORMAT
     STUBS = VERSION_15, "tables of format 8"
 
     def __init__(self, version: int, title: str, pbft: Pbft | str = "") -> None:

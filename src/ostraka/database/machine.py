@@ -8,6 +8,7 @@ and `z zf zg zt` to `state`.
 
 Rows that begin with a zero byte belong to the node, the rows `p` to `mirror`, `e x y` to `deletions`,
 `t` to `time_map`, `zd zi` to `lineage`, `zc zw` to `consent`, `zca` to `member_changes`, and `zx` to `expiry_reports`.
+The row `zo` belongs to `object_code`.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from ostraka.database import error_messages, mvcc
 from ostraka.database.cluster import lineage, members
 from ostraka.database.commands import (
     COMMAND_VERSION,
+    CallObjects,
     Failure,
     ForUser,
     RegisterSession,
@@ -44,6 +46,7 @@ UNDECODABLE: Final = (msgspec.DecodeError, UnicodeDecodeError)
 _UNKNOWN_COMMAND: Final = encode(error_messages.UNKNOWN_COMMAND)
 REPEATED_AFTER_LOGIN: Final = {encode(error_messages.USER_EMPTY), encode(error_messages.AUTH_OLD_REVISION)}
 """Refusals after which the member or the client repeats the request under its old number. So a session keeps none."""
+_NOT_KEPT: Final = {*REPEATED_AFTER_LOGIN, encode(error_messages.CODE_CHANGES)}
 _REPLY_DISCARDED: Final = encode(error_messages.REPLY_DISCARDED)
 _RESULTS_OMITTED: Final = encode(error_messages.RESULTS_OMITTED)
 _REPLY_OF_ANOTHER_USER: Final = encode(error_messages.REPLY_OF_ANOTHER_USER)
@@ -190,7 +193,7 @@ class Database:
             context.sessions.keep_reply(request, _REPLY_DISCARDED, context.user)
         elif reply == _RESULTS_OMITTED:  # An older member stores the results, and discards other replies for them.
             context.sessions.keep_reply(request, reply, context.user, budget.result_bytes)
-        elif reply not in REPEATED_AFTER_LOGIN:
+        elif reply not in _NOT_KEPT:
             context.sessions.keep_reply(request, reply, context.user)
         return reply
 
@@ -222,4 +225,4 @@ def _user_of(payload: bytes) -> str:
         command = decode_command(payload)
     except (*UNDECODABLE, RecursionError):
         return ""
-    return command.user if isinstance(command, ForUser) else ""
+    return command.user if isinstance(command, (ForUser, CallObjects)) else ""

@@ -7,10 +7,13 @@
 - `state`       the stored attributes of an object;
 - `order`       the same order of sets on all members;
 - `objects`     the objects on one member: calls, checkpoints, and errors in methods;
-- `calls`       requests with all calls of a turn, which are executed once.
+- `calls`       requests with all calls of a turn, which are executed once;
+- `deploys`     new code for the objects, with `fingerprint`, `checkpoints`, `envelopes` and `relay`;
+- `remote`      calls from other processes, which `service` answers;
+- `workers`     several processes that share one member.
 """
 
-from ostraka.embed.marks import Replicable, read, write
+from ostraka.embed.marks import Replicable, read, unchanged, write
 from ostraka.embed.node import Node, Replicated, replicate
 
-__all__ = ["Node", "Replicable", "Replicated", "read", "replicate", "write"]
+__all__ = ["Node", "Replicable", "Replicated", "read", "replicate", "unchanged", "write"]

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import atexit
 from collections.abc import Callable
 from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from ostraka.client import Client
-from ostraka.client.threads import LoopThread, loop_thread
+from ostraka.client.threads import ThreadShare
 from ostraka.embed import node
 from ostraka.embed.marks import Replicable
+from ostraka.errors import ConfigurationError
 
 T = TypeVar("T")
 Marked = TypeVar("Marked", bound=Replicable)
@@ -19,7 +21,7 @@ class Replicated(Generic[T]):
 
     def __init__(self, wrapped: node.Replicated[T]) -> None:
         self._wrapped: Final = wrapped
-        self._thread: LoopThread | None = None
+        self._thread: ThreadShare | None = None
 
     def at(self, level: str = "", max_staleness: float = 0.0, token: str = "") -> Replicated[T]:
         """See `ostraka.Replicated.at`."""
@@ -42,12 +44,22 @@ class Replicated(Generic[T]):
 
 
 @overload
-def replicate(cls: type[Marked], *, name: str = "", level: str = "linearizable") -> Marked: ...  # type: ignore[overload-overlap]
+def replicate(  # type: ignore[overload-overlap]
+    cls: type[Marked], *, name: str = "", level: str = "linearizable", client: Client | None = None
+) -> Marked: ...
 @overload
-def replicate(cls: type[T], *, name: str = "", level: str = "linearizable") -> Replicated[T]: ...
-def replicate(cls: type[T], *, name: str = "", level: str = "linearizable") -> Any:
+def replicate(
+    cls: type[T], *, name: str = "", level: str = "linearizable", client: Client | None = None
+) -> Replicated[T]: ...
+def replicate(cls: type[T], *, name: str = "", level: str = "linearizable", client: Client | None = None) -> Any:
     """Replicate an object of this class: see `ostraka.replicate`."""
-    return Replicated(node.replicate(cls, name=name, level=level))
+    if client is None:
+        return Replicated(node.replicate(cls, name=name, level=level))
+    if not isinstance(client, Client):
+        raise ConfigurationError("ostraka.blocking.replicate needs a blocking Client: use ostraka.replicate instead")
+    replicated = Replicated(node.replicate(cls, name=name, level=level, client=client._wrapped))
+    replicated._thread = client._thread
+    return replicated
 
 
 class Node:
@@ -63,7 +75,7 @@ class Node:
         """See `ostraka.Node`."""
         self._objects: Final = node._checked_objects(objects, Replicated, "ostraka.blocking")
         self._wrapped: Final = node.Node(*(each._wrapped for each in self._objects), **options)
-        self._thread: LoopThread | None = None
+        self._thread: ThreadShare | None = None
         self._client: Client | None = None
 
     def __enter__(self) -> Self:
@@ -79,13 +91,14 @@ class Node:
 
     def start(self) -> None:
         """See `ostraka.Node.start`."""
-        thread = loop_thread()
+        thread = ThreadShare()
         try:
             thread.wait(self._wrapped.start())
         except BaseException:
             thread.leave()
             raise
         self._thread = thread
+        atexit.register(self.close)  # A clean stop saves the objects for the next code.
         for each in self._objects:
             each._thread = thread
 
@@ -97,6 +110,7 @@ class Node:
         """See `ostraka.Node.close`."""
         if self._thread is None or self._wrapped.is_forked:
             return
+        atexit.unregister(self.close)
         if self._client is not None:
             self._client.close()
         thread, self._thread = self._thread, None
@@ -118,7 +132,7 @@ class Node:
         """See `ostraka.Node.add`."""
         self._running().wait(self._wrapped.add(address, timeout))
 
-    def _running(self) -> LoopThread:
+    def _running(self) -> ThreadShare:
         self._wrapped.client()  # Raises NotExecuted if the node does not run.
         assert self._thread is not None, "it runs"
         return self._thread

@@ -15,14 +15,15 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import accumulate
 from operator import itemgetter
-from typing import Any, Final, Protocol, cast
+from typing import Any, Final, Protocol
 
 from ostraka.database import error_messages
 from ostraka.database.commands import (
+    CallObjects,
     Calls,
     CallsDone,
+    Done,
     Failure,
-    ReadApplication,
     ReadStatus,
     RegisterSession,
     SessionBegun,
@@ -33,14 +34,19 @@ from ostraka.embed.definition import (
     CorrectedCall,
     Definition,
     Method,
+    Parameters,
     encode,
     error_of,
     failure_of,
     fits_future,
     warn_once,
 )
+from ostraka.embed.deploys import RETRY_PAUSE as RETRY_PAUSE
+from ostraka.embed.deploys import Deploys
+from ostraka.embed.envelopes import Envelope
 from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
-from ostraka.embed.results import LocalResults, copy_of, unfitting
+from ostraka.embed.relay import RESULTS_LOST, Relay
+from ostraka.embed.results import LocalResults, Results, copy_of, unfitting
 from ostraka.embed.signals import is_from_signal
 from ostraka.errors import (
     NotExecuted,
@@ -53,8 +59,9 @@ from ostraka.errors import (
     TooLarge,
 )
 from ostraka.model.consistency import ReadLevel, SessionToken
-from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
+from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.requests import Request
+from ostraka.model.tagged import decode_tagged
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.reads.levels import LeveledReads
@@ -68,7 +75,6 @@ MAX_REQUEST_BYTES: Final = 512 << 10  # A request has at least one call, which m
 MIN_SPLIT_BYTES: Final = 512 << 10  # From this size on, the calls of one turn are sent as two requests.
 MAX_CALL_BYTES: Final = 64 << 20  # Maximum size of one encoded call.
 assert MAX_REQUEST_BYTES + MAX_CALL_BYTES < MAX_FRAME, "a request travels in one frame"
-RETRY_PAUSE: Final[Duration] = 20 * MILLISECOND
 ARRAY: Final = b"\xdd"  # Begins a list in msgpack, before its length in four bytes.
 
 
@@ -84,6 +90,17 @@ Call = tuple[Definition, Method, bytes, Promise]
 """A call: its method, its encoded form, and the caller that waits for the result."""
 _METHOD: Final[Callable[[Call], Method]] = itemgetter(1)
 _ENCODED: Final[Callable[[Call], bytes]] = itemgetter(2)
+
+
+class Queue(Protocol):
+    """Takes the calls of a program. See `CallQueue`, which does that for a member in the same process."""
+
+    refusal: OstrakaError | None
+
+    def call(self, call: Call) -> None: ...
+    def read(self, call: Call) -> None: ...
+    def read_at(self, level: ReadLevel, call: Call) -> None: ...
+    def token(self) -> SessionToken: ...
 
 
 class _Request:
@@ -102,7 +119,7 @@ class _Request:
 
     def fail(self, error: Exception) -> None:
         """End all calls with this error, or with OutcomeUnknown if they may have been executed."""
-        if self.attempts:
+        if self.attempts and type(error) is not OutcomeUnknown:
             error = OutcomeUnknown(f"{error}; but an earlier attempt may have been executed")
         for _, _, _, promise in self.calls:
             if not promise.done():
@@ -112,14 +129,19 @@ class _Request:
 class CallQueue:
     """The calls of one member's program. It is used only in the turns of the member's event loop."""
 
-    def __init__(self, host: Host, group: Group, timeout: Duration = 5 * SECOND) -> None:
-        """`timeout`: the time limit of a request. A call may first have to wait for earlier requests."""
+    def __init__(self, host: Host, group: Group, timeout: Duration = 5 * SECOND, replay: str = "") -> None:
+        """`timeout`: the time limit of a request. A call may first have to wait for earlier requests.
+
+        `replay`: see `Deploys`.
+        """
+        self.deploys: Final = Deploys(host, group, replay)
+        self.relay: Final = Relay(host, group, self.deploys)
         self.refusal: OstrakaError | None = None  # The reason why no more calls are accepted.
         self._host: Final = host
         self._group: Final = group
         self._timeout: Final = timeout
         # Its tokens have indexes of the log as revisions, because calls don't change the database's revision.
-        self._leveled_reads: Final = LeveledReads(host.clock, group, lambda: group.applied)
+        self.leveled_reads: Final = LeveledReads(host.clock, group, lambda: group.applied)
         self._new_calls: list[Call] = []
         self._new_reads: list[Call] = []
         self._is_due = False  # True if `_send` will be called.
@@ -174,7 +196,7 @@ class CallQueue:
     @property
     def application(self) -> ReplicatedObjects:
         """This member's replicas. A snapshot replaces them."""
-        return cast("ReplicatedObjects", self._group.query(ReadApplication()))
+        return self.deploys.objects
 
     def token(self) -> SessionToken:
         """The position of this replica in the log: all that this program has called or read is before it."""
@@ -273,19 +295,28 @@ class CallQueue:
         if not request.session:
             spawn(self._host, self._register(), key=self)
             return
-        self._read_version()
-        if CorrectedCall in map(type, map(_ENCODED, request.calls)):
-            request.calls = [*self._fitting_calls(request.calls)]
-        head = EXACT + ARRAY if Feature.EXACT_OBJECTS.is_in(self._version) else ARRAY
-        calls = b"".join((head, len(request.calls).to_bytes(4, "big"), *map(_ENCODED, request.calls)))
+        if self.deploys.is_on and not self.relay.may_propose():
+            self._retry(partial(self._propose, number))
+            return
+        calls = self._encoded_calls(request)
         if request.results is None or request.results.calls != calls:
             request.results = LocalResults(calls, self._is_plain)
         self.application.awaited.add(request.results)
         acked = next(iter(self._requests)) - 1
         request.attempts += 1
-        self._group.propose(
-            Request(encode(Calls(calls)), request.session, number, acked), partial(self._answered, number)
-        )
+        command: Calls | CallObjects = Calls(calls)
+        if self.deploys.is_on:
+            code = self.application.code
+            envelope = Envelope(calls, _parameters(request.calls), code, False, request.session, number, acked)
+            command = CallObjects(envelope.packed(), code)
+        self._group.propose(Request(encode(command), request.session, number, acked), partial(self._answered, number))
+
+    def _encoded_calls(self, request: _Request) -> bytes:
+        self._read_version()
+        if CorrectedCall in map(type, map(_ENCODED, request.calls)):
+            request.calls = [*self._fitting_calls(request.calls)]
+        head = EXACT + ARRAY if Feature.EXACT_OBJECTS.is_in(self._version) else ARRAY
+        return b"".join((head, len(request.calls).to_bytes(4, "big"), *map(_ENCODED, request.calls)))
 
     def _answered(self, number: int, reply: bytes | None, error: OstrakaError | None) -> None:
         request = self._requests.get(number)
@@ -298,15 +329,32 @@ class CallQueue:
         done = decode_reply(reply)
         if done == error_messages.SESSION_UNKNOWN:
             self._evicted(number, request)
-            return
-        if isinstance(done, CallsDone):
-            assert request.results is not None
-            _deliver(request.calls, done.payload, request.results.of(done.payload))
-        else:
+        elif done == error_messages.CODE_CHANGES:
+            request.attempts -= 1
+            self._retry(partial(self._propose, number))
+        elif isinstance(done, CallsDone):
+            self._finish(number, Results(done.payload))
+        elif not isinstance(done, Done):
             assert isinstance(done, Failure), f"calls were answered with {done}"
             request.attempts = int(done.outcome_unknown)
-            request.fail(Refused(done.message.removeprefix("ostraka: ")))
-        del self._requests[number]
+            self._finish(number, Refused(done.message.removeprefix("ostraka: ")))
+        elif self.application.executes:
+            self._finish(number, self.application.kept.get(request.session, number))
+        else:
+            spawn(self._host, self._fetch_results(number, request))
+
+    def _fetch_results(self, number: int, request: _Request) -> Waits[None]:
+        self._finish(number, (yield from self.relay.results(request.deadline, request.session, number)))
+
+    def _finish(self, number: int, results: Results | OstrakaError | None) -> None:
+        request = self._requests.pop(number, None)
+        if request is None:
+            return
+        if isinstance(results, Results):
+            assert request.results is not None
+            deliver(request.calls, results, request.results.of(results.replies))
+        else:
+            request.fail(results or OutcomeUnknown(RESULTS_LOST))
         if self._new_calls:
             self._schedule()
 
@@ -339,6 +387,8 @@ class CallQueue:
         reason = "this member could not reach a quorum"
         if not self.is_supported:
             reason = "not all members have started yet, or one has an older version of Ostraka"
+        elif self._group.leader:
+            reason = self.deploys.obstacle() or reason
         error = TimedOut(f"no answer within {limit:g} s, since {reason}")
         for number, request in list(self._requests.items()):
             if request.deadline <= now:
@@ -376,13 +426,16 @@ class CallQueue:
         if reads.level is None:
             self._group.read_index(ready)
         else:
-            self._leveled_reads.wait(reads.level, ready, self._timeout)
+            self.leveled_reads.wait(reads.level, ready, self._timeout)
 
     def _read_index_ready(self, reads: _Request, error: OstrakaError | None) -> None:
         if reads not in self._reads:
             return
-        if error is not None and reads.level is None:
+        if reads.level is None and (error is not None or (self.deploys.is_on and not self.deploys.is_announced())):
             self._retry(partial(self._ask_read_index, reads))
+            return
+        if error is None and not self.application.executes:
+            spawn(self._host, self._read_elsewhere(reads))
             return
         del self._reads[reads]
         if error is not None:
@@ -401,6 +454,19 @@ class CallQueue:
                 else:
                     promise.set_exception(error_of(definition, method, failure_of(raised)))
 
+    def _read_elsewhere(self, reads: _Request) -> Waits[None]:
+        envelope = Envelope(self._encoded_calls(reads), _parameters(reads.calls))
+        results = yield from self.relay.results(reads.deadline, reads=envelope)
+        self._reads.pop(reads, None)
+        if results is None:
+            reads.fail(TooLarge("the results are too large for another member: read less, or finish the deploy"))
+        else:
+            deliver(reads.calls, results, {})
+
+
+def _parameters(calls: list[Call]) -> dict[str, Parameters]:
+    return {method.key: method.parameters for method in dict.fromkeys(map(_METHOD, calls))}
+
 
 def _fitting(calls: list[Call], is_first: bool) -> int:
     """The number of calls for the next request, at least one. `is_first`: there are no unanswered requests."""
@@ -410,8 +476,12 @@ def _fitting(calls: list[Call], is_first: bool) -> int:
     return len(calls) if total <= limit else max(1, bisect_right(list(accumulate(sizes)), limit))
 
 
-def _deliver(calls: list[Call], payload: bytes, local: dict[int, Any]) -> None:
+def deliver(calls: list[Call], results: Results, local: dict[int, Any]) -> None:
     """Give each caller its result or exception. `local`: see `LocalResults`."""
+    payload = results.replies
+    for position in results.tagged.keys() - local.keys():
+        with contextlib.suppress(Exception):  # This program lacks one of the classes.
+            local[position] = decode_tagged(results.tagged[position], calls[position][1].module)
     if not local and len(set(map(_METHOD, calls))) == 1:  # Then all results have the same type.
         with contextlib.suppress(Exception):  # Then the loop below finds the result that does not fit.
             same = calls[0][1].decode_replies(payload)

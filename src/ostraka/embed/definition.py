@@ -8,33 +8,38 @@ from __future__ import annotations
 
 import builtins
 import contextlib
+import copy
 import functools
 import inspect
 import logging
 import re
 import sys
+import traceback
 from collections.abc import Callable, Mapping, Sequence
 from types import FunctionType
 from typing import Any, Final, Generic, TypeVar, get_type_hints
 
 import msgspec
 
-from ostraka.embed.marks import READS
+from ostraka.embed.fingerprint import fingerprint
+from ostraka.embed.marks import READS, UNCHANGED
 from ostraka.embed.order import declares_set, in_order
 from ostraka.embed.state import StateFormat
-from ostraka.errors import ConfigurationError, Refused
+from ostraka.errors import ConfigurationError, NotSupported, Refused
 from ostraka.model.declarations import classes_of, fields_of, types_of
 from ostraka.model.differences import Difference, corrected, differences, encode_corrections, is_plainly_same
 from ostraka.model.shapes import MAX_DEPTH, SCALARS, Shape, TooDeep
 from ostraka.model.tagged import LARGEST, SMALLEST
 
 R = TypeVar("R")
+Parameters = dict[str, bytes]
+"""The names of a method's parameters, each with its encoded default; b"" if it has none."""
 
 encode: Final = msgspec.msgpack.Encoder().encode
 
 MAX_ARGUMENT_DEPTH: Final = MAX_DEPTH // 2  # Nesting levels. An object may have more, to store its arguments.
 
-_CORRECTED: Final = "+"  # Follows the name of the method in a call with corrections.
+CORRECTED: Final = "+"  # Follows the name of the method in a call with corrections.
 _CONSTANTS: Final = {type(None), bool, float}
 _SEQUENCES: Final = {list, tuple}
 _EXACT: Final = (bool, int, float, str, bytes)  # Annotated types for which `type(argument)` is a sufficient check.
@@ -44,7 +49,7 @@ _ADDRESS: Final = re.compile(r" at 0x[0-9a-fA-F]+(?=>)")  # In the text of an ob
 class Failed(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The exception that a method has raised. It is part of the reply, so it is the same on all replicas."""
 
-    type: str  # The name of its class.
+    type: str  # The name of its class. Empty: the method was not called.
     message: str
     arguments: msgspec.Raw  # Its encoded arguments, or None if they are not plain data.
 
@@ -74,8 +79,10 @@ def _correct_arguments(call: Any) -> None:
 class Method:
     """A method of a replicated class, with the types of its arguments and its result."""
 
-    def __init__(self, owner: str, instance: str, name: str, function: FunctionType) -> None:
-        """`owner`: the name of the class. `instance`: the name of its object."""
+    def __init__(self, owner: str, instance: str, name: str, function: FunctionType, module: str = "") -> None:
+        """`owner`, `module`: the names of the class and its module. `instance`: the name of its object."""
+        self.module: Final = module
+        self._body: Final = getattr(inspect.unwrap(function), "__code__", None)
         self.name: Final = name  # That of a decorated function may differ.
         self.key: Final = f"{instance}.{self.name}"  # The method's name in the log.
         self.reads: Final = getattr(function, READS, False)
@@ -89,6 +96,7 @@ class Method:
                 raise ConfigurationError(f"{self.full_name}: give each argument a name, instead of *{each.name}")
         named = [each.name for each in self._signature.parameters.values() if each.kind is each.KEYWORD_ONLY]
         self.function: Final[Callable[..., Any]] = _with_positions(function, named) if named else function
+        self.parameters: Final = {name: _encoded_default(each) for name, each in self._signature.parameters.items()}
         # The number of arguments that need no binding to the signature.
         self._count: Final = -1 if named else len(self._signature.parameters)
         hints = get_type_hints(function, include_extras=True)
@@ -106,7 +114,7 @@ class Method:
             "Call",
             [("corrections", bytes)],
             bases=(self.call_type,),
-            tag=self.key + _CORRECTED,
+            tag=self.key + CORRECTED,
             namespace={"__post_init__": _correct_arguments},
         )
         self._decode_call: Final[Callable[[bytes], Any]] = msgspec.msgpack.Decoder(
@@ -171,7 +179,7 @@ class Method:
             return encoded
 
         def with_parts(parts: list[Difference]) -> bytes:
-            return encode((self.key + _CORRECTED, arguments, encode_corrections(parts))) if parts else encoded
+            return encode((self.key + CORRECTED, arguments, encode_corrections(parts))) if parts else encoded
 
         corrections = [each for each in found if _can_be_corrected(each)]
         declared = [each for each in corrections if is_declared(each)]
@@ -190,9 +198,30 @@ class Method:
                 )
         return call
 
+    def default_of(self, name: str) -> Any:
+        """A copy of a parameter's default. Raises TypeError if it has none."""
+        parameter = self._signature.parameters[name]
+        if parameter.default is parameter.empty:
+            raise TypeError(f"it needs the argument `{name}`")
+        return copy.deepcopy(parameter.default)
+
+    def needs_rollback(self, error: BaseException) -> bool:
+        """False if this method itself has raised an exception with the mark of `unchanged`."""
+        if not isinstance(error, Exception) or UNCHANGED not in vars(error):
+            return True
+        bodies = [frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__)]
+        error.__traceback__ = None  # A constant exception would collect the frames of all calls.
+        return bodies[-1] is not self._body or self._body in bodies[:-1]
+
     def call_on(self, instance: Any, encoded: bytes) -> Any:
         """Execute an encoded call on this object."""
         return self.function(instance, *self._decode_call(encoded).arguments)
+
+
+def _encoded_default(parameter: inspect.Parameter) -> bytes:
+    with contextlib.suppress(TypeError, ValueError, OverflowError):
+        return encode(parameter.default)
+    return b""
 
 
 def is_declared(found: Difference) -> bool:
@@ -255,13 +284,23 @@ class Definition(StateFormat):
             if isinstance(function, FunctionType) and not each.startswith("_")
         }
         self.methods: Final = {
-            each: Method(cls.__name__, self.name, each, function) for each, function in functions.items()
+            each: Method(cls.__name__, self.name, each, function, cls.__module__)
+            for each, function in functions.items()
         }
         if not self.methods:
             raise ConfigurationError(f"{cls.__name__} has no public methods that could be called")
         if "at" in self.methods:
             raise ConfigurationError(f"{cls.__name__}.at needs another name: `at` chooses the level of reads")
         super().__init__(cls)
+
+    @functools.cached_property
+    def fingerprint(self) -> str:
+        """It is taken when the node starts, since the module may define constants below `replicate`."""
+        return fingerprint(self.cls)
+
+    @functools.cached_property
+    def initial_attributes(self) -> list[str]:
+        return list(getattr(self.restore(self.initial), "__dict__", ()))
 
 
 def failure_of(error: BaseException, is_exact: bool = True) -> Failed:
@@ -292,6 +331,8 @@ def _printable(text: str) -> str:
 
 def error_of(definition: Definition, method: Method, failed: Failed) -> Exception:
     """The exception that a method has raised. Its class must be built-in, or belong to the module of the method."""
+    if not failed.type:
+        return NotSupported(f"{failed.message}; call it once most members run code that can; nothing was done")
     module = sys.modules.get(definition.cls.__module__)
     kind = getattr(module, failed.type, None) or getattr(builtins, failed.type, None)
     if isinstance(kind, type) and fits_future(kind):

@@ -13,7 +13,9 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Protocol, 
 Arguments = ParamSpec("Arguments")
 Result = TypeVar("Result", covariant=True)
 Owner = TypeVar("Owner")
+Error = TypeVar("Error", bound=BaseException)
 
+UNCHANGED: Final = "__ostraka_unchanged__"  # The attribute that `unchanged` gives to an exception.
 READS: Final = "__ostraka_reads__"  # The attribute that marks methods as reads.
 
 
@@ -53,3 +55,14 @@ def read(method: Callable[Concatenate[Any, Arguments], Result]) -> _Marked[Argum
     """Mark a method that changes nothing. Each member executes it on its own copy, without a log entry."""
     setattr(method, READS, True)
     return cast("_Marked[Arguments, Result]", method)
+
+
+def unchanged(error: Error) -> Error:
+    """Mark an exception that a method raises before it has changed anything, which saves the rollback.
+
+        raise ostraka.unchanged(ValueError("sold out"))
+
+    It counts only in the called method itself. A helper can't know what its caller has changed.
+    """
+    setattr(error, UNCHANGED, True)
+    return error

@@ -25,10 +25,14 @@ from ostraka.api import etcd
 from ostraka.client import AsyncClient
 from ostraka.client.levels import Level
 from ostraka.database.commands import UpdateMember, encode
-from ostraka.embed.calls import Call, CallQueue
+from ostraka.database.object_code import active_code
+from ostraka.embed.calls import Call, CallQueue, Queue
 from ostraka.embed.definition import Definition, Method
 from ostraka.embed.marks import Replicable
-from ostraka.embed.objects import ReplicatedObjects
+from ostraka.embed.objects import ReplicatedObjects, code_of
+from ostraka.embed.remote import RemoteQueue
+from ostraka.embed.service import ObjectService
+from ostraka.embed.workers import Worker
 from ostraka.errors import ConfigurationError, NotExecuted
 from ostraka.model.consistency import Consistency, ReadLevel, SessionToken
 from ostraka.model.ids import SECOND
@@ -44,7 +48,7 @@ T = TypeVar("T")
 Marked = TypeVar("Marked", bound=Replicable)
 
 COMPARISON_INTERVAL: Final = 60 * SECOND  # The time between two comparisons of the members' states.
-VERSION_INTERVAL: Final = 0.01  # Seconds between two checks that all members know the calls of objects.
+VERSION_INTERVAL: Final = 0.01  # Seconds between two checks of a member that starts or stops.
 LEARNER_INTERVAL: Final = 0.05  # Seconds between two checks that the last added member votes.
 
 log = logging.getLogger("ostraka.server")
@@ -64,8 +68,8 @@ class Replicated(Generic[T]):
         self._definition: Final = definition
         self._level: Final = level
         self._token: Final = SessionToken.parse(token) if token else None
-        self._queue: CallQueue | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
+        self._queue: Queue | None = None
+        self._create_future: Callable[[], asyncio.Future[Any]] = asyncio.Future
 
     def at(self, level: str = "", max_staleness: float = 0.0, token: str = "") -> Replicated[T]:
         """The same object with another level for reads: `linearizable`, `bounded`, `session` or `eventual`.
@@ -74,13 +78,13 @@ class Replicated(Generic[T]):
         `token`: the read also shows all that another member had shown when it returned this `Node.token`.
         """
         other: Replicated[T] = Replicated(self._definition, Level(level, max_staleness), token)
-        other._queue, other._loop = self._queue, self._loop
+        other._queue, other._create_future = self._queue, self._create_future
         return other
 
     def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
         definition, method = self._definition, self._method(name)
-        queue, loop = self._running()
-        create_future, encode_call = loop.create_future, method.encode_call
+        queue = self._running()
+        create_future, encode_call = self._create_future, method.encode_call
         start = self._reader(queue) if method.reads else queue.call
 
         def call(*arguments: Any, **named: Any) -> Awaitable[Any]:
@@ -92,7 +96,7 @@ class Replicated(Generic[T]):
         setattr(self, name, call)  # Later calls don't come here.
         return call
 
-    def _reader(self, queue: CallQueue) -> Callable[[Call], None]:
+    def _reader(self, queue: Queue) -> Callable[[Call], None]:
         """The function that reads at the level of this object."""
         consistency = Consistency(self._level.consistency or Consistency.LINEARIZABLE)
         if consistency is Consistency.LINEARIZABLE:
@@ -100,7 +104,7 @@ class Replicated(Generic[T]):
         revision = 0
         if self._token is not None:
             cluster, revision = queue.token().cluster, self._token.revision
-            if self._token.cluster != cluster:
+            if cluster and self._token.cluster != cluster:  # A client learns it from its first reply.
                 raise ValueError(
                     f"the token is of cluster {self._token.cluster:x}, but this node is in {cluster:x}: omit it"
                 )
@@ -112,35 +116,46 @@ class Replicated(Generic[T]):
             raise AttributeError(f"{self._definition.cls.__name__} has no public method {name!r}")
         return method
 
-    def _running(self) -> tuple[CallQueue, asyncio.AbstractEventLoop]:
-        """The queue and the loop of the node. Raises NotExecuted unless it runs, in this process."""
-        if self._queue is None or self._loop is None:
+    def _running(self) -> Queue:
+        """The queue of the node. Raises NotExecuted unless it runs, in this process."""
+        if self._queue is None:
             raise NotExecuted(f"{self._definition.name} belongs to no running node: pass it to Node, and start that")
         if self._queue.refusal is not None:
             raise self._queue.refusal
-        return self._queue, self._loop
+        return self._queue
 
-    def _attach(self, queue: CallQueue, loop: asyncio.AbstractEventLoop) -> None:
+    def _attach(self, queue: Queue, loop: asyncio.AbstractEventLoop | None = None) -> None:
         if self._queue is not None and self._queue.refusal is None:
             raise ConfigurationError(
                 f"{self._definition.name} belongs to another running node: replicate it once for each"
             )
         for name in self._definition.methods:
             self.__dict__.pop(name, None)  # It belongs to the queue of an earlier node.
-        self._queue, self._loop = queue, loop
+        self._queue = queue
+        self._create_future = asyncio.Future if loop is None else loop.create_future
 
 
 @overload
-def replicate(cls: type[Marked], *, name: str = "", level: str = "linearizable") -> type[Marked]: ...  # type: ignore[overload-overlap]
+def replicate(  # type: ignore[overload-overlap]
+    cls: type[Marked], *, name: str = "", level: str = "linearizable", client: AsyncClient | None = None
+) -> type[Marked]: ...
 @overload
-def replicate(cls: type[T], *, name: str = "", level: str = "linearizable") -> Replicated[T]: ...
-def replicate(cls: type[T], *, name: str = "", level: str = "linearizable") -> Any:
+def replicate(
+    cls: type[T], *, name: str = "", level: str = "linearizable", client: AsyncClient | None = None
+) -> Replicated[T]: ...
+def replicate(cls: type[T], *, name: str = "", level: str = "linearizable", client: AsyncClient | None = None) -> Any:
     """Replicate an object of this class. Pass the result to `Node`, and call its methods.
 
-    `name`: the object's name in the cluster; by default that of the class. `level`: see `Replicated.at`. Raises
-    `ostraka.errors.ConfigurationError` if the class can't be replicated.
+    `name`: the object's name in the cluster; by default that of the class. `level`: see `Replicated.at`. `client`: call
+    the object of that client's cluster, without a `Node`. Raises `ostraka.errors.ConfigurationError` if the class can't
+    be replicated.
     """
-    return Replicated(Definition(cls, name), Level(level))
+    replicated: Replicated[T] = Replicated(Definition(cls, name), Level(level))
+    if client is not None:
+        if not isinstance(client, AsyncClient):
+            raise ConfigurationError("ostraka.replicate needs an AsyncClient: use ostraka.blocking.replicate instead")
+        replicated._attach(RemoteQueue(client._calls))
+    return replicated
 
 
 class Node:
@@ -163,6 +178,9 @@ class Node:
         consensus: str = "raft",
         join: bool = False,
         timeout: float = 5.0,
+        shared: bool = False,
+        code: str = "",
+        replay: str = "",
         **options: Any,
     ) -> None:
         """`objects`: the results of `replicate`, the same on all members.
@@ -175,6 +193,9 @@ class Node:
         `consensus`: raft, multipaxos or pbft. `join`: this member was added to a running cluster.
         `timeout`: maximum seconds for a call of an object. `options`: other fields of `ServerConfig`. With
         `peer_tls`, members use TLS.
+        `shared`: several processes start this node. One runs the member, and another takes over when it ends.
+        `code`: a name for this version of the classes, in place of their fingerprint. `replay`: an earlier code whose
+        last calls this one may repeat after a crash.
 
         Raises `ostraka.errors.ConfigurationError`.
         """
@@ -183,10 +204,30 @@ class Node:
         definitions = [each._definition for each in self._objects]
         if len({each.name for each in definitions}) < len(definitions):
             raise ConfigurationError("two replicated objects have the same name: choose one with replicate(…, name=…)")
-        self._make_application: Final = partial(ReplicatedObjects, definitions)
+        self._definitions: Final = definitions
+        self._make_application: Final = partial(ReplicatedObjects, definitions, code=code)
+        self._is_shared: Final = shared
+        self._code: Final = code
+        self._replay: Final = replay
         self._timeout: Final = timeout
         self._scheme: Final = "https" if "peer_tls" in options else "http"
         self._address: Final = _checked_url("address", address, self._scheme) if address else ""
+        self._config = self._configuration(name, peers, client_address, consensus, join, options)
+        if shared and objects and consensus == "pbft":
+            raise ConfigurationError("with PBFT, only a member's own process can call objects: omit `shared`")
+        self._socket_directory: Path | None = None  # Set if the data directory can't have the socket.
+        self._socket = ""
+        self._process = 0  # The process in which the node was started.
+        self._client: AsyncClient | None = None
+        self._worker: Worker | None = None
+        self._queue: CallQueue | None = None
+        self._server: Server | None = None
+        self._running: asyncio.Task[None] | None = None
+        self._previous_handler: Any = None
+
+    def _configuration(
+        self, name: str, peers: Sequence[str], client_address: str, consensus: str, join: bool, options: dict[str, Any]
+    ) -> ServerConfig:
         cluster = _cluster(name, peers, self._address, self._scheme)
         client_scheme = "https" if "client_tls" in options else "http"
         clients = (_checked_url("client_address", client_address, client_scheme),) if client_address else ()
@@ -195,22 +236,16 @@ class Node:
             "data_dir": self.data_dir,
             "listen_client_urls": clients,
             "advertise_client_urls": clients,
-            "listen_peer_urls": cluster[name] if peers or address else (),
+            "listen_peer_urls": cluster[name] if peers or self._address else (),
             "initial_advertise_peer_urls": cluster[name],
             "initial_cluster": cluster,
             "existing": join,
             "consensus": consensus,
             "corruption_checks": CorruptionChecks(interval=COMPARISON_INTERVAL if consensus != "pbft" else 0),
         }
-        self._config = _converted(ServerConfig(**(fields | options)))
-        check(self._config)
-        self._socket_directory: Path | None = None  # Set if the data directory can't have the socket.
-        self._process = 0  # The process in which the node was started.
-        self._client: AsyncClient | None = None
-        self._queue: CallQueue | None = None
-        self._server: Server | None = None
-        self._running: asyncio.Task[None] | None = None
-        self._previous_handler: Any = None
+        config = _converted(ServerConfig(**(fields | options)))
+        check(config)
+        return config
 
     async def __aenter__(self) -> Self:
         try:
@@ -240,28 +275,63 @@ class Node:
 
         Calls wait for it, too. Raises OstrakaError, OSError.
         """
-        if self._running is not None:
+        if self._client is not None:
             raise NotExecuted("this node was started before: create another one")
-        loop = asyncio.get_running_loop()
-        socket = f"{UNIX}{self._socket_path()}"
-        config = msgspec.structs.replace(self._config, listen_client_urls=(*self._config.listen_client_urls, socket))
+        self._socket, self._process = f"{UNIX}{self._socket_path()}", os.getpid()
+        self._client = AsyncClient([self._socket])
+        _nodes.add(self)
         try:
-            joined = await bootstrap.join(config, hello_of(config)) if bootstrap.must_join(config) else None
-            server = Server(loop, config, joined, make_application=self._make_application, environment={})
+            if self._is_shared:
+                code = self._code or code_of(self._definitions)
+                self._worker = Worker(
+                    self.data_dir, self._socket, self._timeout, code, self._start_member, self._stop_member
+                )
+                await self._worker.start()
+            else:
+                await self._start_member()
+            for each in self._objects:
+                each._attach(self._caller(), None if self._is_shared else asyncio.get_running_loop())
         except BaseException:
-            self._remove_socket_directory()
+            await self.close()
+            self._client = None
             raise
-        queue = CallQueue(server.host, server.group, int(self._timeout * SECOND))
-        self._server, self._queue, self._client, self._process = server, queue, AsyncClient([socket]), os.getpid()
+
+    async def _start_member(self, secret: bytes = b"") -> CallQueue:
+        """`secret`: calls that have it come from the program's other workers."""
+        loop = asyncio.get_running_loop()
+        urls = (*self._config.listen_client_urls, self._socket)
+        config = msgspec.structs.replace(self._config, listen_client_urls=urls)
+        joined = await bootstrap.join(config, hello_of(config)) if bootstrap.must_join(config) else None
+        server = Server(loop, config, joined, make_application=self._make_application, environment={})
+        queue = CallQueue(server.host, server.group, int(self._timeout * SECOND), self._replay)
+        if self._objects:
+            server.member.call_object = ObjectService(server.member, queue, secret).call
+        self._server, self._queue = server, queue
         self._previous_handler = loop.get_exception_handler()
         loop.set_exception_handler(self._on_exception)
-        _nodes.add(self)
         self._running = loop.create_task(self._run(server, queue))
-        for each in self._objects:
-            each._attach(queue, loop)
+        if self._objects and server.group.byzantine:
+            _warn_of_new_code(self.data_dir / "code", queue.application.code)
         if len(server.group.status().everyone) == 1:
-            await self.wait_until_ready()
+            await self._wait_for_member(server, queue)
             self._update_address(server)
+            if self._objects and not server.group.byzantine:
+                await self._take_objects(queue)
+        return queue
+
+    async def _take_objects(self, queue: CallQueue) -> None:
+        """Wait until a member that is alone executes calls. Raises the reason why its code can't."""
+        assert self._server is not None, "it runs"
+        deploys, group = queue.deploys, self._server.group
+        upgraded_by = time.monotonic() + (0 if self._config.holds_version else self._timeout)
+        while not deploys.is_on and time.monotonic() < upgraded_by:
+            await _pause(queue)
+        while deploys.is_on and len(group.status().everyone) == 1:
+            if deploys.failure is not None:
+                raise deploys.failure
+            if deploys.is_announced() and deploys.objects.executes:
+                return
+            await _pause(queue)
 
     async def wait_until_ready(self) -> None:
         """Wait until the cluster has accepted this member, and executes calls of objects.
@@ -269,26 +339,32 @@ class Node:
         A new cluster executes them as soon as all its members have started once. Raises NotExecuted if this member
         stops before.
         """
-        self.client()  # Raises NotExecuted if the node does not run.
-        assert self._server is not None and self._running is not None and self._queue is not None, "it runs"
-        ready = asyncio.create_task(self._server.serves_clients.wait())
-        await asyncio.wait([ready, self._running], return_when=asyncio.FIRST_COMPLETED)
-        if not ready.done():
-            ready.cancel()
-            assert self._queue.refusal is not None, "`_run` sets it"
-            raise self._queue.refusal
-        while self._objects and not self._queue.is_supported:
-            await asyncio.sleep(VERSION_INTERVAL)
-            self.client()  # Raises NotExecuted if the node has stopped.
+        self._caller()
+        if self._worker is not None:
+            await self._worker.wait_until_ready(bool(self._objects))
+        else:
+            assert self._server is not None and self._queue is not None, "it runs"
+            await self._wait_for_member(self._server, self._queue)
+
+    async def _wait_for_member(self, server: Server, queue: CallQueue) -> None:
+        while not server.serves_clients.is_set() or (self._objects and not queue.is_supported):
+            await _pause(queue)
 
     async def close(self) -> None:
         """Stop the member. Open calls end, and the data stays in its directory."""
-        if self._running is None or self._server is None or self.is_forked:
+        if self._client is None or self.is_forked:
             return
-        if self._client is not None:
-            await self._client.close()
-        self._server.stop()
-        await self._running
+        await self._client.close()
+        if self._worker is not None:
+            await self._worker.close()
+        await self._stop_member()
+        _nodes.discard(self)
+        self._remove_socket_directory()
+
+    async def _stop_member(self) -> None:
+        if self._running is not None and self._server is not None:
+            self._server.stop()
+            await asyncio.shield(self._running)
 
     @property
     def is_leader(self) -> bool:
@@ -302,11 +378,18 @@ class Node:
 
     def client(self) -> AsyncClient:
         """The client of this member, over a Unix socket. It is closed with the node."""
-        if self._client is None or self._queue is None:
-            raise NotExecuted("this node is not started: use it in a `with` statement")
-        if self._queue.refusal is not None:
-            raise self._queue.refusal
+        self._caller()
+        assert self._client is not None, "it runs"
         return self._client
+
+    def _caller(self) -> Queue:
+        """The queue for this program's calls. Raises NotExecuted unless the node runs."""
+        queue = self._worker or self._queue
+        if queue is None:
+            raise NotExecuted("this node is not started: use it in a `with` statement")
+        if queue.refusal is not None:
+            raise queue.refusal
+        return queue
 
     @property
     def token(self) -> str:
@@ -314,9 +397,8 @@ class Node:
 
         `counter.at("session", token=…)` at another member shows at least this state.
         """
-        self.client()  # Raises NotExecuted if the node does not run.
-        assert self._queue is not None, "it runs"
-        return str(self._queue.token())
+        token = self._caller().token()
+        return str(token) if token.cluster else ""
 
     async def add(self, address: str, timeout: float = 30.0) -> None:
         """Add a member that will run at this `host:port`. Then start it with `join=True`.
@@ -343,21 +425,28 @@ class Node:
                 log.critical("the embedded member has stopped: %s", reason)
         finally:
             queue.close(NotExecuted(f"this node has stopped: {reason}"))
-            server.close()
-            if server.loop.get_exception_handler() == self._on_exception:
-                server.loop.set_exception_handler(self._previous_handler)
-            _nodes.discard(self)
-            self._remove_socket_directory()
+            try:
+                if reason == "it was closed":  # Also if the program's loop ends, and cancels this task.
+                    await _save_objects(server, queue)
+            finally:
+                server.close()
+                if server.loop.get_exception_handler() == self._on_exception:
+                    server.loop.set_exception_handler(self._previous_handler)
+                if not self._is_shared:
+                    self._remove_socket_directory()
 
     def _socket_path(self) -> Path:
         """The path of the client's socket: in the data directory, unless its path is too long."""
         path = self.data_dir / "client.sock"
         with contextlib.suppress(OSError):  # `Server` finds and explains what is wrong.
             self.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if len(os.fsencode(path)) > MAX_SOCKET_PATH or not self.data_dir.is_dir():
-            self._socket_directory = Path(tempfile.mkdtemp(prefix="ostraka-"))
-            return self._socket_directory / "client.sock"
-        return path
+        if len(os.fsencode(path)) <= MAX_SOCKET_PATH and self.data_dir.is_dir():
+            return path
+        self._socket_directory = directory = Path(tempfile.mkdtemp(prefix="ostraka-"))
+        if self._is_shared:  # All workers must find the same socket.
+            directory /= "data"
+            directory.symlink_to(self.data_dir)
+        return directory / "client.sock"
 
     def _remove_socket_directory(self) -> None:
         if self._socket_directory is not None:
@@ -380,11 +469,42 @@ class Node:
             loop.default_exception_handler(context)
 
     def _forked(self) -> None:
+        if self._worker is not None:
+            self._worker.forked()
         if self._queue is not None:
             self._queue.refusal = NotExecuted(
                 f"this node was started in process {self._process}, and this is its fork {os.getpid()}: start the node "
                 "after the fork"
             )
+
+
+def _warn_of_new_code(path: Path, code: str) -> None:
+    """PBFT has no active code, so each member remembers its own."""
+    with contextlib.suppress(OSError):
+        if path.exists() and path.read_bytes() != code.encode():
+            log.warning(
+                "the replicated classes have changed, and with PBFT the new code repeats recent calls: if it gives "
+                "them another effect, start the earlier code again at once"
+            )
+        path.write_bytes(code.encode())
+
+
+async def _pause(queue: CallQueue) -> None:
+    """Wait before the next check of a starting member. Raises NotExecuted if it has stopped."""
+    await asyncio.sleep(VERSION_INTERVAL)
+    if queue.refusal is not None:
+        raise queue.refusal
+
+
+async def _save_objects(server: Server, queue: CallQueue) -> None:
+    """Make the objects durable in a form that other code can load. If that fails, the stop counts as a crash."""
+    host, flushed = server.host, asyncio.Event()
+    if host.stopped or server.group.has_partial_entry or active_code(server.group.table) is None:
+        return
+    host.attempt(queue.deploys.save_at_stop)
+    host.attempt(partial(host.flusher.flush, flushed.set))
+    while not flushed.is_set() and not host.stopped:
+        await asyncio.sleep(VERSION_INTERVAL)
 
 
 _nodes: Final[weakref.WeakSet[Node]] = weakref.WeakSet()  # The running nodes of this process.
@@ -395,7 +515,13 @@ def _after_fork() -> None:
         node._forked()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+def _note_fork() -> None:
+    for node in list(_nodes):
+        if node._worker is not None:
+            node._worker.has_forks = True
+
+
+os.register_at_fork(after_in_child=_after_fork, after_in_parent=_note_fork)
 
 
 def _is_own(error: BaseException | None) -> bool:

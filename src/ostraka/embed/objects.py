@@ -6,6 +6,9 @@ cost per call is constant. It also replaces the objects with restored ones, whos
 members must write it after the same log entry, and only a new command version may change the rule
 (`_is_checkpoint_due`). If an object can't be stored, no checkpoint is written, and the journal keeps its state.
 
+A member that doesn't run the active code (`database.object_code`) has no objects in memory, and only adds to its
+journal. If it starts with the active code again, it writes the checkpoints that it has missed.
+
 If a method raises, the object is restored from its last saved state, and the calls since then are repeated. So the
 state is a function of the log alone, if the methods are deterministic. If they are not, the replies of the members
 differ. The row `w` has a checksum of all replies, so a comparison of the members' rows finds that
@@ -21,6 +24,7 @@ from __future__ import annotations
 import logging
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from types import MethodType
 from typing import Annotated, Any, Final, Union
 from weakref import WeakSet
@@ -28,12 +32,16 @@ from zlib import crc32
 
 import msgspec
 
+from ostraka.database.call_journal import CHECKSUM, PLAIN_CALLS, SAVE
 from ostraka.database.call_journal import EXACT as EXACT
-from ostraka.database.call_journal import PLAIN_CALLS
 from ostraka.database.digest import TrackedTable
 from ostraka.database.features import Feature
+from ostraka.database.object_code import active_code
+from ostraka.embed.checkpoints import Checkpoint, Header, delete_stop
 from ostraka.embed.definition import Definition, Failed, Replies, encode, failure_of
-from ostraka.embed.results import LocalResults
+from ostraka.embed.envelopes import ENVELOPE, Envelope, Unfit, adapted_calls, unpack
+from ostraka.embed.fingerprint import digest_of
+from ostraka.embed.results import KeptResults, LocalResults, Results
 from ostraka.embed.signals import is_from_signal
 from ostraka.embed.state import Snapshot
 from ostraka.errors import ConfigurationError, NewerFormat
@@ -54,13 +62,24 @@ MIN_TRIAL_BYTES: Final = 1 << 10  # Each trial counts as at least this size.
 MAX_UNSTORED_BYTES: Final = 64 << 20  # From this size of the journal on, calls are refused if a checkpoint fails.
 MAX_REPEATED_CALLS: Final = 16  # When failures have repeated more calls in total, the object's state is saved.
 
-_CHECKSUM: Final = b"w"
 _NO_CALLS: Final = Annotated[list[None], msgspec.Meta(max_length=0)]
 
 decode_replies: Final = msgspec.msgpack.Decoder(Replies[msgspec.Raw]).decode
-_decode_checkpoint: Final = msgspec.msgpack.Decoder(dict[str, Snapshot]).decode
 
 log = logging.getLogger("ostraka.server")
+
+
+def code_of(definitions: Sequence[Definition]) -> str:
+    """The name of a program's code; "" if it has no objects."""
+    return digest_of(sorted((each.name, each.fingerprint) for each in definitions)) if definitions else ""
+
+
+def parts_of(checkpoint: bytes) -> list[bytes]:
+    return [checkpoint[start : start + ROW_BYTES] for start in range(0, len(checkpoint), ROW_BYTES)]
+
+
+def _refusal(reason: str) -> Failed:
+    return msgspec.structs.replace(failure_of(TypeError(reason)), type="")
 
 
 class ReplicatedObject:
@@ -72,6 +91,7 @@ class ReplicatedObject:
         self.saved = saved
         self.saved_at = (0, 0)  # The list of calls, and the position in it, that follow the saved state.
         self.failed: Final[set[tuple[int, int]]] = set()  # The positions of the failed calls since then.
+        self.refused: Final[set[tuple[int, int]]] = set()  # The same for those that needed no rollback.
         self.repeated = 0  # The number of calls that failures have decoded again since then.
         self.mistake = ""  # The last reason why the object could not be stored.
         self.change = ""  # The error message, if storing changes the object or has changed it.
@@ -101,6 +121,7 @@ class ReplicatedObject:
         """Continue with a result of `stored`, as after a restart."""
         (self.saved, self.value), self.saved_at = stored, position
         self.failed.clear()
+        self.refused.clear()
         self.repeated = 0
 
 
@@ -113,8 +134,16 @@ class ReplicatedObjects:
         table: TrackedTable,
         byzantine: bool,
         checkpoint_bytes: int = CHECKPOINT_BYTES,
+        code: str = "",
+        replays: bool = False,
     ) -> None:
-        """Restore the objects. Raises NewerFormat if a newer version of a class has written them."""
+        """Restore the objects. Raises NewerFormat if a newer version of a class has written them.
+
+        `code`: replaces the fingerprints. `replays`: execute the journal of any code, and leave the table unchanged.
+        """
+        self.code: Final = code or code_of(definitions)
+        self._definitions: Final = definitions
+        self._replays: Final = replays
         self._checkpoint_bytes: Final = checkpoint_bytes
         self._byzantine: Final = byzantine
         self._may_be_exact: Final = Feature.EXACT_OBJECTS.works_with(byzantine)
@@ -126,37 +155,79 @@ class ReplicatedObjects:
         self._journal_rows: Final = (prefix + b"j", prefix + b"k")  # `database.call_journal` writes them, too.
         # After a checkpoint that could not be written: the size of the journal for the next attempt.
         self._postponed_row: Final = prefix + b"p"
-        self._postponed = int.from_bytes(self._table.get(self._postponed_row) or b"", "big")
-        self._executed: list[bytes] = []  # The calls of the present log entry.
-        self.checksum = int.from_bytes(table.get(_CHECKSUM) or b"", "big")  # The checksum of all replies.
-        self._journal_size = 0
-        rows = [*self._table.scan(*self._checkpoint_rows)]
-        self._checkpoint_keys: Final = [key for key, _ in rows]
-        stored = b"".join([row for _, row in rows])
-        del rows  # The rows may be large. Their memory is freed before the objects are decoded.
-        self._checkpoint_size = len(stored)
-        self._trial_bytes = len(stored)
-        self._others = _decode_checkpoint(stored) if stored else {}  # Objects that this program does not have.
-        self.objects: Final = {
-            each.name: ReplicatedObject(each, self._others.pop(each.name, each.initial)) for each in definitions
-        }
-        methods = [(each, method) for each in self.objects.values() for method in each.definition.methods.values()]
-        self._methods: Final = {method.call_type: (each, method) for each, method in methods}
+        self._by_key: Final = {method.key: method for each in definitions for method in each.methods.values()}
+        methods = [(each.name, method) for each in definitions for method in each.methods.values()]
+        self._methods: Final = {method.call_type: (name, method) for name, method in methods}
         if Feature.TYPED_CALLS.works_with(byzantine):
-            self._methods.update((method.corrected_call_type, (each, method)) for each, method in methods)
+            self._methods.update((method.corrected_call_type, (name, method)) for name, method in methods)
         self.awaited: Final[WeakSet[LocalResults]] = WeakSet()  # One for each open request of this member's program.
         self._decode_calls: Final[Callable[[bytes], list[Any]]] = msgspec.msgpack.Decoder(
             list[Union[tuple(self._methods)]] if methods else _NO_CALLS  # type: ignore[misc]  # noqa: UP007
         ).decode
-        self._journal: Final[list[bytes]] = []  # The lists of calls since the last checkpoint.
-        self._journal_keys: Final[list[bytes]] = []  # The keys of its rows.
-        for key, row in self._table.scan(*self._journal_rows):
-            self._journal_size += len(row)
-            self._journal_keys.append(key)
-            for calls in msgspec.msgpack.decode(row, type=list[bytes]):
-                self._execute(calls)
+        self.load()
+
+    def load(self) -> None:
+        active = active_code(self._compared.table)
+        self._active_code = "" if active is None else active.code
+        self.executes = active is None or active.code == self.code or self._replays
+        self._postponed = int.from_bytes(self._table.get(self._postponed_row) or b"", "big")
+        self._executed: list[bytes] = []  # The calls of the present log entry.
+        self._stored_checksum = int.from_bytes(self._compared.get(CHECKSUM) or b"", "big")
+        self.checksum = self._stored_checksum if active is None else active.first_checksum  # Of all replies.
+        self._load_checkpoint()
+        self._journal: list[bytes] = []  # The executed lists of calls since the last checkpoint.
+        self._journal_keys: list[bytes] = []  # The keys of the journal's rows.
+        self.journal_size = 0
+        self.unsaved_requests = 0  # The number of envelopes in the journal.
+        for key, row in list(self._table.scan(*self._journal_rows)):
+            self._repeat(key, row)
         self.refusal = ""  # The reason why this member proposes no more calls.
         self._limit_journal()
+
+    def _load_checkpoint(self) -> None:
+        rows = [*self._table.scan(*self._checkpoint_rows)]
+        self._checkpoint_keys = [key for key, _ in rows]
+        checkpoint = Checkpoint.decode(b"".join([row for _, row in rows]))
+        del rows  # The rows may be large. Their memory is freed before the objects are decoded.
+        self.checkpoint_size = self._trial_bytes = checkpoint.size()
+        header = checkpoint.header if self._active_code else None
+        self.has_header = header is not None
+        self.kept = KeptResults(header.results if header else ())
+        if header is not None:
+            self.checksum = header.checksum
+        self.objects = self._objects_in(checkpoint) if self.executes else {}
+        # Objects that this program does not have.
+        self._others = {name: each for name, each in checkpoint.snapshots.items() if name not in self.objects}
+
+    def _objects_in(self, checkpoint: Checkpoint) -> dict[str, ReplicatedObject]:
+        return {
+            each.name: ReplicatedObject(each, checkpoint.snapshot_for(each, self.code)) for each in self._definitions
+        }
+
+    def _repeat(self, key: bytes, row: bytes) -> None:
+        """Execute a row of the journal again."""
+        self.journal_size += len(row)
+        self._journal_keys.append(key)
+        self.kept.trim()
+        requests = msgspec.msgpack.decode(row, type=list[bytes])
+        for request in requests:
+            if request.startswith(ENVELOPE):
+                self._execute_envelope(request)
+            elif request != SAVE and self.executes:
+                self._execute(request)
+        may_have_missed = self.executes and not self._replays and requests[-1].startswith((ENVELOPE, SAVE))
+        if may_have_missed and self._is_checkpoint_due(Feature.OBJECT_DEPLOYS.version, requests):
+            self._write_checkpoint(is_exact=True)
+
+    @property
+    def is_unsaved(self) -> bool:
+        """True if only the active code can get the objects from the table."""
+        return self.unsaved_requests > 0 or not self.has_header
+
+    @property
+    def is_postponed(self) -> bool:
+        """True if the last checkpoint has failed, since an object can't be stored."""
+        return self._postponed > 0
 
     @property
     def has_plain_calls(self) -> bool:
@@ -164,15 +235,72 @@ class ReplicatedObjects:
         return self._table.get(PLAIN_CALLS) is not None
 
     def execute(self, calls: bytes) -> bytes:
+        if not self._executed:  # Not within an entry, whose callers get their results at its end.
+            self.kept.trim()
+        replies = b""
+        if self._active_code and calls.startswith(ENVELOPE):
+            self._execute_envelope(calls)
+        elif not (self._active_code and calls == SAVE):
+            replies = self._answer(calls, calls, ())
+        self._executed.append(calls)
+        return replies
+
+    def _execute_envelope(self, packed: bytes) -> None:
+        self.unsaved_requests += 1
+        if self.executes:
+            envelope, results = unpack(packed), Results()
+            if envelope.code == self.code and not envelope.is_remote:
+                results.replies = self._answer(envelope.calls, envelope.calls, ())
+            else:
+                results.replies = self._answer(packed, envelope.calls, () if self.has_plain_calls else (results,))
+            self.kept.keep(envelope.client, envelope.number, envelope.acked, results)
+
+    def _answer(self, request: bytes, calls: bytes, copies: Sequence[Results]) -> bytes:
+        """Execute a request, which is these calls or their envelope."""
         awaited = [each for each in self.awaited if each.calls == calls]
-        replies = encode(self._execute(calls, awaited))
+        replies = encode(self._execute(request, [*awaited, *copies]))
         for each in awaited:
             each.end_execution(replies)
-        self._executed.append(calls)
         self.checksum = crc32(replies, self.checksum)
         return replies
 
+    def read(self, envelope: Envelope) -> Results:
+        """Execute the reads of another process."""
+        calls, results = adapted_calls(envelope, self._by_key), Results()
+        replies: Replies[Any] = Replies([None] * len(calls), {})
+        for position, call in enumerate(calls):
+            if type(call) is Unfit:
+                replies.failures[position] = _refusal(call.reason)
+                continue
+            name, method = self._methods[type(call)]
+            if not method.reads:
+                replies.failures[position] = _refusal(f"{method.key} is not a read in the cluster's active code")
+                continue
+            try:
+                result = method.function(self.objects[name].value, *call.arguments)
+                replies.results[position] = encoded = msgspec.Raw(encode(result))
+            except BaseException as error:
+                if is_from_signal(error):
+                    raise
+                replies.failures[position] = failure_of(error)
+            else:
+                if not self.has_plain_calls:
+                    results.add(position, method, result, encoded)
+        results.replies = encode(replies)
+        return results
+
+    def can_decode(self, envelope: Envelope) -> bool:
+        return Unfit not in map(type, adapted_calls(envelope, self._by_key))
+
     def _decode(self, encoded: bytes) -> list[Any]:
+        if self._active_code and encoded.startswith(ENVELOPE):
+            envelope = unpack(encoded)
+            adapted = adapted_calls(envelope, self._by_key)
+            for call in adapted:
+                # Others have executed this call, so it must not be refused. For example, a time zone is missing here.
+                if type(call) is Unfit and envelope.code == self._active_code:
+                    raise msgspec.DecodeError(call.reason)
+            return adapted
         calls = encoded.removeprefix(EXACT) if self._may_be_exact else encoded
         try:
             return self._decode_calls(calls)
@@ -184,7 +312,7 @@ class ReplicatedObjects:
             finally:
                 sys.setrecursionlimit(limit)
 
-    def _execute(self, encoded: bytes, awaited: Sequence[LocalResults] = ()) -> Replies[Any]:
+    def _execute(self, encoded: bytes, awaited: Sequence[LocalResults | Results] = ()) -> Replies[Any]:
         try:
             calls = self._decode(encoded)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -201,8 +329,13 @@ class ReplicatedObjects:
         kind: Any = None
         for call in calls:
             if type(call) is not kind:
+                if type(call) is Unfit:
+                    failures[len(results)] = _refusal(call.reason)
+                    results.append(None)
+                    continue
                 kind = type(call)
-                target, method = self._methods[kind]
+                name, method = self._methods[kind]
+                target = self.objects[name]
                 execute, encode_result = MethodType(method.function, target.value), method.encode_result
             try:
                 result = execute(*call.arguments)
@@ -210,14 +343,10 @@ class ReplicatedObjects:
             except BaseException as error:
                 if isinstance(error, MemoryError) or is_from_signal(error):
                     raise  # Other replicas may not get this error. So this one ends, and repeats the call later.
-                unchanged = unchanged or self._decode(encoded)
-                self._undo(target, unchanged, len(results))
-                is_due = not is_exact or target.repeated > MAX_REPEATED_CALLS
-                if is_due and (stored := target.stored(is_exact)) is not None:
-                    target.continue_with(stored, (len(self._journal) - 1, len(results) + 1))
+                if method.needs_rollback(error):
+                    unchanged = self._roll_back(target, unchanged or self._decode(encoded), len(results), is_exact)
                 else:
-                    target.failed.add((len(self._journal) - 1, len(results)))
-                    unchanged = []  # The next failure repeats the same calls.
+                    target.refused.add((len(self._journal) - 1, len(results)))
                 failures[len(results)] = failure_of(error, is_exact)
                 results.append(None)
                 kind = None  # The object was replaced.
@@ -226,6 +355,16 @@ class ReplicatedObjects:
                     for each in awaited:
                         each.add(len(results) - 1, method, result, results[-1])
         return Replies(results, failures)
+
+    def _roll_back(self, target: ReplicatedObject, present: list[Any], failed: int, is_exact: bool) -> list[Any]:
+        """See `_undo`. Returns `present` if the next failure can use it, too."""
+        self._undo(target, present, failed)
+        is_due = not is_exact or target.repeated > MAX_REPEATED_CALLS
+        if is_due and (stored := target.stored(is_exact)) is not None:
+            target.continue_with(stored, (len(self._journal) - 1, failed + 1))
+            return present
+        target.failed.add((len(self._journal) - 1, failed))
+        return []  # The next failure repeats the same calls.
 
     def _undo(self, target: ReplicatedObject, present: list[Any], failed: int) -> None:
         """Restore the state of an object before a failed call: its position in the `present` list of calls."""
@@ -236,22 +375,31 @@ class ReplicatedObjects:
             calls = present if is_present else self._decode(self._journal[number])
             target.repeated += len(calls)
             for position, call in enumerate(calls[start : failed if is_present else None], start):
-                owner, method = self._methods[type(call)]
-                if owner is target and (number, position) not in target.failed:
+                if type(call) is Unfit or (number, position) in target.failed:
+                    continue
+                name, method = self._methods[type(call)]
+                if (number, position) in target.refused:  # If its mark was wrong, its changes must stay.
+                    with suppress(Exception):
+                        method.function(target.value, *call.arguments)
+                elif name == target.definition.name:
                     method.function(target.value, *call.arguments)
             number, start = number + 1, 0
 
     def end_entry(self, index: Index, version: int) -> None:
+        if self.executes and (self.checksum != self._stored_checksum or (self._executed and not self._active_code)):
+            self._stored_checksum = self.checksum
+            self._compared.put(CHECKSUM, self.checksum.to_bytes(4, "big"))
         if not self._executed:
             return
-        key, row = self._journal_rows[0] + index.to_bytes(8, "big"), encode(self._executed)
-        self._executed = []
+        requests, self._executed = self._executed, []
+        key, row = self._journal_rows[0] + index.to_bytes(8, "big"), encode(requests)
         self._table.put(key, row)
         self._journal_keys.append(key)
-        self._compared.put(_CHECKSUM, self.checksum.to_bytes(4, "big"))
-        self._journal_size += len(row)
+        self.journal_size += len(row)
+        if not self.executes:
+            return
         is_exact = Feature.EXACT_OBJECTS.is_on(version, self._byzantine)
-        if self._is_checkpoint_due(version):
+        if self._is_checkpoint_due(version, requests):
             self._write_checkpoint(is_exact)
             self._limit_journal()
         elif self.refusal:  # A call that was on its way may have removed the cause.
@@ -271,16 +419,18 @@ class ReplicatedObjects:
                     "and start the members again; nothing was done"
                 )
 
-    def _is_checkpoint_due(self, version: int) -> bool:
-        full = max(self._checkpoint_bytes, self._journal_ratio * self._checkpoint_size)
+    def _is_checkpoint_due(self, version: int, last_requests: list[bytes]) -> bool:
+        if SAVE in last_requests:
+            return True
+        full = max(self._checkpoint_bytes, self._journal_ratio * self.checkpoint_size)
         if Feature.LONG_JOURNALS.is_on(version, self._byzantine) and len(self._journal_keys) < LONG_JOURNAL_ENTRIES:
-            full = max(full, min(LONG_JOURNAL_RATIO * self._checkpoint_size, LONG_JOURNAL_BYTES))
-        return self._journal_size >= max(full, self._postponed)
+            full = max(full, min(LONG_JOURNAL_RATIO * self.checkpoint_size, LONG_JOURNAL_BYTES))
+        return self.journal_size >= max(full, self._postponed)
 
     def _write_checkpoint(self, is_exact: bool) -> None:
         stored = {name: found for name, each in self.objects.items() if (found := each.stored(is_exact)) is not None}
         if len(stored) < len(self.objects):
-            self._postponed = 2 * self._journal_size
+            self._postponed = 2 * self.journal_size
             self._table.put(self._postponed_row, self._postponed.to_bytes(8, "big"))
             return
         if self._postponed:
@@ -293,9 +443,40 @@ class ReplicatedObjects:
         self._journal.clear()
         self._journal_keys.clear()
         self._checkpoint_keys.clear()
-        checkpoint = encode(self._others | {name: each.saved for name, each in self.objects.items()})
-        for number, start in enumerate(range(0, len(checkpoint), ROW_BYTES)):
+        checkpoint = self._checkpoint_of({name: each.saved for name, each in self.objects.items()})
+        for number, part in enumerate(parts_of(checkpoint.encode())):
             key = self._checkpoint_rows[0] + number.to_bytes(4, "big")
-            self._table.put(key, checkpoint[start : start + ROW_BYTES])
+            self._table.put(key, part)
             self._checkpoint_keys.append(key)
-        self._checkpoint_size, self._journal_size = len(checkpoint), 0
+        delete_stop(self._compared.table)
+        self.checkpoint_size = checkpoint.size()
+        self.has_header = checkpoint.header is not None
+        self.journal_size = self.unsaved_requests = 0
+
+    def _checkpoint_of(self, snapshots: dict[str, Snapshot]) -> Checkpoint:
+        if not self._active_code:
+            return Checkpoint(self._others | snapshots, None)
+        attributes = {each.name: each.initial_attributes for each in self._definitions}
+        return Checkpoint(self._others | snapshots, Header(self.code, self.checksum, attributes, self.kept.newest()))
+
+    # Changes of the code.
+
+    def exported(self) -> bytes | None:
+        """A checkpoint of the present objects, which stay as they are. None: see `mistakes`."""
+        stored = {name: found[0] for name, each in self.objects.items() if (found := each.stored(is_exact=True))}
+        return self._checkpoint_of(stored).encode() if len(stored) == len(self.objects) else None
+
+    def mistakes(self) -> str:
+        """The reasons why objects could not be stored."""
+        return "; ".join(each.mistake for each in self.objects.values() if each.mistake)
+
+    def try_loading(self, checkpoint: bytes) -> None:
+        """Raise what loading this checkpoint would raise."""
+        self._objects_in(Checkpoint.decode(checkpoint))
+
+    def replayed(self) -> bytes:
+        """The checkpoint after this code has executed the journal of another one. Raises what that raises."""
+        objects = ReplicatedObjects(self._definitions, self._compared, False, code=self.code, replays=True)
+        if (checkpoint := objects.exported()) is None:
+            raise ConfigurationError(objects.mistakes())
+        return checkpoint

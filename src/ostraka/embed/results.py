@@ -1,18 +1,29 @@
-"""Local copies of the results of calls, since msgpack loses tuples, time zones and subclasses.
+"""Exact copies of the results of calls, since msgpack loses tuples, time zones and subclasses.
 
 A reply can't say what was lost: it must be the same on all members, whose annotations and classes differ during an
-upgrade. But the caller's member executes the call, too. So it compares the result with its decoded copy.
+upgrade. But the caller's member executes the call, too. So it compares the result with its decoded copy. Other callers
+get `Results`, in which such values have the names of their types.
 """
 
 from __future__ import annotations
 
 import copy
+from collections import OrderedDict
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final
 
+import msgspec
+
+from ostraka.database.sessions import MAX_REPLIES
 from ostraka.embed.definition import Method, is_declared
 from ostraka.embed.signals import is_from_signal
 from ostraka.model.differences import differences, is_plainly_same, with_part
+from ostraka.model.tagged import encode_tagged
+
+MAX_KEPT_BYTES: Final = 32 << 20  # Maximum size of the unacknowledged results in memory.
+MAX_STORED_BYTES: Final = 1 << 20  # The same in a checkpoint.
+RESULTS_OVERHEAD_BYTES: Final = 400  # The memory for the results of a request, beside their encoded form.
 
 
 def copy_of(method: Method, result: Any, encoded: Any, is_plain: bool) -> Any:
@@ -66,3 +77,66 @@ class LocalResults:
     def of(self, replies: bytes) -> dict[int, Any]:
         """The results that belong to these replies. There are none if a snapshot has replaced the execution."""
         return self._by_replies.get(replies, {}) if self._by_replies else {}
+
+
+class Results(msgspec.Struct, array_like=True, gc=False):
+    """The results of a request, also for a caller whose process has not executed it."""
+
+    replies: bytes = b""
+    tagged: dict[int, bytes] = {}  # The results that msgpack would change, by the positions of their calls.
+
+    def add(self, position: int, method: Method, result: Any, encoded: Any) -> None:
+        """See `LocalResults.add`. Without an exact copy, the caller decodes the reply by its annotation."""
+        try:
+            decoded = method.decode_result(encoded)
+            if not is_plainly_same(result, decoded) and any(differences(result, decoded, method.result_types)):
+                self.tagged[position] = encode_tagged(copy_of(method, result, encoded, False), method.module)
+        except BaseException as error:
+            if isinstance(error, MemoryError) or is_from_signal(error):
+                raise
+
+    def size(self) -> int:
+        return RESULTS_OVERHEAD_BYTES + len(self.replies) + sum(map(len, self.tagged.values()))
+
+
+decode_results: Final = msgspec.msgpack.Decoder(Results).decode
+
+
+class KeptResults:
+    """The results that callers have not acknowledged. A session only knows that its request was executed."""
+
+    def __init__(self, stored: Iterable[tuple[int, int, Results]] = ()) -> None:
+        self._by_client: Final[OrderedDict[int, dict[int, Results]]] = OrderedDict()  # The least recently used first.
+        self._size = 0
+        for client, number, results in stored:
+            self.keep(client, number, 0, results)
+
+    def get(self, client: int, number: int) -> Results | None:
+        return self._by_client.get(client, {}).get(number)
+
+    def keep(self, client: int, number: int, acked: int, results: Results) -> None:
+        kept = self._by_client.pop(client, {})
+        for earlier in [each for each in kept if each <= acked]:
+            self._size -= kept.pop(earlier).size()
+        if len(kept) >= MAX_REPLIES:
+            self._size -= kept.pop(min(kept)).size()
+        kept[number] = results
+        self._size += results.size()
+        self._by_client[client] = kept
+
+    def trim(self) -> None:
+        while self._size > MAX_KEPT_BYTES:
+            _, evicted = self._by_client.popitem(last=False)
+            self._size -= sum(each.size() for each in evicted.values())
+
+    def newest(self) -> list[tuple[int, int, Results]]:
+        """The results for a checkpoint."""
+        found, room = [], MAX_STORED_BYTES
+        for client, kept in reversed(self._by_client.items()):
+            for number, results in kept.items():
+                if results.size() <= room:
+                    room -= results.size()
+                    found.append((client, number, results))
+            if room < 2 * RESULTS_OVERHEAD_BYTES:
+                break
+        return found[::-1]

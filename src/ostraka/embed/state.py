@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from types import UnionType
 from typing import Any, Final, Union, get_args, get_origin, get_type_hints
 
@@ -17,7 +17,7 @@ import msgspec
 from ostraka.embed.order import declares_set, in_order
 from ostraka.errors import ConfigurationError, NewerFormat
 from ostraka.model.shapes import SCALARS, Shape
-from ostraka.model.tagged import decode_tagged, encode_tagged
+from ostraka.model.tagged import decode_tagged, encode_tagged, split_tagged
 
 _TAGGED: Final = ""  # The key of the tagged attributes. They are encoded together, because they may share parts.
 _PLAIN: Final = SCALARS | {list, dict}
@@ -32,6 +32,12 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):
     state: msgspec.Raw
 
 
+class ForeignAttribute(msgspec.Struct, frozen=True):
+    """The value of another code's attribute, whose classes this code lacks. It waits for that code's return."""
+
+    tagged: bytes
+
+
 class StateFormat:
     """Converts the objects of a class to snapshots, and back."""
 
@@ -43,6 +49,7 @@ class StateFormat:
         self._defaults: Final = _defaults_of(cls)
         instance = _create(cls, {name: copy.deepcopy(getattr(cls, name)) for name in self._defaults})
         first = self._attributes(instance)
+        self._first_names: Final = set(first)
         hints = {name: type(value) for name, value in first.items() if type(value) not in _PLAIN}
         hints |= {name: hint for name, hint in get_type_hints(cls, include_extras=True).items() if name in first}
         self._with_sets: Final = {name for name, hint in hints.items() if declares_set(hint)}
@@ -88,8 +95,11 @@ class StateFormat:
             stored[_TAGGED] = self._tagged(tagged)
         return Snapshot(self.version, msgspec.Raw(_encode(stored)))
 
-    def restore(self, snapshot: Snapshot) -> Any:
-        """Create an object with this state. Raises NewerFormat if a newer version of the class has written it."""
+    def restore(self, snapshot: Snapshot, foreign: Collection[str] = ()) -> Any:
+        """Create an object with this state. Raises NewerFormat if a newer version of the class has written it.
+
+        `foreign`: attributes that only the writer's version has.
+        """
         if snapshot.version > self.version:
             raise NewerFormat(
                 f"version {snapshot.version} of {self.cls.__name__} has written this state, and this program has "
@@ -98,7 +108,7 @@ class StateFormat:
         stored = _decode_attributes(snapshot.state)
         try:
             encoded = stored.pop(_TAGGED, None)
-            tagged = {} if encoded is None else decode_tagged(msgspec.msgpack.decode(encoded), self.cls.__module__)
+            tagged = {} if encoded is None else self._decode_tagged(msgspec.msgpack.decode(encoded), foreign)
         except TypeError as error:
             raise ConfigurationError(f"the state of {self.cls.__name__} can't be restored: {error}") from None
         if snapshot.version < self.version:
@@ -116,6 +126,21 @@ class StateFormat:
         else:
             vars(instance).update(attributes)
         return instance
+
+    def _decode_tagged(self, encoded: bytes, foreign: Collection[str]) -> dict[str, Any]:
+        """Raises TypeError if an attribute of this version needs a missing class."""
+        home, parts = self.cls.__module__, split_tagged(encoded) if foreign else None
+        attributes: dict[str, Any] = decode_tagged(encoded, home) if parts is None else {}
+        for name, part in (parts or {}).items():
+            attributes[name] = ForeignAttribute(part) if name in foreign else decode_tagged(part, home)
+        for name, value in attributes.items():
+            if type(value) is ForeignAttribute:
+                try:
+                    attributes[name] = decode_tagged(value.tagged, home)
+                except (TypeError, ValueError):
+                    if name in self._first_names:
+                        raise
+        return attributes
 
     def require_same(self, instance: Any, is_exact: bool) -> Snapshot:
         """As `snapshot`, but also raises ConfigurationError if the object would change."""

@@ -110,6 +110,13 @@ class Application(Protocol):
     The same entries give the same replies on every replica.
     """
 
+    @property
+    def executes(self) -> bool:
+        """False if this member only records calls, since it doesn't run the active code."""
+
+    def load(self) -> None:
+        """Replace everything in memory by the state in the table, whose active code has changed."""
+
     def execute(self, calls: bytes) -> bytes:
         """Execute encoded calls, and return their encoded replies.
 

@@ -9,6 +9,7 @@ can write such bytes can execute any code. Here, only the types of `_TYPES`, enu
 
 from __future__ import annotations
 
+import dataclasses
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping
@@ -84,6 +85,16 @@ def encode_tagged(value: Any, home: str) -> bytes:
 def decode_tagged(encoded: bytes, home: str) -> Any:
     """Decode the result of `encode_tagged`. Raises TypeError if this program lacks one of its classes."""
     return _Tagging(home).untag(msgspec.msgpack.decode(encoded))
+
+
+def split_tagged(encoded: bytes) -> dict[str, bytes] | None:
+    """The encoded values of an encoded dict, by their names. None if it has shared parts."""
+    tagged = msgspec.msgpack.decode(encoded)
+    return None if _has_references(tagged) else {name: _encode(each) for name, each in _paired(tagged[1:]).items()}
+
+
+def _has_references(tagged: Any) -> bool:
+    return type(tagged) is list and (type(tagged[0]) is int or any(map(_has_references, tagged)))
 
 
 def is_standard(value: Any) -> bool:
@@ -191,6 +202,12 @@ def _own_value(kind: Any, parts: list[Any]) -> Any:
         record = kind(**{name: attributes[name] for name in kind.__struct_fields__ if name in attributes})
     else:
         record = object.__new__(kind)
+        for field in dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ():
+            if field.name not in attributes:  # A later version of the class has added it.
+                if field.default_factory is not dataclasses.MISSING:
+                    attributes[field.name] = field.default_factory()
+                elif field.default is not dataclasses.MISSING:
+                    attributes[field.name] = field.default
     for name, value in attributes.items():
         set_field(record, name, value)
     return record

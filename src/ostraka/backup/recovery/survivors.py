@@ -63,7 +63,7 @@ from ostraka.storage.table.damage import marked_damage
 from ostraka.storage.table.table import TABLE_DIRECTORY
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_ROWS_OF_THE_OLD_CLUSTER: Final = tuple(b"m n zb zd zi zk zn zp zq zr zs zt zv".split())  # See `database.machine`.
+_ROWS_OF_THE_OLD_CLUSTER: Final = tuple(b"m n zb zd zi zk zn zo zp zq zr zs zt zv".split())  # See `database.machine`.
 _ERRORS_OF_THE_PROCESS: Final = errno.EACCES, errno.EPERM, errno.EMFILE, errno.ENFILE, errno.ENOMEM
 
 

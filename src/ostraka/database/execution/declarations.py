@@ -684,6 +684,61 @@ declare(
     pbft=byzantine.from_anybody,  # The program of each member calls them.
     affects=Affects.NOTHING,
 )
+declare(
+    c.CallObjects,
+    reply=c.Done,
+    feature=Feature.OBJECT_DEPLOYS,
+    handler=objects.add_calls,
+    rules=rules.CHANGES_OBJECTS,
+    pbft=byzantine.refused,
+    affects=Affects.NOTHING,
+)
+declare(
+    c.AnnounceCode,
+    reply=c.Done,
+    feature=Feature.OBJECT_DEPLOYS,
+    handler=objects.announce,
+    rules=rules.UPKEEP,
+    pbft=byzantine.refused,
+    affects=Affects.NOTHING,
+)
+declare(
+    c.OfferObjects,
+    reply=c.Done,
+    feature=Feature.OBJECT_DEPLOYS,
+    handler=objects.offer,
+    rules=rules.UPKEEP,
+    pbft=byzantine.refused,
+    affects=Affects.NOTHING,
+)
+declare(
+    c.AdoptObjects,
+    reply=c.Done,
+    feature=Feature.OBJECT_DEPLOYS,
+    handler=objects.adopt,
+    rules=rules.UPKEEP,
+    pbft=byzantine.refused,
+    affects=Affects.NOTHING,
+)
+declare(
+    c.SaveObjects,
+    reply=c.Done,
+    feature=Feature.OBJECT_DEPLOYS,
+    handler=objects.save,
+    rules=rules.UPKEEP,
+    pbft=byzantine.refused,
+    affects=Affects.NOTHING,
+)
+declare(
+    c.AskObjects,
+    c.AnswerObjects,
+    reply=c.Done,
+    feature=Feature.OBJECT_DEPLOYS,
+    handler=objects.relay,
+    rules=rules.READ,
+    pbft=byzantine.refused,
+    affects=Affects.NOTHING,
+)
 
 _UNDECLARED: Final = [kind.__name__ for kind in get_args(c.AnyCommand) if kind not in DECLARATIONS]
 assert not _UNDECLARED, f"declare these commands in {__name__}: {_UNDECLARED}"

@@ -41,6 +41,7 @@ NEEDS: Final[dict[str, Need]] = {
         + [f"/v3lockpb.Lock/{name}" for name in ("Lock", "Unlock")]
         + [f"/v3electionpb.Election/{name}" for name in ("Campaign", "Proclaim", "Leader", "Observe", "Resign")]
         + [f"/ostraka.v1.Buckets/{name}" for name in ("Get", "Change", "Scan")]
+        + ["/ostraka.v1.Objects/Call"]
         + ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Auth/UserGet", "/etcdserverpb.Auth/RoleGet"],
         Need.SERVICE,
     ),

@@ -21,6 +21,7 @@ from ostraka.database.call_journal import EXACT, JOURNAL, OBJECT_ROWS
 from ostraka.database.cluster.founding import found as found_cluster
 from ostraka.database.commands import ReadStatus
 from ostraka.database.digest import TrackedTable
+from ostraka.database.object_code import ACTIVE_CODE
 from ostraka.errors import ConfigurationError
 from ostraka.model.machine import Table
 from ostraka.server.process.bootstrap import as_founder, founding_file, read_keys
@@ -85,7 +86,8 @@ def _adapt_to_pbft(table: Table) -> None:
                 "backup with --consensus raft; nothing was written"
             )
         table.delete(key)
-        table.put(key[1:], row)
+        if key != ACTIVE_CODE:
+            table.put(key[1:], row)
 
 
 def continue_cluster(config: ServerConfig, recovered: Recovered, bump: int | None, mark_compacted: bool) -> None:

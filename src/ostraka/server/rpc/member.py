@@ -58,6 +58,8 @@ class Member:
     # Gets each unary call that took at least that time, with its gRPC status and its duration.
     on_slow_call: Callable[[Rpc, int, Duration], None] | None = None
 
+    call_object: Callable[..., object] | None = None  # Set by a program that embeds this member.
+
     def __init__(
         self,
         host: Host,

@@ -31,6 +31,7 @@ from ostraka.server.services.locks.lock import Lock
 from ostraka.server.services.locks.lock_queue import LockQueue
 from ostraka.server.services.mirror import Mirror
 from ostraka.server.services.monitoring import Monitoring
+from ostraka.server.services.objects import Objects
 from ostraka.server.services.reflection import Reflection
 from ostraka.server.services.routing import Routing
 from ostraka.server.services.sessions import Sessions
@@ -54,7 +55,7 @@ def router_of(member: Member, pass_on: PassOn, progress_interval: Duration, limi
     member.served = ServedKeyspaces(default, partial(ShardedKeyspace, member))
     methods.stream(PATH, lambda rpc: rpc.keyspace.watch.open(rpc.call))
     keys = (KV(member), Transactions(member), History(), Routing())
-    data = (*keys, Lease(member), Sessions(), Keyspaces(member), Buckets(member), Mirror(member))
+    data = (*keys, Lease(member), Sessions(), Keyspaces(member), Buckets(member), Mirror(member), Objects())
     waiting = (Signed(member, default.watch, reservations), Election(member, queue), Lock(queue))
     cluster = (Cluster(member), Joining(member), Maintenance(member, pass_on), Hashing(), Snapshots(member))
     others = (Auth(member), NodesService(member), Health(member), Monitoring(member), Reflection())

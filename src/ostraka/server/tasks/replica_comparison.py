@@ -18,6 +18,7 @@ from zlib import crc32
 
 from ostraka.database.commands import (
     CompareStates,
+    ReadApplication,
     ReadStatus,
     ReportHash,
     ReportHashOfCopy,
@@ -119,11 +120,17 @@ class ReplicaComparison:
                 if self.group.id == DEFAULT_GROUP:  # Other groups are not compared before version 13.
                     self._knows_copies = self.group.query(ReadStatus()).knows(Feature.REPAIRS)
                 self._hashing.stop()
-                self._hashing = Task(self._host, self._hash).start()
+                if self._has_all_rows():
+                    self._hashing = Task(self._host, self._hash).start()
             elif isinstance(notice, ReportHash) and notice.index == self.index and notice.member != self.group.ids.own:
                 if isinstance(notice, ReportHashOfCopy):
                     self._copies.add(notice.member)
                 self._note(notice.member, notice.hash)
+
+    def _has_all_rows(self) -> bool:
+        """False for a member that doesn't execute the calls of objects, and so lacks the checksum of their replies."""
+        application = self.group.query(ReadApplication()) if self.group.id == DEFAULT_GROUP else None
+        return application is None or application.executes
 
     def _hash(self) -> Waits[None]:
         """Hash the rows of the present state, and report the hash."""

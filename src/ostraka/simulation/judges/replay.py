@@ -94,8 +94,8 @@ class Replay:
         # The refusals that a session does not store, with the request's session and number. A retry may be executed.
         self.passing_refusals: Final[set[tuple[int, int, bytes]]] = set()
         self.own_machine: SideMachine | None = None  # The user's own state machine, if the workload has one.
-        # Called with each decided request to replicated objects, and its reply.
-        self.on_calls: Callable[[Request, commands.Calls, bytes], None] = lambda request, calls, reply: None
+        # Called with each decided request to replicated objects, its payload, and its results if the reply has them.
+        self.on_calls: Callable[[Request, bytes, bytes | None], None] = lambda request, calls, reply: None
         self._reference: Final = Reference()
         self._sessions: Final[dict[int, Session]] = {}
         self._auth = AuthModel()
@@ -178,7 +178,7 @@ class Replay:
                 first = commands.encode(error_messages.REPLY_OF_ANOTHER_USER)
             assert reply == first, f"request {client}/{number} was answered {first!r}, and then {reply!r}"
         else:
-            if reply in _REPEATED_AFTER_LOGIN:
+            if reply in _REPEATED_AFTER_LOGIN or reply == commands.encode(error_messages.CODE_CHANGES):
                 self.passing_refusals.add((client, number, reply))
             else:
                 session.replies[number], session.users[number] = reply, self._user_of(request)
@@ -226,7 +226,9 @@ class Replay:
             return
         caller = NOBODY
         if isinstance(command, commands.Calls) and isinstance(done, commands.CallsDone):
-            self.on_calls(request, command, done.payload)
+            self.on_calls(request, command.payload, done.payload)
+        if isinstance(command, commands.CallObjects) and isinstance(done, commands.Done):
+            self.on_calls(request, command.payload, None)
         if isinstance(command, commands.ClusterVersion) and isinstance(done, commands.Done):
             self._auth, _ = self._auth.after(command)
         if isinstance(command, (*_AUTH, commands.ForUser)) and not Feature.USERS.is_in(self._auth.version):

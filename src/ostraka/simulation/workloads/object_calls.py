@@ -24,6 +24,7 @@ from ostraka.database import commands
 from ostraka.database.features import Feature
 from ostraka.embed.calls import Call, CallQueue
 from ostraka.embed.definition import Definition, encode, error_of
+from ostraka.embed.envelopes import unpack
 from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
 from ostraka.embed.results import LocalResults
 from ostraka.errors import NotExecuted, OutcomeUnknown
@@ -195,18 +196,23 @@ class ObjectCalls:
             self._determinism.read(f"{self._definition.name}.{call.text}", method, encoded)
         (queue.read if method.reads else queue.call)((self._definition, method, encoded, call))
 
-    def _decided(self, request: Request, calls: commands.Calls, payload: bytes) -> None:
-        """Execute newly decided calls again. Check that each call has the same result."""
-        self._reference.awaited.add(originals := LocalResults(calls.payload))
-        expected = decode_replies(encoded_replies := self._reference.execute(calls.payload))
-        found = decode_replies(payload)
+    def _decided(self, request: Request, calls: bytes, payload: bytes | None) -> None:
+        """Execute newly decided calls again. Check that each call has the same result.
+
+        Without the replies in `payload`, `_answered` compares the results that the callers get.
+        """
+        if payload is None:
+            calls = unpack(calls).calls
+        self._reference.awaited.add(originals := LocalResults(calls))
+        expected = decode_replies(encoded_replies := self._reference.execute(calls))
+        found = decode_replies(payload or encoded_replies)
         sent = self._sent[request.client, request.number]
-        for place, executed in enumerate(msgpack.decode(calls.payload.removeprefix(EXACT), type=list[Raw])):
+        for place, executed in enumerate(msgpack.decode(calls.removeprefix(EXACT), type=list[Raw])):
             definition, method, encoded, promise = sent[place]
             call = cast(SimulatedCall, promise)
             self._position += 1
             assert bytes(executed) == encoded, f"{call} was executed with other arguments"
-            self._determinism.write(f"{definition.name}.{call.text}", method, encoded, calls.payload.startswith(EXACT))
+            self._determinism.write(f"{definition.name}.{call.text}", method, encoded, calls.startswith(EXACT))
             self._world.judge.effects.took_effect(call, f"as call {self._position}")
             assert self._position > call.known, f"{call} was executed before a call that was answered earlier"
             call.positions.append(self._position)
@@ -223,7 +229,7 @@ class ObjectCalls:
             )
             call.original = originals.of(encoded_replies).get(place, call.expected)
         instance = self._reference.objects[self._definition.name].value
-        self._definition.require_same(instance, calls.payload.startswith(EXACT))
+        self._definition.require_same(instance, calls.startswith(EXACT))
         self._position_of[self._reference.checksum] = self._position
 
     def _answered(self, call: SimulatedCall) -> None:

@@ -1,0 +1,94 @@
+"""Results for callers at a member that doesn't run the active code. It asks the other members through the log.
+
+That takes two more entries than a call usually does, but only during a deploy. A read is executed at the entry of its
+question, so it is linearizable.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from ostraka.database.commands import AnswerObjects, AskObjects, encode
+from ostraka.embed.deploys import Deploys
+from ostraka.embed.envelopes import Envelope, unpack
+from ostraka.embed.results import Results, decode_results
+from ostraka.errors import TimedOut
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
+from ostraka.model.machine import Outcome
+from ostraka.model.requests import Entry, Request
+from ostraka.node.group import Group
+from ostraka.node.host import Host
+from ostraka.node.tasks.runner import spawn
+from ostraka.node.tasks.steps import Wait, Waits, within
+from ostraka.transport.wire import MAX_FRAME
+
+FIRST_TIMEOUT: Final[Duration] = 200 * MILLISECOND  # For an answer. It doubles with each repetition of the question.
+MAX_SILENCE: Final[Duration] = SECOND  # Without an answer for this time, the active code may not run anywhere.
+MAX_ANSWER_BYTES: Final = MAX_FRAME // 2
+RESULTS_LOST: Final = "the call may have been executed, but no member has its result"
+
+
+class Relay:
+    """Asks for results, and answers the questions of other members."""
+
+    def __init__(self, host: Host, group: Group, deploys: Deploys) -> None:
+        self._host: Final = host
+        self._group: Final = group
+        self._deploys: Final = deploys
+        self._waiting: Final[dict[int, Callable[[bytes], None]]] = {}  # By the nonce of the question.
+        self._trusted_until: Instant = 0
+        group.notice_observers.append(self._observe)
+
+    def may_propose(self) -> bool:
+        """True if a call would be executed now. One that nobody executes would be in the way of the next code."""
+        if not self._deploys.is_announced() or self._deploys.is_changing():
+            return False
+        now = self._host.clock.now()
+        if self._deploys.objects.executes or now < self._trusted_until:
+            return True
+        spawn(self._host, self.results(now + MAX_SILENCE), key=self)
+        return False
+
+    def results(
+        self, deadline: Instant, client: int = 0, number: int = 0, reads: Envelope | None = None
+    ) -> Waits[Results | None]:
+        """The results of a request that this member has applied, or of reads. None: lost. Raises TimedOut."""
+        clock, timeout = self._host.clock, FIRST_TIMEOUT
+        question = AskObjects(self._host.dice.getrandbits(62), client, number, reads.packed() if reads else b"")
+
+        def ask(answered: Callable[[bytes], None]) -> None:
+            self._waiting[question.nonce] = answered
+            self._propose(question)
+
+        try:
+            while not self._deploys.objects.executes:
+                if clock.now() >= deadline:
+                    raise TimedOut(self._deploys.obstacle())
+                with suppress(TimedOut):
+                    answer = yield within(clock, min(timeout, deadline - clock.now()), Wait(ask))
+                    return decode_results(answer) if answer else None
+                timeout *= 2
+        finally:
+            self._waiting.pop(question.nonce, None)
+        return self._own_results(question)
+
+    def _own_results(self, question: AskObjects) -> Results | None:
+        objects = self._deploys.objects
+        if question.reads:
+            return objects.read(unpack(question.reads))
+        return objects.kept.get(question.client, question.number)
+
+    def _propose(self, command: AskObjects | AnswerObjects) -> None:
+        self._group.propose(Request(encode(command)), lambda reply, error: None)  # A question is repeated.
+
+    def _observe(self, entry: Entry, outcome: Outcome) -> None:
+        for notice in outcome.notices:
+            if isinstance(notice, AnswerObjects) and (answered := self._waiting.pop(notice.nonce, None)):
+                self._trusted_until = self._host.clock.now() + MAX_SILENCE
+                answered(notice.results)
+            elif isinstance(notice, AskObjects) and self._deploys.objects.executes and self._deploys.is_announced():
+                results = self._own_results(notice)
+                fits = results is not None and results.size() <= MAX_ANSWER_BYTES
+                self._propose(AnswerObjects(notice.nonce, encode(results) if fits else b""))

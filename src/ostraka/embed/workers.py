@@ -1,0 +1,192 @@
+"""Several processes of one program that share a member: `Node(shared=True)`.
+
+The process that holds a lock in the data directory runs the member. The others call it over its socket, and try the
+lock regularly. The kernel releases it when its holder ends.
+
+Design:   docs/decisions/0074-workers-share-a-member.md.
+Evidence: tests/embed/test_workers.py, tests/soak/deploys.py.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import logging
+import os
+import secrets
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from ostraka.client import AsyncClient
+from ostraka.embed.calls import Call, CallQueue, Queue
+from ostraka.embed.remote import RemoteQueue
+from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError, Refused
+from ostraka.model.consistency import ReadLevel, SessionToken
+
+LOCK_INTERVAL: Final = 0.05  # Seconds between two attempts to get the lock.
+RESTART_PAUSE = 1.0  # Seconds after a failure of the member, in which another worker can take over.
+SECRET_BYTES: Final = 16
+_YIELD: Final = b"yield"  # In the lock file: the holder's child asks for the member.
+
+log = logging.getLogger("ostraka.server")
+
+
+class Worker:
+    """One of the processes. Implements `calls.Queue`."""
+
+    def __init__(
+        self,
+        data_dir: Path,
+        socket: str,
+        timeout: float,
+        code: str,
+        start_member: Callable[[bytes], Awaitable[CallQueue]],
+        stop_member: Callable[[], Awaitable[None]],
+    ) -> None:
+        """Raises ConfigurationError."""
+        self.refusal: OstrakaError | None = None
+        try:
+            self._secret: Final = _secret(data_dir / "workers.secret")
+            self._lock: Final = open(data_dir / "workers.lock", "a+b", buffering=0)  # noqa: SIM115
+        except OSError as error:
+            raise ConfigurationError(f"data_dir: {error}; run all workers as the user who owns it") from error
+        self._timeout: Final = timeout
+        self._code: Final = code.encode()
+        self._start_member: Final = start_member
+        self._stop_member: Final = stop_member
+        self._client: Final = AsyncClient([socket], timeout=timeout)
+        self._remote: Final = RemoteQueue(self._client._calls, self._secret)
+        self._local: CallQueue | None = None  # Set while this process runs the member.
+        self.has_forks = False  # True if children may have inherited the files and ports of the member.
+        self._has_yielded = False  # True if it leaves the member to its children, until it makes a call itself.
+        self._watching: asyncio.Task[None] | None = None
+
+    async def start(self) -> None:
+        """Run the member, unless another process does. Raises the errors of its start."""
+        if not await self._try_member():
+            await self._replace_outdated_parent()
+        self._watching = asyncio.create_task(self._watch())
+
+    async def wait_until_ready(self, has_objects: bool) -> None:
+        while self.refusal is None:
+            try:
+                if has_objects:
+                    await self._remote.session(asyncio.get_running_loop().time() + self._timeout)
+                else:
+                    with suppress(Refused):  # It needs a user, but the member has answered.
+                        await self._client.members()
+                return
+            except Refused:
+                raise
+            except OstrakaError:
+                await asyncio.sleep(LOCK_INTERVAL)
+        raise self.refusal
+
+    async def close(self) -> None:
+        self.refusal = NotExecuted("this node has stopped: it was closed")
+        if self._watching is not None:
+            self._watching.cancel()
+            await asyncio.wait([self._watching])
+        await self._client.close()
+        await self._stop_member()
+        self._lock.close()
+
+    def forked(self) -> None:
+        """Only call the member from now on. This child may have the member's files and ports, but not its threads."""
+        self._local = None
+        self._lock.close()
+
+    # Calls.
+
+    def call(self, call: Call) -> None:
+        self._queue().call(call)
+
+    def read(self, call: Call) -> None:
+        self._queue().read(call)
+
+    def read_at(self, level: ReadLevel, call: Call) -> None:
+        self._queue().read_at(self._remote.in_session(level), call)
+
+    def token(self) -> SessionToken:
+        own = self._queue().token()
+        return own if own.revision >= self._remote.seen.revision else self._remote.seen
+
+    def _queue(self) -> Queue:
+        if self.refusal is not None:
+            raise self.refusal
+        self._has_yielded = False
+        return self._local if self._local is not None and self._local.refusal is None else self._remote
+
+    # The lock.
+
+    async def _watch(self) -> None:
+        reported = ""
+        while True:
+            await asyncio.sleep(LOCK_INTERVAL)
+            if self._local is None:
+                try:
+                    if not self._has_yielded:
+                        await self._try_member()
+                except Exception as error:  # noqa: BLE001 - a start runs the user's classes.
+                    if str(error) != reported:
+                        reported = str(error)
+                        log.error("this worker can't take over the member, and will try again: %s", error)
+                    await asyncio.sleep(RESTART_PAUSE)
+            elif self._local.refusal is not None:
+                await self._release()
+                await asyncio.sleep(RESTART_PAUSE)
+            elif not self.has_forks and self._holder().endswith(_YIELD):
+                self._has_yielded = True
+                await self._release()
+
+    async def _try_member(self) -> bool:
+        try:
+            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return False
+        try:
+            self._lock.truncate(0)
+            self._lock.write(b"%d %s\n" % (os.getpid(), self._code))
+            self._local = await self._start_member(self._secret)
+        except BaseException:
+            await self._release()
+            raise
+        return True
+
+    async def _release(self) -> None:
+        self._local = None
+        await self._stop_member()
+        fcntl.flock(self._lock, fcntl.LOCK_UN)
+
+    def _holder(self) -> bytes:
+        self._lock.seek(0)
+        return self._lock.read()
+
+    async def _replace_outdated_parent(self) -> None:
+        """Take the member from a parent with other code.
+
+        A reloader, such as Flask's, imports the program once, and then starts a child after each edit.
+        """
+        process, _, code = self._holder().partition(b"\n")[0].partition(b" ")
+        if process != b"%d" % os.getppid() or code == self._code:
+            return
+        self._lock.write(_YIELD)
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + self._timeout
+        while not await self._try_member() and self._holder().endswith(_YIELD) and clock() < deadline:
+            await asyncio.sleep(LOCK_INTERVAL)
+
+
+def _secret(path: Path) -> bytes:
+    """The secret of all workers. The first one creates it."""
+    with open(os.open(path, os.O_RDWR | os.O_CREAT, 0o600), "r+b") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        secret = file.read()
+        if len(secret) != SECRET_BYTES or not any(secret):  # A power cut may leave zeros.
+            secret = secrets.token_bytes(SECRET_BYTES)
+            file.seek(0)
+            file.truncate()
+            file.write(secret)
+        return secret

@@ -1,0 +1,246 @@
+"""Deploys and rollbacks in a simulated cluster: each answered call keeps its effect, and no member stops."""
+
+from concurrent.futures import Future
+from functools import cache, partial
+
+import pytest
+
+from ostraka.consensus.engines import ENGINES
+from ostraka.database.commands import VERSION_14, VERSION_15, CompareStates, encode
+from ostraka.database.object_code import active_code
+from ostraka.embed import deploys, objects
+from ostraka.embed.calls import CallQueue
+from ostraka.embed.definition import Definition
+from ostraka.errors import NotExecuted, NotSupported, OutcomeUnknown, TimedOut
+from ostraka.model.ids import MILLISECOND, SECOND
+from ostraka.model.requests import Request
+from ostraka.simulation.cluster.world import World
+from ostraka.simulation.faults.faults import Crashes, Partitions
+from tests.embed.banks import EDITS, bank, load, source
+from tests.seeds import IS_SOAK
+
+
+@cache
+def definition(edit):
+    return Definition(load(source() + "    state_version = 2") if edit == "no conversion" else bank(edit))
+
+
+class Service(World):
+    """Members with their own versions of the bank. Each call pays into a new account."""
+
+    def __init__(self, seed=0, nodes=3, faults=(), engine="raft", version=VERSION_15):
+        super().__init__(seed, consensus=ENGINES[engine], nodes=nodes, faults=faults, workload=lambda *_: Load(self))
+        self.edits, self.queues, self.calls = dict.fromkeys(self.nodes, ""), {}, {}
+        self.down = set()
+        self.make_application = objects.ReplicatedObjects
+        self.judge._compare_digests = lambda *_: None  # Only members with the active code have the row `w`.
+        for each in self.members.values():
+            each.version = version
+        self.start()
+        self.wait_for_calls()
+
+    def boot(self, node):
+        if node not in self.down:
+            super().boot(node)
+
+    def make_database(self, member, table):
+        own = [definition(self.edits[member.node])]
+        self.make_application = partial(objects.ReplicatedObjects, own, checkpoint_bytes=1000)
+        return super().make_database(member, table)
+
+    def send(self, node, name, *arguments):
+        own, future, queue = definition(self.edits[node]), Future(), self.queues[node]
+        method = own.methods[name]
+        if not method.reads:
+            arguments = (str(len(self.calls)), *arguments)
+            self.calls[arguments[0]] = future
+        call = own, method, method.encode_call(arguments, {}), future
+        self.members[node].post(lambda: queue.refusal or (queue.read if method.reads else queue.call)(call))
+        return future
+
+    def call(self, node, name, *arguments):
+        assert self.run_until(lambda: node in self.queues, 60 * SECOND)
+        future, queue = self.send(node, name, *arguments), self.queues[node]
+        assert self.run_until(lambda: future.done() or self.queues.get(node) is not queue, 60 * SECOND)
+        return (future.exception() or future.result()) if future.done() else OutcomeUnknown("it has crashed")
+
+    def wait_for_calls(self):
+        for node in self.nodes:
+            assert any(type(last := self.call(node, "pay", 10)) is int for _ in range(20)), last
+
+    def deploy(self, edit, *nodes, crashes=False):
+        """Stop these members together, and start them with this edit."""
+        waiting = {node: self.queues[node] for node in nodes if node in self.queues and not crashes}
+
+        def save(node, queue):
+            queue.close(NotExecuted("closed"))
+            queue.deploys.save_at_stop()
+            self.members[node].host.flusher.flush(partial(waiting.pop, node))
+
+        for node, queue in waiting.items():
+            self.members[node].post(partial(save, node, queue))
+        assert self.run_until(lambda: all(self.queues.get(n) is not each for n, each in waiting.items()), 60 * SECOND)
+        for node in nodes:
+            self.edits[node] = edit
+            self.crash(node)
+
+    def check(self):
+        self.workload.end()
+        self.wait_for_calls()
+        assert not self.counts["an old version that ended"]
+        for node in self.nodes:
+            answered = {name: each for name, each in self.calls.items() if each.done()}
+            state = next(found for _ in range(20) if type(found := self.call(node, "all")) is dict)
+            for name, each in answered.items():
+                if not isinstance(each.exception(), OutcomeUnknown):
+                    assert isinstance(each.exception(), NotExecuted | ValueError | None)
+                    assert state.get(name) == (None if each.exception() else each.result()), name
+
+    def compare_rows(self):
+        self.run_for(SECOND)
+        assert len({each.group.machine.pieces(each.group.table) for each in self.members.values()}) == 1
+
+
+class Load:
+    def __init__(self, service):
+        self.service, self.dice, self.pause = service, service.dice("load"), 0
+
+    def run(self, pause):
+        self.pause = pause
+        self._call()
+
+    def _call(self):
+        service, node = self.service, self.dice.choice(self.service.nodes)
+        name, *arguments = self.dice.choice([["pay", 100], ["pay", 10], ["gift"], ["bonus"]])
+        if self.pause:
+            if node in service.queues and name in definition(service.edits[node]).methods:
+                service.send(node, name, *arguments)
+            service.at(service.now + self.pause, self._call)
+
+    def end(self):
+        self.pause = 0
+
+    def serve(self, node, host, group):
+        self.service.queues[node] = CallQueue(host, group, 2 * SECOND)
+
+    def died(self, node):
+        self.service.queues.pop(node, None)
+
+    def under_way(self): ...
+    def begin(self): ...
+    def applied(self, outcome): ...
+
+
+@pytest.mark.parametrize("seed", range(100 if IS_SOAK else 2))
+def test_rolling_deploys_under_load_and_faults(seed, monkeypatch):
+    monkeypatch.setattr(objects, "ROW_BYTES", 300)
+    monkeypatch.setattr(deploys, "MAX_PASSIVE_BYTES", 3000)
+    service = Service(seed, 5 if seed % 5 == 4 else 3, (Crashes, Partitions), ("raft", "multipaxos")[seed % 2])
+    dice = service.dice("deploys")
+    service.workload.run(40 * MILLISECOND)
+    for edit in (*dice.sample(list(EDITS), 2), ""):
+        for node in dice.sample(service.nodes, len(service.nodes)):
+            service.deploy(edit, node, crashes=dice.random() < 0.5)
+            service.wait_for_calls()
+    service.check()
+
+
+@pytest.mark.parametrize("seed", range(30 if IS_SOAK else 1))
+def test_all_members_stop_cleanly_under_load(seed):
+    """The journal ends with calls that no old code has answered, or even seen."""
+    service = Service(seed)
+    service.workload.run(3 * MILLISECOND)
+    for edit in ("constant", "removed method", ""):
+        service.deploy(edit, *service.nodes)
+        service.wait_for_calls()
+    service.check()
+    service.compare_rows()
+
+
+def test_a_call_that_was_never_committed_does_not_block_new_code_after_two_clean_stops():
+    """The second stop is that of a worker which has taken over without a quorum."""
+    service = Service()
+    [leader] = filter(service.leads, service.nodes)
+    first, second = set(service.nodes) - {leader}
+    service.down = {first, second}
+    service.deploy("constant", first, second)
+    service.send(leader, "pay", 100)
+    service.run_for(50 * MILLISECOND)
+    for edit in ("", "constant"):
+        service.deploy(edit, leader)
+        service.run_for(SECOND)
+    service.down = set()
+    for node in (first, second):
+        service.boot(node)
+        service.run_for(3 * SECOND)
+    assert active_code(service.members[leader].group.table).position == 4, "the call should be in the journal"
+    service.check()
+
+
+def test_the_majority_decides_the_code():
+    service = Service()
+    service.deploy("new method", 1)
+    assert type(service.call(1, "bonus")) is NotSupported
+    service.deploy("new method", 2)
+    assert service.call(2, "bonus") == service.call(1, "bonus") == 7
+    service.deploy("parameter", 1, 2)
+    assert (service.call(1, "pay", 10, 5), service.call(3, "pay", 10)) == (15, 10)
+    service.check()
+
+
+def test_a_canary_is_not_taken_for_damaged_and_its_journal_is_limited(monkeypatch):
+    monkeypatch.setattr(deploys, "MAX_PASSIVE_BYTES", 1000)
+    service = Service()
+    service.deploy("constant", 1)
+    assert [service.call(1, "pay", 100) for _ in range(30)] == 30 * [100]
+    canary = service.members[1].group
+    service.members[1].post(partial(canary.propose, Request(encode(CompareStates())), lambda *_: None))
+    service.run_for(3 * SECOND)
+    assert service.members[1].group is canary and not service.members[1].host.problems
+    assert service.queues[1].application.journal_size <= 1000
+    service.call(2, "pay", 1)
+    service.deploy("", 1)
+    service.check()
+    service.compare_rows()
+
+
+@pytest.mark.parametrize("was_idle", [False, True])
+def test_after_a_crash_of_all_new_code_needs_a_checkpoint_or_one_old_member(was_idle):
+    service = Service()
+    service.run_for(4 * SECOND * was_idle)
+    service.deploy("constant", *service.nodes, crashes=True)
+    if not was_idle:
+        refusal = service.call(1, "pay", 100)
+        assert type(refusal) is TimedOut and "start it once on any member" in str(refusal)
+        service.deploy("", 2)
+    assert service.call(1, "pay", 100) == 98
+    service.check()
+
+
+def test_a_clean_stop_is_not_enough_if_another_member_has_answered_later_calls():
+    service = Service()
+    service.deploy("constant", 1)
+    assert service.call(2, "pay", 100) == 100
+    service.deploy("constant", 2, 3, crashes=True)
+    assert type(service.call(2, "all")) is TimedOut
+
+
+def test_code_that_can_not_load_the_objects_does_not_become_active():
+    service = Service()
+    service.deploy("no conversion", 1, 2)
+    service.check()
+    assert service.queues[3].application.executes and "can't load" in str(service.queues[1].deploys.failure)
+
+
+def test_an_upgrade_under_load_records_the_code():
+    service = Service(version=VERSION_14)
+    service.workload.run(10 * MILLISECOND)
+    for node in service.nodes:
+        assert active_code(service.members[node].group.table) is None
+        service.members[node].version = VERSION_15
+        service.deploy("", node)
+        service.wait_for_calls()
+    assert service.run_until(lambda: all(each.deploys.is_announced() for each in service.queues.values()), 9 * SECOND)
+    service.deploy("constant", *service.nodes)
+    service.check()
+    service.compare_rows()

@@ -1,0 +1,98 @@
+"""Each edit that can change a call changes the fingerprint, and nothing else does."""
+
+import os
+import subprocess
+import sys
+from types import ModuleType
+
+import pytest
+
+from ostraka.embed.fingerprint import fingerprint
+from tests.embed.banks import load
+
+IMPORTS = "import dataclasses, decimal, enum, functools, logging, msgspec, re, threading, types, typing\n"
+USES = [  # A definition in which 11 becomes 12, and its use in a method.
+    ("", "11"),
+    ("FEE = 11", "[FEE for _ in 'a']"),
+    ("FEES = {'a': [decimal.Decimal(11)]}", "FEES.get('a')"),
+    ("FEES = {'a', 'b', 'c', '11'}", "'a' in FEES and 'a' in {'x', 'y', 'z'}"),
+    ("def inner(): return 11\ndef outer(): return inner() or outer()", "outer()"),
+    ("def fee(rate=11): return rate", "fee()"),
+    ("fee = (lambda rate: lambda: rate)(11)", "fee()"),
+    ("@functools.cache\ndef fee(): return 11", "fee()"),
+    ("fee = functools.partial(max, 11)", "fee(0)"),
+    ("fee = {'a': 11}.get", "fee('a')"),
+    ("RULES = {'a': lambda: 11}", "RULES['a']()"),
+    ("NAME = re.compile('a{11}')", "NAME.match('')"),
+    ("class Fee(enum.IntEnum): LOW = 11", "list(Fee)"),
+    ("@dataclasses.dataclass\nclass Fee: low: int = 11", "Fee()"),
+    ("@dataclasses.dataclass\nclass Fee: low: int = dataclasses.field(default_factory=lambda: 11)", "Fee()"),
+    ("class Fee(msgspec.Struct): low: int = 11", "Fee()"),
+    ("class Fee(msgspec.Struct): low: int = msgspec.field(default_factory=lambda: 11)", "Fee()"),
+    ("class Fee(typing.NamedTuple): low: int = 11", "Fee()"),
+    ("class Fee(msgspec.Struct): low: int\nFEE = Fee(11)", "str(FEE)"),
+    ("settings = types.SimpleNamespace(fee=11, process=id(types))", "settings.fee"),
+    ("class Base:\n    @property\n    def _fee(self): return 11", "self._fee"),
+    ("class Base: FEE = 11", "self.FEE"),
+    ("@dataclasses.dataclass\nclass Order:\n    def fee(self): return 11", "orders[0].fee()"),
+    ("FEE = 11", "print(self._charge(FEE))"),
+    ("log, lock = logging.getLogger(__name__), threading.Lock()", "log.info(lock, 11)"),
+]
+
+
+def program(definition, use):
+    cls = f"class Bank(Base):\n    def pay(self, orders: 'list[Order]'):\n        return {use}\n"
+    return f"{IMPORTS}Base = Order = object\n{definition}\n{cls}"
+
+
+def fingerprints():
+    return [fingerprint(load(program(*each))) for each in USES]
+
+
+@pytest.mark.parametrize(("definition", "use"), USES)
+def test_an_edit_changes_it_and_the_rest_of_the_program_does_not(definition, use):
+    text = program(definition, use)
+    before = fingerprint(load(text))
+    assert fingerprint(load(text.replace("11", "12"))) != before
+    assert fingerprint(load(f"# A comment.\n\nlow = 3\n{text}\ndef view(): ...")) == before
+
+
+@pytest.mark.parametrize("body", ["return fees.fee()", "from fees import fee; fee()", "import fees as f; f.fee()"])
+def test_it_follows_the_program_into_other_modules(body, monkeypatch):
+    monkeypatch.setitem(sys.modules, "fees", module := ModuleType("fees"))
+    exec("FEE = 1\ndef fee(): return FEE", vars(module))
+    cls = load(f"import fees\nclass Bank:\n    def pay(self): {body}")
+    before = fingerprint(cls)
+    module.OTHER = 2
+    assert fingerprint(cls) == before
+    module.FEE = 2
+    assert fingerprint(cls) != before
+
+
+@pytest.mark.parametrize(
+    ("body", "counts"),
+    [
+        ("print(NAME, flush=True)", False),
+        ("log.info(f'{NAME} pays')", False),
+        ("print(NAME); self.last = NAME", True),
+        ("print(self._pay(NAME))", True),
+        ("self._pay(log, NAME)", True),
+    ],
+)
+def test_a_global_that_is_only_logged_may_differ_between_members(body, counts):
+    text = f"import logging\nlog = logging.getLogger()\nclass Bank:\n    def pay(self): {body}\nNAME = "
+    assert (fingerprint(load(text + "'a'")) != fingerprint(load(text + "'b'"))) == counts
+
+
+def test_running_the_code_does_not_change_it():
+    cls = load(program("CACHE = {}", "CACHE.setdefault(len(CACHE), 1 + len(orders))"))
+    before = fingerprint(cls)
+    for _ in range(100):
+        cls().pay([])
+    assert fingerprint(cls) == before
+
+
+def test_it_is_the_same_in_another_process():
+    command = [sys.executable, "-c", f"from {__name__} import fingerprints; print(*fingerprints())"]
+    other = subprocess.check_output(command, env=os.environ | {"PYTHONHASHSEED": "7"}, text=True)
+    assert other.split() == fingerprints()

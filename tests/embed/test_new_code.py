@@ -1,0 +1,127 @@
+"""A member that is alone starts with an edited class. `test_deploys` has clusters."""
+
+import asyncio
+import re
+from contextlib import asynccontextmanager
+
+import pytest
+
+from ostraka.embed import Node, deploys, replicate
+from ostraka.errors import ConfigurationError, NewerFormat
+from ostraka.model.ids import SECOND
+from tests.embed.banks import EDITS, bank, load, source
+
+
+@pytest.fixture
+def started(tmp_path, monkeypatch):
+    monkeypatch.setattr(deploys, "IDLE_TIME", 3600 * SECOND)
+
+    @asynccontextmanager
+    async def start(cls, crashes=False, **options):
+        replicated = replicate(cls, name="Bank")
+        async with Node(replicated, data_dir=tmp_path, timeout=60, **options) as node:
+            yield replicated
+            if crashes:
+                node._server.stop("a crash")
+
+    return start
+
+
+def test_calls_keep_their_effect_through_each_edit_and_its_rollback(started):
+    async def run():
+        total = 0
+        for edit in ["", *EDITS, "attribute", ""]:
+            async with started(bank(edit)) as it:
+                assert (await it.all()).get("ann", 0) == total
+                total += await it.pay("ann", 10 if edit == "limit" else 100)
+                total += 0 if edit == "removed method" else await it.gift("ann")
+        assert total == 1014
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("way_out", ["old code", "replay"])
+def test_after_a_crash_other_code_is_refused_with_the_way_out(started, way_out):
+    async def run():
+        async with started(bank(), crashes=True) as it:
+            await it.pay("ann", 100)
+        with pytest.raises(ConfigurationError, match="only the earlier code") as refusal:
+            await started(bank("constant"), replay="another").__aenter__()
+        [code] = re.findall(r'replay="(\w+)"', str(refusal.value))
+        async with started(bank()) if way_out == "old code" else started(bank("parameter"), replay=code):
+            pass
+        async with started(bank("constant")) as it:
+            assert await it.all() == {"ann": 100}
+
+    asyncio.run(run())
+
+
+def test_a_replay_never_drops_a_call(started):
+    async def run():
+        async with started(bank(), crashes=True, code="v1") as it:
+            await it.gift("ann")
+        with pytest.raises(NewerFormat, match=r"Bank\.gift"):
+            await started(bank("removed method"), replay="v1").__aenter__()
+
+    asyncio.run(run())
+
+
+def test_code_that_can_not_load_the_state_leaves_it_to_the_earlier_code(started):
+    class Converted(bank()):
+        state_version = 2
+        upgrade_state = staticmethod(lambda state, version: {"credits": {"bob": state["credits"]["ann"]}})
+
+    class Broken(Converted):
+        upgrade_state = staticmethod(lambda state, version: state["debits"])
+
+    async def run():
+        async with started(bank()) as it:
+            await it.pay("ann", 100)
+        for unable, error in ((Broken, ConfigurationError), (bank(), NewerFormat)):
+            with pytest.raises(error, match="can't load"):
+                await started(unable).__aenter__()
+            async with started(Converted) as it:
+                assert await it.all() == {"bob": 100}
+                await it.pay("bob", 0)
+
+    asyncio.run(run())
+
+
+def test_an_attribute_that_a_method_has_deleted_does_not_return(started):
+    methods = "\n    def close(self): del self.credits\n    def is_open(self): return hasattr(self, 'credits')"
+
+    async def run():
+        async with started(load(source() + methods)) as it:
+            await it.close()
+        async with started(load(source("attribute") + methods)) as it:
+            assert not await it.is_open()
+
+    asyncio.run(run())
+
+
+def test_a_new_attribute_with_a_new_class_survives_a_rollback_and_gets_new_fields(started):
+    text = source().replace("self.credits = {}", "self.credits, self.notes = {}, []")
+    text += "    def note(self): self.notes.append(Note(len(self.notes))); return repr(self.notes)\n"
+    text += "from dataclasses import *\n@dataclass\nclass Note:\n    number: int\n"
+
+    async def run():
+        async with started(load(text)) as it:
+            await it.note()
+        async with started(bank()) as it:
+            await it.gift("ann")
+        async with started(load(text + "    tags: list = field(default_factory=list)")) as it:
+            assert await it.note() == "[Note(number=0, tags=[]), Note(number=1, tags=[])]"
+
+    asyncio.run(run())
+
+
+def test_the_correction_of_a_class_that_can_not_be_stored_must_keep_the_results(started):
+    async def run():
+        async with started(load(source().replace("return credit", "self.lock = object(); return credit"))) as it:
+            await it.pay("ann", 100)
+        with pytest.raises(ConfigurationError, match="other results"):
+            await started(bank("constant")).__aenter__()
+        async with started(bank()) as it:
+            assert await it.all() == {"ann": 100}
+
+    asyncio.run(run())

@@ -1,0 +1,150 @@
+"""Clients and further workers call a replicated object."""
+
+import asyncio
+import dataclasses
+from datetime import datetime
+from zoneinfo import ZoneInfo
+
+import pytest
+
+import ostraka
+from ostraka.api import etcd
+from ostraka.client import AsyncClient, Client
+from ostraka.embed import Node, replicate
+from ostraka.embed.definition import encode
+from ostraka.embed.remote import CALL
+from ostraka.errors import NotSupported, PermissionDenied, Refused, Unauthenticated
+from ostraka.server.rpc.calls import Rpc
+from ostraka.translation.refusals import TIMED_OUT
+from tests.embed.banks import bank, load, source
+from tests.embed.machines import Counter
+
+
+@dataclasses.dataclass
+class Visit:
+    at: datetime
+    rooms: set[int]
+
+
+class Closed(Exception): ...
+
+
+class Museum:
+    def enter(self, visit: Visit):
+        if not visit.rooms:
+            raise Closed("today", 3)
+        self.last = (visit, visit.at.tzinfo.key)
+        return self.last
+
+    @ostraka.read
+    def last_visit(self) -> Visit:
+        return self.last[0]
+
+
+def test_a_client_has_the_same_types_and_exceptions(tmp_path):
+    visit = Visit(datetime(2030, 1, 1, tzinfo=ZoneInfo("Asia/Tokyo")), {1})
+    with (
+        ostraka.blocking.Node(ostraka.blocking.replicate(Museum), data_dir=tmp_path) as node,
+        Client(node.client().endpoints) as client,
+    ):
+        museum = ostraka.blocking.replicate(Museum, client=client)
+        assert repr(museum.enter(visit)) == repr((visit, "Asia/Tokyo"))
+        for level in (museum, museum.at("eventual"), museum.at("session", token=node.token)):
+            assert repr(level.last_visit()) == repr(visit)
+        with pytest.raises(Closed, match="'today', 3"):
+            museum.enter(Visit(visit.at, set()))
+        with pytest.raises(TypeError):
+            museum.enter(7)
+
+
+def test_a_client_with_another_class_or_wrong_bytes_stops_no_member(tmp_path):
+    async def run():
+        async with Node(own := replicate(bank()), data_dir=tmp_path, timeout=60) as node:
+
+            def other(text):
+                return replicate(load(text), client=node.client())
+
+            assert await other(source("parameter")).pay("ann", 10) == 10
+            for call in (
+                other(source("parameter")).pay("ann", 10, tip=1),
+                other(source("new method")).bonus("ann"),
+                other(source().replace("amount: int", "amount: str")).pay("ann", "ten"),
+                other(source().replace(", amount: int", "")).pay("ann"),
+                other(source().replace("    def pay", "    @ostraka.read\n    def pay")).pay("ann", 1),
+            ):
+                with pytest.raises(NotSupported, match="nothing was done"):
+                    await call
+            for wrong in (
+                b"\xc1",
+                encode([1, 2]),
+                encode(["Bank.pay", [], b"\x92"]),
+                b"\x92\xa0" + b"\x91" * 900 + b"\0",
+            ):
+                with pytest.raises(Refused, match="can't be decoded"):
+                    await node.client().call(CALL, etcd.ObjectCallRequest(call=wrong, parameters=encode({}), client=1))
+            assert await own.all() == {"ann": 10}
+
+    asyncio.run(run())
+
+
+async def require_users(client):
+    async def auth(method, **fields):
+        name = method.removeprefix("Auth")
+        await client.call(f"/etcdserverpb.Auth/{method}", getattr(etcd, f"Auth{name}Request")(**fields))
+
+    for name, kind in (("root", None), ("guest", None), ("reader", "READ"), ("writer", "READWRITE")):
+        await auth("UserAdd", name=name, password="secret")
+        await auth("RoleAdd", name=name)
+        await auth("UserGrantRole", user=name, role=name)
+        if kind:
+            await auth("RoleGrantPermission", name=name, perm={"permType": kind, "key": b"objects/Counter"})
+    await auth("AuthEnable")
+
+
+def test_clients_need_permissions_and_workers_do_not(tmp_path):
+    async def outcomes(endpoints, user):
+        async with AsyncClient(endpoints, **({"user": user, "password": "secret"} if user else {})) as client:
+            counter = replicate(Counter, client=client)
+            return [*map(type, await asyncio.gather(counter.get(), counter.add(1), return_exceptions=True))]
+
+    async def run():
+        options = {"data_dir": tmp_path, "shared": True, "bcrypt_cost": 4, "timeout": 60}
+        async with Node(replicate(Counter), **options) as node, Node(worker := replicate(Counter), **options):
+            await require_users(node.client())
+            endpoints = node.client().endpoints
+            assert await outcomes(endpoints, "") == [Unauthenticated, Unauthenticated]
+            assert await outcomes(endpoints, "guest") == [PermissionDenied, PermissionDenied]
+            assert await outcomes(endpoints, "reader") == [int, PermissionDenied]
+            assert await outcomes(endpoints, "writer") == [int, int]
+            assert await worker.add(1) == 2
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_call_whose_reply_is_lost_is_executed_once_across_a_takeover(crashes, tmp_path, monkeypatch):
+    """After a clean stop, the second worker even has other code."""
+
+    async def run():
+        options = {"data_dir": tmp_path / ("long" * 30), "shared": True, "bcrypt_cost": 4, "timeout": 60}
+        it, lost, reply = replicate(bank("" if crashes else "constant")), asyncio.Event(), Rpc.reply
+        async with Node(replicate(bank()), **options) as first, Node(it, **options) as second:
+            await require_users(first.client())
+            await second.wait_until_ready()
+
+            def lose(rpc, *arguments):
+                if rpc.member is not first._server.member:
+                    return reply(rpc, *arguments)
+                lost.set()
+                return rpc.refuse(TIMED_OUT)
+
+            monkeypatch.setattr(Rpc, "reply", lose)
+            call = it.pay("ann", 100)
+            await lost.wait()
+            first._server.stop("a crash" if crashes else "")
+            await first.close()
+            assert await call == 100
+            assert await it.at("session").all() == {"ann": 100}
+            assert second.is_leader
+
+    asyncio.run(run())

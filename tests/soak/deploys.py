@@ -1,0 +1,228 @@
+"""A web service with a replicated object, under real web servers. Run it with pytest."""
+
+import http.client
+import itertools
+import json
+import os
+import random
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+
+import pytest
+
+from tests.embed.addresses import free_addresses
+from tests.embed.banks import EDITS, source
+
+SERVICE = """
+import json, os
+import flask
+from ostraka.errors import NotExecuted, OutcomeUnknown
+
+bank = ostraka.blocking.replicate(Bank)
+node = ostraka.blocking.Node(bank, shared=True, **json.loads(os.environ["NODE"]))
+node.start()
+app = flask.Flask(__name__)
+
+
+@app.post("/<method>")
+def call(method):
+    try:
+        return ["done", getattr(bank, method)(*flask.request.json)]
+    except (NotExecuted, ValueError, TypeError, AttributeError) as error:
+        return ["refused", type(error).__name__]
+    except OutcomeUnknown as error:
+        return ["unknown", type(error).__name__]
+"""
+ASGI_SERVICE = """
+import contextlib, json, os
+import fastapi
+
+bank = ostraka.replicate(Bank)
+
+
+@contextlib.asynccontextmanager
+async def lifespan(app):
+    async with ostraka.Node(bank, shared=True, **json.loads(os.environ["NODE"])):
+        yield
+
+
+app = fastapi.FastAPI(lifespan=lifespan)
+
+
+@app.post("/{method}")
+async def call(method: str, request: fastapi.Request):
+    return ["done", await getattr(bank, method)(*await request.json())]
+"""
+SERVERS = {
+    "gunicorn": "gunicorn -w 2 -b {host}:{port} app:app",
+    "preload": "gunicorn -w 3 --preload -b {host}:{port} app:app",
+    "uvicorn": "uvicorn --workers 3 --no-access-log --host {host} --port {port} asgi:app",
+    "flask": "flask run --debug --host {host} --port {port}",
+}
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + 120
+    while not condition():
+        assert time.monotonic() < deadline, "the service makes no progress"
+        time.sleep(0.05)
+
+
+class Computer:
+    """One web server with its workers."""
+
+    def __init__(self, directory, address, server="gunicorn", **node):
+        directory.mkdir()
+        self.directory, self.address, self.server, self.process = directory, address, server, None
+        node = json.dumps({"data_dir": "data", **node})
+        self.environment = os.environ | {"NODE": node, "HOME": str(directory), "PYTHONDONTWRITEBYTECODE": "1"}
+
+    def write(self, edit):
+        (self.directory / "asgi.py").write_text(source(edit) + ASGI_SERVICE)
+        (self.directory / "app.py").write_text(source(edit) + SERVICE)
+
+    def start(self, edit=""):
+        self.write(edit)
+        host, port = self.address.split(":")
+        command = [sys.executable, "-m", *SERVERS[self.server].format(host=host, port=port).split()]
+        with open(self.directory / "log", "a") as log:
+            self.process = subprocess.Popen(
+                command, cwd=self.directory, env=self.environment, stdout=log, stderr=log, start_new_session=True
+            )
+
+    def stop(self):
+        self.process.terminate()
+        self.process.wait(60)
+        self.kill()
+
+    def kill(self):
+        if self.process is not None:
+            with suppress(ProcessLookupError):
+                os.killpg(self.process.pid, signal.SIGKILL)
+            self.process.wait()
+            self.process = None
+
+    def kill_member(self):
+        process = int((self.directory / "data" / "workers.lock").read_text().split()[0])
+        assert os.getpgid(process) == self.process.pid
+        os.kill(process, signal.SIGKILL)
+
+    def call(self, method, *arguments):
+        connection = http.client.HTTPConnection(self.address, timeout=30)
+        try:
+            connection.request("POST", f"/{method}", json.dumps(arguments), {"Content-Type": "application/json"})
+            return json.load(connection.getresponse())
+        except ConnectionRefusedError:
+            return ["refused", "down"]
+        except (OSError, http.client.HTTPException):
+            return ["unknown", "disconnected"]
+        finally:
+            connection.close()
+
+    def wait(self):
+        wait_until(lambda: self.call("all")[0] == "done")
+
+    def check_log(self):
+        log = (self.directory / "log").read_text()
+        assert "member has stopped" not in log and "can't take over" not in log, log
+
+
+class Load:
+    """Each call pays into an account of its own, so the state shows the effect of each."""
+
+    def __init__(self):
+        self.replies, self.done, self.ended = {}, Counter(), threading.Event()
+
+    def run(self, computer, seed):
+        dice = random.Random(seed)
+        for number in itertools.count():
+            if self.ended.wait(0.03):
+                return
+            method, *arguments = dice.choice([["pay", 100], ["pay", 10], ["pay", 10, 5], ["gift"], ["bonus"]])
+            name = f"{seed}.{number}"
+            self.replies[name] = reply = computer.call(method, name, *arguments)
+            self.done[computer] += reply[0] == "done"
+
+    def wait(self, computers):
+        before = self.done.copy()
+        wait_until(lambda: all(self.done[each] >= before[each] + 8 for each in computers))
+
+    def check(self, state):
+        assert state.keys() <= self.replies.keys()
+        for name, (outcome, result) in self.replies.items():
+            if outcome != "unknown":
+                assert state.get(name) == (result if outcome == "done" else None), (name, outcome, result)
+
+
+@pytest.mark.timeout(1800)
+def test_each_edit_is_deployed_and_rolled_back_under_load_and_crashes(tmp_path):
+    addresses, load, dice = free_addresses(6), Load(), random.Random(0)
+    peers = [f"{name}={address}" for name, address in zip("abc", addresses[3:], strict=True)]
+    computers = [Computer(tmp_path / name, addresses[at], name=name, peers=peers) for at, name in enumerate("abc")]
+    with ThreadPoolExecutor(6) as threads, ExitStack() as stack:
+        stack.callback(load.ended.set)
+        for each in computers:
+            stack.callback(each.kill)
+            each.start()
+        callers = [threads.submit(load.run, each, seed) for seed, each in enumerate(2 * computers)]
+        load.wait(computers)
+        for edit in [version for each in EDITS for version in (each, "")]:
+            for each in dice.sample(computers, 3):
+                dice.choice([each.stop, each.kill])()
+                each.start(edit)
+                load.wait(computers)
+                if dice.random() < 0.5:
+                    dice.choice(computers).kill_member()
+                    load.wait(computers)
+        load.ended.set()
+        for each in callers:
+            each.result()
+        for each in computers:
+            load.check(each.call("all")[1])
+            each.check_log()
+    outcomes = Counter(map(tuple, load.replies.values()))
+    print(outcomes)
+    assert {99, 98, 97, 15, 7, "ValueError", "NotSupported"} <= {result for _, result in outcomes}, (
+        "edits had no effect"
+    )
+
+
+@pytest.mark.parametrize("server", SERVERS)
+def test_one_computer_with_several_processes(server, tmp_path):
+    computer = Computer(tmp_path / "service", *free_addresses(1), server, timeout=30)
+
+    def pay(name, credit):
+        with ThreadPoolExecutor(6) as threads:
+            assert list(threads.map(lambda _: computer.call("pay", name, 100), range(30))) == 30 * [["done", credit]]
+
+    try:
+        computer.start()
+        computer.wait()
+        command = [sys.executable, "-c", "import app; app.bank.gift('command')"]
+        subprocess.run(command, cwd=computer.directory, env=computer.environment, check=True, timeout=60)
+        if server in ("gunicorn", "uvicorn"):
+            computer.kill_member()
+            computer.wait()
+        pay("first", 100)
+        for edit, credit in (("constant", 98), ("method", 99)):
+            if server == "flask":
+                computer.write(edit)
+            elif server == "gunicorn":
+                computer.write(edit)
+                computer.process.send_signal(signal.SIGHUP)
+            else:
+                computer.stop()
+                computer.start(edit)
+            wait_until(lambda credit=credit: computer.call("pay", "probe", 100) == ["done", credit])
+            pay(edit, credit)
+        state = computer.call("all")[1]
+        assert state == {"command": 1, "first": 3000, "constant": 2940, "method": 2970, "probe": state["probe"]}
+        computer.check_log()
+    finally:
+        computer.kill()

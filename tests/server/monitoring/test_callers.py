@@ -9,6 +9,7 @@ from ostraka.cli.serve.command import configure
 from ostraka.database.cluster import catalog
 from ostraka.database.commands import ClusterVersion, InitialMembers
 from ostraka.model.ids import SECOND
+from ostraka.node.scheduling.accounts import Flow
 from ostraka.server.monitoring.callers import FINDING_TIME
 from ostraka.server.monitoring.records import MAX_CALLERS, SAMPLE_SECONDS, Records, Report
 from ostraka.server.monitoring.status import node_statuses
@@ -151,6 +152,21 @@ def test_caps_reach_the_accounts_and_the_data_nodes(world):
         assert len(view(world).caps) == bool(percent)
         assert world.host.accounts.of("user", "ann").cap == percent / 100
         assert (b"ann" in catalog.rows(world.group.table)[b"uc"]) == bool(percent)
+
+
+def test_a_capped_caller_is_refused_and_logged_but_can_lift_its_cap(world):
+    assert not set_cap(world, "user", "root", 1)
+    view(world)
+    Flow(world.host.accounts.of("user", "root")).charge(10 * SECOND, world.clock.time)
+    world.now = world.clock.time
+    outcomes = world.call(RANGE, etcd.RangeRequest(**LIST), token=world.root)
+    for _ in range(100):
+        world.clock.pass_time(SECOND // 10)
+        world.settle()
+    assert outcomes[0].status and [each.keys for each in view(world).slow] == ["['a', 'b')"]
+    assert not set_cap(world, "user", "root", 0)
+    view(world)
+    world.decided(PUT, etcd.PutRequest(key=b"a"), token=world.root)
 
 
 def test_the_cap_of_an_address_binds_its_users(world):

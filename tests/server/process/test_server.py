@@ -291,9 +291,9 @@ def test_a_full_disk_is_reported_with_advice(tmp_path):
 
 
 def test_clients_leave_enough_file_descriptors_for_the_storage():
-    assert connections_allowed(10_240) == 9600
-    assert connections_allowed(1024) == 512
-    assert connections_allowed(100) == 50
+    assert connections_allowed(10_240, 1 << 40) == 8640
+    assert connections_allowed(1024, 1 << 40) == 512
+    assert connections_allowed(100, 1 << 40) == 50
     assert raise_file_limit() == resource.getrlimit(resource.RLIMIT_NOFILE)[0] >= 50
 
 

@@ -16,6 +16,7 @@ tests/server/sharding/test_sharded_keyspaces.py.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -70,6 +71,8 @@ DATA_METHODS: Final = (
     *("Lease/LeaseLeases", "Lease/LeaseTimeToLive", "Lock/Lock", "Election/Campaign", "Election/Leader"),
 )
 """The methods that a cap delays. Renewals, probes and the operator's calls are not among them."""
+
+MAX_EARLY_PARSE_BYTES: Final = 1 << 10  # Parsing longer requests would make their refusal costly.
 
 MAX_OPENING_CHECKS: Final = 150
 """Maximum number of checks if a keyspace is open, before a call is refused. They take three seconds."""
@@ -184,7 +187,14 @@ class Pipeline:
             return True
         return rpc.flow.account.cap > 0
 
+    def _parse_early(self, rpc: Rpc, message: bytes) -> None:
+        """Let the log of slow requests name the keys of a call that may never reach its handler."""
+        if len(message) <= MAX_EARLY_PARSE_BYTES:
+            with suppress(DecodeError, CallRefused):  # `_handle` reports them.
+                rpc.ask = self._parse(message)
+
     def _wait_for_turn(self, rpc: Rpc, message: bytes) -> Steps[Result]:
+        self._parse_early(rpc, message)
         member, backlogs = self._member, self._backlogs
         if rpc.flow.account.cap:
             yield Wait(partial(_pass, member.gates.capped_calls, rpc), has_timeout=False)

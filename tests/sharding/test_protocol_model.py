@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.sharding import queue_model
 from tests.sharding.protocol_model import MUTANTS, WORLDS, explore
 
 
@@ -20,3 +21,16 @@ def test_the_model_notices_each_broken_rule_of_a_ledger_with_keys(broken, world)
 )
 def test_the_model_notices_broken_rules_of_batches_and_leases(broken, world):
     assert explore(WORLDS[world], broken)[1]
+
+
+@pytest.mark.parametrize("world", ["hot", "fence", "crossed", "crash"])
+def test_wait_queues_have_no_deadlock_and_no_starvation(world):
+    states, wrong = queue_model.explore(queue_model.WORLDS[world])
+    assert states > 1000 and not wrong, wrong
+
+
+@pytest.mark.parametrize(
+    ("broken", "kind"), [("readers pass waiters", "starvation"), ("a waiter keeps its locks", "a deadlock")]
+)
+def test_the_model_notices_broken_rules_of_wait_queues(broken, kind):
+    assert queue_model.explore(queue_model.WORLDS[queue_model.MUTANTS[broken]], broken)[1].startswith(kind)

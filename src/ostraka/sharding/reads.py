@@ -4,7 +4,8 @@ An undecided transaction can only commit later than all timestamps that were rea
 transactions that have committed at or before its timestamp. In a small range, the replica shows their intents. In a
 large one, the reader waits until they are versions.
 
-That may need a majority of the group. So a weak read waits only briefly, and then goes back to an older timestamp.
+That may need a majority of the group. So a weak read goes back to an older timestamp, but only if its replica has no
+leader. A replica that is merely slow must not show less than earlier reads have shown.
 """
 
 from __future__ import annotations
@@ -53,7 +54,19 @@ from ostraka.sharding.groups.locks import range_of
 from ostraka.sharding.read_memory import MAX_READ_BYTES, Share
 from ostraka.sharding.recovery import RESOLVE_TIMEOUT, resolve
 from ostraka.sharding.routing import first_piece, pieces_of
-from ostraka.sharding.steps import Applied, Ask, Pause, ReadIndex, Released, Signal, Start, Wait, Work, all_of
+from ostraka.sharding.steps import (
+    Applied,
+    Ask,
+    HasLeader,
+    Pause,
+    ReadIndex,
+    Released,
+    Signal,
+    Start,
+    Wait,
+    Work,
+    all_of,
+)
 
 T = TypeVar("T")
 
@@ -69,7 +82,7 @@ MAX_MOVE_PAUSE: Final[Duration] = 64 * MILLISECOND
 """The maximum length of such a pause."""
 
 WEAK_READ_WAIT: Final[Duration] = 250 * MILLISECOND
-"""The time for which a weak read waits for a group, before it goes back to what the replica has."""
+"""The time for which a weak read waits for a group without a leader, before it goes back to what the replica has."""
 
 ROWS_PER_TURN: Final = 2_000
 """The number of rows after which a request lets other requests run."""
@@ -310,6 +323,9 @@ def await_needed(group: GroupId, snapshot: Snapshot, at: Timestamp) -> Work[None
     applied = Signal()
     yield Start(_signal_applied(group, needed, applied))
     yield Wait(applied, snapshot.wait)
+    while not applied.happened and (yield HasLeader(group)):
+        yield Start(_signal_applied(group, needed, applied))  # The last one may have failed in an election.
+        yield Wait(applied, WEAK_READ_WAIT)
     if not applied.happened:
         # Each transaction gets its locks before it commits, and so before the versions of later ones are written.
         held: HeldRanges = yield Ask(group, ListHeldRanges())
@@ -377,6 +393,9 @@ def _are_versions(
                 yield from resolving
                 continue
             yield Start(resolving)
-            if not (yield Released(group, holder, wait - grace)):
+            is_released = yield Released(group, holder, wait - grace)
+            while not is_released and (yield HasLeader(group)):
+                is_released = yield Released(group, holder, WEAK_READ_WAIT)
+            if not is_released:
                 raise _Incomplete(outcome.timestamp - 1)
     return complete

@@ -67,6 +67,12 @@ class Ask(msgspec.Struct, frozen=True, gc=False):
     query: Query[object]
 
 
+class HasLeader(msgspec.Struct, frozen=True, gc=False):
+    """Result, at once: True if the replica of a group follows a leader, and so will get all that is committed."""
+
+    group: GroupId
+
+
 class Pause(msgspec.Struct, frozen=True, gc=False):
     """Wait for this time. Result: None."""
 
@@ -144,7 +150,9 @@ class Start(msgspec.Struct, frozen=True):
     work: Work[Any]
 
 
-Step = Propose | ReadIndex | Applied | Ask | Pause | Released | ClockPassed | Granted | Wait | Together | Start
+Step = (
+    Propose | ReadIndex | Applied | Ask | HasLeader | Pause | Released | ClockPassed | Granted | Wait | Together | Start
+)
 
 Work = Generator[Step, Any, Result]
 """A coordinator's work, which returns a `Result`."""

@@ -4,8 +4,9 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.model.consistency import CONSISTENCY
-from ostraka.sharding.commands import Decide, Prepare, TxnId, Write
-from ostraka.sharding.groups import intents
+from ostraka.sharding.commands import Decide, DeletedRange, KeyRange, LockFirst, Prepare, TxnId, Write
+from ostraka.sharding.groups import deletions, intents
+from ostraka.sharding.reads import WEAK_READ_WAIT
 from ostraka.sharding.recovery import propose
 from tests.node.remote.fixed_placement import no_moves  # noqa: F401
 from tests.server.placed import HOLDERS, PUT, RANGE, SPARE, Placed, Port
@@ -80,3 +81,29 @@ def test_a_progress_answer_is_not_older_than_a_put_at_the_same_node():
         stream.call.send(etcd.WatchRequest(progress_request={}).SerializeToString())
         port.until(lambda before=before: any(not each.events for each in stream.heard[before:]))
         assert stream.heard[-1].header.revision == revision
+
+
+@pytest.mark.parametrize("reader", [READER, SPARE])
+def test_a_healthy_node_does_not_go_back_during_a_large_deletion(reader, monkeypatch):
+    monkeypatch.setattr(deletions, "ROWS_PER_ENTRY", 1)
+    cluster = Placed()
+    (ledger, group), port, txn = cluster.orders.data, Port(cluster, reader), TxnId(3, 9, 9, 1)
+    port.ask(TXN, success=[{"request_put": {"key": b"y%d" % number}} for number in range(5)])
+    cluster.wait(0.1)
+    locked = cluster.run(reader, propose(group, LockFirst(txn, 3, (), (), (DeletedRange(KeyRange(b"y", b"z")),))))
+    cluster.run(reader, propose(ledger, Decide(txn, ((group, locked.index),))))
+    assert port.ask(RANGE, key=b"a", serializable=True).header.revision == 5
+    assert weak_reads(port) == {(5, b"100", b"100")}
+
+
+def test_a_healthy_node_does_not_go_back_while_its_replica_lags():
+    cluster = Placed()
+    group = cluster.orders.data[1]
+    leader = cluster.nodes[READER].host.groups[group].leader
+    reader = min(set(HOLDERS) - {leader})
+    port, deaf, clock = Port(cluster, reader), cluster.networks[reader].deaf_groups, cluster.nodes[reader].host.clock
+    deaf.add(group)
+    Port(cluster, leader).ask(PUT, key=b"x", value=b"new")
+    assert port.ask(RANGE, key=b"a").header.revision == 4
+    clock.call_at(clock.now() + 5 * WEAK_READ_WAIT // 4, deaf.clear)
+    assert weak_reads(port) == {(4, b"100", b"new")}

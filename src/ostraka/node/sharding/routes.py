@@ -106,6 +106,7 @@ class GroupRoute:
         self._has_detour = self._seeks_detour = False  # See `check_detour`.
         self._epoch: Epoch = 0
         self._leader: NodeId = 0
+        self._was_led = False  # True if the last replica that has answered had a leader.
         self._avoided: NodeId = 0  # The last node that has failed, or that had no leader.
         self._avoided_until: Instant = 0
         self._shared: Final[dict[Action, _OpenStep]] = {}  # The last read index, and the last request for a snapshot.
@@ -174,6 +175,12 @@ class GroupRoute:
         """The group's leader, as far as this node knows; 0: none."""
         replica = self.local()
         return self._leader if replica is None else replica.group.leader
+
+    @property
+    def has_leader(self) -> bool:
+        """True if the replica that gets the steps follows a leader."""
+        replica = self.local()
+        return self._was_led if replica is None else replica.group.leader != 0
 
     @property
     def epoch(self) -> Epoch:
@@ -388,6 +395,7 @@ class GroupRoute:
             self.seen, self._epoch, self._clock, self._snapshot_index = 0, 0, 0, -1
 
     def _note_leader(self, node: NodeId, result: RemoteResult) -> None:
+        self._was_led = result.leader != 0
         if not result.leader or result.epoch < self._epoch:  # The replica may be cut off or removed, and stay stale.
             self._avoid(node)
         else:

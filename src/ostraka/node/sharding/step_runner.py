@@ -26,6 +26,7 @@ from ostraka.sharding.steps import (
     Ask,
     ClockPassed,
     Granted,
+    HasLeader,
     Pause,
     Propose,
     ReadIndex,
@@ -262,6 +263,8 @@ class _Run(Resumable):
             case Pause(_, True) if self._payer is not None:
                 self._runner.host.scheduler.count_rows(0 if self._limit and not self._is_long else ROWS_PER_TURN)
                 return self._wait_for_turn(self._payer)
+            case HasLeader(group):
+                return runner.routes.to(group).has_leader
             case Pause(0):
                 runner.clock.call_soon(partial(self._on_result, number, None))
             case Pause(duration):

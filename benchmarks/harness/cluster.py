@@ -103,9 +103,11 @@ class Cluster(local.Cluster):
         command = [sys.executable, "-P", "-m", "ostraka.cli", *arguments, "--endpoints", self.nodes[0].client_url]
         return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
 
-    def create_sharded(self, name: str, groups: int, splits: Sequence[str]) -> None:
+    def create_sharded(self, name: str, groups: int = 0, splits: Sequence[str] = ()) -> None:
+        """`groups` 0: the default settings."""
+        count = ("--groups", str(groups)) if groups else ()
         ranges = ("--split", *splits) if splits else ()
-        self.ostraka("keyspace", "create", name, "--sharded", "--groups", str(groups), *ranges)
+        self.ostraka("keyspace", "create", name, "--sharded", *count, *ranges)
 
     def leader(self) -> MemberProcess:
         def leads(node: MemberProcess) -> bool:

@@ -34,7 +34,7 @@ ROWS = WRITING_ROWS | {
     "deletion": "a deletion of 100,000 keys",
     "compaction": "a compaction of all this",
 }
-SYSTEMS = ("etcd", "default", "sharded")
+SYSTEMS = ("etcd", "default", "sharded", "spread")  # A sharded keyspace with default settings, and one in three groups.
 SPLITS = (
     "/pods/13",
     "/pods/26",
@@ -48,10 +48,11 @@ COMPACTS_WITHIN = 8.0  # Seconds. A sharded keyspace answers at once, and begins
 class Measured:
     """One of the clusters."""
 
-    def __init__(self, cluster: Cluster, driver: Driver, is_sharded: bool) -> None:
+    def __init__(self, cluster: Cluster, driver: Driver, name: str) -> None:
         self.nodes, self.driver, self.options = cluster.nodes, driver, ["-untuned"]
-        if is_sharded:
-            cluster.create_sharded("k", 3, SPLITS)
+        if name in ("sharded", "spread"):
+            is_spread = name == "spread"
+            cluster.create_sharded("k", 3 if is_spread else 0, SPLITS if is_spread else ())
             self.options.append("-keyspace=k")
         await_idle(self.nodes, POSTPONED_WITHIN)
 
@@ -75,7 +76,7 @@ def main() -> None:
         clusters = []
         for name in options.systems:
             system = find_etcd() if name == "etcd" else find_ostraka()
-            clusters.append(Measured(stack.enter_context(Cluster(system)), driver, name == "sharded"))
+            clusters.append(Measured(stack.enter_context(Cluster(system)), driver, name))
             print(f"{name}: {system.version}")
         first, *others = options.systems
         print("", f"| work | {' | '.join([f'{first}, CPU seconds', *others])} |", sep="\n")

@@ -1,8 +1,8 @@
 """Compares the CPU time of small writes in a sharded keyspace with that in the default keyspace, and with etcd's.
 
-Clusters of three members take turns in short slices, so other work on the machine affects all of them. The groups own
-equal parts of 10,000 keys. The CPU time is that of all members for one request, with postponed work. The load is etcd's
-Go client. `--program` adds a sharded keyspace of another build.
+Clusters of three members take turns in short slices, so other work on the machine affects all of them. `sharded` has
+default settings. In `spread`, the groups own equal parts of 10,000 keys. The CPU time is that of all members for one
+request, with postponed work. The load is etcd's Go client. `--program` adds a spread keyspace of another build.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ LOADS = {
     "renew": Load("1,000 programs renew leases of 10 s", "renew", 1000, ("-pause=1ms",), connections=1000),
 }
 NEED_KEYS = {"txn", "stm"}
-SYSTEMS = ("etcd", "default", "sharded")
+SYSTEMS = ("etcd", "default", "sharded", "spread")
 
 
 def main() -> None:
@@ -60,9 +60,12 @@ def main() -> None:
         clusters = []
         for name, system in systems.items():
             cluster, own = stack.enter_context(Cluster(system)), driver
-            if name not in ("etcd", "default"):
+            if name == "sharded":
+                cluster.create_sharded("sharded")
+            elif name not in ("etcd", "default"):
                 # The first split keeps the single key out of the ledger, where it would need only one entry.
                 cluster.create_sharded("sharded", options.groups, ["bench/", *equal_splits(KEYS, options.groups)])
+            if name not in ("etcd", "default"):
                 own = replace(driver, options=("-keyspace=sharded",))
             if NEED_KEYS.intersection(options.only):
                 own.fill(cluster.nodes)

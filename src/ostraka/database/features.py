@@ -98,6 +98,8 @@ class Feature(Enum):
     MOVES_BY_KEY = VERSION_15, "moves that read only their range"
     INDEXED_COUNTS = VERSION_15, "counts within transactions that need not read their keys"
     OBJECT_DEPLOYS = VERSION_15, "clients and safe deploys of replicated objects", _FIRST_FORMAT
+    WAIT_QUEUES = VERSION_15, "wait queues for sharded locks"
+    SPREADING_ON_DEMAND = VERSION_15, "keyspaces that stay in one group until they need more"
     STUBS = VERSION_15, "tables of format 8"
 
     def __init__(self, version: int, title: str, pbft: Pbft | str = "") -> None:

@@ -83,7 +83,7 @@ class Coordinator:
         self._committer: Final = Committer(ledger, self.attempts, self.leases, self._memory)
         self._cleanup: Final = Cleanup(ledger, self.attempts.knows)
         self.moves: Final = Moves(ledger, self.attempts.knows)
-        self._balancer: Final = Balancer(ledger)
+        self.balancer: Final = Balancer(ledger)
 
     def knows(self, feature: Feature) -> bool:
         """True if all nodes know the feature."""
@@ -178,7 +178,7 @@ class Coordinator:
         # On a full disk, writes matter more than a backup.
         yield from self._cleanup.run(kept if has_room else 0, share)
         if has_room:
-            yield from retire(self.ledger, surplus) if surplus else self._balancer.run()
+            yield from retire(self.ledger, surplus) if surplus else self.balancer.run()
         yield from self.moves.run()
 
     def change_ranges(self, command: Split | Merge | BeginMove | EndMove) -> Work[RangeChanged]:

@@ -25,6 +25,8 @@ from ostraka.database.commands import (
     CreateKeyspace,
     CreateMirrorKeyspace,
     CreatePlacedKeyspace,
+    CreateUnspreadKeyspace,
+    CreateUnspreadMirror,
     DeleteClosedKeyspace,
     DeleteKeyspace,
     Done,
@@ -98,7 +100,9 @@ def create_placed(table: TrackedTable, command: CreatePlacedKeyspace) -> Keyspac
     keyspace = _add(table, command.name, len(command.nodes), command.splits, ())
     if isinstance(command, CreateMirrorKeyspace):
         table.put(_LAST_IDS + command.name.encode(), b"%d" % MIRRORED)
-    placement.store_settings(table, keyspace, KeyspaceSettings(command.replicas, len(keyspace.groups)))
+    on_demand = isinstance(command, CreateUnspreadKeyspace | CreateUnspreadMirror)
+    settings = KeyspaceSettings(command.replicas, len(keyspace.groups), spreads_on_demand=on_demand)
+    placement.store_settings(table, keyspace, settings)
     for group, founders in zip(keyspace.groups, command.nodes, strict=True):
         placement.place(table, group, founders, [PlacedReplica(node) for node in founders])
     return KeyspaceCreated(keyspace)

@@ -36,6 +36,7 @@ def _check_leader_zones(table: Table, wanted: tuple[str, ...]) -> str:
 
 SETTINGS: Final = {
     "leader_zones": Setting(Feature.LEADER_ZONES, _check_leader_zones),
+    "spreads_on_demand": Setting(Feature.SPREADING_ON_DEMAND, lambda table, value: ""),
 }
 assert SETTINGS.keys() == OPTIONAL_SETTINGS.keys(), "each optional field of KeyspaceSettings needs an entry in SETTINGS"
 

@@ -54,6 +54,14 @@ class CreateMirrorKeyspace(CreatePlacedKeyspace, frozen=True, tag=180):
     """Create a keyspace that only a copier can fill, since its revisions are those of a source. Since version 13."""
 
 
+class CreateUnspreadKeyspace(CreatePlacedKeyspace, frozen=True, tag=220):
+    """Create a keyspace with the setting `spreads_on_demand`. Since version 15."""
+
+
+class CreateUnspreadMirror(CreateMirrorKeyspace, frozen=True, tag=221):
+    """As `CreateUnspreadKeyspace`, for a mirror."""
+
+
 class KeyspaceCreated(Reply, frozen=True, tag=50):
     """The result of a `CreateKeyspace`."""
 

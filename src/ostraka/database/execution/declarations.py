@@ -547,6 +547,24 @@ declare(
     affects=Affects.LINEAGE | Affects.KEYSPACES,
 )
 declare(
+    c.CreateUnspreadKeyspace,
+    reply=c.KeyspaceCreated,
+    feature=Feature.SPREADING_ON_DEMAND,
+    handler=cluster.with_notice(keyspaces.create_placed),
+    rules=rules.CREATES,
+    pbft=byzantine.refused,
+    affects=Affects.LINEAGE | Affects.KEYSPACES,
+)
+declare(
+    c.CreateUnspreadMirror,
+    reply=c.KeyspaceCreated,
+    feature=Feature.SPREADING_ON_DEMAND,
+    handler=cluster.with_notice(keyspaces.create_placed),
+    rules=rules.CREATES_MIRROR,
+    pbft=byzantine.refused,
+    affects=Affects.LINEAGE | Affects.KEYSPACES,
+)
+declare(
     c.SetReplicas,
     reply=c.Done,
     feature=Feature.PLACEMENT,

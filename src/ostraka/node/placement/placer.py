@@ -35,6 +35,7 @@ from ostraka.node.placement.reconfiguration import reconfigure
 from ostraka.node.placement.reports import Reports
 from ostraka.node.placement.shrinking import surplus_groups
 from ostraka.node.tasks.runner import Task
+from ostraka.sharding.balancing import Spreading
 
 IDLE_ROUNDS: Final = 5
 """While only sizes and loads change, an idle planner runs once in this many rounds."""
@@ -98,6 +99,16 @@ class Placer:
         """True if there are more machines than this keyspace needs."""
         settings = self.placements.keyspaces.get(keyspace.number)
         return settings is not None and settings.replicas < self.machines
+
+    def spreading(self, keyspace: Keyspace, is_busy: bool) -> Spreading:
+        """The condition on which keys leave the ledger's group. `is_busy`: its leader is."""
+        settings = self.placements.keyspaces.get(keyspace.number)
+        if settings is None or not settings.spreads_on_demand:
+            return Spreading.ALWAYS
+        nodes = {node for group in keyspace.groups for node in self.placements.groups[group].target}
+        if len(nodes) <= settings.replicas:
+            return Spreading.NEVER
+        return Spreading.IF_LARGE_OR_USED if is_busy else Spreading.IF_LARGE
 
     def surplus(self, keyspace: Keyspace) -> tuple[GroupId, ...]:
         return surplus_groups(keyspace, self.placements, self._catalog.query(ListNodes()))

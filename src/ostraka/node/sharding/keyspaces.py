@@ -306,7 +306,9 @@ class Keyspaces:
                 has_room = not self.placer.lacks_space(keyspace.keyspace, ())
                 is_sound = not corrupt_members(self._group.query(ReadStatus()))
                 may_shrink = is_sound and Feature.GROUP_REMOVAL.is_in(self._version())
-                keyspace.tidy(auth, has_room, is_sound, self.placer.surplus(keyspace.keyspace) if may_shrink else ())
+                surplus = self.placer.surplus(keyspace.keyspace) if may_shrink else ()
+                keyspace.coordinator.balancer.spreading = self.placer.spreading(keyspace.keyspace, self._host.is_busy)
+                keyspace.tidy(auth, has_room, is_sound, surplus)
                 while keyspace.retired:
                     self.placer.remove_group(keyspace.keyspace, keyspace.retired.pop())
             else:

@@ -15,6 +15,8 @@ from ostraka.database.commands import (
     CreateKeyspace,
     CreateMirrorKeyspace,
     CreatePlacedKeyspace,
+    CreateUnspreadKeyspace,
+    CreateUnspreadMirror,
     DatabaseStatus,
     DeleteKeyspace,
     Failure,
@@ -143,6 +145,8 @@ class Keyspaces:
             )
             raise CallRefused(refusal(reason, Status.RESOURCE_EXHAUSTED))
         kind = CreateMirrorKeyspace if ask.mirror else CreatePlacedKeyspace
+        if not (ask.data_groups or ask.splits) and member.read(ReadStatus()).knows(Feature.SPREADING_ON_DEMAND):
+            kind = CreateUnspreadMirror if ask.mirror else CreateUnspreadKeyspace
         return kind(ask.name, tuple(ask.splits), replicas, tuple(nodes))
 
     def set_replicas(self, rpc: Rpc, ask: etcd.KeyspaceSetReplicasRequest) -> Steps[Result]:

@@ -44,7 +44,8 @@ def create(arguments: Sequence[str]) -> int:
         type=integer(1, (1 << 32) - 1),
         default=0,
         metavar="N",
-        help="number of consensus groups that hold the keys at first; default: 2",
+        help="number of consensus groups that hold the keys at first; default: 2, but without --split only one "
+        "is used until more nodes and load need the others",
     )
     parser.add_argument(
         "--replicas", type=_REPLICAS, metavar="N", help=f"{_REPLICAS_HELP}; default: {DEFAULT_REPLICAS}"

@@ -1,0 +1,81 @@
+"""A keyspace with default settings keeps its keys in the ledger's group until a move gains room or capacity."""
+
+import pytest
+
+from ostraka.database.features import Feature
+from ostraka.server.monitoring import sampling
+from ostraka.sharding import balancing
+from ostraka.sharding.commands import GroupLoad
+from tests.node.small_cluster import Cluster
+from tests.server.placed import RANGE, Port
+
+KEYSPACES = "/ostraka.v1.Keyspaces/"
+PUTS = [{"request_put": {"key": b"%02d" % number, "value": bytes(100)}} for number in range(33)]
+
+
+class Ticking(Cluster):
+    def start(self, number, *arguments, **options):
+        node = super().start(number, *arguments, **options)
+        node.server._tick()
+        node.server.monitor.start(f"n{number}")
+        return node
+
+
+@pytest.fixture
+def cluster(monkeypatch):
+    monkeypatch.setattr(balancing, "ROUNDS_PER_DECISION", 2)
+    monkeypatch.setattr(balancing, "MIN_WRITTEN", 1000)
+    monkeypatch.setattr(balancing, "SAMPLE_INTERVAL", 1)
+    return Ticking()
+
+
+def create(cluster, **options):
+    created = Port(cluster, 1, "").ask(KEYSPACES + "Create", name="orders", sharded=True, **options)
+    cluster.wait(2)
+    return created.keyspace
+
+
+def spreads(cluster, seconds=12):
+    """Write without an error. True if keys leave the ledger's group."""
+    port = Port(cluster, 1)
+    for _ in range(seconds):
+        assert port.ask("/etcdserverpb.KV/Txn", success=PUTS).succeeded
+        cluster.wait(1)
+        ranges = port.member.keyspaces.get("orders").ledger.last_snapshot().ranges
+        if any(len(each.owners) > 1 for each in ranges):
+            assert port.ask(RANGE, key=b"0", range_end=b"9").count == len(PUTS)
+            return True
+    return False
+
+
+@pytest.mark.parametrize("limit", [(sampling, "BUSY_CPU"), (balancing, "LARGE_GROUP_BYTES")], ids=["busy", "large"])
+def test_keys_spread_only_with_more_nodes_and_a_reason(cluster, limit, monkeypatch):
+    create(cluster)
+    with monkeypatch.context() as patch:
+        patch.setattr(*limit, -1)
+        assert not spreads(cluster)
+    cluster.wait(6)
+    cluster.join(4)
+    assert not spreads(cluster)
+    monkeypatch.setattr(*limit, -1)
+    assert spreads(cluster, 30)
+
+
+def test_chosen_groups_are_used_on_three_nodes(cluster):
+    assert not create(cluster, data_groups=2).settings and spreads(cluster)
+
+
+def test_an_operator_can_move_the_keys_at_any_time(cluster):
+    assert create(cluster).settings == '{"spreads_on_demand":true}'
+    Port(cluster, 1, "").ask(KEYSPACES + "Move", name="orders", group=3)
+    assert spreads(cluster)
+
+
+def test_a_held_cluster_stores_no_new_setting(cluster, monkeypatch):
+    monkeypatch.setattr(Feature.SPREADING_ON_DEMAND, "version", 1000)
+    assert not create(cluster).settings
+
+
+def test_a_small_disk_makes_a_group_large_and_the_load_of_others_does_not_count():
+    allows = balancing.Spreading.IF_LARGE_OR_USED.allows
+    assert allows(GroupLoad([], 100, room=400)) and not allows(GroupLoad([], 100, room=401))

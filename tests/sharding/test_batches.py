@@ -33,6 +33,7 @@ from ostraka.sharding.commands import (
     CommitBatch,
     Decide,
     DecideBatch,
+    Enqueue,
     Floor,
     Freeze,
     KeyRange,
@@ -301,22 +302,20 @@ def test_a_write_outlasts_a_slow_group_in_its_batch(keyspace):
     assert keyspace.finish(result) == [PutDone(2)] and keyspace.kinds() == [LockBatch, CommitBatch]
 
 
-def test_writers_of_a_key_that_another_node_has_share_one_turn_and_then_leave_the_key_alone(keyspace):
-    execute, rival, started = keyspace.coordinator.execute, TxnId(0, 9, 9, 1), []
+def test_writers_of_a_key_that_another_node_has_share_one_turn(keyspace):
+    execute, rival, started = keyspace.coordinator.execute, TxnId(1, 9, 9, 1), []
     keyspace.run(propose(RIGHT, prepare(rival, writes="z")))
     for _ in range(5):
         started.append(keyspace.start(execute(Put(b"z"))))
         for _ in range(5):
             keyspace.turn(MILLISECOND)
-    assert keyspace.kinds() == [Prepare, LockBatch]
+    assert keyspace.kinds() == [Prepare, LockBatch, Enqueue]
     keyspace.run(propose(RIGHT, Resolve(((rival, 0),))))
     assert sorted(each.revision for each in keyspace.finish(*started)) == [2, 3, 4, 5, 6]
     assert keyspace.kinds().count(LockBatch) == 2
-    same, other = start_together(keyspace, execute(Put(b"z")), execute(Put(b"y")))
-    assert [each.revision for each in keyspace.finish(other, same)] == [7, 8]
     began = keyspace.clock.time
-    keyspace.run(execute(Put(b"z")))  # No other node has used the pause, so there is no further one.
-    assert keyspace.clock.time == began
+    keyspace.run(execute(Put(b"z")))
+    assert keyspace.clock.time == began and keyspace.kinds().count(Enqueue) == 1
 
 
 def test_an_old_permission_does_not_pass_with_the_others_of_its_batch(keyspace):

@@ -48,7 +48,7 @@ from ostraka.sharding.groups import intents, shard
 from ostraka.sharding.recovery import recover
 from ostraka.sharding.steps import Ask, Propose
 from ostraka.sharding.writes.interactive import Committed
-from ostraka.sharding.writes.key_queues import MAX_BURST
+from ostraka.sharding.writes.key_queues import UNORDERED_WRITERS
 from tests.database.dict_table import DictTable
 from tests.sharding.local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
 from tests.sharding.works import ALL, put, tampered, values
@@ -123,7 +123,7 @@ def test_a_busy_node_does_not_keep_a_key_for_itself(keyspace):
     """Its writers pass the key on among themselves, and yet a writer on another node gets its turn."""
 
     def write():
-        for _ in range(3 * MAX_BURST):
+        for _ in range(3 * UNORDERED_WRITERS):
             yield from keyspace.coordinator.execute(Put(b"z"))
         return True
 

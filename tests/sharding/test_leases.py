@@ -14,17 +14,20 @@ from ostraka.model.ids import SECOND
 from ostraka.sharding import leases
 from ostraka.sharding.commands import (
     ABORTED,
+    Age,
     BeginMove,
     BeginSession,
     CorrectLeaseSize,
     Decide,
     DecideBatch,
     DecideOnTerms,
+    DeletedRange,
     Drop,
     ExpireLeases,
     Freeze,
     KeyRange,
     Leased,
+    LockFirst,
     Outcome,
     Prepare,
     ReadLeases,
@@ -37,7 +40,8 @@ from ostraka.sharding.commands import (
     encode,
 )
 from ostraka.sharding.coordinator import Coordinator
-from ostraka.sharding.groups import lease_spans, registry
+from ostraka.sharding.footprints import Claim
+from ostraka.sharding.groups import deletions, lease_spans, registry
 from ostraka.sharding.groups.locks import contains
 from ostraka.sharding.permissions import require
 from ostraka.sharding.recovery import propose
@@ -299,3 +303,46 @@ def test_the_spans_of_a_lease_are_short_and_contain_all_its_keys():
         spans = lease_spans.joined(spans + lease_spans.spans_by_lease([(names[-1], Leased(b"", 7))])[7])
         assert all(any(contains(span, name) for span in spans) for name in names)
     assert len(encode(spans)) < 500 and not any(contains(span, b"m") for span in spans)
+
+
+def test_a_lease_ends_on_time_beside_callers_that_compare_its_key(keyspace):
+    grant(keyspace, 8, b"y")
+    fenced = [Txn((Compare(b"z", number=1),), (Put(b"own%d" % number),)) for number in range(12)]
+    nodes = [Coordinator(LEDGER, (LEFT, RIGHT), number, 1) for number in range(2, 14)]
+
+    def fence(node, command):
+        for _ in range(30):
+            if not (yield from node.execute(command)).succeeded:
+                return True
+        return False
+
+    keyspace.advance(4 * SECOND)
+    started = []
+    for node, command in zip(nodes, fenced, strict=True):
+        started.append(keyspace.start(fence(node, command)))
+        keyspace.turn(0)
+    keyspace.start(keyspace.coordinator.leases.expire())
+    assert all(keyspace.finish(*started)) and not {"a", "y", "z"} & values(keyspace).keys()
+
+
+def test_a_lease_ends_while_another_one_waits_for_its_key(keyspace):
+    for lease in (8, 9):
+        grant(keyspace, lease, b"b%d" % lease, b"y%d" % lease)
+    keyspace.advance(2 * SECOND)
+    grant(keyspace, 10, b"c", b"x")
+    turn = keyspace.run(keyspace.coordinator.attempts.queuing.wait(Claim([key(b"z")], ()), Age(1, 0)))
+    lead(keyspace, 4)
+    assert values(keyspace).keys() == {"a", "z"}
+    turn.ended.give()
+    keyspace.advance(1)
+    assert not values(keyspace)
+
+
+def test_a_lease_ends_during_a_large_deletion_of_other_keys(keyspace, monkeypatch):
+    monkeypatch.setattr(deletions, "ROWS_PER_ENTRY", 1)
+    keyspace.run(keyspace.coordinator.execute(Txn((), tuple(Put(b"x%d" % number) for number in range(100)))))
+    locked = keyspace.run(propose(RIGHT, LockFirst(DEAD, 1, (), (), (DeletedRange(KeyRange(b"x", b"y")),))))
+    outcome = keyspace.run(propose(LEDGER, Decide(DEAD, ((RIGHT, locked.index),))))
+    keyspace.run(propose(RIGHT, Resolve(((DEAD, outcome.timestamp),))))
+    keyspace.run(keyspace.coordinator.leases.revoke(7))
+    assert DEAD in keyspace.locks()[RIGHT] and not values(keyspace)

@@ -21,13 +21,14 @@ from itertools import pairwise
 from random import Random
 from typing import Any, NamedTuple
 
-from ostraka.database.commands import COMMAND_VERSION, VERSION_13, Range
+from ostraka.database.commands import COMMAND_VERSION, VERSION_13, VERSION_14, Range
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, TimedOut
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Batch, Entry, Kind, Request, pack
 from ostraka.sharding.commands import (
     BeginMove,
     EndMove,
+    HasLocks,
     Holding,
     KeyRange,
     ListHeldRanges,
@@ -175,7 +176,7 @@ class World:
         faults: Faults | None = None,
         held: int = 0,
     ) -> None:
-        """`held`: the number of nodes that use command version 13, and so only the general way."""
+        """`held`: the number of nodes that use command version 13, and so no batches. The next one uses 14."""
         self.dice = Random(seed)
         self.faults = draw_faults(self.dice) if faults is None else faults
         self.now = 0
@@ -201,7 +202,7 @@ class World:
                 number,
                 {group: Replica(partial(self._machine, group)) for group in self.logs},
                 self.data,
-                VERSION_13 if number <= held else COMMAND_VERSION,
+                VERSION_13 if number <= held else VERSION_14 if held and number == held + 1 else COMMAND_VERSION,
             )
             for number in (1, 2, 3)
         ]
@@ -398,7 +399,7 @@ class World:
                 replica = node.replicas[step.group]
 
                 def is_released() -> bool:
-                    return step.holder not in replica.machine.read(ListPrepared(), replica.table)
+                    return not replica.machine.read(HasLocks(step.holder), replica.table)
 
                 self._wait(replica, is_released, partial(resume, True))
                 self.at(self.now + step.duration, lambda: resume(is_released()), is_needed)

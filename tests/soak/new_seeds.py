@@ -11,7 +11,7 @@ FOR_ALL_ENGINES = (
     *("bank", "set", "counter", "queue", "list-append"),
 )
 ONLY_FOR_PBFT = ("verifying", "membership")
-NOT_FOR_PBFT = ("sharded", "sharded-leases", "buckets", "mix", "operator", "permissions", "overload")
+NOT_FOR_PBFT = ("sharded", "sharded-leases", "contention", "buckets", "mix", "operator", "permissions", "overload")
 
 
 def draw_options(dice):

@@ -27,7 +27,7 @@ from pathlib import Path
 
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main as ostraka
-from ostraka.client import Client
+from ostraka.client import Client, Put
 from ostraka.database.commands import COMMAND_VERSION
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Unavailable
 from ostraka.harness.cluster import SERVE, Cluster
@@ -68,7 +68,10 @@ class DefaultKeyspace:
 
 
 class ShardedKeyspace(DefaultKeyspace):
-    """Each write is a transaction over two groups, and a put that depends on its key."""
+    """Each write is a transaction over two groups, and a put that depends on its key.
+
+    All writers also compete for a key in each group. So nodes die while they have locks, or places in wait queues.
+    """
 
     creation = ("keyspace", "create", "orders", "--sharded", "--split", "m")
     keyspace = "orders"
@@ -78,6 +81,7 @@ class ShardedKeyspace(DefaultKeyspace):
             transaction.put(f"a/{name}", name)
             transaction.put(f"z/{name}", name)
         client.put(f"z/{name}", name, prev_kv=True)
+        client.txn().then(Put("busy", name), Put("wanted", name)).commit()
 
     def names(self, client: Client) -> set[bytes]:
         return super().names(client) & {each.value for each in client.get_prefix("z/").kvs}

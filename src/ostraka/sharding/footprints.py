@@ -6,10 +6,24 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from ostraka.database.commands import Compare, DeleteRange, Put, Range, Txn
 from ostraka.errors import Refused
 from ostraka.model.ids import GroupId
-from ostraka.sharding.commands import DeletedRange, KeyRange, LockFirst, Prepare, Snapshot, Timestamp, TxnId, Write
-from ostraka.sharding.routing import parts_by_owner, pieces_of
+from ostraka.sharding.commands import (
+    Age,
+    DeletedRange,
+    Enqueue,
+    KeyRange,
+    LockFirst,
+    Prepare,
+    Snapshot,
+    Timestamp,
+    TxnId,
+    Write,
+)
+from ostraka.sharding.groups.execution import is_blind
+from ostraka.sharding.groups.locks import range_of
+from ostraka.sharding.routing import keys_of, parts_by_owner, parts_of, pieces_of
 
 MAX_LISTED_KEYS = 200
 """Maximum number of deleted keys that a transaction lists.
@@ -28,6 +42,39 @@ class Footprint(NamedTuple):
     writes: Sequence[Write] = ()
     deletions: Sequence[DeletedRange] = ()  # They don't overlap.
     locks_first: bool = False  # Use `LockFirst` even without deletions.
+
+
+class Claim(NamedTuple):
+    """The keys for which a request waits. `reads` includes the written keys that it depends on."""
+
+    reads: Sequence[KeyRange]
+    writes: Sequence[KeyRange]
+
+
+def claim_of(request: Footprint | Put | DeleteRange | Txn) -> Claim:
+    """The claim of a command covers both branches, and so each footprint that it can have after its wait."""
+    if isinstance(request, Footprint):
+        written = [range_of(write.key) for write in request.writes]
+        return Claim(request.reads, written + [each.keys for each in request.deletions])
+    parts = list(parts_of(request))
+    reads = [keys_of(part) for part in parts if _reads_newest(part)]
+    return Claim(reads, [keys_of(part) for part in parts if isinstance(part, Put | DeleteRange)])
+
+
+def _reads_newest(part: Compare | Put | Range | DeleteRange) -> bool:
+    if isinstance(part, Range):
+        return part.revision <= 0
+    return not (isinstance(part, Put) and is_blind(part))
+
+
+def enqueue_commands(claim: Claim, snapshot: Snapshot, waiter: TxnId, age: Age) -> list[tuple[GroupId, Enqueue]]:
+    """The command for each group that owns some of the keys."""
+    reads = {group: owned for group, owned, _ in parts_by_owner(snapshot.ranges, claim.reads, (), bytes)}
+    writes = {group: owned for group, owned, _ in parts_by_owner(snapshot.ranges, claim.writes, (), bytes)}
+    return [
+        (group, Enqueue(waiter, age, reads.get(group, ()), writes.get(group, ())))
+        for group in sorted({*reads, *writes})
+    ]
 
 
 def lock_commands(

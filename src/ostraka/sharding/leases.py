@@ -4,6 +4,8 @@ A lease ends in two steps. First, the ledger records that it is *ending*, and co
 can be listed. Then one transaction deletes them in their groups, and removes the lease. If the node of the first step
 dies, the ledger's leader does the second one.
 
+Expired leases share a transaction. If that meets a lock, each lease waits only for the holder of its own keys.
+
 A transaction has a limited size, so a lease has one, too. The ledger adds up its puts, and refuses them above a limit.
 Then a coordinator counts the keys that the lease really has, and corrects the sum.
 
@@ -40,7 +42,9 @@ from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId
 from ostraka.sharding.commands import (
     ALL_KEYS,
+    RESERVER,
     Answered,
+    Busy,
     CorrectLeaseSize,
     DeletedRange,
     DueLeases,
@@ -49,23 +53,27 @@ from ostraka.sharding.commands import (
     KeyRange,
     Leased,
     LeaseState,
+    ListPrepared,
     Outcome,
     ReadDueLeases,
     ReadLeaseKeys,
     ReadLeases,
+    ReadRemoval,
     SessionRequest,
     Snapshot,
     Terms,
     Timestamp,
+    TxnId,
     Write,
     encode,
 )
-from ostraka.sharding.footprints import Footprint
+from ostraka.sharding.footprints import Footprint, lock_commands
 from ostraka.sharding.groups import overlay, registry
 from ostraka.sharding.groups.lease_spans import spans_by_lease
 from ostraka.sharding.groups.locks import intersection
 from ostraka.sharding.permissions import PermissionsChanged, permitted
-from ostraka.sharding.reads import MAX_MOVE_PAUSE, READ_CLOCK, fresh_snapshot, wait_for_versions
+from ostraka.sharding.queuing import Retries
+from ostraka.sharding.reads import MAX_MOVE_PAUSE, READ_CLOCK, are_versions, await_needed, fresh_snapshot
 from ostraka.sharding.recovery import RETRY_PAUSE, propose, without_revision
 from ostraka.sharding.routing import parts_by_owner, parts_of, pieces_of
 from ostraka.sharding.steps import Ask, Pause, ReadIndex, Start, Work, all_of, ask
@@ -81,8 +89,8 @@ FULL_PAUSE: Final[Duration] = 3 * SECOND
 """The time for which a node refuses puts with a full lease, before it counts the keys again."""
 
 
-Attempt = Callable[[Snapshot, Timestamp, Footprint, Terms], Work[Reply]]
-"""Runs one attempt of a transaction without reads, with this first start. Returns its outcome, or its refusal."""
+Attempt = Callable[[Snapshot, Retries, Footprint, Terms], Work[Reply]]
+"""Runs one attempt of a transaction without reads. Returns its outcome, or its refusal."""
 
 
 class _EndQueue:
@@ -104,6 +112,7 @@ class Leases:
         # The leases that this node has to end, by the groups that may have their keys. A group that is down then stops
         # only its own queues.
         self._queues: Final[dict[frozenset[GroupId], _EndQueue]] = {}
+        self._apart: Final[set[LeaseId]] = set()  # They have left their queue, and end in works of their own.
         self._counting: Final[set[LeaseId]] = set()
         self._full: Final[set[LeaseId]] = set()
 
@@ -148,9 +157,12 @@ class Leases:
         return ()
 
     def keys(
-        self, leases: tuple[LeaseId, ...], ranges: Sequence[KeyRange], max_bytes: int
+        self, leases: tuple[LeaseId, ...], ranges: Sequence[KeyRange], max_bytes: int, is_exact: bool = True
     ) -> Work[list[tuple[bytes, LeaseId]]]:
-        """The keys of leases in these ranges, sorted. If they have more than `max_bytes`, some may be missing."""
+        """The keys of leases in these ranges, sorted. If they have more than `max_bytes`, some may be missing.
+
+        Unless it `is_exact`, it waits for no large deletion, and may list keys that this one is about to remove.
+        """
         while True:
             snapshot = yield from fresh_snapshot(self._ledger)
             states: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases(leases))
@@ -158,16 +170,25 @@ class Leases:
             wanted = intersection([span for each in states.values() for span in each.spans], ranges)
             parts = parts_by_owner(snapshot.ranges, wanted, (), bytes)
             found = yield from all_of(
-                [self._keys_in(group, snapshot, ReadLeaseKeys(leases, owned, max_bytes)) for group, owned, _ in parts]
+                [
+                    self._keys_in(group, snapshot, ReadLeaseKeys(leases, owned, max_bytes), is_exact)
+                    for group, owned, _ in parts
+                ]
             )
             if None not in found:
                 return sorted([pair for pairs in found for pair in pairs or ()])
             yield Pause(MAX_MOVE_PAUSE)
 
     def _keys_in(
-        self, group: GroupId, snapshot: Snapshot, query: ReadLeaseKeys
+        self, group: GroupId, snapshot: Snapshot, query: ReadLeaseKeys, is_exact: bool
     ) -> Work[list[tuple[bytes, LeaseId]] | None]:
-        yield from wait_for_versions(self._ledger, group, snapshot)
+        yield from await_needed(group, snapshot, snapshot.timestamp)
+        holders = yield from ask(group, ListPrepared())
+        if holders and not is_exact and self._knows(Feature.RANGE_LOCKS):
+            removals = yield from all_of([ask(group, ReadRemoval(holder)) for holder in holders])
+            holders = tuple([holder for holder, removal in zip(holders, removals, strict=True) if not removal])
+        if holders:
+            yield from are_versions(self._ledger, group, holders, snapshot.timestamp)
         found: list[tuple[bytes, LeaseId]] | None = yield Ask(group, query)
         if found is None:
             yield ReadIndex(group)
@@ -185,7 +206,7 @@ class Leases:
         """
         while True:
             snapshot = yield from fresh_snapshot(self._ledger)
-            reply = yield from self._attempt(snapshot, snapshot.timestamp, Footprint(), terms)
+            reply = yield from self._attempt(snapshot, Retries(), Footprint(), terms)
             if isinstance(reply, Failure | Answered) or (isinstance(reply, Outcome) and reply.timestamp):
                 return reply
 
@@ -247,7 +268,7 @@ class Leases:
         if found.total and not self._is_expiring:
             yield Start(self._keep_expiring(SECOND))
         slow, self._seen_ending = self._seen_ending.intersection(found.ending), set(found.ending)
-        abandoned = sorted(slow.difference(*[each.leases for each in self._queues.values()]))
+        abandoned = sorted(slow.difference(self._apart, *[each.leases for each in self._queues.values()]))
         for first in range(0, len(abandoned), MAX_LEASES_TOGETHER):
             yield from self._enqueue(tuple(abandoned[first : first + MAX_LEASES_TOGETHER]))
             yield Pause(0)
@@ -296,7 +317,7 @@ class Leases:
         some = tuple(islice(queue.leases, MAX_LEASES_TOGETHER))
         queue.is_served = True
         try:
-            yield from self._end(some)
+            yield from self._end(some, may_wait=False)
         finally:
             queue.is_served = False
         for lease in some:
@@ -306,42 +327,78 @@ class Leases:
         else:
             del self._queues[groups]
 
-    def _end(self, leases: tuple[LeaseId, ...]) -> Work[Timestamp]:
-        """Delete the keys of those of these leases that are ending, and remove them. Returns the revision after it."""
-        count, first_start = len(leases), 0
+    def _end(self, leases: tuple[LeaseId, ...], may_wait: bool = True) -> Work[Timestamp]:
+        """Delete the keys of those of these leases that are ending, and remove them. Returns the revision after it.
+
+        Unless it `may_wait`, it hands the leases that meet a lock over to other works.
+        """
+        count, retries = len(leases), Retries()
         while True:
             states: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases(leases))
             leases = tuple([lease for lease, state in states.items() if state.ending])
             snapshot = yield from fresh_snapshot(self._ledger)
             if not leases:
                 return snapshot.timestamp
-            first_start, some = first_start or snapshot.timestamp, leases[:count]
+            some = leases[:count]
             footprint = yield from self._deletion_of(some)
             if footprint is None:
                 count = len(some) // 2
                 continue
             try:
-                attempt = self._attempt(snapshot, first_start, footprint, Terms(emptied=some))
+                attempt = self._attempt(snapshot, retries, footprint, Terms(emptied=some))
                 reply = yield from permitted(self._ledger, snapshot.permissions, attempt)
             except PermissionsChanged:
                 continue
-            if not (isinstance(reply, Outcome) and reply.timestamp):
+            if isinstance(reply, Busy):
+                if not may_wait:
+                    for part in (yield from _by_holder(some, footprint, snapshot)):
+                        yield Start(self._end_apart(tuple(part)))
+                    leases, retries = leases[len(some) :], Retries()
+            elif not (isinstance(reply, Outcome) and reply.timestamp):
                 yield Pause(RETRY_PAUSE)
             elif some == leases:
                 return reply.timestamp
             else:
                 count *= 2
 
+    def _end_apart(self, leases: tuple[LeaseId, ...]) -> Work[None]:
+        """After an error, `expire` finds these leases again."""
+        self._apart.update(leases)
+        try:
+            yield from self._end(leases)
+        finally:
+            self._apart.difference_update(leases)
+
     def _deletion_of(self, leases: tuple[LeaseId, ...]) -> Work[Footprint | None]:
         """The writes that delete the keys of ending leases. None: together, they have too many."""
         max_bytes = MAX_BYTES_TOGETHER if len(leases) > 1 or self._knows(Feature.RANGE_LOCKS) else sys.maxsize
-        keys = yield from self.keys(leases, ALL_KEYS, max_bytes)
+        keys = yield from self.keys(leases, ALL_KEYS, max_bytes, is_exact=False)
         if _size(keys) <= max_bytes:
             return Footprint((), [Write(key, Leased(None, lease), sub) for sub, (key, lease) in enumerate(keys)])
         if len(leases) > 1:
             return None
         states: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases(leases))
         return Footprint((), (), [DeletedRange(span, lease) for lease, state in states.items() for span in state.spans])
+
+
+def _by_holder(leases: tuple[LeaseId, ...], footprint: Footprint, snapshot: Snapshot) -> Work[list[list[LeaseId]]]:
+    """Divide leases by the transactions that block their keys now. Thousands behind one lock still end together."""
+    writes: dict[LeaseId, list[Write]] = {lease: [] for lease in leases}
+    for write in footprint.writes:
+        if isinstance(write.value, Leased):
+            writes[write.value.lease].append(write)
+    holders = yield from all_of([_holders_of(writes[lease], snapshot) for lease in leases])
+    parts: dict[frozenset[TxnId], list[LeaseId]] = {}
+    for lease, blocking in zip(leases, holders, strict=True):
+        parts.setdefault(blocking, []).append(lease)
+    return list(parts.values())
+
+
+def _holders_of(writes: list[Write], snapshot: Snapshot) -> Work[frozenset[TxnId]]:
+    nobody = TxnId(snapshot.timestamp, RESERVER, 0, 0)
+    probes = lock_commands(Footprint((), writes), snapshot, nobody, nobody.start)
+    refusals = yield from all_of([ask(group, probe) for group, probe in probes])
+    return frozenset([each.holder for each in refusals if isinstance(each, Busy)])
 
 
 def in_session(terms: Terms, session: SessionRequest | None, response: Response | Failure) -> Terms:

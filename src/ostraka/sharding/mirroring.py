@@ -41,6 +41,7 @@ from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.footprints import Footprint
 from ostraka.sharding.groups.mirror import TOO_HIGH
 from ostraka.sharding.permissions import permitted
+from ostraka.sharding.queuing import Retries
 from ostraka.sharding.reads import fresh_snapshot, read_keys, snapshot_since
 from ostraka.sharding.recovery import RETRY_PAUSE, propose
 from ostraka.sharding.routing import owner_of
@@ -172,8 +173,9 @@ def _commit(coordinator: Coordinator, step: MirrorStep, changes: WithDeletions, 
         coordinator.leases.terms(tuple(sorted({pair.lease for pair in pairs} - {0})), leased), copied=copied
     )
     snapshot = yield from snapshot_since(coordinator.ledger, 0)
+    retries = Retries()
     while snapshot.timestamp < copied.first:
-        attempt = coordinator.attempts.run_on_terms(snapshot, snapshot.timestamp, footprint, terms)
+        attempt = coordinator.attempts.run_on_terms(snapshot, retries, footprint, terms)
         reply = yield from permitted(coordinator.ledger, version, attempt)
         if isinstance(reply, Failure):
             return reply

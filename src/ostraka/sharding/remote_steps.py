@@ -44,6 +44,7 @@ QUERIES: Final[tuple[type[Query[object]], ...]] = (
     c.LockBatch,
     c.ChangesNothing,
     c.IsCrowded,
+    c.Enqueue,
 )
 """Each query that a work may `Ask`, except `ReadClock`. Its place here is its number."""
 

@@ -22,6 +22,8 @@ from ostraka.errors import OstrakaError
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import ABORTED, RESERVER, Busy, KeyRange, Reserve, Reserved, Resolve, Timestamp, TxnId
 from ostraka.sharding.coordinator import Coordinator
+from ostraka.sharding.footprints import Claim
+from ostraka.sharding.groups.locks import range_of
 from ostraka.sharding.permissions import permitted
 from ostraka.sharding.reads import fresh_snapshot, snapshot_since
 from ostraka.sharding.recovery import propose, wait_for_holder
@@ -53,19 +55,27 @@ def reserve(
     """
     before = yield from fresh_snapshot(coordinator.ledger)
     txn = _txn_id(before.timestamp, request)
+    queuing, first_start = coordinator.attempts.queuing, first_start or txn.start
+    read, written = list(reads), list(writes)
+    turn = None
+    if queuing.is_on():
+        turn = yield from queuing.wait(Claim(read, list(map(range_of, written))), queuing.new_age(first_start), txn)
     locking = [
-        _lock(coordinator.ledger, group, Reserve(txn, first_start or txn.start, ranges, keys))
-        for group, ranges, keys in parts_by_owner(before.ranges, reads, writes, bytes)
+        _lock(coordinator.ledger, group, Reserve(txn, first_start, ranges, keys), turn is not None)
+        for group, ranges, keys in parts_by_owner(before.ranges, read, written, bytes)
     ]
     yield Together(tuple(locking))
+    if turn is not None:
+        turn.ended.give()
     after = yield from fresh_snapshot(coordinator.ledger)
     return Reservation(txn.start, after.timestamp)
 
 
-def _lock(ledger: GroupId, group: GroupId, command: Reserve) -> Work[None]:
+def _lock(ledger: GroupId, group: GroupId, command: Reserve, has_turn: bool) -> Work[None]:
     """Lock keys in one group, and wait for the end of transactions that are writing there."""
     age = command.first_start, command.txn
-    while isinstance(reply := (yield from propose(group, command)), Busy):
+    # In its turn, only an older request can be in the way. That one may be waiting for the locks in another group.
+    while isinstance(reply := (yield from propose(group, command)), Busy) and not has_turn:
         yield from wait_for_holder(ledger, group, reply, age)
     if isinstance(reply, Reserved):
         waiting = [wait_for_holder(ledger, group, Busy(*writer), age) for writer in reply.writers]

@@ -30,6 +30,8 @@ from ostraka.database.txn import holds, is_read_only, txn_error
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import (
     MAX_PART_KEYS,
+    Age,
+    Busy,
     KeyRange,
     Leased,
     SessionRequest,
@@ -39,7 +41,6 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.groups.execution import PROVISIONAL
 from ostraka.sharding.groups.locks import is_one_key
-from ostraka.sharding.steps import Signal
 
 MAX_TICKET_BYTES: Final = 64 << 10
 """Maximum size of the keys and values of a ticket. A larger transaction gains little from a batch."""
@@ -62,14 +63,12 @@ class CommitId(NamedTuple):
     first_start: Timestamp
 
 
-class BusyKey:
-    """One wait of this node for a key."""
+class Obstacle(NamedTuple):
+    """The key at which a group has refused a ticket."""
 
-    def __init__(self, key: bytes, group: GroupId) -> None:
-        self.key: Final = key
-        self.group: Final = group
-        self.unlocked: Final = Signal()
-        self.has_rivals = False  # True if another transaction had the key during the wait.
+    key: bytes
+    group: GroupId
+    busy: Busy
 
 
 class Ticket:
@@ -91,11 +90,13 @@ class Ticket:
         self.is_in_doubt = False  # True if the ledger was asked to commit it, and has not answered.
         self.attempts_left = BATCH_ATTEMPTS
         self.first_start: Timestamp = 0  # The start of its first batch.
-        self.busy_key: BusyKey | None = None  # The last key that it had to wait for.
+        self.obstacle: Obstacle | None = None  # Its next batch must wait for this key.
+        self.age: Age | None = None  # None: it has never waited.
 
-    def wait_for(self, key: BusyKey) -> None:
-        """Try again when this key is free."""
-        self.busy_key, self.attempts_left = key, BATCH_ATTEMPTS
+    def wait_for(self, obstacle: Obstacle) -> None:
+        """Try again in a batch that waits for its turn."""
+        self.obstacle = obstacle
+        self.attempts_left = BATCH_ATTEMPTS
 
     def add(self, operation: Put | DeleteRange | Range) -> None:
         """Note what an operation reads and writes."""

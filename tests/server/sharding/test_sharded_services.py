@@ -223,7 +223,7 @@ def test_a_stream_renews_a_permitted_lease_without_the_data_groups_until_roles_c
     stream = world.stream(LEASE + "KeepAlive", token=ann, **ORDERS)
     renew()
     with monkeypatch.context() as outage:
-        outage.setattr(leases, "wait_for_versions", unreachable)
+        outage.setattr(leases, "await_needed", unreachable)
         renew()
     ask(world, REVOKE, root, role="ab", key=b"k", range_end=b"l")
     renew()

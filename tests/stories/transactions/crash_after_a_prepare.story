@@ -24,14 +24,29 @@ read alice bob at 3
 ---
 G1: LockBatch(T4, read alice, write alice = 70) → refused
 G2: LockBatch(T4, read bob, write bob = 80) → BatchLocked
+G1: Enqueue → Enqueued
+G2: Enqueue → Enqueued
 G2: Resolve(T4 aborted) → Done
-… 1.0 s later
+… 0.3 s later
+G1: Enqueue → Enqueued
+G2: Enqueue → Enqueued
+… 0.3 s later
+G1: Enqueue → Enqueued
+G2: Enqueue → Enqueued
+… 0.3 s later
+G1: Enqueue → Enqueued
+G2: Enqueue → Enqueued
+… 0.2 s later
 ledger: Abort(T3) → aborted
 G1: Resolve(T3 aborted) → Done
 G1: Prepare(T5, read alice, write alice = 70) → Prepared
 G2: Prepare(T5, read bob, write bob = 80) → Prepared
 ledger: Decide(T5) → committed at 4
+G1: Enqueue → Enqueued
+G2: Enqueue → Enqueued
 the client hears: committed at 4
 G1: Resolve(T5 committed at 4) → Done
 G2: Resolve(T5 committed at 4) → Done
+G1: Dequeue → Done
+G2: Dequeue → Done
 the client hears: alice = 70, bob = 80 at 4

@@ -21,11 +21,13 @@ read alice bob at 3
 locks
 ---
 G2: LockBatch(T4, write bob = 10) → refused
+G2: Enqueue → Enqueued
 G2: Resolve(T3 committed at 4) → Done
 G2: LockBatch(T5, write bob = 10) → BatchLocked
 ledger: CommitBatch(T5) → committed at 5
 the client hears: committed at 5
 G2: Resolve(T5 committed at 5) → Done
+G2: Dequeue → Done
 the client hears: alice = 70, bob = 10 at 5
 G1: no locks
 G2: no locks

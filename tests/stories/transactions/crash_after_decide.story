@@ -28,6 +28,11 @@ read alice bob at 3
 ---
 G1: LockBatch(T4, read alice, write alice = 70) → refused
 G2: LockBatch(T4, read bob, write bob = 80) → refused
+G1: Enqueue → Enqueued
+G2: Enqueue → Enqueued
 G1: Resolve(T3 committed at 4) → Done
+G2: Resolve(T3 committed at 4) → Done
+G1: Dequeue → Done
+G2: Dequeue → Done
 the client hears: committed at 4
 the client hears: alice = 70, bob = 80 at 4

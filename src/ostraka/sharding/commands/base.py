@@ -42,6 +42,22 @@ class TxnId(NamedTuple):
     number: Count  # Counts the attempts of this life.
 
 
+def waiter_of(txn: TxnId) -> TxnId:
+    """The id of an attempt in wait queues. It has no start, since the attempt reads only after its wait."""
+    return TxnId(0, txn.node, txn.life, txn.number)
+
+
+class Age(NamedTuple):
+    """The rank of a request in all wait queues. The lowest one is next."""
+
+    first_start: Timestamp
+    # Above all that its coordinator has seen in queues. The clock alone stands still while requests change nothing.
+    arrival: Count
+
+
+HAD_TURN: Final[Timestamp] = 0
+"""The first start in a `Prepare` that takes over the locks of its reservation. It passes all waiters."""
+
 RESERVER: Final = 0
 """The node in the ids of reservations. No node has this id, so no such transaction is ever committed."""
 

@@ -185,7 +185,7 @@ class ReadRemoval(msgspec.Struct, Query[tuple[DeletedRange, ...]], frozen=True, 
 
 
 class HasLocks(msgspec.Struct, Query[bool], frozen=True, gc=False):
-    """Look up whether a transaction has locks in a data group."""
+    """Look up whether a transaction has locks in a data group, or a waiter has a place there."""
 
     txn: TxnId
 

@@ -10,7 +10,7 @@ from ostraka.database.commands import (
     Txn,
 )
 from ostraka.model.machine import Query
-from ostraka.sharding.commands.base import BatchPart, DeletedRange, KeyRange, Part, Timestamp, TxnId, Write
+from ostraka.sharding.commands.base import Age, BatchPart, DeletedRange, KeyRange, Part, Timestamp, TxnId, Write
 from ostraka.sharding.commands.replies import BatchLocked, Busy, Changed, GroupOutcome, NotMine, Tried
 
 
@@ -55,7 +55,8 @@ class PrepareBatch(Command, frozen=True, tag=32):
 class LockBatch(Command, Query[BatchLocked], frozen=True, tag=102):
     """Lock the keys of each part that passes the checks of a `Prepare`, and read them. Since command version 14.
 
-    Parts may share keys. Reply: `BatchLocked` or `TooLate`. As a query, it locks nothing.
+    Parts may share keys. Reply: `BatchLocked` or `TooLate`. As a query, it checks and reads the parts for
+    `CommitBatch.own`.
     """
 
     txn: TxnId
@@ -99,6 +100,24 @@ class Reserve(Command, frozen=True, tag=30):
     first_start: Timestamp
     reads: tuple[KeyRange, ...]
     writes: tuple[bytes, ...]
+
+
+class Enqueue(Command, Query[Busy | None], frozen=True, tag=220):
+    """Give an attempt a place in the group's wait queue, or renew it. Reply: `Enqueued`. Since command version 15.
+
+    As a query, it names a waiter or holder that is still in the way.
+    """
+
+    waiter: TxnId  # See `waiter_of`.
+    age: Age
+    reads: tuple[KeyRange, ...]  # In their order. They don't overlap.
+    writes: tuple[KeyRange, ...]  # The same.
+
+
+class Dequeue(Command, frozen=True, tag=221):
+    """End a place in the wait queue. Reply: `Done`. Since command version 15."""
+
+    waiter: TxnId
 
 
 class Resolve(Command, frozen=True, tag=22):

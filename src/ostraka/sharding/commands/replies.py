@@ -133,8 +133,14 @@ class Reserved(Reply, frozen=True, tag=69):
     writers: tuple[tuple[TxnId, Timestamp], ...]  # With the first start of each.
 
 
+class Enqueued(Reply, frozen=True, tag=220):
+    """The attempt has its place. `last_arrival`: the highest `Age.arrival` in the queue."""
+
+    last_arrival: int
+
+
 class Busy(Reply, frozen=True, tag=62):
-    """Another transaction has a conflicting lock."""
+    """Another transaction has a conflicting lock, or waits for one and comes first."""
 
     holder: TxnId
     first_start: Timestamp  # The holder's age: see `Prepare`.

@@ -362,8 +362,9 @@ class Ledger(GroupMachine):
         state, before = self._state, self._state.clock
         skipped, unchanged, dependent = set(command.skipped), set(command.unchanged), set(command.dependent)
         refused: set[int] = set()
+        txn = command.decide.txn
         for part in command.own:
-            if not (shard.may_lock(part) and shard.are_unchanged(part.wanted, command.decide.txn.start)):
+            if not (shard.may_lock(part, txn, is_instant=True) and shard.are_unchanged(part.wanted, txn.start)):
                 refused.add(part.place)
         for lease, places, size in command.leases:
             if not self._registry.attach(lease, size, command.spans):
@@ -656,7 +657,7 @@ class LedgerShard(GroupMachine):
         """
         ledger, shard, own = self._ledger, self._shard, command.prepare
         found = ledger.earlier_reply_or_refusal(command.decide, command.permissions)
-        found = found or shard.earlier_reply_or_refusal(own)
+        found = found or shard.earlier_reply_or_refusal(own, is_instant=True)
         if found is not None:
             return found
         outcome = ledger.commit(command.decide, shard.would_change(own.writes))

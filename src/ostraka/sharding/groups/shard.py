@@ -4,6 +4,7 @@ Rows, by their first byte:
     c d h  keys and their versions, as in `database.mvcc`; the revision is the commit timestamp
     k      the keys of each lease, as in `database.lease`
     p txn  a prepared transaction: `rows.PreparedTxn`
+    q txn  a place in the `wait_queue`: its `Enqueue`, and the cluster time of that
     t txn  a transaction that was resolved here, until the floor has passed it; so it can't be prepared again
            The value is empty, or `_WAS_ABORTED`.
     o key  the `HeldRange` that begins with this key
@@ -41,6 +42,7 @@ from ostraka.model.machine import Change, Table, TableView
 from ostraka.model.requests import Entry
 from ostraka.sharding.commands import (
     ABORTED,
+    HAD_TURN,
     MAX_PART_KEYS,
     Adopt,
     BatchCommitted,
@@ -56,8 +58,11 @@ from ostraka.sharding.commands import (
     CloseHistory,
     CompactHistory,
     DeletedRange,
+    Dequeue,
     Done,
     Drop,
+    Enqueue,
+    Enqueued,
     Execute,
     Floor,
     FoundAt,
@@ -122,6 +127,7 @@ from ostraka.sharding.groups.range_copy import (
     read_versions,
 )
 from ostraka.sharding.groups.rows import PreparedTxn, ShardState
+from ostraka.sharding.groups.wait_queue import WaitQueue
 
 MAX_ROWS_TO_READ = 2_000
 """Approximate maximum number of rows that one query reads, so that others don't wait long. A large row counts more."""
@@ -166,6 +172,8 @@ class Shard(GroupMachine):
             LockBatch: self._lock_batch,
             Reserve: self._reserve,
             Resolve: self._resolve,
+            Enqueue: self._enqueue,
+            Dequeue: self._dequeue,
             Floor: self._raise_floor,
             CompactHistory: self._compact,
             CloseHistory: self._compact,
@@ -188,6 +196,7 @@ class Shard(GroupMachine):
         self._saved_state = row
         self._holdings = Holdings(table, self._first_ranges if row is None else ())
         self._locks = Locks(table)
+        self._queue = WaitQueue(table)
         self.earlier = EarlierCommands(self, table, self._locks, self._state)
         self.commands.update(self.earlier.commands)
         self._indexes: RangeIndexes | None = None  # None until a read needs them.
@@ -198,6 +207,8 @@ class Shard(GroupMachine):
     def begin(self, entry: Entry) -> None:
         super().begin(entry)
         self.earlier.begin(entry.index)
+        if self._queue.ages:
+            self._queue.expire(entry.stamp)
         self._rows_to_remove = deletions.ROWS_PER_ENTRY
         if self._state.prepared is None:
             self._state.prepared = entry.index - 1
@@ -244,7 +255,9 @@ class Shard(GroupMachine):
             case Prepare():
                 return self._prepare_refusal(query)
             case LockBatch():
-                return self._check_batch(query)
+                return self._check_batch(query, is_instant=True)
+            case Enqueue():
+                return self._queue.predecessor(query) or self._holder_against(query)
             case ChangesNothing():
                 prepared = self._locks.get(query.txn)
                 return prepared is not None and not (prepared.deletions or self.would_change(prepared.writes))
@@ -255,7 +268,7 @@ class Shard(GroupMachine):
             case ReadLeaseKeys():
                 return None if self._holdings.refusal(query.ranges, READABLE) else read_lease_keys(self._table, query)
             case HasLocks():
-                return self._locks.get(query.txn) is not None
+                return self._locks.get(query.txn) is not None or query.txn in self._queue.ages
             case ReadRemoval():
                 prepared = self._locks.get(query.txn)
                 return () if prepared is None or prepared.reads or prepared.writes else prepared.deletions
@@ -359,19 +372,19 @@ class Shard(GroupMachine):
             return found
         return self._lock(command, command.reads, _in_order(command.writes), Prepared(self._index))
 
-    def earlier_reply_or_refusal(self, command: Prepare) -> Reply | None:
-        """The reply to a `Prepare` that gets no locks now; None if it gets them."""
+    def earlier_reply_or_refusal(self, command: Prepare, is_instant: bool = False) -> Reply | None:
+        """The reply to a `Prepare` that gets no locks now, or None. `is_instant`: see `WaitQueue.refusal`."""
         if known := self.earlier_reply(command.txn):
             return known
         if not all(write.key for write in command.writes):
             return error_messages.EMPTY_KEY
-        return self._prepare_refusal(command)
+        return self._prepare_refusal(command, is_instant)
 
     def _lock_first(self, command: LockFirst) -> Reply:
         locks, reads, writes = self._locks, command.reads, _in_order(command.writes)
         deleted = [each.keys for each in command.deletions]
         refused = self.earlier_reply(command.txn) or self.not_lockable([*reads, *deleted], writes)
-        if found := refused or self.busy((), writes):
+        if found := refused or self.busy((), writes) or self._waiter_before(command, writes, deleted):
             return found
         if not all(write.key for write in writes):
             return error_messages.EMPTY_KEY
@@ -421,7 +434,7 @@ class Shard(GroupMachine):
         self._state.prepared = self._index
         return BatchLocked(self._index, checked.refused, checked.blocked, checked.pairs)
 
-    def _check_batch(self, command: LockBatch) -> BatchLocked:
+    def _check_batch(self, command: LockBatch, is_instant: bool = False) -> BatchLocked:
         """The reply to a new `LockBatch`, without its locks."""
         wanting: list[BatchPart] = []
         refused: list[int] = []
@@ -429,16 +442,17 @@ class Shard(GroupMachine):
         room = MAX_BATCH_WANTED_BYTES
         for part in command.parts:
             size = sum([len(pair.value) for pair in self._wanted_pairs([part])]) if part.needs_values else 0
-            if size > min(room, MAX_WANTED_BYTES) or not self.may_lock(part):
+            if size > min(room, MAX_WANTED_BYTES) or not self.may_lock(part, command.txn, is_instant):
                 refused.append(part.place)
-                if (lock := self._lock_against(part)) is not None:
+                lock = self._lock_against(part) or self._waiter_against(part, command.txn, is_instant)
+                if lock is not None:
                     blocked[part.place] = lock
             elif part.wanted:
                 wanting.append(part)
                 room -= size
         return BatchLocked(0, tuple(refused), blocked, self._wanted_pairs(wanting))
 
-    def may_lock(self, part: BatchPart) -> bool:
+    def may_lock(self, part: BatchPart, txn: TxnId, is_instant: bool) -> bool:
         """True if a part of a batch passes the checks of a `Prepare`. Other parts of the batch don't count."""
         for write in part.writes:
             if not (self.is_lockable(write.key) and self._locks.is_free(write.key)):
@@ -446,6 +460,8 @@ class Shard(GroupMachine):
         for key in part.wanted + part.reads:
             if not self.is_lockable(key) or self._locks.writer(key) or self._locks.is_in_deleted_range(key):
                 return False
+        if self._queue.ages and self._waiter_against(part, txn, is_instant) is not None:
+            return False
         return self.are_unchanged(part.reads, part.start)
 
     def are_unchanged(self, keys: list[bytes], start: Timestamp) -> bool:
@@ -492,6 +508,8 @@ class Shard(GroupMachine):
         writes = tuple([Write(key, b"", sub) for sub, key in enumerate(command.writes)])
         if (holder := locks.conflict((), writes)) is not None:
             return Busy(*locks.with_age(holder))
+        if (busy := self._waiter_before(command, writes, ())) is not None:
+            return busy
         writers = sorted({holder for keys in merged(command.reads) for holder in locks.writers(keys)})
         return self._lock(command, command.reads, writes, Reserved(tuple(map(locks.with_age, writers))))
 
@@ -503,7 +521,7 @@ class Shard(GroupMachine):
             return TooLate()
         return None
 
-    def _prepare_refusal(self, command: Prepare) -> Reply | None:
+    def _prepare_refusal(self, command: Prepare, is_instant: bool = False) -> Reply | None:
         """The reason why this transaction can't have its locks now, or None."""
         reads, writes, start = command.reads, command.writes, command.txn.start
         if refused := self.not_lockable(reads, writes):
@@ -511,7 +529,7 @@ class Shard(GroupMachine):
         for keys in reads:  # Checked before the locks: if something has changed, there is nothing to wait for.
             if changed_since(self._table, keys, start):
                 return Changed(keys)
-        return self.busy(reads, writes)
+        return self.busy(reads, writes) or self._waiter_before(command, writes, (), is_instant)
 
     def not_lockable(self, reads: Sequence[KeyRange], writes: Sequence[Write]) -> NotMine | None:
         """The refusal if this group gives no locks on one of these keys, or None."""
@@ -604,6 +622,39 @@ class Shard(GroupMachine):
             old, new = done
             self._changes.append(Change(timestamp, key, old and _REPLACED, new, sub))
         self._newest = max(self._newest, timestamp)
+
+    # ---- The wait queue ----------------------------------------------------------------------------------------------
+
+    def _enqueue(self, command: Enqueue) -> Reply:
+        self._queue.add(command, self._now)
+        return Enqueued(max([age.arrival for age in self._queue.ages.values()]))
+
+    def _dequeue(self, command: Dequeue) -> Reply:
+        self._queue.remove(command.waiter)
+        return Done()
+
+    def _holder_against(self, place: Enqueue) -> Busy | None:
+        ranges = [keys for keys in place.writes if not is_one_key(keys)]
+        if ranges and (holders := self._locks.holders_in(ranges)):
+            return Busy(*self._locks.with_age(min(holders)))
+        return self.busy(place.reads, [Write(keys.start, None, 0) for keys in place.writes])
+
+    def _waiter_before(
+        self, command: Prepare | Reserve, writes: Sequence[Write], deleted: Sequence[KeyRange], is_instant: bool = False
+    ) -> Busy | None:
+        if not self._queue.ages or command.first_start == HAD_TURN:
+            return None
+        written = [range_of(write.key) for write in writes]
+        return self._queue.refusal(command.txn, command.reads, [*written, *deleted], is_instant)
+
+    def _waiter_against(self, part: BatchPart, txn: TxnId, is_instant: bool) -> tuple[bytes, Busy] | None:
+        for write in part.writes:
+            if (busy := self._queue.refusal(txn, (), (range_of(write.key),), is_instant)) is not None:
+                return write.key, busy
+        for key in part.wanted + part.reads:
+            if (busy := self._queue.refusal(txn, (range_of(key),), (), is_instant)) is not None:
+                return key, busy
+        return None
 
     # ---- Clean-up ----------------------------------------------------------------------------------------------------
 

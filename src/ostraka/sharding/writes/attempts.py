@@ -13,7 +13,10 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from ostraka.database.commands import (
+    DeleteRange,
+    Put,
     Reply,
+    Txn,
 )
 from ostraka.database.features import Feature
 from ostraka.errors import (
@@ -24,6 +27,7 @@ from ostraka.errors import (
 from ostraka.model.ids import GroupId, Instant, NodeId
 from ostraka.sharding.commands import (
     ABORTED,
+    HAD_TURN,
     RESERVER,
     Abort,
     Busy,
@@ -49,8 +53,9 @@ from ostraka.sharding.commands import (
     TxnId,
     Write,
 )
-from ostraka.sharding.footprints import Footprint, lock_commands
+from ostraka.sharding.footprints import Footprint, claim_of, lock_commands
 from ostraka.sharding.groups import overlay
+from ostraka.sharding.queuing import Queuing, Retries
 from ostraka.sharding.read_memory import Share
 from ostraka.sharding.reads import MAX_MOVE_PAUSE, MOVE_PAUSE
 from ostraka.sharding.recovery import propose, resolve, wait_for_holder
@@ -74,15 +79,6 @@ Reevaluate = Callable[[], Work[Terms | None]]
 """Evaluates a transaction again while it has its locks. Returns its new terms; None if it needs other locks now."""
 
 
-class Retries:
-    """The knowledge from a request's earlier attempts on the general way."""
-
-    def __init__(self) -> None:
-        self.refusal: Reply | None = None  # That of the last attempt. None: this one is the first.
-        self.conflict: bytes | None = None  # The start of the last range that was changed during an attempt.
-        self.first_start: Timestamp = 0
-
-
 class Attempts:
     """The attempts of one coordinator."""
 
@@ -90,13 +86,11 @@ class Attempts:
         self, ledger: GroupId, node: NodeId, life: int, version: Callable[[], int], now: Callable[[], Instant]
     ) -> None:
         self._ledger: Final = ledger
-        self._node: Final = node
-        self._life: Final = life
-        self._number = 0
         self._version: Final = version
         self._known_version = 0
-        self.queues: Final = KeyQueues()
-        self.batches: Final = Batches(ledger, self.new_txn, now)
+        self.queuing: Final = Queuing(ledger, node, life, self.knows)
+        self.queues: Final = KeyQueues(self.queuing.is_on)
+        self.batches: Final = Batches(ledger, self.queuing, now)
         self._cautious = 0  # The number of the next attempts that ask first: see `CAUTIOUS_ATTEMPTS`.
         self.ending_reservations: Final[dict[bytes, Resolve]] = {}  # The ledger's, by the request that commits.
 
@@ -111,9 +105,14 @@ class Attempts:
         if request in self.ending_reservations:
             yield Start(propose(self._ledger, self.ending_reservations.pop(request)))
 
-    def new_txn(self, start: Timestamp) -> TxnId:
-        self._number += 1
-        return TxnId(start, self._node, self._life, self._number)
+    def await_turn(self, retries: Retries, request: Footprint | Put | DeleteRange | Txn) -> Work[None]:
+        """Wait in the groups' queues, if an earlier attempt has lost against another request. `run` ends the turn.
+
+        Until then, the caller must wait for no other writer, which might be queued behind it.
+        """
+        retries.end_turn()
+        if retries.age is not None and self.queuing.is_on():
+            retries.turn = yield from self.queuing.wait(claim_of(request), retries.age)
 
     def repeat(self, ticket: Ticket | None, attempt: Callable[[Retries], Work[Reply]]) -> Work[Reply]:
         """Try batches while the ticket allows it, and then the general way. Returns the first reply that is final."""
@@ -123,8 +122,15 @@ class Attempts:
                 if (done := (yield from self.batches.commit(ticket))) is not None:
                     return done
                 self._cautious = CAUTIOUS_ATTEMPTS
+                retries.first_start = ticket.first_start
+                retries.age = ticket.age
                 continue
-            reply = retries.refusal = yield from attempt(retries)
+            try:
+                reply = retries.refusal = yield from attempt(retries)
+            except Exception as error:  # Not `finally`, which the garbage collector would run, too.
+                retries.end_turn()
+                raise error
+            retries.end_turn()
             if isinstance(reply, Changed):
                 retries.conflict = reply.range.start
             elif isinstance(reply, NotMine):
@@ -133,15 +139,17 @@ class Attempts:
             elif not (isinstance(reply, Busy | TooLate | Forgotten) or reply == Outcome(ABORTED)):
                 return reply
 
-    def run_on_terms(
-        self, snapshot: Snapshot, first_start: Timestamp, footprint: Footprint, terms: Terms
-    ) -> Work[Reply]:
-        return self.run(self.new_txn(snapshot.timestamp), first_start, snapshot, footprint, terms)
+    def run_on_terms(self, snapshot: Snapshot, retries: Retries, footprint: Footprint, terms: Terms) -> Work[Reply]:
+        """Run one attempt of a transaction without reads."""
+        retries.first_start = retries.first_start or snapshot.timestamp
+        yield from self.await_turn(retries, footprint)
+        txn = self.queuing.new_txn(snapshot.timestamp, retries.turn)
+        return (yield from self.run(txn, retries, snapshot, footprint, terms))
 
     def run(
         self,
         txn: TxnId,
-        first_start: Timestamp,
+        retries: Retries,
         snapshot: Snapshot,
         footprint: Footprint,
         terms: Terms,
@@ -152,14 +160,30 @@ class Attempts:
 
         Returns the commit's `Outcome`, or the reply that is the reason why it was not executed.
         """
-        commands = dict(lock_commands(footprint, snapshot, txn, first_start))
+        has_queues = self.queuing.is_on()
+        had_turn = has_queues and request in self.ending_reservations
+        commands = dict(lock_commands(footprint, snapshot, txn, HAD_TURN if had_turn else retries.first_start))
+        attempt = _Attempt(self._ledger, txn, retries.first_start, request, terms, has_queues)
+        try:
+            reply = yield from self._run(attempt, commands, request, reevaluate)
+        except Exception as error:
+            retries.end_turn()
+            raise error
+        retries.end_turn()
+        if has_queues and isinstance(reply, Busy | Changed):
+            retries.age = retries.age or self.queuing.new_age(retries.first_start)
+            yield from self.end_reservation(request)  # A waiter must have no locks.
+        return reply
+
+    def _run(
+        self, attempt: _Attempt, commands: _Commands, request: bytes, reevaluate: Reevaluate | None
+    ) -> Work[Reply]:
         locks_first = any(isinstance(each, LockFirst) for each in commands.values())
         has_puts = any(map(_has_puts, commands.values()))
         if self._cautious and not locks_first and (expected := (yield from self._expected_refusal(commands))):
             return expected
         # The ledger gets a `Prepare` together with the `Decide`, after all other groups.
         own = None if locks_first else commands.pop(self._ledger, None)
-        attempt = _Attempt(self._ledger, txn, first_start, request, terms)
         try:
             if locks_first:
                 yield from self.end_reservation(request)
@@ -177,7 +201,7 @@ class Attempts:
             failure = error
         else:
             yield from attempt.release(reply.timestamp if isinstance(reply, Outcome) else ABORTED)
-            if isinstance(reply, Busy):
+            if isinstance(reply, Busy) and not self.queuing.is_on():
                 yield from attempt.wait_for(attempt.busy_group, reply)
             return reply
         yield from attempt.release(ABORTED)
@@ -193,7 +217,8 @@ class Attempts:
             if isinstance(reply, Changed):
                 return reply
             if isinstance(reply, Busy) and reply.holder.node != RESERVER:  # Its own reservation is about to end.
-                yield from wait_for_holder(self._ledger, group, reply, None)
+                if not self.queuing.is_on():
+                    yield from wait_for_holder(self._ledger, group, reply, None)
                 return reply
         return None
 
@@ -201,10 +226,14 @@ class Attempts:
 class _Attempt:
     """The steps of one attempt. If one raises NotExecuted, nothing can commit the attempt any more.
 
-    With locks in other groups, it does not wait for an older transaction, which could be waiting for these locks.
+    With wait queues, it ends when it meets a lock. Without them, it waits for the holder, unless that one is older and
+    could be waiting for this attempt's locks in other groups.
     """
 
-    def __init__(self, ledger: GroupId, txn: TxnId, first_start: Timestamp, request: bytes, terms: Terms) -> None:
+    def __init__(
+        self, ledger: GroupId, txn: TxnId, first_start: Timestamp, request: bytes, terms: Terms, has_queues: bool
+    ) -> None:
+        self._has_queues: Final = has_queues
         self.busy_group = ledger  # The group of the refusal `Busy`.
         self._ledger: Final = ledger
         self._txn: Final = txn
@@ -225,7 +254,7 @@ class _Attempt:
                     return reply
             blocked = [(group, each) for group, each in zip(missing, replies, strict=True) if isinstance(each, Busy)]
             for group, busy in blocked:
-                if len(commands) > 1 and self._is_younger(busy):
+                if self._has_queues or (len(commands) > 1 and self._is_younger(busy)):
                     self.busy_group = group
                     return busy
             for group, busy in blocked:
@@ -288,7 +317,7 @@ class _Attempt:
         try:
             while True:
                 reply = yield from self._propose_decision(command)
-                if not isinstance(reply, Busy) or (self._locked and self._is_younger(reply)):
+                if not isinstance(reply, Busy) or self._has_queues or (self._locked and self._is_younger(reply)):
                     break
                 try:
                     yield from self.wait_for(self._ledger, reply)

@@ -7,8 +7,9 @@
 
 The ledger's own keys are read without locks in step 1, and checked and written in step 3.
 
-A batch has one id, one record of locks in each group, and one outcome. It never waits for a lock: it skips each
-transaction that a group refuses. That one joins a later batch, or takes the general way.
+A batch has one id, one record of locks in each group, and one outcome. It never waits while it has locks: it skips
+each transaction that a group refuses. Those that were refused at the same key form a batch that first waits for its
+turn: see `queuing`. The others join the next batch, or take the general way.
 
 Evidence: tests/sharding/test_batches.py. Reasons: docs/decisions/0063-two-ways-to-commit.md.
 """
@@ -42,18 +43,20 @@ from ostraka.sharding.commands import (
     TxnId,
     Write,
 )
+from ostraka.sharding.footprints import Claim
 from ostraka.sharding.groups.execution import moved_to, revision_after
 from ostraka.sharding.groups.lease_spans import spans_by_lease
+from ostraka.sharding.groups.locks import range_of
 from ostraka.sharding.groups.overlay import DELETED_KEY_BYTES
 from ostraka.sharding.leases import in_session
+from ostraka.sharding.queuing import QueuedAttempt, Queuing
 from ostraka.sharding.reads import READ_CLOCK
-from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose
+from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose, wait_for_holder
 from ostraka.sharding.returning_callers import MAX_CALLER_WAIT, ReturningCallers
 from ostraka.sharding.routing import owner_of
 from ostraka.sharding.steps import Ask, Pause, Propose, Signal, Start, Wait, Work
-from ostraka.sharding.tickets import BusyKey, Execution, Pairs, Ticket
-from ostraka.sharding.writes.busy_keys import BusyKeys
-from ostraka.sharding.writes.key_queues import BURST_PAUSE, MAX_BURST
+from ostraka.sharding.tickets import Execution, Obstacle, Pairs, Ticket
+from ostraka.sharding.writes.key_queues import UNORDERED_PAUSE, UNORDERED_WRITERS
 
 MAX_BATCH_TICKETS: Final = 256
 MAX_BATCH_BYTES: Final = 256 << 10
@@ -68,6 +71,9 @@ GROUP_TIMEOUT: Final[Duration] = 500 * MILLISECOND
 """The time after which a batch goes on without the groups that have not answered, unless the ledger is slow, too."""
 assert GROUP_TIMEOUT < HOLDER_TIMEOUT
 
+MAX_UNORDERED_PAUSE: Final[Duration] = 50 * MILLISECOND
+"""Before command version 15, the longest time for which a batch leaves its keys to other nodes."""
+
 UNDECIDED: Final = (
     "the request may have been executed, since the group that decides it did not answer in time; read the data to find "
     "out"
@@ -75,7 +81,10 @@ UNDECIDED: Final = (
 
 
 class _Batch:
-    def __init__(self) -> None:
+    def __init__(self, obstacle: Obstacle | None = None) -> None:
+        self.obstacle: Final = obstacle  # None: it needs no turn.
+        self.has_claim = False  # True once its places are chosen. They may lack keys of later tickets.
+        self.turn: QueuedAttempt | None = None
         self.tickets: Final[list[Ticket]] = []
         self.size = 0
         self.keys: Final[set[bytes]] = set()  # The keys that its tickets may write.
@@ -92,21 +101,25 @@ class _Batch:
         self.left: Final = Signal()  # Later batches wait for it no more.
         self.ended: Final = Signal()
 
+    @property
+    def is_full(self) -> bool:
+        return len(self.tickets) >= MAX_BATCH_TICKETS or self.size >= MAX_BATCH_BYTES
+
 
 class Batches:
     """The batches of one coordinator."""
 
-    def __init__(self, ledger: GroupId, new_txn: Callable[[Timestamp], TxnId], now: Callable[[], Instant]) -> None:
+    def __init__(self, ledger: GroupId, queuing: Queuing, now: Callable[[], Instant]) -> None:
         self._ledger: Final = ledger
-        self._new_txn: Final = new_txn
+        self._queuing: Final = queuing
         self._now: Final = now
         self._next: _Batch | None = None  # The batch that takes new tickets.
         self._begun: Final[list[_Batch]] = []
         self._under_way = 0  # The number of their tickets.
-        self._burst = 0  # The number of batches that have locked a busy key since the last pause.
+        self._burst = 0  # See `_pause_without_queues`.
         self._silent: Final[set[GroupId]] = set()  # Groups whose answer is overdue. They must not delay other groups.
         self._decision_time: Duration = 0
-        self._busy_keys: Final = BusyKeys(ledger)
+        self._waiting: Final[dict[bytes, _Batch]] = {}  # The last batch that waits for each key.
         self._callers: Final = ReturningCallers()
         self._returned = Signal()
 
@@ -120,8 +133,6 @@ class Batches:
 
         Raises OutcomeUnknown if it may have been executed.
         """
-        if ticket.busy_key is not None:
-            yield Wait(ticket.busy_key.unlocked)
         try:
             yield from self.join([ticket])
         except TimedOut as error:
@@ -136,7 +147,7 @@ class Batches:
 
         `permissions.permitted` sees only the first ticket. Further ones must have their version of users and roles.
         """
-        batch = self._next or _Batch()
+        batch = self._batch_for(tickets[0])
         first, keys = len(batch.tickets), batch.keys
         for ticket in tickets:
             ticket.attempts_left -= 1
@@ -147,9 +158,8 @@ class Batches:
             for key, _ in ticket.writes:
                 keys.add(key)
         if first == 0:
-            self._next = batch
-            yield Start(self._run(batch))
-        elif len(batch.tickets) >= MAX_BATCH_TICKETS or batch.size >= MAX_BATCH_BYTES:
+            yield Start(self._run(batch) if batch.obstacle is None else self._run_in_turn(batch, batch.obstacle))
+        elif batch is self._next and batch.is_full:
             self._next = None
             batch.due.give()
         if self._callers.count(len(tickets)) and not self._returned.happened:
@@ -160,23 +170,52 @@ class Batches:
             batch.skipped.update(range(first, first + len(tickets)))
             raise error
 
+    def _batch_for(self, ticket: Ticket) -> _Batch:
+        obstacle, ticket.obstacle = ticket.obstacle, None
+        if obstacle is None:
+            self._next = self._next or _Batch()
+            return self._next
+        batch = self._waiting.get(obstacle.key)
+        # A ticket may try once to share the turn of earlier ones. After that, it needs places for all its own keys.
+        if batch is None or batch.is_full or (batch.has_claim and ticket.age is not None):
+            batch = self._waiting[obstacle.key] = _Batch(obstacle)
+        ticket.age = ticket.age or self._queuing.new_age(ticket.first_start)
+        return batch
+
+    def _run_in_turn(self, batch: _Batch, obstacle: Obstacle) -> Work[None]:
+        try:
+            yield Pause(0)
+            age = min([each.age for each in batch.tickets if each.age is not None])
+            if self._queuing.is_on():
+                batch.has_claim = True
+                batch.turn = yield from self._queuing.wait(_claim_of(batch.tickets), age)
+            else:
+                rank = age.first_start, self._queuing.new_txn(age.first_start)
+                yield from wait_for_holder(self._ledger, obstacle.group, obstacle.busy, rank)
+        except (NotExecuted, OutcomeUnknown):
+            pass  # Some tickets may not need the group that has failed.
+        finally:
+            if self._waiting.get(obstacle.key) is batch:
+                del self._waiting[obstacle.key]
+        yield Start(self._run(batch))  # It gets a new time limit, since its last tickets have only just come.
+
     def _run(self, batch: _Batch) -> Work[None]:
         try:
-            yield from self._collect(batch)
+            if batch.obstacle is None:
+                yield from self._collect(batch)
             began = self._now()
             self._begun.append(batch)
             self._under_way += len(batch.tickets)
             snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
-            txn = self._new_txn(snapshot.timestamp)
+            txn = self._queuing.new_txn(snapshot.timestamp, batch.turn)
             yield from self._prepare(batch, txn, snapshot.ranges)
             execution = _execute(batch, txn.start)
             if execution.results:
                 yield from self._decide(batch, txn, execution)
-                waits = [each.busy_key for each in batch.tickets if each.busy_key and each.result is not None]
-                if wanted := [each for each in waits if each.has_rivals]:
-                    yield from self._busy_keys.end_turn(wanted, txn, self._now() - began)
-                else:
+                if batch.obstacle is None:
                     yield from self._await_callers(batch, self._now() - began)
+                if batch.parts and not self._queuing.is_on():
+                    yield from self._pause_without_queues(batch, self._now() - began)
         except (NotExecuted, OutcomeUnknown):
             pass  # Each ticket tells whether it may have been executed.
         except Exception as unexpected:  # Not `finally`, which the garbage collector would run, too.
@@ -188,7 +227,18 @@ class Batches:
         # In this order, a group gets the `Resolve` first, and the commands of the next writers in the same entry.
         self._let_next_begin(batch)
         batch.ended.give()
+        if batch.turn is not None:
+            batch.turn.ended.give()
         batch.decided.give()
+
+    def _pause_without_queues(self, batch: _Batch, duration: Duration) -> Work[None]:
+        """Leave a batch's keys to other nodes, if it had to wait for them, or after `UNORDERED_WRITERS` batches."""
+        self._burst += batch.has_busy_key
+        if batch.obstacle is not None or self._burst >= UNORDERED_WRITERS:
+            self._burst = 0
+            batch.ended.give()
+            batch.decided.give()
+            yield Pause(min(UNORDERED_PAUSE + duration, MAX_UNORDERED_PAUSE))
 
     def _let_next_begin(self, batch: _Batch) -> None:
         if batch in self._begun:
@@ -219,14 +269,10 @@ class Batches:
             if self.is_busy:
                 yield Wait(batch.due, MAX_BATCH_WAIT)
             yield Pause(0)
-            while (earlier := self._rival_of(batch)) is not None or self._burst >= MAX_BURST:
-                if earlier is None:  # Each batch follows the release of the last, so other nodes need this chance.
-                    self._burst = 0
-                    yield Pause(BURST_PAUSE)
-                else:
-                    batch.has_busy_key = True
-                    yield Wait(earlier.left)
-                    yield Pause(0)
+            while (earlier := self._rival_of(batch)) is not None:
+                batch.has_busy_key = True
+                yield Wait(earlier.left)
+                yield Pause(0)
         finally:
             if self._next is batch:
                 self._next = None
@@ -239,24 +285,13 @@ class Batches:
 
     def _prepare(self, batch: _Batch, txn: TxnId, ranges: Sequence[OwnedRange]) -> Work[None]:
         """Lock and read the keys. Skip the transactions that lack some of their locks."""
-        ledger, repeated = self._ledger, set[int]()
-        for place, ticket in enumerate(batch.tickets):
-            if self._busy_keys.awaited and (busy_key := self._awaited_key(ticket)) is not None:
-                ticket.wait_for(busy_key)
-                batch.skipped.add(place)
-                continue
-            _add_parts(batch.parts, ranges, ticket, place)
-            if ticket.first_start:
-                repeated.add(place)
-            ticket.first_start = ticket.first_start or txn.start
-        # Without locks, a transaction could lose against other nodes for ever.
-        if not (repeated and any(part.place in repeated for part in batch.parts.get(ledger, ()))):
-            batch.own = tuple(batch.parts.pop(ledger, ()))
+        ledger = self._ledger
+        asked = self._divide(batch, txn.start, ranges)
         batch.awaited.update(batch.parts.keys() - self._silent)
         for group in sorted(batch.awaited):
             yield Start(self._hold_locks(batch, group, LockBatch(txn, tuple(batch.parts[group]))))
-        if wanting := [replace(part, writes=[]) for part in batch.own if part.wanted]:
-            batch.replies[ledger] = yield Ask(ledger, LockBatch(txn, tuple(wanting)))
+        if asked:
+            batch.replies[ledger] = yield Ask(ledger, LockBatch(txn, tuple(asked)))
         if batch.awaited:
             yield Wait(batch.prepared, max(GROUP_TIMEOUT, 3 * self._decision_time))
         self._silent.update(batch.awaited)
@@ -268,7 +303,26 @@ class Batches:
         for group, reply in list(batch.replies.items()):
             batch.skipped.update(reply.refused)
             if reply.refused:
-                yield from self._note_refusals(batch, txn, group, reply)
+                _note_refusals(batch, group, reply)
+
+    def _divide(self, batch: _Batch, start: Timestamp, ranges: Sequence[OwnedRange]) -> list[BatchPart]:
+        """Make the parts for each group. Returns those that the ledger's replica must read or check without locks."""
+        repeated = set[int]()
+        for place, ticket in enumerate(batch.tickets):
+            if ticket.first_start:
+                repeated.add(place)
+            ticket.first_start = ticket.first_start or start
+            if self._waiting and batch.obstacle is None and (obstacle := self._known_obstacle(ticket)) is not None:
+                ticket.wait_for(obstacle)
+                batch.skipped.add(place)
+            elif place not in batch.skipped:
+                _add_parts(batch.parts, ranges, ticket, place)
+        # Without locks or a turn, a transaction that reads could lose against other nodes for ever.
+        own = batch.parts.get(self._ledger, [])
+        if repeated and batch.turn is None and any(part.wanted and part.place in repeated for part in own):
+            return []
+        batch.own = tuple(batch.parts.pop(self._ledger, ()))
+        return [_without_values(part) for part in own if part.wanted or part.place in repeated]
 
     def _hold_locks(self, batch: _Batch, group: GroupId, command: LockBatch) -> Work[None]:
         """Lock keys in one group, and release them when the batch has ended, which may be before the group answers."""
@@ -287,21 +341,10 @@ class Batches:
             if batch.outcome is not None:
                 yield from propose(group, Resolve(((command.txn, batch.outcome.for_groups),)), persistent=True)
 
-    def _note_refusals(self, batch: _Batch, txn: TxnId, group: GroupId, reply: BatchLocked) -> Work[None]:
-        """Let the commands that have met a lock wait for its key. All others take the general way."""
-        for place in reply.refused:
-            ticket = batch.tickets[place]
-            if place not in reply.blocked or ticket.request:
-                ticket.attempts_left = 0
-                continue
-            key, busy = reply.blocked[place]
-            age, is_newcomer = (ticket.first_start, txn), ticket.busy_key is None
-            ticket.wait_for((yield from self._busy_keys.wait(key, group, busy, age, is_newcomer)))
-
-    def _awaited_key(self, ticket: Ticket) -> BusyKey | None:
+    def _known_obstacle(self, ticket: Ticket) -> Obstacle | None:
         for key, _ in () if ticket.request else ticket.writes:
-            if key in self._busy_keys.awaited:
-                return self._busy_keys.awaited[key]
+            if key in self._waiting:
+                return self._waiting[key].obstacle
         return None
 
     def _decide(self, batch: _Batch, txn: TxnId, execution: Execution) -> Work[None]:
@@ -326,8 +369,6 @@ class Batches:
             _places_by_lease(execution.leased),
             spans_by_lease([(key, value) for _, key, value in execution.leased]),
         )
-        if locked and batch.has_busy_key:
-            self._burst += 1
         batch.outcome = None
         for ticket in tickets.values():
             ticket.is_in_doubt = True
@@ -355,6 +396,27 @@ class Batches:
         if not isinstance(reply, Outcome):
             raise doubt
         return reply
+
+
+def _note_refusals(batch: _Batch, group: GroupId, reply: BatchLocked) -> None:
+    """Let the commands that have met a lock or a waiter wait for its key. All others take the general way."""
+    for place in reply.refused:
+        ticket = batch.tickets[place]
+        if place not in reply.blocked or ticket.request:
+            ticket.attempts_left = 0
+        else:
+            key, busy = reply.blocked[place]
+            ticket.wait_for(Obstacle(key, group, busy))
+
+
+def _claim_of(tickets: list[Ticket]) -> Claim:
+    reads = {key for ticket in tickets for key in ticket.wanted}
+    writes = {key for ticket in tickets for key, _ in ticket.writes}
+    return Claim([range_of(key) for key in sorted(reads)], [range_of(key) for key in sorted(writes)])
+
+
+def _without_values(part: BatchPart) -> BatchPart:
+    return replace(part, writes=[Write(key, None, sub) for key, _, sub in part.writes])
 
 
 def _execute(batch: _Batch, start: Timestamp) -> Execution:

@@ -1,7 +1,8 @@
 """Execution of puts, deletions and etcd's transactions on the newest versions.
 
 A small command commits in one of the `batches`. Any other takes the general way: evaluate, lock, decide. If another
-transaction changes what it has read, its next attempts lock the keys first, so that it can't lose for ever.
+transaction changes what it has read, its next attempts wait for their turn before they read. Without wait queues, they
+lock the keys first.
 """
 
 from __future__ import annotations
@@ -44,6 +45,7 @@ from ostraka.sharding.groups.execution import as_txn, committed_at, is_plain, wi
 from ostraka.sharding.groups.locks import contains
 from ostraka.sharding.groups.registry import LEASE_FULL
 from ostraka.sharding.leases import Leases, in_session, leases_of
+from ostraka.sharding.queuing import Retries
 from ostraka.sharding.read_memory import ReadMemory, Share
 from ostraka.sharding.reads import (
     READ_CLOCK,
@@ -54,7 +56,7 @@ from ostraka.sharding.reads import (
 from ostraka.sharding.routing import keys_of, parts_of
 from ostraka.sharding.steps import Ask, Work
 from ostraka.sharding.tickets import Ticket, ticket_of
-from ostraka.sharding.writes.attempts import Attempts, Retries, with_room_for
+from ostraka.sharding.writes.attempts import Attempts, with_room_for
 from ostraka.sharding.writes.evaluation import Evaluation
 
 RESULT_LOST: Final = "the transaction was executed, but its last read could not be answered: read the data again"
@@ -141,8 +143,10 @@ class Executor:
         known: Snapshot | None = None
         if retries.refusal is None and _only_puts(command):  # It reads nothing, so it needs no fresh snapshot.
             known = yield Ask(self._ledger, READ_CLOCK)
-        locks_first = retries.conflict is not None and self._attempts.knows(Feature.RANGE_LOCKS)
         leases = yield from self._leases.alive(leases_of(command) if known is None else ())
+        yield from self._attempts.await_turn(retries, command)
+        is_unprotected = retries.conflict is not None and retries.turn is None
+        locks_first = is_unprotected and self._attempts.knows(Feature.RANGE_LOCKS)
         snapshot = known or (yield from fresh_snapshot(self._ledger))
         retries.first_start = retries.first_start or snapshot.timestamp
         evaluation = Evaluation(self._ledger, snapshot, command, share)
@@ -157,8 +161,9 @@ class Executor:
                 return response
         terms = in_session(self._leases.terms(leases, footprint.writes), session, response)
         reevaluate = partial(_reevaluate, evaluation, leases, footprint, terms)
-        txn, locks = self._attempts.new_txn(snapshot.timestamp), footprint._replace(locks_first=locks_first)
-        attempt = self._attempts.run(txn, retries.first_start, snapshot, locks, terms, b"", reevaluate)
+        txn = self._attempts.queuing.new_txn(snapshot.timestamp, retries.turn)
+        locks = footprint._replace(locks_first=locks_first)
+        attempt = self._attempts.run(txn, retries, snapshot, locks, terms, b"", reevaluate)
         reply = yield from with_room_for(footprint.writes, attempt, share)
         if isinstance(reply, Answered):
             return reply.result

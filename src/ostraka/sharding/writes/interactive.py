@@ -55,6 +55,7 @@ from ostraka.sharding.groups.locks import is_one_key, merged, range_of
 from ostraka.sharding.groups.registry import LEASE_FULL
 from ostraka.sharding.groups.sorted_keys import SortedKeys
 from ostraka.sharding.leases import Leases
+from ostraka.sharding.queuing import Retries
 from ostraka.sharding.read_memory import ReadMemory, Share
 from ostraka.sharding.reads import (
     RANGE_TOO_LARGE,
@@ -65,7 +66,7 @@ from ostraka.sharding.reads import (
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.steps import Ask, ReadIndex, Work
 from ostraka.sharding.tickets import CommitId, Ticket, ticket_of
-from ostraka.sharding.writes.attempts import Attempts, Retries, with_room_for
+from ostraka.sharding.writes.attempts import Attempts, with_room_for
 
 
 class Committed(NamedTuple):
@@ -170,12 +171,14 @@ class Committer:
     def _attempt(self, snapshot: Snapshot, footprint: Footprint, request: CommitId, retries: Retries) -> Work[Reply]:
         """Returns the commit's `Outcome`, or the reason to try again. Raises if no attempt can succeed."""
         start = request.start
+        retries.first_start = request.first_start
+        yield from self._attempts.await_turn(retries, footprint)
         if retries.refusal is not None:
             is_moving = isinstance(retries.refusal, NotMine)
             snapshot = yield from (fresh_snapshot(self._ledger) if is_moving else snapshot_since(self._ledger, start))
         leases = tuple(sorted({each.value.lease for each in footprint.writes if isinstance(each.value, Leased)}))
-        txn, terms = self._attempts.new_txn(start), self._leases.terms(leases, footprint.writes)
-        reply = yield from self._attempts.run(txn, request.first_start, snapshot, footprint, terms, request.id)
+        txn, terms = self._attempts.queuing.new_txn(start, retries.turn), self._leases.terms(leases, footprint.writes)
+        reply = yield from self._attempts.run(txn, retries, snapshot, footprint, terms, request.id)
         if isinstance(reply, Busy | NotMine) or (isinstance(reply, Outcome) and reply.timestamp):
             return reply
         if reply == LEASE_FULL and (yield from self._leases.find_room(terms)):

@@ -2,25 +2,24 @@
 
 Without them, all writers of a busy key would propose their commands whenever its lock is released, and all but one
 would be refused. A transaction that has read the key also learns here that it was changed, without asking its group.
-The queues are only for speed: the data groups hold the locks.
-
-The next writer's command follows the release of the lock in the log, often in the same entry. So writers on other nodes
-would never find the key unlocked. They get a chance after `MAX_BURST` writers.
+The queues are only for speed: the data groups hold the locks, and their wait queues order the nodes.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from ostraka.model.ids import MILLISECOND, Duration
 from ostraka.sharding.commands import Timestamp
 from ostraka.sharding.steps import Pause, Signal, Wait, Work
 
-MAX_BURST: Final = 16
-"""The number of writers of a key on this node that follow each other without a pause."""
+UNORDERED_WRITERS: Final = 16
+UNORDERED_PAUSE: Final[Duration] = 5 * MILLISECOND
+"""Before command version 15, a node pauses for this time after this many successive writers of a key.
 
-BURST_PAUSE: Final[Duration] = 5 * MILLISECOND
-"""The pause for writers on other nodes. They must learn that the lock was released, and reach the leader."""
+Each one follows the release of the last in the same entry. Without wait queues, other nodes would never get the key.
+"""
 
 
 class _Queue:
@@ -35,7 +34,8 @@ class _Queue:
 class KeyQueues:
     """One queue for each key that is being written. The first writer works, and the others wait."""
 
-    def __init__(self) -> None:
+    def __init__(self, has_wait_queues: Callable[[], bool]) -> None:
+        self._has_wait_queues: Final = has_wait_queues
         self._queues: Final[dict[bytes, _Queue]] = {}
 
     def __len__(self) -> int:
@@ -55,8 +55,8 @@ class KeyQueues:
         try:
             yield Wait(signal)
             queue.served += 1
-            if queue.served % MAX_BURST == 0:
-                yield Pause(BURST_PAUSE)
+            if queue.served % UNORDERED_WRITERS == 0 and not self._has_wait_queues():
+                yield Pause(UNORDERED_PAUSE)
         except BaseException as error:
             if signal.happened:
                 self.leave(key)

@@ -40,6 +40,7 @@ from ostraka.simulation.judges.rules import rule_of, violated_rule
 from ostraka.simulation.tools.scenario import MINUTE, Scenario
 from ostraka.simulation.tools.trace import FaultsEnded, Run, Sink, Violated
 from ostraka.simulation.workloads.buckets import BucketClients
+from ostraka.simulation.workloads.contention import Contention
 from ostraka.simulation.workloads.histories import HISTORIES
 from ostraka.simulation.workloads.levels import Levels
 from ostraka.simulation.workloads.locks import Locks
@@ -142,7 +143,7 @@ class World(Simulation):
         if isinstance(self.workload, Operator):
             return self.workload.draw_faults()
         kinds = drawable_faults(self.consensus, nodes, self.seed)
-        if self.scenario.data_nodes and not isinstance(self.workload, SteadyService | Overload):
+        if self.scenario.data_nodes and not isinstance(self.workload, SteadyService | Overload | Contention):
             further = () if self._staged is None else (*MIX_FAULTS, ReplicaMoves)
             return draw_with_data_nodes(self.dice, (*kinds, *further))
         return draw_faults(self.dice, kinds) if self._staged is None else self._staged.draw_faults(kinds)
@@ -357,6 +358,7 @@ WORKLOADS: Final[dict[str, Callable[[World, Dice], Workload]]] = {
     **HISTORIES,
     "sharded": any_sharded,
     "sharded-leases": ShardedLeases,
+    "contention": Contention,
     "buckets": BucketClients,
     "mix": Mix,
     "operator": Operator,

@@ -1,0 +1,127 @@
+"""The wait queue of a data group: requests that have met a lock or a conflict, in the order of their ages.
+
+Follows:  CockroachDB's lock table: a later request does not pass a waiter with which it conflicts.
+Departs:  the queue is replicated, since every replica decides about locks. A waiter has no locks, and the order is the
+          same in all groups, so there are no deadlocks to detect.
+Evidence: tests/sharding/queue_model.py, tests/sharding/test_wait_queue.py.
+
+The queue only adds refusals. So a lost or expired place can delay a request, but can't change its result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import msgspec
+
+from ostraka.model.ids import SECOND, ClusterTime, Duration
+from ostraka.model.machine import Table
+from ostraka.sharding.commands import Age, Busy, Enqueue, KeyRange, TxnId, encode, waiter_of
+from ostraka.sharding.groups.locks import is_one_key, overlaps_any
+from ostraka.sharding.groups.machine import encode_txn
+
+PLACE_LIFETIME: Final[Duration] = SECOND
+"""The time after which a place ends unless it is renewed. So all places of a dead coordinator end together."""
+
+_decode: Final[Callable[[bytes], tuple[Enqueue, ClusterTime]]] = msgspec.msgpack.Decoder(
+    tuple[Enqueue, ClusterTime]
+).decode
+
+
+class _Claims:
+    """The ranges that waiters will read, or those that they will write."""
+
+    def __init__(self) -> None:
+        self._ranges: Final[dict[TxnId, Sequence[KeyRange]]] = {}
+        self._by_key: Final[dict[bytes, set[TxnId]]] = {}
+        self._wide: Final[set[TxnId]] = set()  # The waiters with a range of more than one key.
+
+    def add(self, waiter: TxnId, ranges: Sequence[KeyRange]) -> None:
+        self._ranges[waiter] = ranges
+        for keys in ranges:
+            if is_one_key(keys):
+                self._by_key.setdefault(keys.start, set()).add(waiter)
+            else:
+                self._wide.add(waiter)
+
+    def remove(self, waiter: TxnId) -> None:
+        self._wide.discard(waiter)
+        for keys in self._ranges.pop(waiter):
+            if keys.start in self._by_key:
+                self._by_key[keys.start].discard(waiter)
+                if not self._by_key[keys.start]:
+                    del self._by_key[keys.start]
+
+    def waiters_in(self, ranges: Sequence[KeyRange]) -> set[TxnId]:
+        found: set[TxnId] = set()
+        for keys in ranges:
+            candidates = self._wide if is_one_key(keys) else set(self._ranges)
+            found.update([each for each in candidates if overlaps_any(keys, self._ranges[each])])
+            found.update(self._by_key.get(keys.start, ()))
+        return found
+
+
+class WaitQueue:
+    """All places, in memory and in the rows `q`."""
+
+    def __init__(self, table: Table) -> None:
+        self.ages: Final[dict[TxnId, Age]] = {}  # By waiter.
+        self._table: Final = table
+        self._renewed: Final[dict[TxnId, ClusterTime]] = {}
+        self._reads: Final = _Claims()
+        self._writes: Final = _Claims()
+        for _, row in table.scan(b"q", b"r"):
+            place, renewed = _decode(row)
+            self._index(place, renewed)
+
+    def add(self, place: Enqueue, now: ClusterTime) -> None:
+        """Add a place, or renew it."""
+        self.remove(place.waiter)
+        self._table.put(b"q" + encode_txn(place.waiter), encode((place, now)))
+        self._index(place, now)
+
+    def remove(self, waiter: TxnId) -> None:
+        if waiter in self.ages:
+            self._table.delete(b"q" + encode_txn(waiter))
+            del self.ages[waiter]
+            del self._renewed[waiter]
+            self._reads.remove(waiter)
+            self._writes.remove(waiter)
+
+    def expire(self, now: ClusterTime) -> None:
+        """Remove the places that were not renewed. In a recovered group, the time may have gone back."""
+        for waiter in sorted([each for each, at in self._renewed.items() if abs(now - at) >= PLACE_LIFETIME]):
+            self.remove(waiter)
+
+    def refusal(
+        self, txn: TxnId, reads: Sequence[KeyRange], writes: Sequence[KeyRange], is_instant: bool = False
+    ) -> Busy | None:
+        """The refusal of an attempt that would pass a waiter, or None. Without a place, it comes after all waiters.
+
+        `is_instant`: it commits in this entry, without locks. So it can only harm a waiter that reads what it writes.
+        """
+        waiter = waiter_of(txn)
+        rivals = self._reads.waiters_in(writes) if is_instant else self._rivals(reads, writes)
+        return self._last_before(rivals, waiter, self.ages.get(waiter))
+
+    def predecessor(self, place: Enqueue) -> Busy | None:
+        """The last conflicting waiter before a place, or None. If each waits for that one, a release wakes no herd."""
+        return self._last_before(self._rivals(place.reads, place.writes), place.waiter, place.age)
+
+    def _rivals(self, reads: Sequence[KeyRange], writes: Sequence[KeyRange]) -> set[TxnId]:
+        return self._writes.waiters_in([*reads, *writes]) | self._reads.waiters_in(writes)
+
+    def _last_before(self, rivals: set[TxnId], waiter: TxnId, age: Age | None) -> Busy | None:
+        ranks = [(self.ages[each], each) for each in rivals]
+        older = [rank for rank in ranks if age is None or rank < (age, waiter)]
+        if not older:
+            return None
+        last_age, last = max(older)
+        return Busy(last, last_age.first_start)
+
+    def _index(self, place: Enqueue, renewed: ClusterTime) -> None:
+        self.ages[place.waiter] = place.age
+        self._renewed[place.waiter] = renewed
+        self._reads.add(place.waiter, place.reads)
+        self._writes.add(place.waiter, place.writes)

@@ -1,0 +1,132 @@
+"""Queuing: the coordinator's side of the groups' wait queues, which `groups.wait_queue` describes.
+
+A refused request releases its locks, and takes a place in each of its groups. Once no holder and no older waiter is in
+its way, it makes an ordinary attempt. Only an older request can make that one fail, so the oldest always commits.
+
+Reasons: docs/decisions/0071-locks-have-a-queue.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from ostraka.database.commands import Reply
+from ostraka.database.features import Feature
+from ostraka.errors import NotExecuted
+from ostraka.model.ids import Duration, GroupId, NodeId
+from ostraka.sharding.commands import (
+    RESERVER,
+    Age,
+    Busy,
+    Dequeue,
+    Enqueue,
+    Enqueued,
+    Snapshot,
+    Timestamp,
+    TxnId,
+    waiter_of,
+)
+from ostraka.sharding.footprints import Claim, enqueue_commands
+from ostraka.sharding.groups.wait_queue import PLACE_LIFETIME
+from ostraka.sharding.reads import READ_CLOCK
+from ostraka.sharding.recovery import propose, wait_for_holder
+from ostraka.sharding.steps import Ask, Released, Signal, Start, Wait, Work, all_of
+
+RENEWAL_INTERVAL: Final[Duration] = PLACE_LIFETIME // 4
+"""The time after which a waiter renews its places. These entries also let the places of dead waiters expire."""
+
+
+class QueuedAttempt:
+    """The places of one attempt."""
+
+    def __init__(self, txn: TxnId) -> None:
+        self.waiter: Final = waiter_of(txn)
+        self.placed: Final = Signal()
+        self.ended: Final = Signal()  # Give it after the attempt.
+
+
+class Retries:
+    """The knowledge from a request's earlier attempts on the general way."""
+
+    def __init__(self, first_start: Timestamp = 0) -> None:
+        self.first_start = first_start
+        self.refusal: Reply | None = None  # That of the last attempt. None: this one is the first.
+        self.conflict: bytes | None = None  # The start of the last range that was changed during an attempt.
+        self.age: Age | None = None  # Once it has one, each attempt waits for its turn.
+        self.turn: QueuedAttempt | None = None  # That of the present attempt.
+
+    def end_turn(self) -> None:
+        turn, self.turn = self.turn, None
+        if turn is not None:
+            turn.ended.give()
+
+
+class Queuing:
+    """The ids, ages and turns of one coordinator's attempts."""
+
+    def __init__(self, ledger: GroupId, node: NodeId, life: int, knows: Callable[[Feature], bool]) -> None:
+        self._ledger: Final = ledger
+        self._node: Final = node
+        self._life: Final = life
+        self._knows: Final = knows
+        self._attempts = 0
+        self._arrivals = 0  # A Lamport clock: see `Age`.
+
+    def is_on(self) -> bool:
+        """False until all nodes are upgraded. Then requests wait only for holders, and in no order."""
+        return self._knows(Feature.WAIT_QUEUES)
+
+    def new_txn(self, start: Timestamp, turn: QueuedAttempt | None = None) -> TxnId:
+        """The id of a new attempt. A turn serves only one."""
+        if turn is not None:
+            return TxnId(start, self._node, self._life, turn.waiter.number)
+        self._attempts += 1
+        return TxnId(start, self._node, self._life, self._attempts)
+
+    def new_age(self, first_start: Timestamp) -> Age:
+        self._arrivals += 1
+        return Age(first_start, self._arrivals)
+
+    def wait(self, claim: Claim, age: Age, txn: TxnId | None = None) -> Work[QueuedAttempt]:
+        """Wait for a turn, which the caller must end. `txn`: the id of the attempt, if it has one already."""
+        snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
+        turn = QueuedAttempt(txn or self.new_txn(0))
+        places = enqueue_commands(claim, snapshot, turn.waiter, age)
+        yield Start(self._keep_places(turn, places))
+        try:
+            yield Wait(turn.placed, PLACE_LIFETIME)
+            for group, place in places:
+                yield from self._wait_in(group, place)
+        except Exception as error:  # Not `finally`, which the garbage collector would run, too.
+            turn.ended.give()
+            raise error
+        return turn
+
+    def _wait_in(self, group: GroupId, place: Enqueue) -> Work[None]:
+        while True:
+            busy: Busy | None = yield Ask(group, place)
+            if busy is None:
+                return
+            if busy.holder == waiter_of(busy.holder):
+                yield Released(group, busy.holder, PLACE_LIFETIME)
+                continue
+            # Other holders end soon, but a reservation lasts as long as its client likes.
+            may_abort = busy.holder.node == RESERVER and place.age.first_start < busy.first_start
+            age = (place.age.first_start, place.waiter) if may_abort else None
+            yield from wait_for_holder(self._ledger, group, busy, age)
+
+    def _keep_places(self, turn: QueuedAttempt, places: list[tuple[GroupId, Enqueue]]) -> Work[None]:
+        """Renew all places together. So a request that needs a silent group soon stops blocking the other groups."""
+        try:
+            while not turn.ended.happened:
+                replies = yield from all_of([propose(group, place, persistent=True) for group, place in places])
+                for reply in replies:
+                    if isinstance(reply, Enqueued):
+                        self._arrivals = max(self._arrivals, reply.last_arrival)
+                turn.placed.give()
+                yield Wait(turn.ended, RENEWAL_INTERVAL)
+        except NotExecuted:
+            pass
+        for group, _ in places:
+            yield Start(propose(group, Dequeue(turn.waiter), persistent=True))

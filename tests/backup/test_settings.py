@@ -20,7 +20,7 @@ from tests.timeouts import WHILE_STARTING
 
 pytestmark = pytest.mark.process
 
-EXAMPLES = {"leader_zones": ["east"]}
+EXAMPLES = {"leader_zones": ["east"], "spreads_on_demand": True}
 """For each optional setting, a value that is not its default."""
 REPLICAS = 5
 

@@ -2,6 +2,8 @@
 
 import asyncio
 import re
+import subprocess
+import sys
 from contextlib import asynccontextmanager
 
 import pytest
@@ -122,6 +124,32 @@ def test_the_correction_of_a_class_that_can_not_be_stored_must_keep_the_results(
         with pytest.raises(ConfigurationError, match="other results"):
             await started(bank("constant")).__aenter__()
         async with started(bank()) as it:
+            assert await it.all() == {"ann": 100}
+
+    asyncio.run(run())
+
+
+def test_the_end_of_python_is_a_clean_stop(started, tmp_path):
+    """Python's thread pools end first, while the member may still flush its table."""
+    program = f"""{source()}
+import atexit, threading
+bank = ostraka.blocking.replicate(Bank)
+node = ostraka.blocking.Node(bank, data_dir={str(tmp_path)!r}, timeout=60)
+node.start()
+
+@atexit.register
+def last():
+    server, flushed = node._wrapped._server, threading.Event()
+    server.loop.call_soon_threadsafe(server.host.flusher.flush, flushed.set)
+    assert flushed.wait(60)
+    bank.pay("ann", 100)
+"""
+    assert "Traceback" not in subprocess.check_output(
+        [sys.executable, "-c", program], stderr=subprocess.STDOUT, text=True
+    )
+
+    async def run():
+        async with started(bank("constant")) as it:
             assert await it.all() == {"ann": 100}
 
     asyncio.run(run())

@@ -65,6 +65,8 @@ SERVERS = {
     "uvicorn": "uvicorn --workers 3 --no-access-log --host {host} --port {port} asgi:app",
     "flask": "flask run --debug --host {host} --port {port}",
 }
+SIGNS = dict(zip(EDITS, (99, 98, 97, "ValueError", 15, "NotSupported", 100, 7), strict=True))
+"""A reply that each edit causes."""
 
 
 def wait_until(condition):
@@ -130,7 +132,7 @@ class Computer:
 
     def check_log(self):
         log = (self.directory / "log").read_text()
-        assert "member has stopped" not in log and "can't take over" not in log, log
+        assert not any(each in log for each in ("member has stopped", "can't take over", "Traceback")), log
 
 
 class Load:
@@ -160,9 +162,10 @@ class Load:
                 assert state.get(name) == (result if outcome == "done" else None), (name, outcome, result)
 
 
-@pytest.mark.timeout(1800)
-def test_each_edit_is_deployed_and_rolled_back_under_load_and_crashes(tmp_path):
-    addresses, load, dice = free_addresses(6), Load(), random.Random(0)
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("edit", EDITS)
+def test_each_edit_is_deployed_and_rolled_back_under_load_and_crashes(edit, tmp_path):
+    addresses, load, dice = free_addresses(6), Load(), random.Random(edit)
     peers = [f"{name}={address}" for name, address in zip("abc", addresses[3:], strict=True)]
     computers = [Computer(tmp_path / name, addresses[at], name=name, peers=peers) for at, name in enumerate("abc")]
     with ThreadPoolExecutor(6) as threads, ExitStack() as stack:
@@ -172,10 +175,10 @@ def test_each_edit_is_deployed_and_rolled_back_under_load_and_crashes(tmp_path):
             each.start()
         callers = [threads.submit(load.run, each, seed) for seed, each in enumerate(2 * computers)]
         load.wait(computers)
-        for edit in [version for each in EDITS for version in (each, "")]:
+        for version in (edit, ""):
             for each in dice.sample(computers, 3):
                 dice.choice([each.stop, each.kill])()
-                each.start(edit)
+                each.start(version)
                 load.wait(computers)
                 if dice.random() < 0.5:
                     dice.choice(computers).kill_member()
@@ -188,9 +191,7 @@ def test_each_edit_is_deployed_and_rolled_back_under_load_and_crashes(tmp_path):
             each.check_log()
     outcomes = Counter(map(tuple, load.replies.values()))
     print(outcomes)
-    assert {99, 98, 97, 15, 7, "ValueError", "NotSupported"} <= {result for _, result in outcomes}, (
-        "edits had no effect"
-    )
+    assert SIGNS[edit] in {result for _, result in outcomes}, "the edit was never active"
 
 
 @pytest.mark.parametrize("server", SERVERS)

@@ -427,7 +427,7 @@ class Node:
             queue.close(NotExecuted(f"this node has stopped: {reason}"))
             try:
                 if reason == "it was closed":  # Also if the program's loop ends, and cancels this task.
-                    await _save_objects(server, queue)
+                    _save_objects(server, queue)
             finally:
                 server.close()
                 if server.loop.get_exception_handler() == self._on_exception:
@@ -496,15 +496,12 @@ async def _pause(queue: CallQueue) -> None:
         raise queue.refusal
 
 
-async def _save_objects(server: Server, queue: CallQueue) -> None:
-    """Make the objects durable in a form that other code can load. If that fails, the stop counts as a crash."""
-    host, flushed = server.host, asyncio.Event()
-    if host.stopped or server.group.has_partial_entry or active_code(server.group.table) is None:
-        return
-    host.attempt(queue.deploys.save_at_stop)
-    host.attempt(partial(host.flusher.flush, flushed.set))
-    while not flushed.is_set() and not host.stopped:
-        await asyncio.sleep(VERSION_INTERVAL)
+def _save_objects(server: Server, queue: CallQueue) -> None:
+    """Store the objects for other code; closing the store flushes them. If that fails, the stop counts as a crash."""
+    host, group = server.host, server.group
+    if not host.stopped and not group.has_partial_entry and active_code(group.table) is not None:
+        host.attempt(queue.deploys.save_at_stop)
+        host.attempt(group.commit_table)
 
 
 _nodes: Final[weakref.WeakSet[Node]] = weakref.WeakSet()  # The running nodes of this process.

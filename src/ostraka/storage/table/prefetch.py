@@ -12,12 +12,12 @@ from __future__ import annotations
 import contextlib
 import resource
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, Final
 
 from ostraka.model.ids import MILLISECOND, SECOND, Instant
 from ostraka.storage.disk import Post
+from ostraka.storage.pools import LastingPool
 from ostraka.storage.table.table import Load
 
 THREADS: Final = 8
@@ -36,7 +36,7 @@ class RocksPrefetcher:
     def __init__(self, post: Post) -> None:
         self.is_probing = False  # While it is true, the store calls `require_in_memory` before each read of a row.
         self._post: Final = post
-        self._workers: Final = ThreadPoolExecutor(THREADS, "ostraka-prefetch")
+        self._workers: Final = LastingPool(THREADS, "ostraka-prefetch")
         self._waiting = 0
         self._blocks = _blocks_read()
         self._next_check: Instant = 0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from functools import partial
 from itertools import groupby, pairwise, zip_longest
 from operator import itemgetter
@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from ostraka.errors import NewerFormat, OstrakaError, Overloaded, unreleased_format
 from ostraka.storage.disk import Observe, Post
+from ostraka.storage.pools import LastingPool
 from ostraka.storage.table.damage import opening_error, storage_error
 from ostraka.storage.table.families import Families
 from ostraka.storage.table.live_data import LiveData
@@ -76,7 +77,7 @@ class Compactor:
         self._post: Final = post
         self._observe: Final = observe
         self._memtable: Final = memtable
-        self._worker: Final = ThreadPoolExecutor(1, "ostraka-compact")
+        self._worker: Final = LastingPool(1, "ostraka-compact")
         self.live_data: Final = LiveData(families, self._version, self._worker.submit)
         self.writeback: Final = Writeback(path)
         self._waiting: list[Compacted] = []  # Callbacks of the present compaction.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 from heapq import merge
@@ -16,6 +15,7 @@ from typing import Any, Final
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.storage.disk import Observe, Post, make_directories
 from ostraka.storage.index.key_index import encode_settings
+from ostraka.storage.pools import LastingPool
 from ostraka.storage.table.backing import MARK_BYTES, Batch, Pair, Pinned, View, successor
 from ostraka.storage.table.damage import opening_error, require_undamaged, storage_error
 from ostraka.storage.table.deleted_rows import DeletedRows, next_key
@@ -193,7 +193,7 @@ class RocksStore(RocksReader):
         elif not self._format:
             self._write_format(FORMAT)
             self._flush_db()
-        self._flusher: Final = ThreadPoolExecutor(1, "ostraka-flush")
+        self._flusher: Final = LastingPool(1, "ostraka-flush")
         self._rewriting: Final = Compactor(families, path, post, observe, memtable)
         self._deleted.remove = self._rewriting.remove_deleted
 

@@ -88,7 +88,6 @@ class _Batch:
         self.tickets: Final[list[Ticket]] = []
         self.size = 0
         self.keys: Final[set[bytes]] = set()  # The keys that its tickets may write.
-        self.has_busy_key = False  # True if several of this node's transactions write one of them.
         self.parts: Final[dict[GroupId, list[BatchPart]]] = {}
         self.own: tuple[BatchPart, ...] = ()  # The ledger's parts, if it gets no locks.
         self.skipped: Final[set[int]] = set()
@@ -117,6 +116,7 @@ class Batches:
         self._begun: Final[list[_Batch]] = []
         self._under_way = 0  # The number of their tickets.
         self._burst = 0  # See `_pause_without_queues`.
+        self._last_keys: set[bytes] = set()
         self._silent: Final[set[GroupId]] = set()  # Groups whose answer is overdue. They must not delay other groups.
         self._decision_time: Duration = 0
         self._waiting: Final[dict[bytes, _Batch]] = {}  # The last batch that waits for each key.
@@ -153,8 +153,6 @@ class Batches:
             ticket.attempts_left -= 1
             batch.tickets.append(ticket)
             batch.size += ticket.size
-            if ticket.writes and ticket.writes[0][0] in keys:
-                batch.has_busy_key = True
             for key, _ in ticket.writes:
                 keys.add(key)
         if first == 0:
@@ -232,13 +230,17 @@ class Batches:
         batch.decided.give()
 
     def _pause_without_queues(self, batch: _Batch, duration: Duration) -> Work[None]:
-        """Leave a batch's keys to other nodes, if it had to wait for them, or after `UNORDERED_WRITERS` batches."""
-        self._burst += batch.has_busy_key
+        """Leave a batch's keys to other nodes, if it had to wait for them, or if this node keeps writing them.
+
+        The pause outlasts the next node's batch. Otherwise the two fastest nodes would keep a key for themselves.
+        """
+        self._burst += not batch.keys.isdisjoint(self._last_keys)
+        self._last_keys = batch.keys
         if batch.obstacle is not None or self._burst >= UNORDERED_WRITERS:
             self._burst = 0
             batch.ended.give()
             batch.decided.give()
-            yield Pause(min(UNORDERED_PAUSE + duration, MAX_UNORDERED_PAUSE))
+            yield Pause(min(UNORDERED_PAUSE + 2 * duration, MAX_UNORDERED_PAUSE))
 
     def _let_next_begin(self, batch: _Batch) -> None:
         if batch in self._begun:
@@ -270,7 +272,6 @@ class Batches:
                 yield Wait(batch.due, MAX_BATCH_WAIT)
             yield Pause(0)
             while (earlier := self._rival_of(batch)) is not None:
-                batch.has_busy_key = True
                 yield Wait(earlier.left)
                 yield Pause(0)
         finally:

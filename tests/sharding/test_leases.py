@@ -346,3 +346,17 @@ def test_a_lease_ends_during_a_large_deletion_of_other_keys(keyspace, monkeypatc
     keyspace.run(propose(RIGHT, Resolve(((DEAD, outcome.timestamp),))))
     keyspace.run(keyspace.coordinator.leases.revoke(7))
     assert DEAD in keyspace.locks()[RIGHT] and not values(keyspace)
+
+
+def test_a_lease_ends_while_a_large_one_waits_for_a_lock(keyspace, monkeypatch):
+    monkeypatch.setattr(leases, "MAX_BYTES_TOGETHER", 2000)
+    grant(keyspace, 8, *[b"x%d" % number for number in range(100)])
+    grant(keyspace, 9, b"y")
+    keyspace.advance(4 * SECOND)
+    keyspace.run(propose(RIGHT, Prepare(DEAD, 1, (), (Write(b"x5", b"", 0),))))
+    keyspace.start(keyspace.coordinator.leases.expire())
+    while "y" in values(keyspace):
+        keyspace.turn()
+    assert DEAD in keyspace.locks()[RIGHT]
+    lead(keyspace, 2)
+    assert not values(keyspace)

@@ -330,7 +330,7 @@ class Leases:
     def _end(self, leases: tuple[LeaseId, ...], may_wait: bool = True) -> Work[Timestamp]:
         """Delete the keys of those of these leases that are ending, and remove them. Returns the revision after it.
 
-        Unless it `may_wait`, it hands the leases that meet a lock over to other works.
+        Unless it `may_wait`, it hands large leases, and those that meet a lock, over to other works.
         """
         count, retries = len(leases), Retries()
         while True:
@@ -343,6 +343,10 @@ class Leases:
             footprint = yield from self._deletion_of(some)
             if footprint is None:
                 count = len(some) // 2
+                continue
+            if footprint.deletions and not may_wait and self._knows(Feature.WAIT_QUEUES):
+                yield Start(self._end_apart(some))
+                leases = leases[len(some) :]
                 continue
             try:
                 attempt = self._attempt(snapshot, retries, footprint, Terms(emptied=some))

@@ -142,6 +142,8 @@ class Attempts:
     def run_on_terms(self, snapshot: Snapshot, retries: Retries, footprint: Footprint, terms: Terms) -> Work[Reply]:
         """Run one attempt of a transaction without reads."""
         retries.first_start = retries.first_start or snapshot.timestamp
+        if footprint.deletions and retries.age is None:  # Large leases with one prefix would abort each other.
+            retries.age = self.queuing.new_age(retries.first_start)
         yield from self.await_turn(retries, footprint)
         txn = self.queuing.new_txn(snapshot.timestamp, retries.turn)
         return (yield from self.run(txn, retries, snapshot, footprint, terms))

@@ -19,10 +19,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ostraka.buckets.engine import BucketEngine
-from ostraka.buckets.messages import AnyMessage, Beat
+from ostraka.buckets.messages import AnyMessage, Beat, Bundle
 from ostraka.buckets.requests import Answer, Ask, BucketReply, BucketRequest, Configure
 from ostraka.errors import OstrakaError
-from ostraka.model.buckets import Bucket, Ring, RingMember
+from ostraka.model.buckets import Bucket, EarlierSettings, Ring, RingMember
 from ostraka.model.effects import Save, Send
 from ostraka.model.events import LinkDown, LinkUp, Receive, Saved, Wake
 from ostraka.model.ids import MILLISECOND, SECOND
@@ -131,6 +131,7 @@ class Member:
         if self.replica is None:
             return
         cluster = self.cluster
+        self.replica.peers.set_time(self.wall_clock(), cluster.now)
         for effect in self.replica.step(events, cluster.now):
             match effect:
                 case Save():
@@ -146,6 +147,9 @@ class Member:
                     if (then := self.waiting.pop(effect.token, None)) is not None:
                         then(effect.reply)
         self._set_alarm()
+
+    def wall_clock(self) -> int:
+        return self.cluster.now + self.skew + 10**18
 
     def _set_alarm(self) -> None:
         deadline = self.replica.deadline if self.replica is not None else None
@@ -166,15 +170,17 @@ class Member:
 
     def _send(self, life: int, send: Send) -> None:
         if life == self.life:
+            assert self.replica.is_upgraded or not isinstance(send.message, Bundle)
             for receiver in send.to:
-                self.cluster.send(self.id, receiver, encode(send.message))
+                for message in send.message.messages if isinstance(send.message, Bundle) else [send.message]:
+                    self.cluster.send(self.id, receiver, encode(message))
 
     def ask(self, request: BucketRequest, then: Callable[[Result], None]) -> None:
         """Send a client's request to this member. A crashed member never answers."""
         if self.replica is not None:
             token = next(self.cluster.tokens)
             self.waiting[token] = then
-            self.step(Ask(token, request, self.cluster.now + self.skew + 10**18))
+            self.step(Ask(token, request, self.wall_clock()))
 
 
 class Cluster:
@@ -185,6 +191,8 @@ class Cluster:
         self.now = 0
         self.faults = faults or Faults()
         self.tokens = count(1)
+        self.is_upgraded = True
+        self.is_lost: Callable[[Any], bool] = lambda message: False
         self.counts: Counter[str] = Counter()
         self.trace: list[str] = []  # The events of members and network.
         self.bytes: Counter[str] = Counter()  # The size of all sent messages by type, without signs of life.
@@ -227,6 +235,8 @@ class Cluster:
         message, dice = decode(data), self.dice
         if not isinstance(message, Beat):
             self.bytes[type(message).__name__] += len(data)
+        if self.is_lost(message):
+            return
         for _ in range(2 if dice.random() < self.faults.doubled else 1):
             if frozenset((sender, receiver)) in self.cut or dice.random() < self.faults.lost:
                 continue
@@ -253,6 +263,10 @@ class Cluster:
         self.cut = pairs
         self.note(f"partition: {[list(side) for side in sides]}")
 
+    def lose(self, *kinds: type) -> None:
+        """From now on, lose all messages of these kinds, and no others."""
+        self.is_lost = lambda message: isinstance(message, kinds)
+
     def heal(self) -> None:
         """End all partitions of the network."""
         self.divide()
@@ -278,7 +292,7 @@ class Cluster:
     def tell(self, member: Member) -> None:
         """Tell a member the newest ring and buckets."""
         if member.id in self.members and self.has_majority(member.id):
-            member.step(Configure(self.ring, self.buckets, tuple(sorted(self.members))))
+            member.step(Configure(self.ring, self.buckets, tuple(sorted(self.members)), True, self.is_upgraded))
 
     def change_ring(self, numbers: Iterable[int]) -> None:
         """Begin a change to these members."""
@@ -286,12 +300,22 @@ class Cluster:
         ring = Ring(self.ring.epoch + 1, tuple(map(RingMember, sorted(numbers))), self.ring.members)
         self.configure(ring)
 
+    def update(self, count: int = 1, **settings: Any) -> None:
+        """Begin a change of the settings of the first buckets."""
+        changed = [
+            msgspec.structs.replace(each, earlier=EarlierSettings(each.replicas, each.read, each.available), **settings)
+            for each in self.buckets[:count]
+        ]
+        self.buckets = (*changed, *self.buckets[count:])
+        self.change_ring(each.member for each in self.ring.members)
+
     def finish_ring_change(self) -> bool:
         """Commit the end of a change, if a member says that all data are handed over."""
         for member in self.members.values():
             if self.ring.before and member.replica is not None and self.has_majority(member.id):
                 status = member.replica.status()
                 if status.epoch == self.ring.epoch and status.handed_over:
+                    self.buckets = tuple(msgspec.structs.replace(each, earlier=None) for each in self.buckets)
                     self.configure(Ring(self.ring.epoch + 1, self.ring.members))
         return not self.ring.before
 

@@ -258,7 +258,7 @@ def test_a_replica_remembers_a_limited_number_of_requests(monkeypatch):
         cluster.run(0.1)
     assert isinstance(cluster.ask(1, Change(1, b"key", Add(1), request=b"0", age=SECOND)), OutcomeUnknown)
     assert cluster.ask(1, Change(1, b"key", Add(1), request=b"4", age=SECOND)).value == 5
-    assert len(list(cluster.members[1].replica.data.store.scan(b"r", b"s"))) == 3
+    assert len(list(cluster.members[1].replica.data.store.scan(b"p", b"s"))) == 3
 
 
 def test_an_attempt_that_arrives_after_its_retry_is_not_executed():

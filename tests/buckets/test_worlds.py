@@ -10,16 +10,19 @@ from __future__ import annotations
 import os
 from collections import Counter
 
+import pytest
+
 from .worlds import World
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "50")) // 10
 MUST_SEE = ("crash", "partition", "ring change", "Change: Changed", "Get: Found")
 
 
-def test_random_faults():
+@pytest.mark.parametrize("available", [False, True])
+def test_random_faults(available):
     counts: Counter[str] = Counter()
     for seed in range(SEEDS):
-        world = World(seed, seconds=15)
+        world = World(seed, seconds=15, available=available)
         try:
             world.run()
         except Exception as error:

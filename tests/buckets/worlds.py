@@ -28,6 +28,7 @@ class Plan(NamedTuple):
     older_disk: float = 0.0
     ring_change: float = 0.0
     skew: float = 0.0
+    update: float = 0.0
 
 
 NO_FAULTS = Plan()
@@ -37,16 +38,17 @@ ALL_FAULTS = Plan(crash=0.1, partition=0.1, lost_disk=0.03, older_disk=0.1, ring
 class World:
     """One run. The seed decides everything."""
 
-    def __init__(self, seed: int, plan: Plan = ALL_FAULTS, seconds: float = 20) -> None:
+    def __init__(self, seed: int, plan: Plan = ALL_FAULTS, seconds: float = 20, available: bool = False) -> None:
         first = Cluster(seed, 0)
         dice = first.dice
-        size = dice.randint(3, 5)
+        size = dice.randint(5, 7) if available else dice.randint(3, 5)
         self.quorum = dice.choice((1, 2, 2, 3))
-        self.plan = plan
+        # A sloppy quorum may be a single disk, so none is lost.
+        self.plan = plan._replace(partition=0.4, lost_disk=0, older_disk=0, update=0.1) if available else plan
         read = dice.choice((1, 2))
         common = 3, read, self.quorum, min(self.quorum, dice.choice((1, 2, 3))), dice.random() < 0.8
-        self.sets = Bucket("sets", 1, ValueType.ADD_WINS_SET, *common)
-        self.counts = Bucket("counts", 2, ValueType.COUNTER, *common)
+        self.sets = Bucket("sets", 1, ValueType.ADD_WINS_SET, *common, available, even=available)
+        self.counts = Bucket("counts", 2, ValueType.COUNTER, *common, available, even=available)
         self.tickets = Bucket("tickets", 3, ValueType.BOUNDED_COUNTER, *common)
         faults = Faults(*(dice.choice((0.0, 0.02, 0.1)) for _ in range(3))) if plan != NO_FAULTS else Faults()
         self.cluster = cluster = Cluster(
@@ -57,7 +59,7 @@ class World:
         self.until = cluster.now + int(seconds * SECOND)
         self.all_sets = Sets(cluster, self.sets)
         self.all_counts, self.all_tickets = Counters(cluster, self.counts), Counters(cluster, self.tickets)
-        for has_session in (True, True, False):
+        for has_session in (True, True, False, False, False) if available else (True, True, False):
             SetClient(cluster, self.all_sets, self.until, has_session)
         CounterClient(cluster, self.all_counts, self.until, is_bounded=False)
         for _ in range(2):
@@ -110,6 +112,10 @@ class World:
                 cluster.counts["lost disk"] += 1
                 self.copy = None
                 cluster.replace(dice.choice(sorted(ring)))
+            elif plan.update and dice.random() < plan.update:
+                cluster.counts["update"] += 1
+                quorums = dict.fromkeys(("read", "write", "durable_write"), dice.randint(1, 2))
+                cluster.update(2, replicas=dice.randint(quorums["read"], 3), available=dice.random() < 0.7, **quorums)
             elif dice.random() < plan.ring_change:
                 cluster.counts["ring change"] += 1
                 others = set(cluster.members) - ring

@@ -8,7 +8,7 @@ from ostraka.database import commands as c
 from ostraka.database import error_messages
 from ostraka.database.cluster import buckets
 from ostraka.database.machine import Database
-from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType
+from ostraka.model.buckets import Bucket, BucketBasics, EarlierSettings, Ring, RingMember, ValueType
 
 from .dict_table import DictTable
 from .local_database import LocalDatabase
@@ -33,11 +33,11 @@ def ring_of(*members, epoch=1, before=(), left=()):
 
 
 def test_a_number_is_never_used_again(store) -> None:
-    assert create(store) == c.BucketCreated(Bucket("cart", 1, SET, 3, 2, 2, 1))
-    assert create(store, "hits") == c.BucketCreated(hits := Bucket("hits", 2, SET, 3, 2, 2, 1))
+    assert create(store) == c.BucketCreated(BucketBasics("cart", 1, SET, 3, 2, 2, 1))
+    assert create(store, "hits") == c.BucketCreated(BucketBasics("hits", 2, SET, 3, 2, 2, 1))
     assert store.do(c.DeleteBucket("cart")) == c.Done()
-    again = create(store).bucket
-    assert again.number == 3
+    assert create(store).bucket.number == 3
+    hits, again = Bucket("hits", 2, SET, 3, 2, 2, 1), Bucket("cart", 3, SET, 3, 2, 2, 1)
     store.database = Database(store.table)
     assert store.database.read(c.ListBuckets(), store.table) == c.KnownBuckets((hits, again), ring_of(1, 2, 3))
 
@@ -106,3 +106,63 @@ def test_the_key_of_sessions_is_set_once(store) -> None:
         assert store.do(c.SetSessionKey(key)) == c.Done()
     create(store)
     assert store.database.read(c.ListBuckets(), store.table).session_key == b"first"
+
+
+def only_bucket(store):
+    [bucket] = buckets.known(store.table).buckets
+    return bucket
+
+
+def copies(store):
+    bucket = only_bucket(store)
+    return bucket.replicas, bucket.read, bucket.write, bucket.durable_write
+
+
+def test_a_bucket_grows_and_shrinks_with_its_ring(store) -> None:
+    store.do(c.ClusterVersion(15))
+    store.do(c.CreateGrowingBucket("cart", SET, c.BucketSettings(), (1,)))
+    assert copies(store) == (1, 1, 1, 1)
+    store.do(c.ChangeRing(ring_of(1, 2, 3, 4, epoch=2, before=(1,))))
+    assert copies(store) == (3, 2, 2, 2) and only_bucket(store).earlier == EarlierSettings(1, 1, False)
+    store.do(c.ChangeRing(ring_of(1, 2, 3, 4, epoch=3)))
+    assert only_bucket(store).earlier is None
+    assert store.do(c.ChangeRing(ring_of(2, epoch=4, before=(1, 2, 3, 4)))) == c.Done()
+    assert copies(store) == (1, 1, 1, 1)
+
+
+def test_an_older_bucket_keeps_its_row_until_it_is_updated(store) -> None:
+    create(store, replicas=1, read=1, write=1, voters=(1,))
+    store.do(c.ClusterVersion(15))
+    store.do(c.ChangeRing(ring_of(1, 2, 3, epoch=2)))
+    assert [row.hex() for _, row in store.table.scan(b"zb", b"zc")] == ["98a46361727401a373657401010101c3"]
+    store.do(c.UpdateBucket("cart", c.BucketSettings(replicas=3), 0))
+    store.do(c.UpdateBucket("cart", c.BucketSettings(ttl=5), 100))
+    bucket = only_bucket(store)
+    assert copies(store) == (3, 2, 2, 2) and (bucket.even, bucket.earlier.replicas, bucket.ttl_since) == (False, 1, 100)
+    assert buckets.known(store.table).ring == ring_of(1, 2, 3, epoch=4, before=(1, 2, 3))
+
+
+@pytest.mark.parametrize(
+    ("kind", "settings", "words"),
+    [
+        (SET, {"replicas": 17}, "give 1 to 16"),
+        (SET, {"replicas": 5, "write": 4}, "add members first"),
+        (SET, {"replicas": 1, "read": 2}, "the read quorum is 2"),
+        (SET, {"available": True, "sloppy": False}, "choose one"),
+        (ValueType.BOUNDED_COUNTER, {"available": True}, "use the type counter"),
+        (ValueType.BOUNDED_COUNTER, {"ttl": 1}, "use the type counter"),
+    ],
+)
+def test_impossible_settings_are_refused(store, kind, settings, words) -> None:
+    store.do(c.ClusterVersion(15))
+    assert words in store.do(c.CreateGrowingBucket("cart", kind, c.BucketSettings(**settings), (1, 2, 3))).message
+    created = store.do(c.CreateGrowingBucket("cart", kind, c.BucketSettings(), (1, 2, 3)))
+    assert words in store.do(c.UpdateBucket("cart", c.BucketSettings(**settings), 0)).message
+    assert only_bucket(store) == created.bucket
+
+
+@pytest.mark.parametrize("ring", [ring_of(1, 2, -3, epoch=2), ring_of(1, 2, 3, epoch=2, before=(-1,))])
+def test_a_ring_with_a_negative_id_is_refused(store, ring) -> None:
+    store.do(c.ClusterVersion(14))
+    create(store)
+    assert "not the id of a node" in store.do(c.ChangeRing(ring)).message

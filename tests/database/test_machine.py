@@ -21,7 +21,7 @@ from ostraka.database.digest import digest_of
 from ostraka.database.machine import Database
 from ostraka.database.state import STATE_KEY, DatabaseState
 from ostraka.errors import NewerFormat
-from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType
+from ostraka.model.buckets import BucketBasics, Ring, RingMember, ValueType
 from ostraka.model.requests import Batch, Entry, Kind, Members, Request, unpack
 from tests.seeds import share
 
@@ -135,8 +135,9 @@ GOLDEN = [
     (c.KeyspaceCreated(c.Keyspace("a", 1, 2, (3, 4), (b"k",), (1, 2))), "923296a161010292030491c4016b920102"),
     (c.CreateBucket("a", ValueType.COUNTER, 3, 2, 2, 1, True, (1, 2)), "9933a161a7636f756e74657203020201c3920102"),
     (c.DeleteBucket("a"), "9234a161"),
+    (c.UpdateBucket("a", c.BucketSettings(3, ttl=1), 2), "94ccd3a1619703000000c0c00102"),
     (c.ChangeRing(Ring(2, (RingMember(1, "r"),), (RingMember(2),), (2,), (2,))), "92359502919201a172919202a091029102"),
-    (c.BucketCreated(Bucket("a", 1, ValueType.COUNTER, 3, 2, 2, 1)), "923398a16101a7636f756e74657203020201c3"),
+    (c.BucketCreated(BucketBasics("a", 1, ValueType.COUNTER, 3, 2, 2, 1)), "923398a16101a7636f756e74657203020201c3"),
     (c.Calls(b"x"), "923cc40178"),
     (c.CallsDone(b"y"), "923cc40179"),
 ]

@@ -191,6 +191,25 @@ def test_json_and_a_token_of_another_cluster(cluster: Cluster) -> None:
         client.bucket("carts", session=BucketSession(b"\x94\x01\x01\x00\x91\x90")).set("bob").value()
 
 
+def test_an_update_makes_the_copies_whose_lack_a_drop_warns_of(cluster: Cluster, capsys, monkeypatch) -> None:
+    assert run(cluster, "create single --type counter --replicas 1") == 0
+    with Client(cluster.endpoints) as client:
+
+        def listed():
+            return client.call("/ostraka.v1.Buckets/List", etcd.BucketListRequest())
+
+        client.bucket("single").counter("key").add(1)
+        monkeypatch.setattr("ostraka.cli.commands.admin.bucket.is_confirmed", lambda question: False)
+        assert run(cluster, f"ring --drop {listed().members[0].id:x}") == 1
+        assert "has the last copy of keys in these buckets: single" in capsys.readouterr().err
+        assert run(cluster, "update single --replicas 3 --available --ttl 1h") == 0
+        until(lambda: not any(each.last_copies for each in listed().members), "the copies are made", cluster)
+        [bucket] = [each for each in listed().buckets if each.name == "single"]
+        assert (bucket.replicas, bucket.write, bucket.available, bucket.ttl_ms) == (3, 2, True, 3_600_000)
+        assert client.bucket("single").counter("key").value() == 1
+    assert run(cluster, "delete single --yes") == 0
+
+
 def test_both_sides_of_a_partition_write_and_converge(tmp_path: Path) -> None:
     """R = W = durable W = 1, and all five members own all keys. So each side serves all keys.
 

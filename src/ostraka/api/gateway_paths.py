@@ -48,7 +48,7 @@ OTHER_PATHS: Final = {
     **{f"/v3/nodes/{name.lower()}": f"/ostraka.v1.Nodes/{name}" for name in ("List", "Drain", "Remove")},
     **{
         f"/v3/buckets/{name.lower()}": f"/ostraka.v1.Buckets/{name}"
-        for name in ("Create", "Delete", "List", "ChangeRing", "Get", "Change", "Scan")
+        for name in ("Create", "Update", "Delete", "List", "ChangeRing", "Get", "Change", "Scan")
     },
     **{
         f"/v3/monitoring/{name.lower()}": f"/ostraka.v1.Monitoring/{name}"

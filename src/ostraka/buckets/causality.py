@@ -10,7 +10,7 @@ the member has forgotten, and other replicas would delete the forgotten writes.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Final
 
 import msgspec
@@ -25,6 +25,9 @@ Dot = tuple[Actor, Count]
 
 Context = dict[Actor, Count]
 """For each actor, its last write that was seen."""
+
+NUMBER_INTERVAL: Final = 1000
+"""The number of a write is at least its time of day in this unit, in nanoseconds."""
 
 MAX_EARLIER_WRITES: Final = 100
 """The maximum length of `Seen.earlier`. A client must read the key again to replace still earlier writes."""
@@ -53,9 +56,18 @@ def seen(context: Mapping[Actor, Count], dot: Dot) -> bool:
 
 def includes(newer: Mapping[Actor, Count], older: Mapping[Actor, Count]) -> bool:
     """True if `newer` contains all writes in `older`."""
-    return all(number <= newer.get(actor, 0) for actor, number in older.items())
+    return newer == older or all(number <= newer.get(actor, 0) for actor, number in older.items())
+
+
+def common(contexts: Sequence[Context]) -> Context:
+    """The largest context that all of these contain."""
+    return {actor: min([each.get(actor, 0) for each in contexts]) for actor in contexts[0]}
 
 
 def joined(first: Mapping[Actor, Count], second: Mapping[Actor, Count]) -> Context:
     """The smallest context that contains both."""
-    return {actor: max(first.get(actor, 0), second.get(actor, 0)) for actor in sorted({*first, *second})}
+    both = {**first}
+    for actor, number in second.items():
+        if number >= both.get(actor, 0):
+            both[actor] = number
+    return dict(sorted(both.items()))

@@ -6,18 +6,37 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-import msgspec
-
 from ostraka.buckets import messages
-from ostraka.buckets.background import hints, repair, tombstones
+from ostraka.buckets.background import handoff, hints, polls, repair, tombstones
 from ostraka.buckets.background.handover import adopt_ring, continue_deletions, on_configure, on_data_lost
 from ostraka.buckets.background.upkeep import TreeBuilding, Upkeep
 from ostraka.buckets.causality import Actor, includes
 from ostraka.buckets.placement import PARTITIONS
 from ostraka.buckets.records import AnyRecord
 from ostraka.buckets.replica import BucketReplica
-from ostraka.buckets.requests import Announce, Answer, Ask, BucketReply, Configure, DataLost, Scanned, Session
-from ostraka.buckets.serving import coordination, deletions, reading, retries, rights, scanning, writing
+from ostraka.buckets.requests import (
+    Announce,
+    Answer,
+    Ask,
+    BucketReply,
+    BucketStatus,
+    Configure,
+    DataLost,
+    Scanned,
+    Session,
+    Stopping,
+)
+from ostraka.buckets.serving import (
+    coordination,
+    deletions,
+    pruning,
+    reading,
+    retries,
+    rights,
+    scanning,
+    stand_ins,
+    writing,
+)
 from ostraka.errors import OstrakaError, OutcomeUnknown, TooFewReplicas
 from ostraka.model import events
 from ostraka.model.effects import Effect, Save
@@ -26,25 +45,12 @@ from ostraka.model.ids import Count, Dice, Instant, NodeId, SaveToken, Token
 from ostraka.model.machine import Table
 
 
-class BucketStatus(msgspec.Struct, frozen=True):
-    """The status of a bucket replica, for metrics and `ostraka doctor`."""
-
-    epoch: Count  # The epoch of the ring that it uses; 0: it knows no ring.
-    handed_over: bool  # All owners have their data, so `Ring.before` can be emptied.
-    hints: int  # Writes that are kept for other members.
-    hint_bytes: int
-    siblings: int  # The largest number of siblings that a recent read has found.
-    tombstones: int  # Deleted keys whose owners have not all confirmed the deletion.
-    repair_lag: int  # Nanoseconds since the oldest complete comparison of a partition with all its owners.
-    unreachable: tuple[NodeId, ...]  # The members of the ring that it can't reach.
-
-
 class BucketEngine(BucketReplica):
     """A deterministic state machine without I/O, which is driven like `ostraka.model.engine.Engine`.
 
     Events: `Receive`, `Wake`, `Saved`, `SaveFailed`, `LinkUp`, `LinkDown`, `StoodStill`, `requests.Ask`,
-    `requests.Configure` and `requests.DataLost`. Effects: `Save`, `Send`, `Discarded` and `requests.Answer`. The driver
-    commits the table after each step.
+    `requests.Configure`, `requests.DataLost` and `requests.Stopping`. Effects: `Save`, `Send`, `Discarded` and
+    `requests.Answer`. The driver commits the table after each step.
     """
 
     def __init__(
@@ -53,7 +59,7 @@ class BucketEngine(BucketReplica):
         super().__init__(own_id, actor, dice, table, records, now)
         self._open: Final[set[Token]] = set()  # Requests of own clients without an answer.
         self._has_failed = False
-        self.tasks.begin(Upkeep(self), now)
+        self.tasks.begin(Upkeep(self, writing.delete_expired), now)
         continue_deletions(self)
 
     # ---- The driver's interface --------------------------------------------------------------------------------------
@@ -76,8 +82,13 @@ class BucketEngine(BucketReplica):
             self._handle(event)
         if not self._has_failed:
             self.tasks.run_due(now)
+            while self.own_messages:
+                self._receive(self.id, self.own_messages.popleft())
+                self.tasks.run_due(now)
         self.data.end_turn()
-        effects, self.effects = self.effects, []
+        self.requests.end_turn()
+        effects = self.outbox.take(self.is_upgraded) + self.effects
+        self.effects = []
         if (record := self.data.store.take_record(self._last_save + 1)) is not None:
             self._last_save += 1
             effects.insert(0, Save(self._last_save, (record,)))
@@ -87,8 +98,8 @@ class BucketEngine(BucketReplica):
         return BucketStatus(
             epoch=self.epoch,
             handed_over=self._all_have_handed_over(),
-            hints=self.hints.count,
-            hint_bytes=self.hints.size,
+            hints=self.hints.count + self.durable_hints.counts.total(),
+            hint_bytes=self.hints.size + self.durable_hints.size,
             siblings=self.siblings if self.now < self.siblings_until else 0,
             tombstones=self.data.tombstones,
             repair_lag=self._repair_lag(),
@@ -114,7 +125,7 @@ class BucketEngine(BucketReplica):
         return self.now - min(times, default=self.now)
 
     def _all_have_handed_over(self) -> bool:
-        return self.handover.is_complete() and all(
+        return self.has_handed_over() and all(
             self.peers.handed_over.get(node) == self.epoch or node in self.handover.gone for node in self.ring_members()
         )
 
@@ -139,13 +150,17 @@ class BucketEngine(BucketReplica):
                 if isinstance(event.request, Announce):
                     deletions.announce(self, event.request.bucket, partial(reply, Scanned((), None)))
                 else:
-                    coordination.handle(self, event.request, event.wall_clock, reply, forwarded=False)
+                    coordination.handle(self, event.request, event.wall_clock, reply)
             case Configure():
                 on_configure(self, event)
                 self.configured_at = self.now
                 self.tasks.begin(TreeBuilding(self), self.now)
             case DataLost():
                 on_data_lost(self)
+            case Stopping():
+                self.is_stopping = True
+                for node in sorted(self.peers.lives):
+                    self.send_beat(node)
             case events.LinkUp():
                 self.peers.link_up(event.peer)
             case events.LinkDown():
@@ -157,8 +172,12 @@ class BucketEngine(BucketReplica):
 
     def _receive(self, sender: NodeId, message: Message) -> None:
         """Handle a request, or pass an answer to its task. Requests are only handled if both have the same ring."""
+        if isinstance(message, messages.Bundle):
+            for each in message.messages:
+                self._receive(sender, each)
+            return
         if isinstance(message, messages.NewerRing):
-            adopt_ring(self, message.ring)
+            adopt_ring(self, message.ring, message.buckets)
         elif isinstance(message, messages.Beat):
             self._on_beat(sender, message)
         elif isinstance(message, messages.Forward):
@@ -169,7 +188,9 @@ class BucketEngine(BucketReplica):
             if epoch == self.epoch:
                 handler(self, sender, message)
             elif epoch < self.epoch and ring is not None:
-                self.send_now(sender, messages.NewerRing(getattr(message, "number", 0), ring))
+                self.send_now(
+                    sender, messages.NewerRing(getattr(message, "number", 0), ring, tuple(self.settings.values()))
+                )
             else:
                 self.discard(sender, "a request with a newer ring")  # The sender answers the next `Beat` with it.
             return
@@ -182,7 +203,7 @@ class BucketEngine(BucketReplica):
         if message.handed_over:
             self.peers.handed_over[sender] = message.epoch
         if message.epoch < self.epoch and self.placement is not None:
-            self.send_now(sender, messages.NewerRing(0, self.placement.ring))
+            self.send_now(sender, messages.NewerRing(0, self.placement.ring, tuple(self.settings.values())))
         if sender not in self.ring_members() and not self._is_outside_ring():
             self.send_beat(sender)  # It must know which owners can be reached.
 
@@ -210,11 +231,6 @@ class BucketEngine(BucketReplica):
         return ring is not None and self.id not in [each.member for each in (*ring.members, *ring.before)]
 
 
-def _on_purge(replica: BucketReplica, sender: NodeId, message: messages.Purge) -> None:
-    if message.bucket in replica.buckets:
-        tombstones.purge(replica, message.bucket, message.rows)
-
-
 def _on_write(replica: BucketReplica, sender: NodeId, message: messages.Write) -> None:
     (hints.on_hint if message.home else writing.on_write)(replica, sender, message)
 
@@ -226,8 +242,13 @@ REQUESTS: Final[dict[type[Message], Callable[[BucketReplica, NodeId, Any], None]
     messages.Store: reading.on_store,
     messages.Compare: repair.on_compare,
     messages.AskDeleted: tombstones.on_ask_deleted,
-    messages.Purge: _on_purge,
+    messages.Purge: tombstones.on_purge,
     messages.AskRequest: retries.on_ask_request,
     messages.AskRights: rights.on_ask_rights,
+    messages.ReadHint: stand_ins.on_read_hint,
+    messages.KeepHint: handoff.on_keep_hint,
+    messages.HandOff: handoff.on_hand_off,
+    messages.AskHinted: polls.on_ask_hinted,
+    messages.AskClocks: pruning.on_ask_clocks,
 }
 """The handler of each request between replicas."""

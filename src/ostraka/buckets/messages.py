@@ -12,7 +12,8 @@ from ostraka.buckets.causality import Actor, Context, Dot
 from ostraka.buckets.requests import BucketRequest, Changed, Failed, Found, Scanned, Session
 from ostraka.buckets.values import Cell, Delta
 from ostraka.buckets.values.cells import Place
-from ostraka.model.buckets import Ring
+from ostraka.buckets.values.deferred import Removal
+from ostraka.model.buckets import Bucket, Ring
 from ostraka.model.events import Message
 from ostraka.model.ids import Count, Duration, NodeId
 
@@ -22,6 +23,7 @@ class Row(msgspec.Struct, frozen=True, array_like=True):
 
     cell: Cell
     after: Session = Session()  # The writes that this state depends on. A session that reads it must see them, too.
+    deferred: tuple[Removal, ...] = ()  # Sorted. Only buckets with sloppy quorums have any.
 
 
 class Forward(Message, frozen=True, tag=1):
@@ -31,6 +33,10 @@ class Forward(Message, frozen=True, tag=1):
     request: BucketRequest
     wall_clock: int
     life: Count  # The receiver's `Beat.life`; 0: unknown. Then a change is not executed, and the answer is a `Beat`.
+    hint: Row | None = (
+        None  # The sender's durable hint for the key. So its clients read their writes before the handoff.
+    )
+    stands_in: bool = False  # The sender reaches no owner, and is outside the ring. The receiver may stand in.
 
 
 class Forwarded(Message, frozen=True, tag=2):
@@ -142,6 +148,7 @@ class NewerRing(Message, frozen=True, tag=12):
 
     number: Count
     ring: Ring
+    buckets: tuple[Bucket, ...] = ()  # The settings in that epoch. Earlier versions send none, and never change any.
 
 
 class NodeSummary(msgspec.Struct, frozen=True, array_like=True):
@@ -257,8 +264,75 @@ class Beat(Message, frozen=True, tag=22):
     epoch: Count
     handed_over: bool  # The sender has all data that it owns in this epoch.
     wall_clock: int  # The sender's time of day; 0: unknown.
-    life: Count  # A random number, chosen at each start.
+    life: Count  # A random number, chosen at each start; 0: the sender is about to stop.
     number: Count = 0  # The number of the `Forward` that this heartbeat answers; 0: none.
+
+
+class ReadHint(Message, frozen=True, tag=23):
+    """A stand-in asks for all that the receiver has of a key. The answer is `ReadDone`."""
+
+    number: Count
+    epoch: Count
+    bucket: Count
+    key: bytes
+
+
+class KeepHint(Message, frozen=True, tag=24):
+    """Keep a row as a durable hint. The answer is `Stored`."""
+
+    number: Count
+    epoch: Count
+    bucket: Count
+    key: bytes
+    row: Row
+
+
+class HandOff(Message, frozen=True, tag=25):
+    """Durable hints of one partition, for an owner. The answer is `Stored`; an owner without its data gives none."""
+
+    number: Count
+    epoch: Count
+    bucket: Count
+    partition: int
+    life: Count  # The receiver's `Beat.life` at the first batch. After a restart, its disk may lack earlier batches.
+    rows: tuple[tuple[bytes, Row], ...]
+    seen: Context  # In the last batch: the sender's own writes, all of which the receiver now has.
+
+
+class AskHinted(Message, frozen=True, tag=26):
+    """Ask a member for the partitions in which it keeps durable hints. The answer is `Hinted`."""
+
+    number: Count
+    epoch: Count
+    bucket: Count
+
+
+class Hinted(Message, frozen=True, tag=27):
+    """The answer to `AskHinted`."""
+
+    number: Count
+    partitions: tuple[int, ...]
+
+
+class AskClocks(Message, frozen=True, tag=28):
+    """Ask which writes a member has on its disk. The answer is `ClocksRead`."""
+
+    number: Count
+    epoch: Count
+    partitions: tuple[tuple[Count, int], ...]  # Each with its bucket.
+
+
+class ClocksRead(Message, frozen=True, tag=29):
+    """The answer to `AskClocks`: `Knowledge.seen` of each partition; empty if the member lacks its data."""
+
+    number: Count
+    clocks: tuple[Context, ...]
+
+
+class Bundle(Message, frozen=True, tag=30):
+    """Messages of one turn that share a frame."""
+
+    messages: tuple[Forward | Forwarded | Write | Written | Read | ReadDone, ...]
 
 
 AnyMessage = (
@@ -284,5 +358,13 @@ AnyMessage = (
     | AskRights
     | RightsGiven
     | Beat
+    | ReadHint
+    | KeepHint
+    | HandOff
+    | AskHinted
+    | Hinted
+    | AskClocks
+    | ClocksRead
+    | Bundle
 )
 """All messages, for `msgspec.msgpack.Decoder`."""

@@ -9,15 +9,14 @@ A key's position is the hash of its name. The first bits are its partition, and 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from functools import lru_cache
 from hashlib import blake2b
 from typing import Final
 
-import msgspec
-
-from ostraka.consensus.quorum import Quorum, at_least, both
-from ostraka.model.buckets import Ring, RingMember
+from ostraka.model.buckets import Bucket, Ring, RingMember
 from ostraka.model.ids import NodeId
 
 PARTITION_BITS: Final = 6
@@ -25,7 +24,7 @@ PARTITIONS: Final = 1 << PARTITION_BITS
 """The number of partitions of each bucket. It can never change, because sessions and replicas store partitions."""
 
 
-@lru_cache(maxsize=16)  # Each request needs the position of its key several times.
+@lru_cache(maxsize=256)  # Each request of a turn needs the position of its key several times.
 def position_of(key: bytes) -> int:
     """The place of a key in its bucket: a 64-bit hash."""
     return int.from_bytes(blake2b(key, digest_size=8).digest(), "big")
@@ -36,23 +35,35 @@ def partition_of(key: bytes) -> int:
     return position_of(key) >> (64 - PARTITION_BITS)
 
 
-class Owners(msgspec.Struct, frozen=True):
+@dataclass
+class Owners:
     """The members that store a partition of a bucket."""
 
     now: tuple[NodeId, ...]
     before: tuple[NodeId, ...]  # While the ring changes: the owners before the change; otherwise empty.
     everyone: tuple[NodeId, ...]  # All members that must get each write, sorted.
     fallbacks: tuple[NodeId, ...]  # Other members of the ring, which can keep hints. The first is the best one.
+    replicas: int = 0  # N. It limits each quorum, since a request may be older or newer than the setting.
+    replicas_before: int = 0
 
     @property
     def coordinators(self) -> tuple[NodeId, ...]:
         """The members that coordinate requests: those that have had the data since before the present change."""
         return self.before or self.now
 
-    def quorum(self, count: int) -> Quorum:
-        """The quorum of `count` owners; while the ring changes, also of `count` earlier ones. (Raft §6)"""
-        quorum = at_least(count, self.now)
-        return both(quorum, at_least(count, self.before)) if self.before else quorum
+    def are_quorum(self, count: int, nodes: set[NodeId]) -> bool:
+        """True if the nodes include `count` owners; while the ring changes, also `count` earlier ones. (Raft §6)"""
+        if self.before and not _has_enough(nodes, self.before, min(count, self.replicas_before)):
+            return False
+        return _has_enough(nodes, self.now, min(count, self.replicas))
+
+    def have_data(self, count: int, nodes: set[NodeId]) -> bool:
+        """True if the nodes include `count` coordinators."""
+        return _has_enough(nodes, self.coordinators, min(count, self.replicas_before if self.before else self.replicas))
+
+
+def _has_enough(nodes: set[NodeId], owners: tuple[NodeId, ...], count: int) -> bool:
+    return len(owners) > 0 and sum(each in nodes for each in owners) >= count
 
 
 def preference(members: Iterable[RingMember], partition: int) -> list[NodeId]:
@@ -72,32 +83,67 @@ def _weight(partition: int, member: NodeId) -> bytes:
     return blake2b(b"%d %d" % (partition, member), digest_size=8).digest()
 
 
+@lru_cache(maxsize=32)
+def preferences(members: tuple[RingMember, ...], replicas: int, even: bool) -> Sequence[Sequence[NodeId]]:
+    """The preference list of each partition. Its first `replicas` members are the owners.
+
+    Random weights give uneven shares. With `even`, partitions then move from the fullest members to the emptiest ones,
+    until the shares differ by at most one, or the failure domains allow no further move.
+    """
+    lists = [preference(members, each) for each in range(PARTITIONS)]
+    domains = {each.member: each.domain or each.member for each in members}
+    while even and _move_one(lists, replicas, domains):
+        pass
+    return lists
+
+
+def _move_one(lists: list[list[NodeId]], replicas: int, domains: dict[NodeId, str | int]) -> bool:
+    """Give one partition to a member that has at least two fewer than its owner. Returns False if none can move."""
+    shares = Counter(node for order in lists for node in order[:replicas])
+    emptiest_first = sorted(domains, key=lambda node: (shares[node], node))
+    for giver in reversed(emptiest_first):
+        takers = {node for node in domains if shares[node] <= shares[giver] - 2}
+        moves = []
+        for partition, order in enumerate(lists):
+            if giver in order[:replicas]:
+                others = [domains[node] for node in order[:replicas] if node != giver]
+                for rank, taker in enumerate(order[replicas:], replicas):
+                    if taker in takers and others.count(domains[taker]) <= others.count(domains[giver]):
+                        moves.append((shares[taker] * len(domains) >= shares.total(), rank, partition))
+        if moves:
+            # A taker below the average comes first. Then the weights decide, so that similar rings get similar moves.
+            _, rank, partition = min(moves)
+            order = lists[partition]
+            order[order.index(giver)], order[rank] = order[rank], giver
+            return True
+    return False
+
+
 class Placement:
     """The owners of all partitions in one ring."""
 
     def __init__(self, ring: Ring) -> None:
         self.ring: Final = ring
-        self._now: Final = [preference(ring.members, each) for each in range(PARTITIONS)]
-        self._before: Final = [preference(ring.before, each) for each in range(PARTITIONS)]
-        self._owners: Final[dict[tuple[int, int], Owners]] = {}
-        self._shared: Final[dict[tuple[NodeId, NodeId, int], tuple[int, ...]]] = {}
+        self._layouts: Final[dict[tuple[int, int, bool], list[Owners]]] = {}
 
-    def shared(self, first: NodeId, second: NodeId, replicas: int) -> tuple[int, ...]:
-        """The partitions that both members store, in a bucket with this number of replicas."""
-        found = self._shared.get((first, second, replicas))
-        if found is None:
-            owners = ((each, self.owners(each, replicas).everyone) for each in range(PARTITIONS))
-            found = tuple(each for each, everyone in owners if first in everyone and second in everyone)
-            self._shared[first, second, replicas] = found
-        return found
+    def layout(self, bucket: Bucket) -> list[Owners]:
+        """The owners of each partition of a bucket."""
+        settings = bucket.replicas, (bucket.earlier or bucket).replicas, bucket.even
+        if settings not in self._layouts:
+            self._layouts[settings] = self._compute(*settings)
+        return self._layouts[settings]
 
-    def owners(self, partition: int, replicas: int) -> Owners:
-        """The owners of a partition in a bucket with this number of replicas."""
-        found = self._owners.get((partition, replicas))
-        if found is None:
-            now: Sequence[NodeId] = self._now[partition]
-            before = self._before[partition][:replicas]
-            fallbacks = tuple(each for each in now[replicas:] if each not in before)
-            found = Owners(tuple(now[:replicas]), tuple(before), tuple(sorted({*now[:replicas], *before})), fallbacks)
-            self._owners[partition, replicas] = found
-        return found
+    def _compute(self, replicas: int, replicas_before: int, even: bool) -> list[Owners]:
+        layout = []
+        earlier_orders = preferences(self.ring.before, replicas_before, even)
+        for partition, order in enumerate(preferences(self.ring.members, replicas, even)):
+            now = tuple(order[:replicas])
+            before = tuple(earlier_orders[partition][:replicas_before])
+            fallbacks = tuple([each for each in order[replicas:] if each not in before])
+            layout.append(Owners(now, before, tuple(sorted({*now, *before})), fallbacks, replicas, replicas_before))
+        return layout
+
+    def sole_holders(self, bucket: Bucket) -> set[NodeId]:
+        """The members that have the last copy of a partition. New owners don't count before the handover has ended."""
+        copies = [set(owners.coordinators).difference(self.ring.lost) for owners in self.layout(bucket)]
+        return {min(holders) for holders in copies if len(holders) == 1}

@@ -1,8 +1,8 @@
 """A bucket replica: one for all buckets of a member. It places, stores and repairs their data.
 
 Follows:  DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store", SOSP '07.
-Departs:  only owners coordinate writes, and they save a write before they send it. Values merge by type. Tombstones are
-          removed after all owners have confirmed them. The ring changes by joint quorums.
+Departs:  a coordinator saves a write before it sends it. Values merge by type. Tombstones are removed after all owners
+          have confirmed them. The ring changes by joint quorums.
 Evidence: tests/buckets/test_worlds.py.
 """
 
@@ -10,24 +10,29 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from ostraka.buckets import (
     messages,
 )
 from ostraka.buckets.causality import Actor, Context
-from ostraka.buckets.placement import Owners, Placement
+from ostraka.buckets.expiry import is_expired
+from ostraka.buckets.outbox import Outbox
+from ostraka.buckets.placement import Owners, Placement, partition_of
 from ostraka.buckets.records import AnyRecord
 from ostraka.buckets.state.clocks import Knowledge
 from ostraka.buckets.state.comparisons import Handover, OpenComparison, Visit
-from ostraka.buckets.state.data import Data
+from ostraka.buckets.state.data import Data, merged
+from ostraka.buckets.state.durable_hints import DurableHints
 from ostraka.buckets.state.kept_hints import Hints
 from ostraka.buckets.state.peers import Peers
 from ostraka.buckets.state.recent_writes import RecentWrites
 from ostraka.buckets.state.request_ids import RememberedRequests
 from ostraka.buckets.tasks import Tasks
+from ostraka.buckets.values import Cell, is_deleted
 from ostraka.model.buckets import Bucket, Ring
-from ostraka.model.effects import Discarded, Effect, Send
+from ostraka.model.effects import Discarded, Effect
 from ostraka.model.events import Message
 from ostraka.model.ids import Count, Dice, Instant, NodeId, SaveToken
 from ostraka.model.machine import Table
@@ -49,17 +54,30 @@ class BucketReplica:
         self.dice: Final = dice
         self.now = now
         self.effects: list[Effect] = []
+        self.outbox: Final = Outbox()
         self.data: Final = Data(table, records)
         numbers = self.data.store.numbers
         self.has_empty_disk = numbers.disk != actor  # True until the first `Configure`, if the disk may lack data.
         numbers.disk = actor
         self.buckets: Final[dict[Count, Bucket]] = {}
         self.placement: Placement | None = None
+        self.settings: dict[Count, Bucket] = {}  # Those of the ring's epoch, also for buckets that are not open yet.
+        self._layouts: Final[dict[Count, list[Owners]]] = {}  # By bucket.
+        self._shared: Final[dict[tuple[Count, NodeId], tuple[int, ...]]] = {}
+        self.is_upgraded = False  # See `Configure`.
+        self.is_stopping = False
+        self.open_forwards = 0  # Requests of other members that it has not answered yet.
         self.peers: Final = Peers(now)
         self.life: Final = dice.getrandbits(62) + 1
         self.tasks: Final = Tasks(dice.getrandbits(62))
         self.requests: Final = RememberedRequests(self.data.store, now)
         self.hints: Final = Hints(self.data.store)
+        self.durable_hints: Final = DurableHints(self.data.store)
+        self.first_unhinted: Final[dict[tuple[Count, int], Instant]] = {}  # See `polls.find_unhinted`.
+        self.stable: Final[dict[tuple[Count, int], Context]] = {}  # Writes that all owners have: see `pruning`.
+        self.asks_clocks = False  # True while it asks the owners for more of these.
+        self.stable_marks: Final[dict[tuple[Count, bytes], Context]] = {}  # The same for keys with many marks.
+        self.own_messages: Final[deque[Message]] = deque()  # Messages to itself, for the end of the turn.
         self.confirmed: Final[set[tuple[Count, int]]] = set()  # Buckets and partitions: see `actors`.
         self.lost: Final[dict[tuple[Count, int], Context]] = {}  # Sessions' writes: those that it lacks are lost.
         self.handover: Final = Handover(own_id, self.data, self.buckets, self.owners)
@@ -69,7 +87,6 @@ class BucketReplica:
         self.deliveries: Final[set[NodeId]] = set()  # Owners to which missed writes are being sent.
         self.last_delivery: Instant = now  # The last time when this replica has received missed writes.
         self.waiting_since: Final[dict[NodeId, Instant]] = {}  # Peers whose comparisons wait for missed writes.
-        self.last_tombstones: Final[dict[Count, bytes]] = {}  # For each bucket, where the last collection has ended.
         self.droppings = 0  # The number of tasks that remove the rows of partitions.
         self.needs_compaction = False  # True if such a task has found rows since the last compaction.
         self.siblings = 0  # The most siblings that a recent read has found.
@@ -95,6 +112,23 @@ class BucketReplica:
 
     def set_ring(self, ring: Ring) -> None:
         self.placement = Placement(ring)
+        self._layouts.clear()
+        self._shared.clear()
+
+    def is_in_ring(self, node: NodeId) -> bool:
+        """True if the node is a member of the ring, and not leaving it."""
+        return self.placement is not None and any(each.member == node for each in self.placement.ring.members)
+
+    def may_stand_in(self, bucket: Bucket) -> bool:
+        """True if this replica may accept durable hints. Otherwise `has_handed_over` could become false again."""
+        present = self.buckets.get(bucket.number)
+        return bucket.available and present is not None and present.available and self.is_in_ring(self.id)
+
+    def has_handed_over(self) -> bool:
+        """True if this replica has all data that it owns, and no hints that nobody would ask for after this epoch."""
+        hinted = [self.buckets[number] for number, _ in self.durable_hints.counts if number in self.buckets]
+        knows_all = all(number in self.buckets or number in self.data.deleted for number in self.settings)
+        return knows_all and self.handover.is_complete() and all(map(self.may_stand_in, hinted))
 
     def ring_members(self) -> list[NodeId]:
         """All other members of the ring, those of `Ring.before` included."""
@@ -105,13 +139,37 @@ class BucketReplica:
 
     def shared_partitions(self, bucket: Bucket, peer: NodeId) -> tuple[int, ...]:
         """The partitions of a bucket that both this replica and the peer store."""
-        return () if self.placement is None else self.placement.shared(self.id, peer, bucket.replicas)
+        if (bucket.number, peer) not in self._shared:
+            layout = enumerate(self._layout(bucket))
+            shared = [each for each, owners in layout if self.id in owners.everyone and peer in owners.everyone]
+            self._shared[bucket.number, peer] = tuple(shared)
+        return self._shared[bucket.number, peer]
 
     def owners(self, bucket: Bucket, partition: int) -> Owners:
         """The owners of a partition."""
-        if self.placement is None:
-            return Owners((), (), (), ())
-        return self.placement.owners(partition, bucket.replicas)
+        return Owners((), (), (), ()) if self.placement is None else self._layout(bucket)[partition]
+
+    def _layout(self, bucket: Bucket) -> list[Owners]:
+        layout = self._layouts.get(bucket.number)
+        if layout is None:
+            # A task may have begun with earlier settings.
+            layout = [] if self.placement is None else self.placement.layout(self.settings.get(bucket.number, bucket))
+            self._layouts[bucket.number] = layout
+        return layout
+
+    def row_with_hint(self, bucket: Bucket, key: bytes) -> messages.Row | None:
+        """All that this replica has of a key. The row of a former owner does not count: see `handover`."""
+        is_owner = self.id in self.owners(bucket, partition_of(key)).everyone
+        row = self.data.row(bucket.number, key) if is_owner else None
+        hint = self.durable_hints.row(bucket.number, key)
+        return row if hint is None else merged(row, hint)
+
+    def is_expired(self, bucket: Bucket, cell: Cell) -> bool:
+        return bool(bucket.ttl) and is_expired(bucket, cell, self.peers.agreed_time(self.now))
+
+    def is_absent(self, bucket: Bucket, cell: Cell) -> bool:
+        """True if the key is deleted or expired."""
+        return is_deleted(cell) or self.is_expired(bucket, cell)
 
     def knowledge(self, bucket: Count, partition: int) -> Knowledge:
         return self.data.knowledge(bucket, partition)
@@ -155,16 +213,20 @@ class BucketReplica:
 
     def send(self, to: NodeId, message: Message) -> None:
         """Send a message once all changes so far are durable."""
-        self.effects.append(Send((to,), message, self._pending_save()))
+        if to == self.id:
+            self.when_saved(partial(self.own_messages.append, message))
+            return
+        self.outbox.add(to, message, self._pending_save())
 
     def send_now(self, to: NodeId, message: Message) -> None:
         """Send a message at once. Its content must not depend on changes that are not saved yet."""
-        self.effects.append(Send((to,), message, 0))
+        self.outbox.add(to, message, 0)
 
     def send_beat(self, to: NodeId, number: Count = 0) -> None:
         """Send a heartbeat. `number`: see `messages.Beat`."""
         time = self.peers.time_of_day(self.now)
-        self.send(to, messages.Beat(self.epoch, self.handover.is_complete(), time, self.life, number))
+        life = 0 if self.is_stopping else self.life
+        self.send(to, messages.Beat(self.epoch, self.has_handed_over(), time, life, number))
 
     def discard(self, sender: NodeId, reason: str) -> None:
         self.effects.append(Discarded(sender, reason))

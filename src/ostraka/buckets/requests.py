@@ -150,7 +150,7 @@ class Ask(Event, frozen=True, gc=False):
 
     token: Token
     request: BucketRequest | Announce
-    wall_clock: int  # The time of day in nanoseconds since 1970. Only last-writer-wins registers use it.
+    wall_clock: int  # The time of day in nanoseconds since 1970.
 
 
 class Configure(Event, frozen=True, gc=False):
@@ -164,10 +164,15 @@ class Configure(Event, frozen=True, gc=False):
     buckets: tuple[Bucket, ...]
     members: tuple[NodeId, ...]
     stores_deltas: bool = True  # False while this member may return to a version that does not know `store.DELTA`.
+    is_upgraded: bool = True  # False while a member may not know the messages of command version 15.
 
 
 class DataLost(Event, frozen=True, gc=False):
     """Another member has shown that this member's disk is an older copy."""
+
+
+class Stopping(Event, frozen=True, gc=False):
+    """This member is about to stop in order. The others should forward no more changes to it."""
 
 
 class Answer(Effect, frozen=True, gc=False):
@@ -175,3 +180,16 @@ class Answer(Effect, frozen=True, gc=False):
 
     token: Token
     reply: BucketReply | errors.OstrakaError
+
+
+class BucketStatus(msgspec.Struct, frozen=True):
+    """The status of a bucket replica, for metrics and `ostraka doctor`."""
+
+    epoch: Count  # The epoch of the ring that it uses; 0: it knows no ring.
+    handed_over: bool  # All owners have their data, so `Ring.before` can be emptied.
+    hints: int  # Writes that are kept for other members.
+    hint_bytes: int
+    siblings: int  # The largest number of siblings that a recent read has found.
+    tombstones: int  # Deleted keys whose owners have not all confirmed the deletion.
+    repair_lag: int  # Nanoseconds since the oldest complete comparison of a partition with all its owners.
+    unreachable: tuple[NodeId, ...]  # The members of the ring that it can't reach.

@@ -9,11 +9,14 @@ session has inherited more than it has seen itself, it has a second context with
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import Final
 
 from ostraka.buckets.causality import Context, includes, joined
 from ostraka.buckets.messages import Row
 from ostraka.buckets.requests import Session
 from ostraka.model.ids import Count
+
+NOTHING_SEEN: Final = Session()
 
 _Contexts = dict[tuple[Count, int], Context]
 
@@ -29,6 +32,8 @@ def join(*sessions: Session | None) -> Session:
 
 def dependencies(session: Session | None) -> Session:
     """The writes that the readers of this session's next write inherit."""
+    if session is None:
+        return NOTHING_SEEN
     return _session({place: context for place, context in contexts_of(session).items() if place[1] >= 0})
 
 
@@ -36,6 +41,8 @@ def after_seeing(
     session: Session | None, bucket: Count, partition: int, row: Row, deleted: Collection[Count]
 ) -> Session:
     """The session after it has read or written a row. It forgets the buckets in `deleted`."""
+    if session is None and not row.after.seen:
+        return Session(((bucket, partition, row.cell.context),))
     found = contexts_of(session)
     found[bucket, partition] = joined(found.get((bucket, partition), {}), row.cell.context)
     if (bucket, ~partition) in found:

@@ -80,6 +80,7 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
         "create and use buckets, which both sides of a network partition can write",
         {
             "create": Command("commands.admin.bucket.create", "create a bucket"),
+            "update": Command("commands.admin.bucket.update", "change the settings of a bucket while it is in use"),
             "list": Command("commands.admin.bucket.list_buckets", "list the buckets"),
             "delete": Command("commands.admin.bucket.delete", "delete a bucket with all its data"),
             "ring": Command("commands.admin.bucket.ring", "show or change the members that store the data of buckets"),
@@ -97,9 +98,9 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
             "del": Command("commands.data.bucket_values.delete", "delete a value, or a field of a map"),
         },
         headings={"create": "Buckets", "get": "Values"},
-        notes="A bucket is a keyspace without a leader: both sides of a network partition can read and write it.\n"
+        notes="A bucket is a keyspace without a leader. With --available, both sides of a partition can write it.\n"
         "The option --field reads or changes a field of a map.\n\nExamples:\n"
-        "  ostraka bucket create cart --type set --replicas 3 --read 2 --write 2\n"
+        "  ostraka bucket create cart --type set --available\n"
         "  ostraka bucket add cart alice apple\n"
         f"  ostraka bucket add users alice 1 --field visits:counter\n\n{OPTIONS}",
     ),

@@ -100,6 +100,8 @@ class Feature(Enum):
     OBJECT_DEPLOYS = VERSION_15, "clients and safe deploys of replicated objects", _FIRST_FORMAT
     WAIT_QUEUES = VERSION_15, "wait queues for sharded locks"
     SPREADING_ON_DEMAND = VERSION_15, "keyspaces that stay in one group until they need more"
+    BUCKET_SETTINGS = VERSION_15, "sloppy quorums, TTLs and updates of buckets", "they have no buckets"
+    BUCKET_POLLS = VERSION_15, "batched messages, and the removal of old metadata in buckets"
     STUBS = VERSION_15, "tables of format 8"
 
     def __init__(self, version: int, title: str, pbft: Pbft | str = "") -> None:

@@ -60,8 +60,8 @@ class RealCluster:
         self._directory.cleanup()
 
     def create_bucket(self, name: str, value_type: str) -> None:
-        """Create a bucket whose requests each member can answer alone."""
-        request = etcd.BucketCreateRequest(name=name, type=value_type, replicas=3, read=1, write=1, durable_write=1)
+        """Create a bucket with sloppy quorums, so that a member that is cut off answers alone."""
+        request = etcd.BucketCreateRequest(name=name, type=value_type, available=True)
         with Client(self._members.endpoints) as client:
             client.call("/ostraka.v1.Buckets/Create", request, 10.0)
         self._has_cart |= name == "cart"
@@ -183,8 +183,9 @@ def play(sink: Sink) -> Iterator[Step]:
             cluster.ask(node, "get cart", _read_cart)
         yield cluster.explain(
             "Three members in real processes store the data of a shop. The stock is in the default keyspace, where "
-            "each answer needs a majority. The carts are in a bucket, which each member can serve alone. The network "
-            "works, so you get both consistency and availability: all answers are correct, and each member answers.",
+            "each answer needs a majority. The carts are in an --available bucket, which each member can serve alone. "
+            "The network works, so you get both consistency and availability: all answers are correct, and each member "
+            "answers.",
             look_at="the answers of the members.",
             function=replication.advance_commit_index,
             paper="docs/start/cap.md",

@@ -10,7 +10,7 @@ from enum import StrEnum
 
 import msgspec
 
-from ostraka.model.ids import Count, NodeId
+from ostraka.model.ids import Count, Duration, NodeId
 
 
 class ValueType(StrEnum):
@@ -28,8 +28,8 @@ class ValueType(StrEnum):
     MAP = "map"
 
 
-class Bucket(msgspec.Struct, frozen=True, array_like=True):
-    """A keyspace without a leader. A request can name other quorums than these."""
+class BucketBasics(msgspec.Struct, frozen=True, array_like=True):
+    """The fields of a bucket that all command versions have. A request can name other quorums than these."""
 
     name: str
     number: Count  # Its number, from 1. Never used again after the bucket was deleted.
@@ -38,7 +38,72 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
     read: int  # R: the number of replicas that must answer a read.
     write: int  # W: the number of replicas that must accept a write.
     durable_write: int  # The number of replicas whose disks must have a write. At least 1, at most W.
-    sloppy: bool = True  # True if other members may accept writes for replicas that can't be reached.
+    sloppy: bool = True  # True if hints for owners that can't be reached count for W.
+
+
+class WantedCopies(msgspec.Struct, frozen=True, array_like=True):
+    """The numbers that the operator has asked for. `Bucket.fitted` derives the present ones."""
+
+    min_replicas: int  # N when it was last set. A smaller ring does not lower N below it.
+    replicas: int = 0  # 0: the bucket is older than command version 15, and keeps its N.
+    read: int = 0  # 0: a majority.
+    write: int = 0  # 0: a majority.
+    durable_write: int = 0  # 0: W.
+
+
+class EarlierSettings(msgspec.Struct, frozen=True, array_like=True):
+    """The settings under which the members of `Ring.before` have stored a bucket."""
+
+    replicas: int
+    read: int
+    available: bool
+
+
+class Bucket(BucketBasics, frozen=True):
+    """A keyspace without a leader. Its settings change only together with the ring's epoch."""
+
+    available: bool = False  # True if it has sloppy quorums: each member of the ring accepts all reads and writes.
+    ttl: Duration = 0  # A key expires this long after its last write; 0: never.
+    ttl_since: int = 0  # The time of day at which it got a TTL. Earlier writes count from then.
+    even: bool = False  # True if its partitions are placed in even shares. It never changes.
+    wanted: WantedCopies | None = None
+    earlier: EarlierSettings | None = None  # Only until the handover after a change of the settings has ended.
+
+    @property
+    def min_replicas(self) -> int:
+        return self.replicas if self.wanted is None else self.wanted.min_replicas
+
+    @property
+    def wanted_replicas(self) -> int:
+        """N in a ring that is large enough; 0: it was set before command version 15, perhaps by default."""
+        return 0 if self.wanted is None else self.wanted.replicas
+
+    @property
+    def has_stand_ins(self) -> bool:
+        """True if members may have acknowledged writes that no owner has."""
+        return self.available or (self.earlier is not None and self.earlier.available)
+
+    def with_strict_quorums(self) -> Bucket:
+        """The settings for a request that needs its quorum of owners, while others may still use stand-ins."""
+        first = self.earlier or self
+        earlier = EarlierSettings(first.replicas, first.read, self.has_stand_ins)
+        return msgspec.structs.replace(self, available=False, earlier=earlier)
+
+    def fitted(self, members: int) -> Bucket:
+        """The bucket with its replicas and quorums for a ring of this size."""
+        wanted = self.wanted
+        if wanted is None:
+            return self
+        replicas = max(wanted.min_replicas, min(wanted.replicas, members))
+        majority = replicas // 2 + 1
+        write = wanted.write or majority
+        return msgspec.structs.replace(
+            self,
+            replicas=replicas,
+            read=wanted.read or majority,
+            write=write,
+            durable_write=wanted.durable_write or write,
+        )
 
 
 class RingMember(msgspec.Struct, frozen=True, array_like=True):

@@ -19,12 +19,24 @@ import msgspec
 from ostraka.buckets.causality import Actor
 from ostraka.buckets.messages import AnyMessage
 from ostraka.buckets.records import BUCKET_RECORDS, OwnActor
-from ostraka.buckets.requests import Announce, Answer, Ask, BucketReply, BucketRequest, Configure, DataLost, Session
+from ostraka.buckets.requests import (
+    Announce,
+    Answer,
+    Ask,
+    BucketReply,
+    BucketRequest,
+    BucketStatus,
+    Configure,
+    DataLost,
+    Session,
+    Stopping,
+)
 from ostraka.buckets.ring_changes import completed, drop, exclude, leave
 from ostraka.database.cluster.buckets import candidates, size_error
 from ostraka.database.commands import (
     ChangeRing,
     CreateBucket,
+    CreateGrowingBucket,
     DeleteBucket,
     KnownBuckets,
     ListBuckets,
@@ -33,6 +45,7 @@ from ostraka.database.commands import (
     NodeState,
     ReadStatus,
     SetSessionKey,
+    UpdateBucket,
     encode,
 )
 from ostraka.database.features import Feature
@@ -52,7 +65,6 @@ from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import proposal
 
 if TYPE_CHECKING:
-    from ostraka.buckets.engine import BucketStatus
     from ostraka.node.group import Group
     from ostraka.node.host import Host
     from ostraka.node.sharding.keyspaces import Keyspaces
@@ -62,6 +74,7 @@ MAX_PENDING_REQUESTS = 10_000
 SESSION_KEY_BYTES: Final = 32
 MAINTENANCE_INTERVAL: Final[Duration] = SECOND
 """The time between two checks of the ring."""
+STOP_NOTICE: Final[Duration] = SECOND // 4  # The time for forwarded requests that are on their way to a stopping node.
 TABLE_CACHE_BYTES: Final = 32 << 20  # Maximum size of the cached rows.
 
 Answered = Callable[[BucketReply | None, OstrakaError | None], None]
@@ -70,6 +83,7 @@ Withdraw = Callable[[], None]
 """Cancels a request, unless it has begun."""
 
 
+_COMMANDS: Final = (CreateBucket, CreateGrowingBucket, UpdateBucket, DeleteBucket, ChangeRing, SetSessionKey)
 _ACTOR: Final = b"\x00actor"
 """Key of the table's row with the actor. Keys that begin with a zero byte belong to the node."""
 
@@ -158,6 +172,7 @@ class BucketDriver(Driver):
             arrived.insert(0 if self.replica.buckets else len(arrived), DataLost())  # After the first `Configure`.
         self.replica.peers.avoided = self._host.health.avoided
         began = self._host.clock.now()
+        self.replica.peers.set_time(self._wall_clock(), now)
         wanted = self.replica.step(arrived, now)
         if self._answers:
             self._host.apply_costs.share(self._host.clock.now() - began)
@@ -233,8 +248,9 @@ class Buckets:
         self._host: Final = host
         self._group: Final = group
         self._keyspaces: Final = keyspaces
-        self._wall_clock: Final = wall_clock
+        self.wall_clock: Final = wall_clock
         self._configured: Configure | None = None  # The last state that the replica got.
+        self._stop_at: Instant = 0
         self._by_name: dict[str, Bucket] = {}
         self._make_session_key: Final = make_session_key
         self.session_key: bytes = self.known().session_key  # All members sign sessions with it; b"": none yet.
@@ -278,6 +294,16 @@ class Buckets:
         else:
             self.driver.ask(Announce(deleted[0].number), lambda reply, error: self.announce_deletion(deleted[1:], then))
 
+    def wind_down(self) -> bool:
+        """Ask the others to forward no more changes, before a stop. Returns True while some are open."""
+        driver = self.driver
+        if driver is None or self._host.stopped:
+            return False
+        if not driver.replica.is_stopping:
+            driver.add_event(Stopping())
+            self._stop_at = self._host.clock.now() + (STOP_NOTICE if self._host.connected else 0)
+        return driver.replica.open_forwards > 0 or self._host.clock.now() < self._stop_at
+
     def owners_of(self, bucket: Bucket) -> int:
         """The number of members that store each key: N, or all members of the ring if there are fewer."""
         ring = self.known().ring
@@ -286,6 +312,8 @@ class Buckets:
 
     def backup_quorum(self, bucket: Bucket) -> int:
         """The number of owners that always have all acknowledged writes together: durable W owners have each write."""
+        if bucket.earlier is not None:  # Durable W may have been 1.
+            return self.owners_of(bucket)
         return max(1, self.owners_of(bucket) - bucket.durable_write + 1)
 
     def status(self) -> BucketStatus | None:
@@ -311,9 +339,7 @@ class Buckets:
     # Opening and settings.
 
     def _applied(self, entry: Entry, outcome: Outcome) -> None:
-        changed = any(
-            isinstance(each, CreateBucket | DeleteBucket | ChangeRing | SetSessionKey) for each in outcome.notices
-        )
+        changed = any(isinstance(each, _COMMANDS) for each in outcome.notices)
         if changed or outcome.members_changed:
             self._host.clock.call_soon(self._follow_default_group)
 
@@ -333,7 +359,7 @@ class Buckets:
 
     def _open(self) -> None:
         if self.driver is None:
-            self.driver = driver = BucketDriver(self._host, self._wall_clock)
+            self.driver = driver = BucketDriver(self._host, self.wall_clock)
             ring = self.known().ring
             if driver.is_first_start and ring is not None and ring.epoch == 1:
                 driver.replica.has_empty_disk = False  # The members of a new ring begin without data.
@@ -348,7 +374,13 @@ class Buckets:
             self._host.links.need(node)
         version = self._group.query(ReadStatus()).cluster_version
         # Older members can't read the stored deltas of large values.
-        settings = Configure(known.ring, known.buckets, tuple(present), Feature.BUCKET_DELTAS.is_in(version))
+        settings = Configure(
+            known.ring,
+            known.buckets,
+            tuple(present),
+            Feature.BUCKET_DELTAS.is_in(version),
+            Feature.BUCKET_POLLS.is_in(version),
+        )
         if settings != self._configured:
             self._configured = settings
             self._by_name = {each.name: each for each in known.buckets}

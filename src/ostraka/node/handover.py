@@ -1,6 +1,7 @@
 """The handover of a member that is about to stop: it transfers the leadership of all its groups.
 
 Otherwise each of them would wait for an election timeout, and the outcome of its open requests would be unknown.
+For the same reason, it finishes the requests for buckets that other members have forwarded.
 
 Evidence: tests/node/test_handover.py.
 """
@@ -13,6 +14,7 @@ from typing import Final
 
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, NodeId
+from ostraka.node.buckets import Buckets
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 
@@ -22,8 +24,9 @@ CHECK_INTERVAL: Final[Duration] = 5 * MILLISECOND
 class Handover:
     """Transfers the leadership of each group that this member leads, also if it becomes the leader again."""
 
-    def __init__(self, host: Host, timeout: Duration = 0, linger: Duration = 0) -> None:
+    def __init__(self, host: Host, timeout: Duration = 0, linger: Duration = 0, buckets: Buckets | None = None) -> None:
         """`timeout`: the time for all transfers. `linger`: the time for requests that are on their way to this node."""
+        self._buckets: Final = buckets
         self._deadline: Final = host.clock.now() + timeout
         self._linger: Final = linger
         self.has_transferred = False  # True once a transfer was begun.
@@ -51,7 +54,8 @@ class Handover:
 
     def proceed(self) -> bool:
         """Begin the necessary transfers. Returns True while one is under way. Call this repeatedly."""
-        host, is_busy = self._host, False
+        host = self._host
+        is_busy = self._buckets is not None and self._buckets.wind_down()
         for group in () if host.stopped else host.groups.values():
             group.renounce_priority()  # Otherwise the next leader would give the leadership back.
             targets = self._targets(group)

@@ -12,6 +12,7 @@ from ostraka.api import etcd
 from ostraka.buckets.operations import Add, AnyOperation, Assign, ChangeMap, ChangeSet, Delete, SetFlag
 from ostraka.errors import Refused
 from ostraka.model.buckets import Bucket, ValueType
+from ostraka.model.ids import MILLISECOND
 
 COUNTERS: Final = (ValueType.COUNTER, ValueType.GROW_ONLY_COUNTER, ValueType.BOUNDED_COUNTER)
 FLAGS: Final = (ValueType.ENABLE_WINS_FLAG, ValueType.DISABLE_WINS_FLAG)
@@ -90,6 +91,9 @@ def bucket_message(bucket: Bucket) -> Any:
         write=bucket.write,
         durable_write=bucket.durable_write,
         strict=not bucket.sloppy,
+        available=bucket.available,
+        ttl_ms=bucket.ttl // MILLISECOND,
+        wanted_replicas=bucket.wanted_replicas,
     )
 
 

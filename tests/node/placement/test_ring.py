@@ -7,7 +7,7 @@ from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change, Get
 from ostraka.buckets.state.store import row_key
 from ostraka.database import commands as c
-from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType
+from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType, WantedCopies
 from ostraka.model.ids import SECOND
 from ostraka.model.placement import Placements
 from ostraka.node.placement.findings import problems
@@ -111,3 +111,20 @@ def test_a_full_node_hands_over_its_partitions_and_frees_its_disk(cluster):
         assert not compactions and not node.buckets.lack_space(()) and cluster.loop.time < 30 * SECOND
     assert rows.get(row_key(1, cluster.key)) is None and cluster.until(lambda: compactions)
     assert add(cluster, 7, cluster.key) == 2
+
+
+@pytest.mark.parametrize(
+    ("zones", "replicas", "wanted", "words"),
+    [
+        ("a", 1, WantedCopies(1, 3), None),
+        ("ab", 2, WantedCopies(1, 3), "has 2 of 3"),
+        ("ab", 3, None, "has 2 of 3"),
+        ("abc", 1, None, "does not grow"),
+        ("abc", 1, WantedCopies(1, 1), None),
+    ],
+)
+def test_too_few_replicas_are_a_finding(zones, replicas, wanted, words):
+    usual = overview_of(zones, {})
+    bucket = Bucket("hits", 1, ValueType.COUNTER, replicas, 1, 1, 1, wanted=wanted)
+    found = list(problems(Overview(usual.nodes, (), Placements(), buckets=(bucket,), ring=usual.ring)))
+    assert [words in str(each) for each in found] == ([True] if words else [])

@@ -12,10 +12,12 @@ from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.client import Client
 from ostraka.client.buckets import PARTS, SCAN
-from ostraka.errors import Refused, TooFewReplicas
+from ostraka.errors import NotSupported, Refused, TooFewReplicas
 from ostraka.files import WholeFile
+from ostraka.model.placement import DEFAULT_REPLICAS
 
 LIST: Final = "/ostraka.v1.Buckets/List"
+UPDATE: Final = "/ostraka.v1.Buckets/Update"
 BATCH_BYTES: Final = 512 << 10  # The size of the requests that restore a large value.
 MAX_PARALLEL_KEYS: Final = 32
 SEARCHES: Final = 10
@@ -40,16 +42,31 @@ def save_bucket(
 
 def create_bucket(client: Client, name: str, saved: Any) -> Any:
     """Create a bucket with the settings of a saved one, and return its `Bucket`. Raises OstrakaError."""
+    if saved.available or saved.ttl_ms:
+        check_settings_are_known(client)
+    majority = saved.replicas // 2 + 1  # Quorums with their default values follow N if the bucket grows.
     request = etcd.BucketCreateRequest(
         name=name,
         type=saved.type,
-        replicas=saved.replicas,
-        read=saved.read,
-        write=saved.write,
-        durable_write=saved.durable_write,
+        replicas=0 if saved.replicas < saved.wanted_replicas == DEFAULT_REPLICAS else saved.replicas,
+        read=0 if saved.read == majority else saved.read,
+        write=0 if saved.write == majority else saved.write,
+        durable_write=0 if saved.durable_write == saved.write else saved.durable_write,
         strict=saved.strict,
+        available=saved.available,
+        ttl_ms=saved.ttl_ms,
     )
     return client.call("/ostraka.v1.Buckets/Create", request).bucket
+
+
+def check_settings_are_known(client: Client) -> None:
+    """Raise NotExecuted if a member may be older than 0.6.0. It would ignore `available` and `ttl_ms`."""
+    try:
+        client.call(UPDATE, etcd.BucketUpdateRequest())
+    except NotSupported as error:
+        raise NotSupported(f"{error}; --available and --ttl need a cluster of 0.6.0 or later") from None
+    except Refused:
+        pass  # The cluster knows updates, and has no bucket without a name.
 
 
 def find_bucket(client: Client, name: str) -> Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import groupby
@@ -11,12 +12,16 @@ from typing import Any, Final
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.backup.recovery.survivors import Survivor
+from ostraka.buckets.causality import includes
+from ostraka.buckets.expiry import is_expired
 from ostraka.buckets.messages import Row
 from ostraka.buckets.placement import PARTITIONS, Placement
 from ostraka.buckets.records import BUCKET_RECORDS, OwnActor
+from ostraka.buckets.state.clocks import Knowledge
 from ostraka.buckets.state.data import Data, decoded, merged
+from ostraka.buckets.state.durable_hints import DurableHints
 from ostraka.buckets.state.merkle import root_of, rows_of
-from ostraka.buckets.state.store import Store, key_in
+from ostraka.buckets.state.store import ROW, key_in
 from ostraka.buckets.values import is_deleted, value
 from ostraka.database.commands import KnownBuckets
 from ostraka.model.buckets import Bucket
@@ -32,38 +37,46 @@ class SurvivingBuckets:
         """Raises StorageError."""
         assert known.ring is not None, "the first bucket creates the ring"
         self._placement: Final = Placement(known.ring)
-        self._stores: Final[dict[NodeId, Store]] = {}
+        self._data: Final[dict[NodeId, Data]] = {}
         decode = record_decoder(BUCKET_RECORDS)
         for each in survivors:
             if each.store is not None:
                 records = [decode(payload) for run in each.records for group, payload, _ in run if group == BUCKETS]
                 rows = [record for record in records if not isinstance(record, OwnActor)]
                 # The changes stay in memory, since the table is never committed.
-                self._stores[each.identity.member] = Data(each.store.table(Descriptor().prefix(BUCKETS)), rows).store
+                self._data[each.identity.member] = Data(each.store.table(Descriptor().prefix(BUCKETS)), rows)
         members = {each.member for each in (*known.ring.members, *known.ring.before)} - {*known.ring.lost}
-        undamaged = {each.identity.member for each in survivors if not each.log_damage} & self._stores.keys()
+        undamaged = {each.identity.member for each in survivors if not each.log_damage} & self._data.keys()
         self.missing: Final = len(members - undamaged)  # The number of members whose data is not complete.
 
     def may_lack_writes(self, bucket: Bucket) -> bool:
         """True if the missing members may have had writes that no survivor has."""
-        return self.missing >= bucket.durable_write
+        return self.missing >= (1 if bucket.available or bucket.earlier else bucket.durable_write)
 
     def backup(self, bucket: Bucket) -> Iterator[bytes]:
         """A backup of a bucket, in pieces, for `ostraka bucket restore`. Raises Corruption."""
         return bucket_file.lines(bucket_message(bucket), self._pairs(bucket))
 
     def _pairs(self, bucket: Bucket) -> Iterator[Any]:
+        hints = [DurableHints(each.store) for each in self._data.values()]
         for partition in range(PARTITIONS):
             start, stop = rows_of(bucket.number, root_of(partition))
             # Others may still have rows that the owners have deleted.
-            owners = [
-                each for each in self._placement.owners(partition, bucket.replicas).everyone if each in self._stores
-            ]
-            rows = merge(*[self._stores[each].scan(start, stop) for each in owners], key=itemgetter(0))
-            for place, found in groupby(rows, itemgetter(0)):
+            owners = [each for each in self._placement.layout(bucket)[partition].everyone if each in self._data]
+            scans = [self._data[each].store.scan(start, stop) for each in owners]
+            clocks = [self._data[each].knowledge(bucket.number, partition) for each in owners]
+            scans += [_new_hints(each.scan(bucket.number, partition), clocks) for each in hints]
+            for place, found in groupby(merge(*scans, key=itemgetter(0)), itemgetter(0)):
                 cell = _merged(found).cell
-                if not is_deleted(cell):
+                if not is_deleted(cell) and not is_expired(bucket, cell, time.time_ns()):
                     yield etcd.BucketPair(key=key_in(place), value=value_message(bucket.type, value(bucket.type, cell)))
+
+
+def _new_hints(hints: Iterable[tuple[bytes, bytes]], clocks: Sequence[Knowledge]) -> Iterator[tuple[bytes, bytes]]:
+    """The hints, at the places of their rows. Those that an owner has had are left out: it may have deleted the key."""
+    for place, hint in hints:
+        if not any(each.whole and includes(each.seen, decoded(hint).cell.context) for each in clocks):
+            yield ROW + place[1:], hint
 
 
 def _merged(rows: Iterable[tuple[bytes, bytes]]) -> Row:

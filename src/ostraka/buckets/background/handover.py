@@ -24,7 +24,7 @@ from ostraka.buckets.tasks import Task
 from ostraka.model.buckets import Bucket, Ring
 from ostraka.model.ids import MILLISECOND, Count
 
-DROP_ROWS: Final = 500
+DROP_ROWS = 500
 """The number of rows that are removed in one step after a partition has moved away."""
 _DROP_INTERVAL: Final = 10 * MILLISECOND
 
@@ -36,8 +36,11 @@ def on_configure(replica: BucketReplica, event: Configure) -> None:
         replica.requests.lose(replica.now)
     replica.handover.set_members(ring_members, set(event.members))
     replica.data.stores_deltas = event.stores_deltas
+    replica.is_upgraded = event.is_upgraded
     adopt_buckets(replica, event.buckets)
-    adopt_ring(replica, event.ring)
+    if event.ring.epoch == replica.epoch:
+        _adopt_settings(replica, event.buckets)
+    adopt_ring(replica, event.ring, event.buckets)
     replica.handover.complete_alone()
 
 
@@ -48,7 +51,7 @@ def adopt_buckets(replica: BucketReplica, buckets: tuple[Bucket, ...]) -> None:
         if bucket.number in replica.buckets or bucket.number in data.deleted:
             continue
         is_new = bucket.number > numbers.bucket
-        replica.buckets[bucket.number] = bucket
+        replica.buckets[bucket.number] = replica.settings.get(bucket.number, bucket)
         data.open(bucket.number, is_new)
         if replica.has_empty_disk:  # The bucket may be older than the disk.
             _mark_incomplete(replica, bucket.number)
@@ -89,13 +92,19 @@ def continue_deletions(replica: BucketReplica) -> None:
             delete_bucket(replica, number)
 
 
-def adopt_ring(replica: BucketReplica, ring: Ring) -> None:
-    """Adopt a newer ring. The replica begins without data in the partitions that it joins."""
+def _adopt_settings(replica: BucketReplica, buckets: tuple[Bucket, ...]) -> None:
+    replica.settings = {each.number: each for each in buckets}
+    replica.buckets.update({each.number: each for each in buckets if each.number in replica.buckets})
+
+
+def adopt_ring(replica: BucketReplica, ring: Ring, buckets: tuple[Bucket, ...]) -> None:
+    """Adopt a newer ring with its settings. The replica begins without data in the partitions that it joins."""
     if ring.epoch <= replica.epoch:
         return
     if replica.placement is not None and replica.placement.ring.before:  # The earlier owners leave.
         replica.requests.lose(replica.now)
     replica.set_ring(ring)
+    _adopt_settings(replica, buckets)
     replica.handover.begin_epoch(replica.now)
     numbers = replica.data.store.numbers
     if ring.epoch == numbers.epoch:
@@ -136,6 +145,8 @@ def begin_without_data(replica: BucketReplica, bucket: Bucket, partition: int) -
     _forget(replica, bucket.number, partition)
     for place, _ in replica.requests.executed(bucket.number, partition):
         replica.requests.remember(place, None, replica.now)  # Its write is dropped. Perhaps no other owner has it.
+        if bucket.has_stand_ins:  # The write may live on in a hint.
+            replica.requests.lose(replica.now)
 
 
 def _forget(replica: BucketReplica, bucket: Count, partition: int) -> None:

@@ -1,116 +1,128 @@
-"""Removal of tombstones: when all owners have the same one on disk, they remove it. Its age does not matter.
+"""Removal of tombstones: when all owners have the same one on disk, they remove it.
 
 The first owner of a partition asks the others. `Knowledge.purged` then contains the key's writes, so that late messages
 don't bring the key back: see `Data.absorb`.
+
+An expired row is confirmed in the same way, and then deleted by an ordinary write. If it were removed without a
+tombstone, an owner that missed the removal would add the next write to the expired value.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Collection
+from functools import partial
 from typing import Final
 
 from ostraka.buckets.background.handover import delete_bucket
-from ostraka.buckets.causality import joined
+from ostraka.buckets.background.polls import Answers, find_unhinted, poll
+from ostraka.buckets.causality import includes, joined
 from ostraka.buckets.messages import AskDeleted, Deleted, Purge
-from ostraka.buckets.placement import partition_of
+from ostraka.buckets.placement import PARTITIONS, partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.state.data import digest_of
 from ostraka.buckets.tasks import Task
 from ostraka.buckets.values import is_deleted
 from ostraka.model.buckets import Bucket
-from ostraka.model.events import Message
-from ostraka.model.ids import SECOND, Count, NodeId
+from ostraka.model.ids import MILLISECOND, Count, NodeId
 
 MAX_ROWS: Final = 500
-"""The maximum number of tombstones in one question."""
-_TIMEOUT: Final = 2 * SECOND
+"""The maximum number of rows in one step."""
+_STEP_PAUSE: Final = 5 * MILLISECOND
+
+Digests = tuple[tuple[bytes, int], ...]
+"""Keys, with the digests of their rows."""
+DeleteExpired = Callable[[BucketReplica, Bucket, bytes], None]
 
 
-def collect(replica: BucketReplica) -> None:
-    """Ask for the next tombstones of each bucket."""
-    for bucket in replica.buckets.values():
-        after = replica.last_tombstones.get(bucket.number, b"")
-        found, is_last = replica.data.tombstones_of(bucket.number, after, MAX_ROWS)
-        replica.last_tombstones[bucket.number] = b"" if is_last else found[-1][0]
-        questions: dict[tuple[NodeId, ...], dict[bytes, int]] = {}
-        for key, row in found:
-            owners = replica.owners(bucket, partition_of(key))
-            if owners.now[:1] == (replica.id,) and not owners.before:
-                questions.setdefault(owners.now, {})[key] = digest_of(bucket.number, key, row)
-        for owners_now, rows in questions.items():
-            if all(replica.is_reachable(each) for each in owners_now):
-                replica.tasks.begin(_Collection(replica, bucket, owners_now, rows), replica.now)
+class Purging(Task):
+    """One pass over the partitions whose first owner is this replica. Each step follows the answers to the last."""
 
-
-class _Collection(Task):
-    """Asks all owners if they have the same tombstones."""
-
-    def __init__(
-        self, replica: BucketReplica, bucket: Bucket, owners: tuple[NodeId, ...], rows: dict[bytes, int]
-    ) -> None:
+    def __init__(self, replica: BucketReplica, bucket: Count, finds_expired: bool, delete: DeleteExpired) -> None:
+        """`finds_expired`: read all rows, and not only the tombstones."""
         self._replica: Final = replica
         self._bucket: Final = bucket
-        self._epoch: Final = replica.epoch
-        self._owners: Final = owners
-        self._rows: Final = rows
-        self._confirmed: Final[dict[NodeId, set[bytes]]] = {}
+        self._read: Final = replica.data.rows if finds_expired else replica.data.tombstones_of
+        self._delete: Final = delete
+        self._partition = 0
+        self._after: bytes | None = None
 
     def on_due(self) -> None:
-        """Ask once. If an owner does not answer, the next collection asks again."""
         replica = self._replica
-        if self._confirmed:
-            replica.tasks.end(self)
-            return
-        self._confirmed[replica.id] = set(self._rows)
-        question = AskDeleted(self.number, self._epoch, self._bucket.number, tuple(self._rows.items()))
-        for owner in self._owners:
-            if owner != replica.id:
-                replica.send(owner, question)
-        replica.tasks.wake(self, replica.now + _TIMEOUT)
-        self._check()
-
-    def on_answer(self, sender: NodeId, message: Message) -> None:
-        if isinstance(message, Deleted):
-            self._confirmed[sender] = set(message.keys)
-            self._check()
-
-    def _check(self) -> None:
-        """Remove the tombstones that all owners have confirmed."""
-        replica = self._replica
-        if not self._confirmed.keys() >= set(self._owners) or self._epoch != replica.epoch:
-            return
+        bucket = replica.buckets.get(self._bucket)
+        while bucket is not None and self._partition < PARTITIONS and not replica.is_ring_changing():
+            partition = self._partition
+            owners = replica.owners(bucket, partition).now
+            can_purge = owners[:1] == (replica.id,) and all(map(replica.is_reachable, owners))
+            found, is_last = self._read(self._bucket, partition, self._after, MAX_ROWS) if can_purge else ([], True)
+            self._after = None if is_last else found[-1][0]
+            if is_last:
+                self._partition += 1
+            absent = [(key, row) for key, row in found if replica.is_absent(bucket, row.cell)]
+            if absent:
+                rows = tuple([(key, digest_of(self._bucket, key, row)) for key, row in absent])
+                find_unhinted(replica, bucket, partial(self._ask, partition, owners, rows))
+            elif found:
+                self._continue()
+            if found:
+                return
         replica.tasks.end(self)
-        keys = sorted(set.intersection(*self._confirmed.values()))
-        if not keys or self._bucket.number not in replica.buckets:
+
+    def _ask(self, partition: int, owners: tuple[NodeId, ...], rows: Digests, unhinted: Collection[int]) -> None:
+        """Ask all owners, unless a hint may have a concurrent write. That would need the marks in the tombstone."""
+        replica = self._replica
+        if partition not in unhinted:
+            self._partition = partition + 1
+            self._after = None
+            self._continue()
             return
-        rows = tuple((key, self._rows[key]) for key in keys)
-        for owner in self._owners:
-            if owner != replica.id:
-                replica.send(owner, Purge(self._epoch, self._bucket.number, rows))
-        purge(replica, self._bucket.number, rows)
+
+        def question(number: Count, owner: NodeId) -> AskDeleted:
+            return AskDeleted(number, replica.epoch, self._bucket, rows)
+
+        poll(replica, owners, question, partial(self._purge, owners, rows))
+
+    def _purge(self, owners: tuple[NodeId, ...], rows: Digests, answers: Answers) -> None:
+        """Of the rows that all owners have confirmed, delete the expired ones, and remove the tombstones."""
+        confirmed = [set(answers[each].keys if each in answers else ()) for each in owners]
+        replica, bucket = self._replica, self._replica.buckets.get(self._bucket)
+        rows = tuple([each for each in rows if all(each[0] in keys for keys in confirmed)])
+        if rows and bucket is not None:
+            for key, _ in rows:
+                self._delete(replica, bucket, key)
+            for owner in owners:
+                replica.send(owner, Purge(replica.epoch, self._bucket, rows))
+        self._continue()
+
+    def _continue(self) -> None:
+        self._replica.tasks.wake(self, self._replica.now + _STEP_PAUSE)
 
 
 def on_ask_deleted(replica: BucketReplica, sender: NodeId, message: AskDeleted) -> None:
-    """Confirm the tombstones that this replica has, too. The answer waits until they are on disk."""
+    """Confirm the rows that this replica has, too. The answer waits until they are on disk."""
     if message.is_whole_bucket:
         delete_bucket(replica, message.bucket)
-    keys = [key for key, digest in message.rows if _has(replica, message.bucket, key, digest)]
+    bucket = replica.buckets.get(message.bucket)
+    keys = [key for key, digest in message.rows if bucket is not None and _may_purge(replica, bucket, key, digest)]
     replica.send(sender, Deleted(message.number, tuple(keys)))
 
 
-def _has(replica: BucketReplica, bucket: Count, key: bytes, digest: int) -> bool:
-    """True if the replica has this tombstone, and all data of its partition."""
-    row = replica.data.row(bucket, key)
-    if row is None or not is_deleted(row.cell) or not replica.data.knowledge(bucket, partition_of(key)).whole:
+def _may_purge(replica: BucketReplica, bucket: Bucket, key: bytes, digest: int) -> bool:
+    """True if the replica has this tombstone or expired row, and all data of its partition."""
+    row = replica.data.row(bucket.number, key)
+    known = replica.knowledge(bucket.number, partition_of(key))
+    if row is None or not replica.is_absent(bucket, row.cell) or not known.whole:
         return False
-    return digest_of(bucket, key, row) == digest
+    if bucket.has_stand_ins and not includes(known.seen, row.cell.context):
+        return False  # A late hint with these writes would look new.
+    return digest_of(bucket.number, key, row) == digest
 
 
-def purge(replica: BucketReplica, bucket: Count, rows: tuple[tuple[bytes, int], ...]) -> None:
+def on_purge(replica: BucketReplica, sender: NodeId, message: Purge) -> None:
     """Remove tombstones that all owners have confirmed, unless the key was changed since."""
-    data = replica.data
-    for key, digest in rows:
+    data, bucket = replica.data, message.bucket
+    for key, digest in message.rows if bucket in replica.buckets else ():
         row = data.row(bucket, key)
-        if row is not None and digest_of(bucket, key, row) == digest:
+        if row is not None and is_deleted(row.cell) and digest_of(bucket, key, row) == digest:
             known = data.knowledge(bucket, partition_of(key))
             known.purged = joined(known.purged, row.cell.context)
             known.purges += 1

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
 from ostraka.buckets.background import hints, repair, tombstones
+from ostraka.buckets.background.handoff import Handoff
+from ostraka.buckets.background.polls import find_unhinted
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.tasks import Task
-from ostraka.model.ids import MILLISECOND, SECOND, NodeId
+from ostraka.model.buckets import Bucket
+from ostraka.model.ids import MILLISECOND, SECOND, Count, Instant, NodeId
 
 INTERVAL: Final = 1 * SECOND
 TOMBSTONE_INTERVAL: Final = 5
 """The time between two collections of tombstones, as a multiple of `INTERVAL`."""
+EXPIRY_PASSES: Final = 4
+"""The number of searches for expired rows in the time of one TTL. Each reads all rows."""
 BUILD_ROWS: Final = 500
 """The number of rows that are added to a Merkle tree in one step after a start."""
 _BUILD_INTERVAL: Final = 5 * MILLISECOND
@@ -20,9 +26,13 @@ _BUILD_INTERVAL: Final = 5 * MILLISECOND
 class Upkeep(Task):
     """The regular work of a replica. It never ends."""
 
-    def __init__(self, replica: BucketReplica) -> None:
+    def __init__(self, replica: BucketReplica, delete_expired: tombstones.DeleteExpired) -> None:
+        self._delete_expired: Final = delete_expired
         self._replica: Final = replica
         self._turn = 0
+        self._handoff: Final = Handoff(replica)
+        self._purgings: Final[dict[Count, Task]] = {}  # The last one of each bucket.
+        self._expiry_passes: Final[dict[Count, Instant]] = {}  # The start of the last one that has read all rows.
 
     def on_due(self) -> None:
         replica = self._replica
@@ -35,8 +45,41 @@ class Upkeep(Task):
         if others:
             self._compare(others[self._turn % len(others)])
         hints.deliver(replica)
-        if self._turn % TOMBSTONE_INTERVAL == 0:
-            tombstones.collect(replica)
+        self._handoff.run()
+        for bucket in replica.buckets.values():
+            if bucket.has_stand_ins:
+                self._check_gaps(bucket)
+            if self._turn % TOMBSTONE_INTERVAL == 0:
+                self._purge(bucket)
+
+    def _check_gaps(self, bucket: Bucket) -> None:
+        """Suspect the loss of missing writes that are in no hint. A closed gap would make such a hint look deleted."""
+        replica = self._replica
+        clocks = {
+            each: replica.knowledge(bucket.number, each) for each in replica.shared_partitions(bucket, replica.id)
+        }
+        gaps = {partition: known.gaps() for partition, known in clocks.items() if known.beyond}
+
+        def suspect(unhinted: Collection[int]) -> None:
+            for partition in sorted(gaps.keys() & unhinted):
+                replica.handover.suspect_loss(bucket.number, partition, gaps[partition], replica.now)
+                replica.handover.close_gaps(bucket, partition)
+
+        if gaps:
+            find_unhinted(replica, bucket, suspect)
+
+    def _purge(self, bucket: Bucket) -> None:
+        """Begin to remove tombstones and expired rows, unless the last pass still runs."""
+        replica, number = self._replica, bucket.number
+        if replica.is_ring_changing() or (number in self._purgings and replica.tasks.is_open(self._purgings[number])):
+            return
+        last_pass = self._expiry_passes.get(number)
+        finds_expired = bucket.ttl > 0 and (last_pass is None or replica.now >= last_pass + bucket.ttl // EXPIRY_PASSES)
+        if finds_expired:
+            self._expiry_passes[number] = replica.now
+        if finds_expired or replica.data.has_tombstones(number):
+            purging = tombstones.Purging(replica, number, finds_expired, self._delete_expired)
+            self._purgings[number] = replica.tasks.begin(purging, replica.now)
 
     def _compare(self, peer: NodeId) -> None:
         """Compare all buckets with one peer, and with others whose data this replica still lacks."""

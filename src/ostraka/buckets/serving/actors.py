@@ -7,13 +7,15 @@ can't be asked, the replica takes a new actor. It does not always take one, beca
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
+from ostraka.buckets.background.polls import find_unhinted
 from ostraka.buckets.messages import ReadDone
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica
-from ostraka.buckets.serving.surveys import survey
+from ostraka.buckets.serving.surveys import SURVEY_TIMEOUT, survey
 from ostraka.model.buckets import Bucket
+from ostraka.model.ids import Instant
 
 
 def is_confirmed(replica: BucketReplica, bucket: Bucket, partition: int) -> bool:
@@ -21,10 +23,16 @@ def is_confirmed(replica: BucketReplica, bucket: Bucket, partition: int) -> bool
     if (bucket.number, partition) in replica.confirmed:
         return True
     has_gap = replica.actor(bucket.number, partition) in replica.knowledge(bucket.number, partition).beyond
-    if has_gap or not replica.handover.has_all(bucket, partition, since=0):
+    since = _owners_know_all_since(replica, bucket, partition)
+    if has_gap or since is None or not replica.handover.has_all(bucket, partition, since):
         return False
     replica.confirmed.add((bucket.number, partition))
     return True
+
+
+def _owners_know_all_since(replica: BucketReplica, bucket: Bucket, partition: int) -> Instant | None:
+    """The time since which no write from before the start can be only in a durable hint; None: one may be."""
+    return replica.first_unhinted.get((bucket.number, partition)) if bucket.has_stand_ins else 0
 
 
 def when_confirmed(replica: BucketReplica, bucket: Bucket, key: bytes, then: Callable[[], None]) -> None:
@@ -45,9 +53,15 @@ def when_confirmed(replica: BucketReplica, bucket: Bucket, key: bytes, then: Cal
             replica.confirmed.add((number, partition))
         then()
 
+    def ask_owners(unhinted: Collection[int]) -> None:
+        if partition in unhinted:
+            survey(replica, bucket, key, decide)
+        else:
+            decide(None)
+
     if is_confirmed(replica, bucket, partition):
         then()
     elif replica.actor(number, partition) not in replica.knowledge(number, partition).newest():
         decide(None)  # The actor is in no context here. So a new one costs nothing, and is confirmed at once.
     else:
-        survey(replica, bucket, key, decide)
+        find_unhinted(replica, bucket, ask_owners, SURVEY_TIMEOUT)

@@ -6,9 +6,10 @@ compares its data with the other owners.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
+from ostraka.buckets.background.polls import find_unhinted
 from ostraka.buckets.background.repair import compare
 from ostraka.buckets.causality import Context, includes, joined
 from ostraka.buckets.replica import BucketReplica
@@ -19,7 +20,7 @@ from ostraka.errors import OstrakaError, Refused, TooFewReplicas
 from ostraka.model.buckets import Bucket
 from ostraka.model.ids import MILLISECOND, SECOND, Instant
 
-MAX_PARTITIONS: Final = 1000
+MAX_PARTITIONS = 1000
 """The maximum number of partitions that a session has used. Requests of larger sessions are refused."""
 SESSION_TIMEOUT: Final = 2 * SECOND
 """The maximum wait for the writes of a session."""
@@ -57,13 +58,21 @@ class _CatchingUp(Task):
         self._own: Final = own
         self._then: Final = then
         self._began: Final[Instant] = replica.now
+        self._is_unhinted = False  # True if no missing write can be in a durable hint.
+        self._unhinted_at = replica.now
+        find_unhinted(replica, bucket, self._note_unhinted)
+
+    def _note_unhinted(self, partitions: Collection[int]) -> None:
+        self._is_unhinted = self._partition in partitions
+        self._unhinted_at = self._replica.now
 
     def on_due(self) -> None:
         replica, bucket, partition = self._replica, self._bucket, self._partition
         known = replica.knowledge(bucket.number, partition)
         error: OstrakaError | None = None
         # While the ring changes, a later owner may have writes that the earlier ones lack.
-        has_all = not replica.is_ring_changing() and replica.handover.has_all(bucket, partition, self._began)
+        is_settled = self._is_unhinted and not replica.is_ring_changing()
+        has_all = is_settled and replica.handover.has_all(bucket, partition, self._unhinted_at)
         if includes(known.seen, self._needed):
             pass
         elif has_all and includes(known.newest(), self._own):

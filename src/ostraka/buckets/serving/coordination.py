@@ -1,6 +1,6 @@
 """Coordination of clients' requests: by this replica if it owns the key, otherwise by an owner.
 
-Only owners coordinate. So the coordinator's disk is always the first one that has a write.
+If no owner can be reached, and the bucket has sloppy quorums, another member stands in: see `stand_ins`.
 """
 
 from __future__ import annotations
@@ -17,6 +17,9 @@ from ostraka.buckets.requests import BucketReply, BucketRequest, Change, Failed,
 from ostraka.buckets.serving import reading, scanning, writing
 from ostraka.buckets.serving.catching_up import when_caught_up
 from ostraka.buckets.serving.fetching import when_fetched
+from ostraka.buckets.serving.quorum_reads import SLOPPY_TIMEOUT
+from ostraka.buckets.serving.rights import spends
+from ostraka.buckets.serving.stand_ins import StandIn
 from ostraka.buckets.state.data import MAX_ROW_BYTES
 from ostraka.buckets.tasks import MAX_TASKS, Task
 from ostraka.buckets.values.types import stored_size
@@ -41,11 +44,17 @@ ATTEMPT_TIMEOUT: Final = 1500 * MILLISECOND
 BEAT_TIMEOUT: Final = 250 * MILLISECOND
 """The same for a change whose owner has never sent a `Beat`. It may still be opening its replica."""
 
+MAX_SILENCE: Final = 50 * MILLISECOND
+"""With sloppy quorums, an owner that was silent for longer must first send a `Beat`. If it were cut off and had got the
+change, nobody else could execute it."""
+
 Reply = Callable[[BucketReply | OstrakaError], None]
 
 
-def handle(replica: BucketReplica, request: BucketRequest, wall_clock: int, reply: Reply, forwarded: bool) -> None:
-    """Answer a client's request. `forwarded`: another member has received it."""
+def handle(
+    replica: BucketReplica, request: BucketRequest, wall_clock: int, reply: Reply, forwarded: Forward | None = None
+) -> None:
+    """Answer a client's request. `forwarded`: its message, if another member has received it."""
     bucket = replica.buckets.get(request.bucket)
     if bucket is None:
         text = f"there is no bucket {request.bucket}: it was deleted, or this member does not know it yet"
@@ -61,8 +70,16 @@ def handle(replica: BucketReplica, request: BucketRequest, wall_clock: int, repl
         return
     partition = request.partition if isinstance(request, Scan) else partition_of(request.key)
     owners = replica.owners(bucket, partition)
+    if bucket.available and _needs_strict_quorum(bucket, request):
+        bucket = bucket.with_strict_quorums()
     if writing.may_coordinate(replica, bucket, partition, request):
+        if bucket.has_stand_ins and not isinstance(request, Scan):
+            for hint in (replica.durable_hints.row(bucket.number, request.key), forwarded.hint if forwarded else None):
+                if hint is not None:
+                    replica.data.absorb_hint(bucket.number, request.key, hint)
         _coordinate(replica, bucket, partition, request, wall_clock, reply)
+    elif forwarded and forwarded.stands_in and replica.may_stand_in(bucket) and not isinstance(request, Scan):
+        StandIn(replica, bucket, request, wall_clock, reply).begin()
     elif forwarded:
         reply(MembersChanged("this member does not have the key's data; nothing was done; ask another member"))
     elif not owners.coordinators:
@@ -73,6 +90,13 @@ def handle(replica: BucketReplica, request: BucketRequest, wall_clock: int, repl
             request = msgspec.structs.replace(request, request=name)
         task = _Forwarding(replica, bucket, partition, request, wall_clock, reply)
         replica.tasks.begin(task, replica.now)
+
+
+def _needs_strict_quorum(bucket: Bucket, request: BucketRequest) -> bool:
+    """True for backups, restores, and changes that need the rights of a bounded counter in a map."""
+    if isinstance(request, Change):
+        return request.restores or spends(bucket.type, request.operation)
+    return isinstance(request, Scan) and request.waits
 
 
 def _objection(bucket: Bucket, request: BucketRequest) -> str | None:
@@ -110,7 +134,10 @@ def _coordinate(
         else:
             _change(replica, bucket, request, wall_clock, reply)
 
-    when_caught_up(replica, bucket, partition, request.session, proceed)
+    if request.session is None:
+        proceed(None)
+    else:
+        when_caught_up(replica, bucket, partition, request.session, proceed)
 
 
 def _change(
@@ -141,7 +168,8 @@ def on_forward(replica: BucketReplica, sender: NodeId, message: Forward) -> None
     executed later.
     """
     if message.life == 0 and isinstance(message.request, Change):
-        replica.send_beat(sender, message.number)  # The sender repeats the request with `Beat.life`.
+        if not replica.is_stopping:
+            replica.send_beat(sender, message.number)  # The sender repeats the request with `Beat.life`.
         return
     if message.life not in (0, replica.life) or not replica.peers.is_first(sender, message.number):
         replica.discard(sender, "a forwarded request that arrives again")
@@ -150,8 +178,13 @@ def on_forward(replica: BucketReplica, sender: NodeId, message: Forward) -> None
     def reply(result: BucketReply | OstrakaError) -> None:
         answer = failed(result) if isinstance(result, OstrakaError) else result
         replica.send(sender, Forwarded(message.number, answer))
+        replica.when_saved(count_as_answered)
 
-    handle(replica, message.request, message.wall_clock, reply, forwarded=True)
+    def count_as_answered() -> None:
+        replica.open_forwards -= 1
+
+    replica.open_forwards += 1
+    handle(replica, message.request, message.wall_clock, reply, message)
 
 
 class _Forwarding(Task):
@@ -175,40 +208,74 @@ class _Forwarding(Task):
         self._reply: Final = reply
         self._began: Final[Instant] = replica.now
         self._age: Final = request.age if isinstance(request, Change) else 0
-        owners = replica.owners(bucket, partition).coordinators
-        candidates = [each for each in owners if each != replica.id]
-        avoided = replica.peers.avoided
-        self._candidates = sorted(candidates, key=lambda each: (not replica.is_reachable(each), each in avoided))
+        self._bucket: Final = bucket
+        # A stand-in has too little data for a scan, and can't know which writes a session must see.
+        self._allows_stand_in: Final = bucket.available and request.session is None and not isinstance(request, Scan)
+        self._owners: Final = replica.owners(bucket, partition)
+        self._candidates = sorted([each for each in self._owners.coordinators if each != replica.id], key=self._rank)
+        self._seeks_stand_in = False  # True once the candidates are stand-ins.
         self._sent = 0
         self._asked: NodeId = 0
         self._life: Count = 0  # `Forward.life` in the last message.
 
+    def _rank(self, node: NodeId) -> tuple[bool, bool, bool]:
+        """Unreachable, stopping and sick owners are asked last."""
+        peers = self._replica.peers
+        return not self._replica.is_reachable(node), peers.lives.get(node) == 0, node in peers.avoided
+
     def on_due(self) -> None:
-        """Try the next owner."""
-        replica, waited = self._replica, self._replica.now - self._began
-        if waited >= REQUEST_TIMEOUT or not self._candidates:
+        """Try the next owner, or give up on the owners."""
+        replica, request, waited = self._replica, self._request, self._replica.now - self._began
+        while self._candidates and not replica.is_reachable(self._candidates[0]):
+            del self._candidates[0]
+        may_be_executed = self._sent > 0 and isinstance(request, Change)
+        is_late = waited >= SLOPPY_TIMEOUT or not self._candidates
+        if is_late and self._allows_stand_in and not may_be_executed and not self._seeks_stand_in:
+            self._find_stand_in()
+        elif waited >= REQUEST_TIMEOUT or not self._candidates:
             self._end(self._failure())
+        else:
+            self._ask(self._candidates.pop(0))
+
+    def _find_stand_in(self) -> None:
+        replica, request = self._replica, self._request
+        if replica.may_stand_in(self._bucket) and not isinstance(request, Scan):
+            replica.tasks.end(self)
+            StandIn(replica, self._bucket, request, self._wall_clock, self._reply).begin()
             return
-        self._asked = self._candidates.pop(0)
-        if not replica.is_reachable(self._asked):
-            self.on_due()
-            return
+        self._seeks_stand_in = True
+        self._candidates = [each for each in (*self._owners.fallbacks, *self._owners.now) if each != replica.id]
+        replica.tasks.end(self)  # It needs a new number, since owners ignore a request that arrives again.
+        replica.tasks.begin(self, replica.now)
+
+    def _ask(self, node: NodeId) -> None:
+        replica, waited = self._replica, self._replica.now - self._began
         if isinstance(self._request, Change) and self._sent:
             self._request = writing.repeated(self._request, self._age + waited)
-        self._life = replica.peers.lives.get(self._asked, 0)
-        replica.send_now(self._asked, Forward(self.number, self._request, self._wall_clock, self._life))
-        if isinstance(self._request, Change) and not self._life:  # This is no attempt: see `Forward.life`.
-            self._candidates.append(self._asked)
+        request = self._request
+        is_doubtful = self._bucket.available and replica.peers.silence(node, replica.now) > MAX_SILENCE
+        self._asked = node
+        self._life = 0 if is_doubtful else replica.peers.lives.get(node, 0)
+        hint = None if isinstance(request, Scan) else replica.durable_hints.row(request.bucket, request.key)
+        message = Forward(self.number, request, self._wall_clock, self._life, hint, self._seeks_stand_in)
+        if hint is None:
+            replica.send_now(node, message)
+        else:
+            replica.send(node, message)
+        if isinstance(request, Change) and not self._life:  # This is no attempt: see `Forward.life`.
+            self._candidates.append(node)
             replica.tasks.wake(self, replica.now + BEAT_TIMEOUT)
             return
         self._sent += 1
-        pause = ATTEMPT_TIMEOUT if self._candidates else REQUEST_TIMEOUT - waited
-        replica.tasks.wake(self, replica.now + max(pause, ATTEMPT_TIMEOUT))
+        pause = ATTEMPT_TIMEOUT if self._candidates or self._allows_stand_in else REQUEST_TIMEOUT - waited
+        if self._bucket.available and isinstance(request, Change):
+            pause += 2 * SLOPPY_TIMEOUT  # The coordinator may wait for silent members before and after its write.
+        replica.tasks.wake(self, replica.now + max(min(pause, REQUEST_TIMEOUT - waited), ATTEMPT_TIMEOUT))
 
     def on_answer(self, sender: NodeId, message: Message) -> None:
-        if isinstance(message, Beat) and sender == self._asked and not self._life:
-            self._candidates.sort(key=lambda each: each != sender)
-            self.on_due()
+        if isinstance(message, Beat) and sender in self._candidates and not self._life:
+            self._candidates.remove(sender)
+            self._ask(sender)
         if not isinstance(message, Forwarded):
             return
         if not isinstance(message.reply, Failed):
@@ -229,6 +296,11 @@ class _Forwarding(Task):
             return OutcomeUnknown(
                 "no owner of the key has answered, so the change may have been made: repeat it only with the same "
                 "request id"
+            )
+        if self._bucket.available and not self._allows_stand_in:
+            return TooFewReplicas(
+                "scans and sessions need an owner of the key, and none can be reached; nothing was done: ask another "
+                "member, or use single keys without a session"
             )
         return TooFewReplicas(
             "no owner of the key can be reached, or they are handing it over; nothing was done: ask another member"

@@ -14,12 +14,13 @@ from ostraka.buckets.messages import ReadDone
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Change
+from ostraka.buckets.serving.own_writes import expired_row
 from ostraka.buckets.serving.surveys import Survey
 from ostraka.buckets.values.types import needs_earlier_writes
 from ostraka.consensus.quorum import at_least
 from ostraka.errors import OstrakaError, TooFewReplicas
 from ostraka.model.buckets import Bucket
-from ostraka.model.ids import SECOND
+from ostraka.model.ids import SECOND, NodeId
 
 FETCH_TIMEOUT: Final = 1 * SECOND
 
@@ -35,12 +36,14 @@ def when_fetched(
     A client without a context may have read the key with R. So R owners are asked, but no more than the write needs.
     `was_refused`: the replica's own row has ruled out the change, but that row may be outdated.
     """
-    if request.seen is not None:
+    # An expired row may be outdated, too. The change would delete a value that others have renewed.
+    doubts_row = was_refused or expired_row(replica, bucket, request.key) is not None
+    if request.seen is not None and (was_refused or not doubts_row):
         fetching = _Fetching(replica, bucket, request.key, request.seen, 1, then)
-    elif was_refused or needs_earlier_writes(bucket.type, request.operation):
+    elif doubts_row or needs_earlier_writes(bucket.type, request.operation):
         owners = replica.owners(bucket, partition_of(request.key)).coordinators
         read = min(bucket.read, durable_write, sum(map(replica.is_reachable, owners)))
-        fetching = _Fetching(replica, bucket, request.key, request.observed or Seen({}), read, then)
+        fetching = _Fetching(replica, bucket, request.key, request.seen or request.observed or Seen({}), read, then)
     else:
         then(None)
         return
@@ -61,11 +64,15 @@ class _Fetching(Survey):
                 "this member may lack writes of this key that the client has read, and the owners that have them can't "
                 "be reached: ask another member, or read the key again; nothing was written"
             )
-            then(TooFewReplicas(text) if answers is None else None)
+            then(TooFewReplicas(text) if answers is None and not bucket.available else None)
 
         super().__init__(replica, bucket, key, FETCH_TIMEOUT, proceed)
         self._needed: Final = joined(seen.context, {} if seen.own is None else dict([seen.own]))
         self._read: Final = read
+
+    def _missing(self) -> list[NodeId]:
+        """With sloppy quorums, a change defers the removal of writes that it can't get: see `values.deferred`."""
+        return [each for each in super()._missing() if not self._bucket.available or self._replica.is_reachable(each)]
 
     def is_complete(self) -> bool:
         """True if the replica has the client's writes, or if no owner has them: then they are deleted or lost."""

@@ -4,45 +4,120 @@ from __future__ import annotations
 
 from typing import Final
 
+import msgspec
+
+from ostraka.buckets.causality import MAX_EARLIER_WRITES, NUMBER_INTERVAL, Actor, Context, Dot, Seen, joined
 from ostraka.buckets.messages import Origin, Row
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica
-from ostraka.buckets.requests import Change
+from ostraka.buckets.requests import Change, Session
+from ostraka.buckets.serving.pruning import MAX_DEPENDENCIES, unstable_part, without_stable_marks
 from ostraka.buckets.sessions import dependencies
-from ostraka.buckets.state.data import StoredDelta, changed_by
+from ostraka.buckets.state.data import changed_by, new_row
+from ostraka.buckets.state.formats import StoredDelta
+from ostraka.buckets.state.peers import MAX_SKEW
 from ostraka.buckets.state.request_ids import place_of
-from ostraka.buckets.values import Delta, change
+from ostraka.buckets.values import Delta, change, is_deleted
+from ostraka.buckets.values.deferred import Removal, removals
 from ostraka.buckets.values.write import RESTORE_FACTOR
 from ostraka.errors import Refused
 from ostraka.model.buckets import Bucket
 
-_NUMBER_INTERVAL: Final = 1000  # Nanoseconds.
+TOO_LARGE: Final = "the value is too large to grow further: divide it among several keys; nothing was done"
 
 
-def change_own_row(
-    replica: BucketReplica, bucket: Bucket, request: Change, wall_clock: int
-) -> tuple[Origin, Delta, Row]:
+class OwnWrite:
+    """A write, for the other owners."""
+
+    def __init__(self, origin: Origin, row: Row, delta: Delta | None, after: Session, needs_row: bool) -> None:
+        self.origin: Final = origin
+        self.row: Final = row  # The row after the write.
+        self.delta: Final = delta  # None: an earlier attempt has made the write.
+        self.after: Final = after  # The writes that it depends on.
+        self.needs_row: Final = needs_row  # True if the delta does not describe the whole change.
+
+
+def change_own_row(replica: BucketReplica, bucket: Bucket, request: Change, wall_clock: int) -> OwnWrite:
     """Change the replica's own row, under a new number. Raises a subclass of NotExecuted if that is not possible."""
     data, partition = replica.data, partition_of(request.key)
     known, old = data.knowledge(bucket.number, partition), data.row(bucket.number, request.key)
-    actor = known.actor or replica.disk
-    # An older copy of the disk may lack writes that no owner has either, but clients and hints have their numbers.
-    # Numbers that follow the time of day are above them.
-    count = max(data.store.numbers.write, known.seen.get(actor, 0), wall_clock // _NUMBER_INTERVAL) + 1
+    actor, count = _next_dot(replica, bucket, partition, wall_clock)
     cell = None if old is None else old.cell
     time, factor = replica.hybrid_time(wall_clock), RESTORE_FACTOR if request.restores else 1
     delta = change(bucket.type, cell, request.operation, (actor, count), request.seen, time, factor)
-    stored = StoredDelta(bucket.number, request.key, delta, dependencies(request.session))
-    row = changed_by(old, delta, stored.after)
+    if cell is not None:
+        delta = without_stable_marks(replica, bucket, request.key, cell, delta)
+    deferred = deferred_by(bucket, request, actor, joined(known.seen, delta.before)) if bucket.available else []
+    after = unstable_part(replica, dependencies(request.session))
+    row = changed_by(old, delta, after)
     assert row is not None, f"write {count} of {actor} does not follow from its own state"
     # A removal may let the row grow a little, by its context and its session.
+    stored = StoredDelta(bucket.number, request.key, delta, after)
     if not data.write(stored, row, 2 * RESTORE_FACTOR if delta.only_removes() else factor):
-        raise Refused("the value is too large to grow further: divide it among several keys; nothing was done")
-    data.store.numbers.write = count
+        raise Refused(TOO_LARGE)
+    still_needed = unstable_part(replica, row.after)
+    # A large row is not worth sending for the few bytes of its dependencies.
+    needs_row = bool(deferred) or len(row.after.seen) - len(still_needed.seen) > MAX_DEPENDENCIES + len(
+        row.cell.entries
+    )
+    if needs_row:
+        row = new_row(row.cell, still_needed, [*row.deferred, *deferred])
+        data.put(bucket.number, request.key, row)
+    data.store.numbers.write = max(data.store.numbers.write, count)
     replica.recent_writes.add(bucket.number, request.key, replica.now)
     origin = Origin(actor, count, known.seen.get(actor, 0), request.request)
     known.add(actor, count, origin.previous)
     data.changed(bucket.number, partition)
     if request.request:
         replica.requests.remember(place_of(bucket.number, request.key, request.request), (actor, count), replica.now)
-    return origin, delta, row
+    return OwnWrite(origin, row, delta, after, needs_row)
+
+
+def _next_dot(replica: BucketReplica, bucket: Bucket, partition: int, wall_clock: int) -> Dot:
+    """The name of the next write.
+
+    An older copy of the disk may lack writes that no owner has either, but clients and hints have their numbers.
+    Numbers that follow the time of day are above them.
+    """
+    known = replica.knowledge(bucket.number, partition)
+    actor = known.actor or replica.disk
+    last = known.seen.get(actor, 0)
+    if not bucket.ttl:
+        return actor, max(replica.data.store.numbers.write, last, wall_clock // NUMBER_INTERVAL) + 1
+    time = replica.peers.agreed_time(replica.now) // NUMBER_INTERVAL
+    if last > time + MAX_SKEW // NUMBER_INTERVAL:  # The clock was ahead. This actor's next writes would expire late.
+        known.actor = replica.new_actor()
+        replica.data.changed(bucket.number, partition)
+        return known.actor, time + 1
+    return actor, max(last, time) + 1
+
+
+def deferred_by(bucket: Bucket, request: Change, actor: Actor, known: Context) -> list[Removal]:
+    """The removals of a change that must wait, since its coordinator has only the writes in `known`."""
+    seen = request.seen or request.observed
+    found = [] if seen is None else removals(bucket.type, request.operation, seen, known, request.seen is not None)
+    return [each for each in found if each[1] != actor]  # An actor has all its own writes, whatever a client claims.
+
+
+def expired_row(replica: BucketReplica, bucket: Bucket, key: bytes) -> Row | None:
+    """The key's row, if it has an expired value. A change must delete that first."""
+    row = replica.data.row(bucket.number, key) if bucket.ttl else None
+    return row if row is not None and replica.is_expired(bucket, row.cell) and not is_deleted(row.cell) else None
+
+
+def seen_after(request: Change, own: Dot, delta: Delta | None, row: Row) -> Seen:
+    """The versions that the client has seen after its write: no concurrent ones, if it has sent `seen`."""
+    seen = request.seen
+    if seen is None:
+        observed = request.observed
+        if observed is None:
+            return Seen(row.cell.context)
+        return msgspec.structs.replace(observed, context=joined(row.cell.context, observed.context))
+    dots = {dot for _, dot, _ in row.cell.entries} - {own}
+    earlier = [dot for dot in (*seen.earlier, seen.own) if dot is not None]
+    if row.deferred:  # The row lacks writes that the client has seen. Its next change must override these, too.
+        dots.update([dot for dot in earlier if not Seen(row.cell.context).contains(dot)])
+    elif delta is not None and all(map(seen.contains, [*dots, *(dot for _, dot in delta.removed)])):
+        return Seen(row.cell.context)
+    earlier = [dot for dot in earlier if dot in dots]
+    return Seen(seen.context, own, tuple(earlier[-MAX_EARLIER_WRITES:]))

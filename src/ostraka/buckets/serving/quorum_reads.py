@@ -11,13 +11,14 @@ from ostraka.buckets.placement import Owners
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import BucketReply
 from ostraka.buckets.tasks import Task, resend_pause
-from ostraka.consensus.quorum import at_least
 from ostraka.errors import OstrakaError, TooFewReplicas
 from ostraka.model.buckets import Bucket
 from ostraka.model.events import Message
 from ostraka.model.ids import SECOND, Instant, NodeId
 
 READ_TIMEOUT: Final = 2 * SECOND
+SLOPPY_TIMEOUT: Final = 1 * SECOND
+"""The time after which a request with a sloppy quorum goes on without the members that are silent."""
 
 Reply = Callable[[BucketReply | OstrakaError], None]
 
@@ -33,9 +34,12 @@ class QuorumRead(Task):
         self._bucket: Final = bucket
         self._partition: Final = partition
         self._count: Final = read or bucket.read
+        # The earlier owners may have writes that only the earlier R finds.
+        self._count_before: Final = read or max(bucket.read, (bucket.earlier or bucket).read)
         self._reply: Final = reply
         self._waits = waits
-        self._began: Final[Instant] = replica.now
+        self._is_finished = False
+        self._deadline: Final[Instant] = replica.now + (SLOPPY_TIMEOUT if bucket.available else READ_TIMEOUT)
         self._sent = 0  # The number of times that the question was sent.
         self._whole: Final[set[NodeId]] = set()  # The owners that have answered with all data of the partition.
         self._partial: Final[set[NodeId]] = set()  # The owners that have answered, but still lack a part of the data.
@@ -56,17 +60,19 @@ class QuorumRead(Task):
         """Refuse the request if R can't be reached. Otherwise read, and ask the other owners if necessary."""
         replica, owners = self._replica, self._owners()
         reachable = {each for each in owners.everyone if replica.is_reachable(each)}
-        if not owners.quorum(self._count)(reachable):
+        if not self._bucket.available and not owners.are_quorum(self._count, reachable):
             self._reply(self._too_few(len(reachable)))
             return
         self.read_own()
-        if not self.is_complete():
-            replica.tasks.begin(self, replica.now)
+        if not self._is_finished:
+            self._sent = 1
+            replica.tasks.begin(self, replica.now + resend_pause(self._sent))
+            self._ask()
 
     def on_due(self) -> None:
         """Ask the owners that have not answered."""
         replica = self._replica
-        if replica.now - self._began >= READ_TIMEOUT or replica.id not in self._owners().everyone:
+        if replica.now >= self._deadline or replica.id not in self._owners().everyone:
             replica.tasks.end(self)
             self._waits = False
             if self.is_complete():
@@ -76,7 +82,7 @@ class QuorumRead(Task):
             return
         self._ask()
         self._sent += 1
-        replica.tasks.wake(self, min(replica.now + resend_pause(self._sent), self._began + READ_TIMEOUT))
+        replica.tasks.wake(self, min(replica.now + resend_pause(self._sent), self._deadline))
 
     def on_answer(self, sender: NodeId, message: Message) -> None:
         if isinstance(message, NewerRing):
@@ -86,6 +92,7 @@ class QuorumRead(Task):
         """Count the answer of an owner. `whole`: it has the partition's data."""
         (self._whole if whole else self._partial).add(node)
         if self.is_complete():
+            self._is_finished = True
             self._replica.tasks.end(self)
             self.finish()
 
@@ -102,7 +109,7 @@ class QuorumRead(Task):
         return self._replica.owners(self._bucket, self._partition)
 
     def is_complete(self) -> bool:
-        """True if R owners have answered.
+        """True if R owners have answered, or with a sloppy quorum all that can.
 
         An owner without its data counts only while the ring changes: then R earlier owners, which have the data, must
         answer, too. The read of a former owner is never complete: see `handover`.
@@ -110,12 +117,15 @@ class QuorumRead(Task):
         owners = self._owners()
         if self._replica.id not in owners.everyone:
             return False
-        if self._waits and any(
-            self._replica.is_reachable(each) for each in owners.everyone if not self.has_answered(each)
-        ):
+        if self._waits and self._expects_answers():
             return False
-        has_data = at_least(self._count, owners.coordinators)
-        return has_data(self._whole) and owners.quorum(self._count)(self._whole | self._partial)
+        if self._bucket.available and (self._replica.now >= self._deadline or not self._expects_answers()):
+            return True
+        has_data = owners.have_data(self._count_before, self._whole)
+        return has_data and owners.are_quorum(self._count, self._whole | self._partial)
+
+    def _expects_answers(self) -> bool:
+        return any(self._replica.is_reachable(each) for each in self._owners().everyone if not self.has_answered(each))
 
     def _too_few(self, answered: int) -> TooFewReplicas:
         if self._replica.id not in self._owners().everyone:

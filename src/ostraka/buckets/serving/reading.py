@@ -15,7 +15,7 @@ from ostraka.buckets.requests import Found, Get, Session
 from ostraka.buckets.serving.quorum_reads import QuorumRead, Reply
 from ostraka.buckets.sessions import after_seeing
 from ostraka.buckets.state.data import digest_of, merged
-from ostraka.buckets.values import is_deleted, value
+from ostraka.buckets.values import value
 from ostraka.model.buckets import Bucket, ValueType
 from ostraka.model.events import Message
 from ostraka.model.ids import SECOND, NodeId
@@ -77,7 +77,7 @@ class _Reading(QuorumRead):
         if row is None:
             return Found(None, Seen({}), session or Session())
         session = after_seeing(session, self._bucket.number, self._partition, row, self._replica.data.deleted)
-        found = None if is_deleted(row.cell) else value(self._bucket.type, row.cell)
+        found = None if self._replica.is_absent(self._bucket, row.cell) else value(self._bucket.type, row.cell)
         if self._bucket.type is ValueType.MULTI_VALUE_REGISTER and isinstance(found, tuple):
             self._note_siblings(len(found))
         return Found(found, Seen(row.cell.context), session)
@@ -91,10 +91,10 @@ class _Reading(QuorumRead):
 def on_read(replica: BucketReplica, sender: NodeId, message: Read) -> None:
     """Send the row of a key, unless the sender has the same one."""
     known = replica.data.knowledge(message.bucket, partition_of(message.key))
-    row = replica.data.row(message.bucket, message.key)
-    is_same = digest_of(message.bucket, message.key, row) == message.digest
+    is_same = replica.data.digest(message.bucket, message.key) == message.digest
+    row = None if is_same else replica.data.row(message.bucket, message.key)
     newest, actor = (known.newest(), known.actor or replica.disk) if message.is_survey else (None, 0)
-    replica.send(sender, ReadDone(message.number, known.whole, is_same, None if is_same else row, newest, actor))
+    replica.send(sender, ReadDone(message.number, known.whole, is_same, row, newest, actor))
 
 
 def on_store(replica: BucketReplica, sender: NodeId, message: Store) -> None:

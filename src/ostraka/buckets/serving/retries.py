@@ -79,6 +79,9 @@ class _Inquiry(Task):
         self._check()
 
     def _owners(self) -> tuple[NodeId, ...]:
+        """The members that may have executed an earlier attempt."""
+        if self._replica.buckets.get(self._bucket.number, self._bucket).has_stand_ins:
+            return tuple(self._replica.ring_members())
         return self._replica.owners(self._bucket, partition_of(self._request.key)).everyone
 
     def on_answer(self, sender: NodeId, message: Message) -> None:
@@ -129,7 +132,8 @@ def on_ask_request(replica: BucketReplica, sender: NodeId, message: AskRequest) 
     place = place_of(message.bucket, message.key, message.request)
     found = replica.requests.find(place)
     if found is not None and found.dot is not None:
-        row = replica.data.row(message.bucket, message.key)
+        bucket = replica.buckets.get(message.bucket)
+        row = None if bucket is None else replica.row_with_hint(bucket, message.key)
         replica.send(sender, RequestKnown(message.number, found.dot, row, forgotten=False))
         return
     forgotten = replica.requests.may_have_forgotten(replica.now - message.age)

@@ -18,7 +18,7 @@ from ostraka.buckets.serving.quorum_reads import QuorumRead, Reply
 from ostraka.buckets.sessions import after_seeing, join
 from ostraka.buckets.state.data import merged
 from ostraka.buckets.state.store import row_key
-from ostraka.buckets.values import Cell, is_deleted, value
+from ostraka.buckets.values import Cell, value
 from ostraka.model.buckets import Bucket
 from ostraka.model.events import Message
 from ostraka.model.ids import NodeId
@@ -70,7 +70,9 @@ class _Scanning(QuorumRead):
         found = [key for place, key in places if end is None or place <= end]
         rows = [(key, self._rows[key].cell) for key in found]
         exist = [
-            (key, value(self._bucket.type, cell), Seen(cell.context)) for key, cell in rows if not is_deleted(cell)
+            (key, value(self._bucket.type, cell), Seen(cell.context))
+            for key, cell in rows
+            if not self._replica.is_absent(self._bucket, cell)
         ]
         return Scanned(tuple(exist), None if end is None else found[-1], self._session_after(found))
 

@@ -2,6 +2,8 @@
 
 The client has its answer once W owners have the write, and durable W of them have it on their disks. If an owner can't
 be reached, another member may keep the write as a hint. A hint counts for W, and never for durable W.
+
+With a sloppy quorum, a write that can't reach enough owners is kept in durable hints instead: see `SloppyWriting`.
 """
 
 from __future__ import annotations
@@ -12,18 +14,21 @@ from typing import Final
 
 import msgspec
 
-from ostraka.buckets.causality import MAX_EARLIER_WRITES, Dot, Seen, joined
-from ostraka.buckets.messages import NeedRow, NewerRing, Origin, Row, Write, Written
+from ostraka.buckets.causality import Dot, Seen
+from ostraka.buckets.messages import KeepHint, NeedRow, NewerRing, Origin, Row, Stored, Write, Written
+from ostraka.buckets.operations import Delete
 from ostraka.buckets.placement import Owners, partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import BucketReply, BucketRequest, Change, Changed
 from ostraka.buckets.serving.actors import is_confirmed, when_confirmed
-from ostraka.buckets.serving.own_writes import change_own_row
+from ostraka.buckets.serving.own_writes import OwnWrite, change_own_row, expired_row, seen_after
+from ostraka.buckets.serving.quorum_reads import SLOPPY_TIMEOUT
 from ostraka.buckets.serving.retries import when_new
 from ostraka.buckets.serving.rights import Rights, spends
 from ostraka.buckets.sessions import after_seeing, dependencies
 from ostraka.buckets.state.clocks import Knowledge
-from ostraka.buckets.state.data import StoredDelta, changed_by
+from ostraka.buckets.state.data import changed_by
+from ostraka.buckets.state.formats import StoredDelta
 from ostraka.buckets.state.peers import MAX_SKEW
 from ostraka.buckets.state.request_ids import place_of
 from ostraka.buckets.tasks import Task, resend_pause
@@ -60,6 +65,8 @@ def may_coordinate(replica: BucketReplica, bucket: Bucket, partition: int, reque
     owners = replica.owners(bucket, partition)
     if replica.id not in owners.now and isinstance(request, Change) and spends(bucket.type, request.operation):
         return False
+    if bucket.available and not replica.may_stand_in(bucket) and not all(map(replica.is_reachable, owners.everyone)):
+        return False  # It is leaving the ring, and another member must keep the hint.
     return replica.id in owners.coordinators and replica.knowledge(bucket.number, partition).whole
 
 
@@ -78,7 +85,8 @@ def begin(
         elif found is not None:
             row = replica.data.row(bucket.number, request.key)
             origin = Origin(*found, previous=found[1] - 1, request=request.request)
-            Writing(replica, bucket, request, origin, None, row or Row(Cell({})), reply)
+            made = OwnWrite(origin, row or Row(Cell({})), None, dependencies(request.session), needs_row=True)
+            _replicate(replica, bucket, request, made, reply)
         elif (refusal := _refusal(replica, bucket, request)) is not None:
             reply(refusal)
         elif has_actor or is_confirmed(replica, bucket, partition_of(request.key)):
@@ -93,17 +101,27 @@ def _refusal(replica: BucketReplica, bucket: Bucket, request: Change) -> Ostraka
     """The reason why a change can't be executed now; None: there is none."""
     if not may_coordinate(replica, bucket, partition_of(request.key), request):
         return TooFewReplicas("the key has moved meanwhile, or its bucket was deleted; nothing was written; try again")
+    refusal = None if replica.may_stand_in(bucket) else _quorum_refusal(replica, bucket, request)
+    return refusal or clock_refusal(replica, bucket)
+
+
+def _quorum_refusal(replica: BucketReplica, bucket: Bucket, request: Change) -> OstrakaError | None:
     owners = replica.owners(bucket, partition_of(request.key))
     reachable = {each for each in owners.everyone if replica.is_reachable(each)}
     write, durable = quorum_sizes(bucket, request)
-    if not owners.quorum(durable)(reachable):
+    if not owners.are_quorum(durable, reachable):
         return TooFewReplicas(
             f"durable W = {durable} can't be reached: {_reached(reachable, owners)}; nothing was written"
         )
     helpers = [each for each in _fallbacks(replica, bucket, owners) if replica.is_reachable(each)]
     missing = [each for each in owners.everyone if each not in reachable]
-    if not owners.quorum(write)(reachable.union(missing[: len(helpers)])):
+    if not owners.are_quorum(write, reachable.union(missing[: len(helpers)])):
         return TooFewReplicas(f"W = {write} can't be reached: {_reached(reachable, owners)}; nothing was written")
+    return None
+
+
+def clock_refusal(replica: BucketReplica, bucket: Bucket) -> OstrakaError | None:
+    """The refusal of a change if this member's clock would decide wrongly about the last write."""
     if bucket.type == ValueType.LAST_WRITER_WINS_REGISTER and abs(skew := replica.peers.skew(replica.now)) > MAX_SKEW:
         return Refused(
             f"this member's clock differs by {skew / SECOND:.0f} s from those of the others, and this bucket keeps the "
@@ -114,7 +132,7 @@ def _refusal(replica: BucketReplica, bucket: Bucket, request: Change) -> Ostraka
 
 def _fallbacks(replica: BucketReplica, bucket: Bucket, owners: Owners) -> Collection[NodeId]:
     """The members that may keep hints. An owner that is leaving gives none: see `handover`."""
-    return owners.fallbacks if bucket.sloppy and replica.id in owners.now else ()
+    return owners.fallbacks if bucket.sloppy and not bucket.available and replica.id in owners.now else ()
 
 
 def _reached(reachable: Collection[NodeId], owners: Owners) -> str:
@@ -126,7 +144,9 @@ def _execute(
 ) -> None:
     """Make a write of this replica. `again`: begins the change again."""
     try:
-        origin, delta, row = change_own_row(replica, bucket, request, wall_clock)
+        if (deletion := _expiry(replica, bucket, request.key)) is not None and deletion != request:
+            _replicate(replica, bucket, deletion, change_own_row(replica, bucket, deletion, wall_clock), lambda _: None)
+        made = change_own_row(replica, bucket, request, wall_clock)
     except TooFewRights as error:
         own, amount, refusal = Rights(replica, bucket, request.key, error.place), error.amount, str(error)
         own.gather(amount, lambda: again() if own.held() >= amount else reply(RightsElsewhere(refusal)))
@@ -134,58 +154,59 @@ def _execute(
     except NotExecuted as error:
         reply(error)
         return
-    Writing(replica, bucket, request, origin, delta, row, reply)
+    _replicate(replica, bucket, request, made, reply)
 
 
-def _seen_after(request: Change, origin: Origin, delta: Delta | None, row: Row) -> Seen:
-    """The versions that the client has seen after its write: no concurrent ones, if it has sent `seen`."""
-    seen, own = request.seen, (origin.actor, origin.count)
-    if seen is None:
-        observed = request.observed or Seen({})
-        return msgspec.structs.replace(observed, context=joined(row.cell.context, observed.context))
-    dots = {dot for _, dot, _ in row.cell.entries} - {own}
-    if delta is not None and all(map(seen.contains, [*dots, *(dot for _, dot in delta.removed)])):
-        return Seen(row.cell.context)
-    earlier = [dot for dot in (*seen.earlier, seen.own) if dot is not None and dot in dots]
-    return Seen(seen.context, own, tuple(earlier[-MAX_EARLIER_WRITES:]))
+def _expiry(replica: BucketReplica, bucket: Bucket, key: bytes) -> Change | None:
+    """The change that deletes the key's value, if it has expired."""
+    row = expired_row(replica, bucket, key)
+    return None if row is None else Change(bucket.number, key, Delete(), Seen(row.cell.context))
+
+
+def delete_expired(replica: BucketReplica, bucket: Bucket, key: bytes) -> None:
+    """Delete a key if it has expired. If this fails, the next pass of `tombstones.Purging` finds it again."""
+    if (deletion := _expiry(replica, bucket, key)) is not None:
+        begin(replica, bucket, deletion, replica.peers.time_of_day(replica.now), lambda _: None)
+
+
+def _replicate(replica: BucketReplica, bucket: Bucket, request: Change, made: OwnWrite, reply: Reply) -> None:
+    if replica.may_stand_in(bucket):
+        SloppyWriting(replica, bucket, request, made, reply).begin()
+    else:
+        Writing(replica, bucket, request, made, reply).begin()
 
 
 class Writing(Task):
     """Sends a write to the other owners until enough of them have it."""
 
-    def __init__(
-        self,
-        replica: BucketReplica,
-        bucket: Bucket,
-        request: Change,
-        origin: Origin,
-        delta: Delta | None,
-        row: Row,
-        reply: Reply,
-    ) -> None:
-        """`delta`: None if an earlier attempt has made this write. `row`: the row after it."""
+    def __init__(self, replica: BucketReplica, bucket: Bucket, request: Change, made: OwnWrite, reply: Reply) -> None:
+        row = made.row
         self._replica: Final = replica
         self._bucket: Final = bucket
         self.request: Final = request
         self._partition: Final = partition_of(request.key)
-        self._origin: Final = origin
-        self._delta: Final = delta
+        self._made: Final = made
+        self._dot: Final[Dot] = made.origin.actor, made.origin.count
         self._reply: Final = reply
         self._write, self._durable_write = quorum_sizes(bucket, request)
         found = None if request.omits_value else value(bucket.type, row.cell)
         session = after_seeing(request.session, bucket.number, self._partition, row, replica.data.deleted)
-        self._result: Final = Changed(found, _seen_after(request, origin, delta, row), session)
+        self._result: Final = Changed(found, seen_after(request, self._dot, made.delta, row), session)
         self._began: Final[Instant] = replica.now
         self._accepted: Final[set[NodeId]] = set()  # Owners that have the write.
         self._durable: Final[set[NodeId]] = set()  # Owners that have it on disk.
         self._hinted: Final[set[NodeId]] = set()  # Owners for which another member keeps it.
         self._helpers: Final[dict[NodeId, NodeId]] = {}  # For each of these owners, the member that was asked.
         self._sent = 1  # The number of times that the write was sent.
-        known = replica.knowledge(bucket.number, self._partition)
-        if not row.cell.context and known.is_purged((origin.actor, origin.count), {}):
-            reply(self._result)  # All owners have had the write, and have removed its key with a tombstone.
+
+    def begin(self) -> None:
+        replica, bucket = self._replica, self._bucket
+        if not self._made.row.cell.context and replica.knowledge(bucket.number, self._partition).is_purged(
+            self._dot, {}
+        ):
+            self._reply(self._result)  # All owners have had the write, and have removed its key with a tombstone.
             return
-        if delta is None and self._gives_up():
+        if self._made.delta is None and self._gives_up():
             return
         replica.tasks.begin(self, replica.now + resend_pause(self._sent))
         for owner in replica.owners(bucket, self._partition).everyone:
@@ -202,16 +223,14 @@ class Writing(Task):
     def _send(self, to: NodeId, purges: int = -1, home: NodeId = 0) -> None:
         """Send the write. A hint, and the answer to `NeedRow`, have the whole present row."""
         replica, request = self._replica, self.request
-        delta = self._delta if purges < 0 and not home else None
+        delta = self._made.delta if purges < 0 and not home and not self._made.needs_row else None
         row = replica.data.row(self._bucket.number, request.key) if delta is None else None
         if delta is None and row is None:
             return  # All owners have confirmed that the key is deleted.
-        after = dependencies(request.session)
+        origin, after = self._made.origin, self._made.after
         early = self._write > self._durable_write
         epoch, number = replica.epoch, self._bucket.number
-        replica.send(
-            to, Write(self.number, epoch, number, request.key, self._origin, delta, row, after, early, purges, home)
-        )
+        replica.send(to, Write(self.number, epoch, number, request.key, origin, delta, row, after, early, purges, home))
 
     def on_answer(self, sender: NodeId, message: Message) -> None:
         if isinstance(message, Written):
@@ -230,8 +249,8 @@ class Writing(Task):
     def _check(self) -> None:
         """Answer the client if the quorums are complete."""
         owners = self._replica.owners(self._bucket, self._partition)
-        accepted = owners.quorum(self._write)(self._accepted | self._hinted)
-        if accepted and owners.quorum(self._durable_write)(self._durable) and self._replica.tasks.is_open(self):
+        accepted = owners.are_quorum(self._write, self._accepted | self._hinted)
+        if accepted and owners.are_quorum(self._durable_write, self._durable) and self._replica.tasks.is_open(self):
             self._replica.tasks.end(self)
             self._reply(self._result)
 
@@ -252,7 +271,7 @@ class Writing(Task):
         The owners would confirm a row that lacks the write. And new owners don't ask a former one about retries. So
         they may have executed one, and must not get this write, even if the key has come back since.
         """
-        replica, number, dot = self._replica, self._bucket.number, (self._origin.actor, self._origin.count)
+        replica, number, dot = self._replica, self._bucket.number, self._dot
         row = replica.data.row(number, self.request.key)
         present = {} if row is None else row.cell.context
         has_write = Seen(present).contains(dot) or replica.knowledge(number, self._partition).is_purged(dot, present)
@@ -291,7 +310,7 @@ class Writing(Task):
 
     def _failure(self) -> PartlyWritten:
         owners = self._replica.owners(self._bucket, self._partition)
-        if owners.quorum(self._durable_write)(self._durable):
+        if owners.are_quorum(self._durable_write, self._durable):
             what = f"W = {self._write}"
         else:
             what = f"durable W = {self._durable_write}"
@@ -299,6 +318,62 @@ class Writing(Task):
             f"{what} was not reached in time: {len(self._durable)} of the key's {len(owners.everyone)} owners have the "
             "write on disk; it remains there, and the others get it later; repeat it only with the same request id"
         )
+
+
+class SloppyWriting(Writing):
+    """A write with a sloppy quorum. (DeCandia et al., §4.6)
+
+    If too few owners answer, the next members of the preference list keep it as a durable hint. If these are too few as
+    well, it is acknowledged with the copies that it has.
+    """
+
+    def __init__(self, replica: BucketReplica, bucket: Bucket, request: Change, made: OwnWrite, reply: Reply) -> None:
+        super().__init__(replica, bucket, request, made, reply)
+        self._asked: Final[set[NodeId]] = set()  # The stand-ins that were asked since the last repetition.
+        self._keepers: Final[set[NodeId]] = set()  # Those that have the hint on disk.
+
+    def on_answer(self, sender: NodeId, message: Message) -> None:
+        if isinstance(message, Stored):
+            self._keepers.add(sender)
+            self._check()
+        super().on_answer(sender, message)
+
+    def on_due(self) -> None:
+        replica, deadline = self._replica, self._began + SLOPPY_TIMEOUT
+        super().on_due()
+        if replica.now < deadline < self.due:
+            replica.tasks.wake(self, deadline)
+        self._asked.clear()
+        self._check()
+
+    def _check(self) -> None:
+        super()._check()
+        replica, waited = self._replica, self._replica.now - self._began
+        if not replica.tasks.is_open(self) or replica.id not in self._durable or not replica.may_stand_in(self._bucket):
+            return
+        owners = replica.owners(self._bucket, self._partition)
+        reachable = {each for each in owners.everyone if replica.is_reachable(each)}
+        if waited < HINT_DELAY and owners.are_quorum(self._write, reachable):
+            return
+        stand_ins = [each for each in owners.fallbacks if replica.is_reachable(each)]
+        if waited < HINT_DELAY:  # Later, some of the first ones may be silent, too.
+            del stand_ins[max(0, self._write - len(reachable)) :]
+        copies = self._durable | self._keepers
+        if len(copies) >= self._write or copies >= reachable.union(stand_ins) or waited >= SLOPPY_TIMEOUT:
+            self._acknowledge()
+            return
+        hint = KeepHint(self.number, replica.epoch, self._bucket.number, self.request.key, self._made.row)
+        for node in stand_ins:
+            if node not in self._asked and node not in self._keepers:
+                self._asked.add(node)
+                replica.send(node, hint)
+
+    def _acknowledge(self) -> None:
+        """Keep a hint here, too. The key may have moved without this member knowing, which would then drop its row."""
+        replica = self._replica
+        replica.tasks.end(self)
+        replica.durable_hints.keep(self._bucket.number, self.request.key, self._made.row)
+        replica.when_saved(partial(self._reply, self._result))
 
 
 def on_write(replica: BucketReplica, sender: NodeId, message: Write) -> None:
@@ -329,7 +404,7 @@ def on_write(replica: BucketReplica, sender: NodeId, message: Write) -> None:
 def _apply(replica: BucketReplica, message: Write, delta: Delta, known: Knowledge) -> bool:
     """Apply a delta. Returns False if the replica needs the whole row."""
     old = replica.data.row(message.bucket, message.key)
-    if known.may_be_purged([delta.dot], {} if old is None else old.cell.context):
+    if known.purged and known.may_be_purged([delta.dot], {} if old is None else old.cell.context):
         return False
     row = changed_by(old, delta, message.after)
     return row is not None and replica.data.write(StoredDelta(message.bucket, message.key, delta, message.after), row)

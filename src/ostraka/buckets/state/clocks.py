@@ -30,7 +30,11 @@ class Knowledge(msgspec.Struct, array_like=True):
 
     def add(self, actor: Actor, number: Count, previous: Count) -> None:
         """Note that the replica has this write. `previous`: the actor's write before it."""
-        if number <= self.seen.get(actor, 0):
+        last = self.seen.get(actor, 0)
+        if number <= last:
+            return
+        if previous <= last and actor not in self.beyond:
+            self.seen[actor] = number
             return
         waiting = self.beyond.setdefault(actor, {})
         if len(waiting) < MAX_WRITES_AFTER_GAPS:

@@ -77,12 +77,21 @@ class Handover:
             if not known.whole and self.has_all(bucket, partition, self._epoch_began):
                 known.whole = True
                 data.changed(number, partition)
-            if known.beyond:
-                found, gaps = self._gaps.setdefault((number, partition), (now, known.gaps()))
-                if self.has_all(bucket, partition, found):
-                    known.give_up(gaps)
-                    data.changed(number, partition)
-                    del self._gaps[number, partition]
+            if known.beyond and not bucket.has_stand_ins:
+                self.suspect_loss(number, partition, known.gaps(), now)
+            self.close_gaps(bucket, partition)
+
+    def suspect_loss(self, bucket: Count, partition: int, gaps: Context, now: Instant) -> None:
+        """Note gaps that only owners could fill. Those that remain after comparisons with all of them are closed."""
+        self._gaps.setdefault((bucket, partition), (now, gaps))
+
+    def close_gaps(self, bucket: Bucket, partition: int) -> None:
+        """Give up the suspected writes if no owner has them."""
+        suspected = self._gaps.get((bucket.number, partition))
+        if suspected is not None and self.has_all(bucket, partition, suspected[0]):
+            self._data.knowledge(bucket.number, partition).give_up(suspected[1])
+            self._data.changed(bucket.number, partition)
+            del self._gaps[bucket.number, partition]
 
     def complete_alone(self) -> None:
         """Mark the partitions as complete that no other member could complete."""
@@ -100,7 +109,9 @@ class Handover:
         found: dict[NodeId, list[int]] = {}
         for partition in range(PARTITIONS):
             owners = self._owners(bucket, partition)
-            is_joining = self._id in owners.now and not set(owners.before) <= set(owners.now)
+            # New quorums need not overlap with the earlier ones. So after an update, all owners get all writes.
+            has_changed = bucket.earlier is not None or not set(owners.before) <= set(owners.now)
+            is_joining = self._id in owners.now and has_changed
             is_whole = self._data.knowledge(bucket.number, partition).whole
             if self._id in owners.everyone and (is_joining or not is_whole):
                 for peer in sorted(self._needed(owners)):

@@ -20,9 +20,11 @@ from ostraka.buckets.records import AnyRecord
 from ostraka.buckets.requests import Session
 from ostraka.buckets.sessions import join
 from ostraka.buckets.state.clocks import Knowledge
+from ostraka.buckets.state.formats import StoredDelta
 from ostraka.buckets.state.merkle import RecentChanges, Tree, digest, root_of, rows_of
 from ostraka.buckets.state.store import DELETED, DELTA, ROW, TOMBSTONE, Store, key_in, row_key, span
 from ostraka.buckets.values import Cell, Delta, applied, is_deleted, merge
+from ostraka.buckets.values.deferred import Removal, apply_removals
 from ostraka.errors import Corruption
 from ostraka.model.ids import Count
 from ostraka.model.machine import Table
@@ -38,15 +40,6 @@ MIN_OPEN_BYTES = 8 << 10
 MAX_OPEN_BYTES = 8 << 20
 """The maximum encoded size of all open rows, unless there is only one."""
 _DOT_BYTES: Final = 24  # An entry is at most this much larger in a row than in a delta.
-
-
-class StoredDelta(msgspec.Struct, frozen=True, array_like=True):
-    """A change of an open row."""
-
-    bucket: Count
-    key: bytes
-    delta: Delta
-    after: Session
 
 
 @dataclass
@@ -66,18 +59,42 @@ def merged(first: Row | None, second: Row) -> Row:
     """Merge two rows. The result contains the writes of both."""
     if first is None or first == second:
         return second
-    return Row(merge(first.cell, second.cell), join(first.after, second.after))
+    cell = merge(first.cell, second.cell)
+    if (first.cell.context == cell.context) == (second.cell.context == cell.context):
+        after = join(first.after, second.after)
+    else:  # The newer row has all dependencies, except for those that its writer found at all owners.
+        after = first.after if first.cell.context == cell.context else second.after
+    return new_row(cell, after, first.deferred + second.deferred)
 
 
 def changed_by(row: Row | None, delta: Delta, after: Session) -> Row | None:
     """The row after a write that depends on `after`. None: the row lacks earlier writes."""
     cell = applied(None if row is None else row.cell, delta)
-    return None if cell is None else Row(cell, join(None if row is None else row.after, after))
+    if cell is None:
+        return None
+    return (
+        Row(cell, after)
+        if row is None
+        else new_row(cell, join(row.after, after) if after.seen else row.after, row.deferred)
+    )
+
+
+def new_row(cell: Cell, after: Session, deferred: Sequence[Removal]) -> Row:
+    """A row, with the deferred removals applied to its cell."""
+    if not deferred:
+        return Row(cell, after)
+    cell, waiting = apply_removals(cell, deferred)
+    return Row(cell, after, waiting)
+
+
+def encoded(row: Row) -> bytes:
+    """Encode a row for the table. Without deferred removals, all versions get the same bytes and digests."""
+    return _encode(row if row.deferred else (row.cell, row.after))
 
 
 def digest_of(bucket: Count, key: bytes, row: Row | None) -> int:
     """The digest of a row; 0: there is none."""
-    return 0 if row is None else digest(row_key(bucket, key), _encode(row))
+    return 0 if row is None else digest(row_key(bucket, key), encoded(row))
 
 
 class Data:
@@ -121,7 +138,17 @@ class Data:
     def is_saved(self, bucket: Count, key: bytes) -> bool:
         """True if the row, as `row` returns it, is durable."""
         opened = self._open.get((bucket, key))
-        return all(map(self.store.is_saved, [row_key(bucket, key), *(opened.deltas[-1:] if opened else ())]))
+        if opened is not None and opened.deltas and not self.store.is_saved(opened.deltas[-1]):
+            return False
+        return self.store.is_saved(row_key(bucket, key))
+
+    def digest(self, bucket: Count, key: bytes) -> int:
+        """As `digest_of`, for the own row, which is not decoded."""
+        if (opened := self._open.get((bucket, key))) is not None:
+            return digest_of(bucket, key, opened.row)
+        place = row_key(bucket, key)
+        found = self.store.get(place)
+        return 0 if found is None else digest(place, found)
 
     def write(self, change: StoredDelta, row: Row, factor: int | None = None) -> bool:
         """Store a change, which results in this row.
@@ -131,17 +158,17 @@ class Data:
         max_size = None if factor is None else factor * MAX_ROW_BYTES
         if self.stores_deltas and self._keep_open(change, row, max_size):
             return True
-        new = _encode(row)
+        new = encoded(row)
         if max_size is not None and len(new) > max_size:
             old = self.row(change.bucket, change.key)
-            if old is None or len(new) > len(_encode(old)):
+            if old is None or len(new) > len(encoded(old)):
                 return False
         self._put(change.bucket, change.key, row, new)
         return True
 
     def put(self, bucket: Count, key: bytes, row: Row | None) -> None:
         """Replace the row of a key. None removes it."""
-        self._put(bucket, key, row, None if row is None else _encode(row))
+        self._put(bucket, key, row, None if row is None else encoded(row))
 
     def _put(self, bucket: Count, key: bytes, row: Row | None, new: bytes | None) -> None:
         if (opened := self._open.pop((bucket, key), None)) is not None:
@@ -154,7 +181,7 @@ class Data:
         self.store.put(place, new)
         if bucket in self.trees:
             self.trees[bucket].update(place, old, new)
-        self._digests.setdefault(bucket, [None] * PARTITIONS)[partition_of(key)] = None
+        self._forget_digest(bucket, partition_of(key))
         was_deleted = old is not None and self._is_tombstone(place)
         now_deleted = row is not None and is_deleted(row.cell)
         if was_deleted != now_deleted:
@@ -162,7 +189,7 @@ class Data:
             self.tombstones += 1 if now_deleted else -1
 
     def _is_tombstone(self, place: bytes) -> bool:
-        return self.store.get(TOMBSTONE + place[1:]) is not None
+        return self.tombstones > 0 and self.store.get(TOMBSTONE + place[1:]) is not None
 
     def absorb(self, bucket: Count, key: bytes, row: Row, purges: int = -1) -> bool:
         """Merge another replica's row. Returns whether it was accepted.
@@ -181,11 +208,18 @@ class Data:
                 return False
             # Marks of removals remain: an owner that still has the tombstone builds on them.
             entries = tuple([each for each in entries if each[2] is None or not known.is_purged(each[1], present)])
-            row = Row(Cell(row.cell.context, entries), row.after)
+            row = Row(Cell(row.cell.context, entries), row.after, row.deferred)
         self.put(bucket, key, merged(old, row))
         known.note_row(row.cell.context)
         self.changed(bucket, partition)
         return True
+
+    def absorb_hint(self, bucket: Count, key: bytes, row: Row) -> None:
+        """Merge a durable hint, which can't be refused or requested again. The partition must have all its data.
+
+        However late the hint is, the clock tells its deleted entries from new ones: see `tombstones._may_purge`.
+        """
+        self.absorb(bucket, key, row, self.knowledge(bucket, partition_of(key)).purges)
 
     def rows(
         self, bucket: Count, partition: int, after: bytes | None, limit: int
@@ -195,7 +229,7 @@ class Data:
         start, stop = rows_of(bucket, root_of(partition))
         if after is not None:
             start = row_key(bucket, after) + b"\0"
-        found, is_last = _page(self.store.scan(start, stop), limit)
+        found, is_last = page(self.store.scan(start, stop), limit)
         return [(key_in(place), decoded(value)) for place, value in found], is_last
 
     def below(self, bucket: Count, node: int) -> Iterator[tuple[bytes, bytes]]:
@@ -208,12 +242,18 @@ class Data:
         value = None if place is None else self.store.get(place)
         return None if place is None or value is None else (place, value)
 
-    def tombstones_of(self, bucket: Count, after: bytes, limit: int) -> tuple[list[tuple[bytes, Row]], bool]:
-        """As `rows`, for the tombstones of a bucket. `after`: empty for the first ones."""
-        start, stop = (TOMBSTONE + place[1:] for place in span(bucket, 0, 0))
-        if after:
+    def has_tombstones(self, bucket: Count) -> bool:
+        start, stop = span(bucket, 0, 0)
+        return next(self.store.scan(TOMBSTONE + start[1:], TOMBSTONE + stop[1:]), None) is not None
+
+    def tombstones_of(
+        self, bucket: Count, partition: int, after: bytes | None, limit: int
+    ) -> tuple[list[tuple[bytes, Row]], bool]:
+        """As `rows`, for the tombstones."""
+        start, stop = (TOMBSTONE + place[1:] for place in rows_of(bucket, root_of(partition)))
+        if after is not None:
             start = TOMBSTONE + row_key(bucket, after)[1:] + b"\0"
-        found, is_last = _page(self.store.scan(start, stop), limit)
+        found, is_last = page(self.store.scan(start, stop), limit)
         return [(key_in(place), decoded(self.store.get(ROW + place[1:]) or b"")) for place, _ in found], is_last
 
     def drop(self, bucket: Count, partition: int, limit: int) -> bool:
@@ -232,8 +272,8 @@ class Data:
         size = len(self.store.get(row_key(*name)) or b"") if opened is None else opened.size
         if size < MIN_OPEN_BYTES or is_deleted(row.cell) or (opened is None and self._is_tombstone(row_key(*name))):
             return False
-        encoded = _encode(change)
-        size += len(encoded) + _DOT_BYTES * len(change.delta.added)
+        delta = _encode(change)
+        size += len(delta) + _DOT_BYTES * len(change.delta.added)
         if max_size is not None and size > max_size:
             return False
         if opened is None:
@@ -244,16 +284,16 @@ class Data:
         self._last_delta += 1
         opened.row, opened.size = row, size
         opened.deltas.append(DELTA + self._last_delta.to_bytes(8, "big"))
-        self.store.put(opened.deltas[-1], encoded)
+        self.store.put(opened.deltas[-1], delta)
         return True
 
     def fold(self) -> None:
         """Store the open rows that have deltas. They stay decoded."""
         for name, opened in list(self._open.items()):
             if opened.deltas:
-                encoded = _encode(opened.row)
-                self._put(*name, opened.row, encoded)
-                self._open[name] = _OpenRow(opened.row, len(encoded))
+                whole = encoded(opened.row)
+                self._put(*name, opened.row, whole)
+                self._open[name] = _OpenRow(opened.row, len(whole))
 
     def _replay_deltas(self) -> None:
         """After a start, store the rows that were open."""
@@ -283,7 +323,11 @@ class Data:
         """Save the knowledge of this partition at the end of the turn."""
         self._changed.add((bucket, partition))
         self._clocks.pop((bucket, partition), None)
-        self._digests.setdefault(bucket, [None] * PARTITIONS)[partition] = None
+        self._forget_digest(bucket, partition)
+
+    def _forget_digest(self, bucket: Count, partition: int) -> None:
+        if (digests := self._digests.get(bucket)) is not None:
+            digests[partition] = None
 
     def clocks_digest(self, bucket: Count, partition: int) -> int:
         """The digest of a partition's clocks: see `messages.Clocks`."""
@@ -323,12 +367,14 @@ class Data:
         return bool(self._changed) or self.store.has_changed
 
 
-def _page(rows: Iterator[tuple[bytes, bytes]], limit: int) -> tuple[list[tuple[bytes, bytes]], bool]:
+def page(
+    rows: Iterator[tuple[bytes, bytes]], limit: int, max_bytes: int = MAX_READ_BYTES
+) -> tuple[list[tuple[bytes, bytes]], bool]:
     """The first rows that fit into one message, and whether they are all."""
     found: list[tuple[bytes, bytes]] = []
     size = 0
     for place, value in rows:
-        if len(found) >= limit or size >= MAX_READ_BYTES:
+        if len(found) >= limit or size >= max_bytes:
             return found, False
         found.append((place, value))
         size += len(place) + len(value)

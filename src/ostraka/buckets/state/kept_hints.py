@@ -5,10 +5,8 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
-import msgspec
-
 from ostraka.buckets.messages import Row
-from ostraka.buckets.state.data import decoded, merged
+from ostraka.buckets.state.data import decoded, encoded, merged
 from ostraka.buckets.state.store import HINT, Store, row_key
 from ostraka.model.ids import Count, NodeId
 
@@ -16,8 +14,7 @@ MAX_HINTS = 100_000
 """The maximum number of hints on a member. It refuses more, so a write may not reach W."""
 MAX_HINT_BYTES: Final = 64 << 20
 """The maximum size of all hints on a member."""
-BATCH_ROWS: Final = 250
-_encode: Final = msgspec.msgpack.Encoder().encode
+BATCH_ROWS = 250
 
 
 class Hints:
@@ -42,7 +39,7 @@ class Hints:
         """Keep a row for this owner. Returns False if there is no room."""
         place = hint_place(home, row_key(bucket, key))
         old = self._store.get(place)
-        new = _encode(merged(None if old is None else decoded(old), row))
+        new = encoded(merged(None if old is None else decoded(old), row))
         size = len(new) - len(old) if old is not None else len(place) + len(new)
         if self.size + size > MAX_HINT_BYTES or (old is None and self.count >= MAX_HINTS):
             return False

@@ -62,6 +62,7 @@ class Peers:
     def link_down(self, node: NodeId) -> None:
         self.has_missed(node, self._heard.get(node, 0) - _MAX_DELAY)
         self._down.add(node)
+        self.lives.pop(node, None)  # It may restart, and would then ignore a request for its former life.
         self.windows.pop(node, None)
 
     def link_up(self, node: NodeId) -> None:
@@ -74,6 +75,10 @@ class Peers:
     def is_reachable(self, node: NodeId, now: Instant) -> bool:
         return node not in self._down and now - max(self._heard.get(node, 0), self._started) < PEER_TIMEOUT
 
+    def silence(self, node: NodeId, now: Instant) -> Duration:
+        """The time since the last message from this peer."""
+        return now - self._heard.get(node, 0)
+
     def set_time(self, wall_clock: int, now: Instant) -> None:
         """Note this member's time of day."""
         self._offset = wall_clock - now
@@ -81,6 +86,11 @@ class Peers:
     def time_of_day(self, now: Instant) -> int:
         """This member's time of day; 0: unknown."""
         return 0 if self._offset is None else now + self._offset
+
+    def agreed_time(self, now: Instant) -> int:
+        """This member's time of day, or that of most others if the two differ by more than `MAX_SKEW`."""
+        skew = self.skew(now)
+        return self.time_of_day(now) - (skew if abs(skew) > MAX_SKEW else 0)
 
     def compare_clock(self, node: NodeId, wall_clock: int, now: Instant) -> None:
         """Note the time of day in a message from a peer."""

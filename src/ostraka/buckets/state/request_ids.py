@@ -9,6 +9,7 @@ import msgspec
 
 from ostraka.buckets.causality import Dot
 from ostraka.buckets.placement import partition_of
+from ostraka.buckets.state.formats import Remembered
 from ostraka.buckets.state.store import Store
 from ostraka.model.ids import Count, Instant
 
@@ -16,19 +17,15 @@ MAX_REMEMBERED = 10_000
 """The maximum number of requests that a replica remembers. A retry of an older one may have an unknown outcome."""
 
 
-class Remembered(msgspec.Struct, frozen=True, array_like=True):
-    """A request that a replica remembers."""
-
-    dot: Dot | None  # Its write; None: the request was refused, or its write was dropped with its partition.
-    attempt: Count = 0  # The attempt that may still execute it.
-
-
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Remembered).decode
+_decode_batch: Final = msgspec.msgpack.Decoder(list[tuple[bytes, Remembered]]).decode
+_BATCH: Final = b"p"
+_PREFIX_BYTES: Final = 6  # The part of a place that names its bucket and partition.
 
 
 def place_of(bucket: Count, key: bytes, request: bytes) -> bytes:
-    """The place of a request in the table."""
+    """The name under which a request is remembered."""
     return _partition_place(bucket, partition_of(key)) + request
 
 
@@ -37,25 +34,42 @@ def _partition_place(bucket: Count, partition: int) -> bytes:
 
 
 class RememberedRequests:
-    """The ids of the last requests, which are stored with their writes."""
+    """The ids of the last requests, in memory. Each turn stores its new ones in one row, together with their writes."""
 
     def __init__(self, store: Store, now: Instant) -> None:
         self._store: Final = store
-        self._times: Final[deque[Instant]] = deque()  # The times at which requests were remembered since the start.
-        # Places of the last requests with retries. They are few, so they are kept far longer than in the table.
+        self._partitions: Final[dict[bytes, dict[bytes, Remembered]]] = {}  # By the prefixes of their places.
+        self._arrivals: Final[deque[tuple[bytes, Instant]]] = deque()  # Places and times, the oldest first.
+        self._total = 0  # The number of arrivals since the start.
+        self._batch: list[tuple[bytes, Remembered]] = []  # The changes of this turn.
+        self._batches: Final[deque[tuple[bytes, int]]] = deque()  # The keys of stored ones, and `_total` after each.
+        # Places of the last requests with retries. They are few, so they are kept far longer than the others.
         self._retried: Final[dict[bytes, None]] = {}
         # It may have forgotten requests that came before this time. The disk may be damaged, or an older copy.
         self._forgotten: Instant = now
+        for key, batch in list(store.scan(_BATCH, b"q")):
+            for place, request in _decode_batch(batch):
+                self._add(place, request, now)
+            self._batches.append((key, self._total))
+        self._convert_older_rows(now)
+
+    def _convert_older_rows(self, now: Instant) -> None:
+        """Adopt the requests that a release before 0.6.0 has stored. After a rollback, it takes them for forgotten."""
+        for key, place in list(self._store.scan(b"q", b"r")):
+            if (found := self._store.get(place)) is not None:
+                request = _decode(found)
+                self.remember(place, request.dot, now, request.attempt)
+            self._store.put(place, None)
+            self._store.put(key, None)
 
     def find(self, place: bytes) -> Remembered | None:
         """The request with this place, which `place_of` returns; None: it is unknown."""
-        found = self._store.get(place)
-        return None if found is None else _decode(found)
+        found = self._partitions.get(place[:_PREFIX_BYTES])
+        return None if found is None else found.get(place)
 
     def executed(self, bucket: Count, partition: int) -> tuple[tuple[bytes, Dot], ...]:
         """The places and writes of all remembered requests of a partition, for its new owners."""
-        start = _partition_place(bucket, partition)
-        rows = ((place, _decode(value)) for place, value in self._store.scan(start, start + b"\xff" * 17))
+        rows = self._partitions.get(_partition_place(bucket, partition), {}).items()
         return tuple((place, found.dot) for place, found in rows if found.dot is not None)
 
     def lose(self, now: Instant) -> None:
@@ -76,19 +90,32 @@ class RememberedRequests:
             self._retried[place] = None
             if len(self._retried) > MAX_REMEMBERED:
                 del self._retried[next(iter(self._retried))]
-        is_new = self._store.get(place) is None
-        self._store.put(place, _encode(Remembered(dot, attempt)))
-        if not is_new:
+        request = Remembered(dot, attempt)
+        if self.find(place) == request:
             return
-        numbers = self._store.numbers
-        numbers.request += 1
-        self._times.append(now)
-        self._store.put(b"q" + numbers.request.to_bytes(8, "big"), place)
-        if numbers.request - numbers.forgotten > MAX_REMEMBERED:
-            numbers.forgotten += 1
-            number = b"q" + numbers.forgotten.to_bytes(8, "big")
-            if (oldest := self._store.get(number)) is not None:
-                self._store.put(oldest, None)
-            self._store.put(number, None)
-            if len(self._times) > numbers.request - numbers.forgotten:
-                self._forgotten = max(self._times.popleft(), self._forgotten)
+        self._add(place, request, now)
+        if not self._batch:
+            self._store.save_numbers()  # So this turn's messages wait for its save.
+        self._batch.append((place, request))
+
+    def _add(self, place: bytes, request: Remembered, now: Instant) -> None:
+        requests = self._partitions.setdefault(place[:_PREFIX_BYTES], {})
+        if place not in requests:
+            self._arrivals.append((place, now))
+            self._total += 1
+        requests[place] = request
+        if len(self._arrivals) > MAX_REMEMBERED:
+            oldest, time = self._arrivals.popleft()
+            del self._partitions[oldest[:_PREFIX_BYTES]][oldest]
+            self._forgotten = max(time, self._forgotten)
+
+    def end_turn(self) -> None:
+        """Store this turn's requests, and delete the rows that have only forgotten ones."""
+        if not self._batch:
+            return
+        key = _BATCH + self._store.numbers.record.to_bytes(8, "big")
+        self._store.put(key, _encode(self._batch))
+        self._batch = []
+        self._batches.append((key, self._total))
+        while self._batches[0][1] <= self._total - MAX_REMEMBERED:
+            self._store.put(self._batches.popleft()[0], None)

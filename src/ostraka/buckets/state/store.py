@@ -10,12 +10,14 @@ the exact bytes.
 |---|---|
 | `c`, bucket, position, name | a key's `Row` |
 | `d`, bucket, position, name | empty: the key's row is a tombstone |
-| `e`, number | a change of a large row that its `c` lacks: `data.StoredDelta` |
+| `e`, number | a change of a large row that its `c` lacks: `StoredDelta` |
 | `h`, member, bucket, position, name | a hint: the `Row` for another member |
+| `i`, bucket, position, name | a durable hint: the `Row` for all owners |
+| `j`, bucket, partition | the context of the own writes in durable hints |
 | `k`, bucket, partition | `Knowledge` |
 | `n` | `Numbers`, which each record contains |
-| `q`, number | the place of a request, in the order of arrival |
-| `r`, bucket, partition, id | a request: `retries.Remembered` |
+| `p`, number | the requests that one turn has remembered, each as its place and `Remembered` |
+| `q`, `r` | the same before 0.6.0: the place of each request by its number, and `Remembered` by its place |
 | `x`, bucket | empty: the bucket was deleted |
 """
 
@@ -24,13 +26,14 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Iterator, Sequence
+from functools import lru_cache
 from typing import Final
 
 import msgspec
 
-from ostraka.buckets.causality import Actor
 from ostraka.buckets.placement import position_of
 from ostraka.buckets.records import AnyRecord, Rows
+from ostraka.buckets.state.formats import Numbers
 from ostraka.model.ids import Count, SaveToken
 from ostraka.model.machine import Table
 
@@ -38,29 +41,19 @@ ROW: Final = b"c"
 TOMBSTONE: Final = b"d"
 DELTA: Final = b"e"
 HINT: Final = b"h"
+DURABLE_HINT: Final = b"i"
+HINT_CLOCK: Final = b"j"
 DELETED: Final = b"x"
 _NUMBERS: Final = b"n"
 MAX_KEY_BYTES: Final = 1 << 10
 """The maximum size of a key in the lists of recent writes and changes. Anti-entropy finds longer keys without them."""
 
 
-class Numbers(msgspec.Struct, array_like=True):
-    """The counters of a replica, which never go back."""
-
-    disk: Actor = 0  # The id under which this replica writes.
-    record: Count = 0  # The number of the last record.
-    write: Count = 0  # The number of the last write that this replica has coordinated.
-    bucket: Count = 0  # The highest number of a bucket that this replica has known.
-    epoch: Count = 0  # The last epoch of the ring that this replica has known.
-    drops: Count = 0  # Only earlier versions use it.
-    request: Count = 0  # The number of requests whose ids were remembered.
-    forgotten: Count = 0  # The number of these whose ids were forgotten.
-
-
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_numbers: Final = msgspec.msgpack.Decoder(Numbers).decode
 
 
+@lru_cache(maxsize=256)  # Each request needs it several times.
 def row_key(bucket: Count, key: bytes) -> bytes:
     """The place of a key's row in the table."""
     return ROW + bucket.to_bytes(4, "big") + position_of(key).to_bytes(8, "big") + key
@@ -143,7 +136,8 @@ class Store:
         self.put(_NUMBERS, _encode(self.numbers))
         record = Rows(self.numbers.record, tuple(self._changed.items()))
         self._saves.append((token, record))
-        self._unsaved.update((key, (token, value)) for key, value in record.rows)
+        for key, value in self._changed.items():
+            self._unsaved[key] = token, value
         self._changed = {}
         return record
 

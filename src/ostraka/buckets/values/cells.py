@@ -69,7 +69,7 @@ def applied(cell: Cell | None, delta: Delta) -> Cell | None:
             del entries[index]
     for place, content in delta.added:
         insort(entries, (place, delta.dot, content))
-    return Cell(joined(cell.context, dict([delta.dot])), tuple(entries))
+    return Cell(joined(cell.context, {delta.dot[0]: delta.dot[1]}), tuple(entries))
 
 
 def merge(first: Cell, second: Cell) -> Cell:
@@ -82,6 +82,8 @@ def merge(first: Cell, second: Cell) -> Cell:
 
 def exists(entries: Sequence[Entry]) -> bool:
     """True if something was added, and not marked as removed."""
+    if len(entries) == 1:
+        return entries[0][2] is not None
     return any(all(content is not None for _, _, content in own) for _, own in groupby(entries, itemgetter(0)))
 
 

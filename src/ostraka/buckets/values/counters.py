@@ -27,7 +27,21 @@ def add(write: Write, place: Place, operation: Add) -> None:
     total = write.own_total(place)
     if total is None:
         total = _removed(write.cell.below(place), place).get(actor, 0)
+        if any(entry[2] is None for entry in write.cell.entries):
+            _mark_start(write, place, total)
     write.replace_own(place, checked(write, total + operation.amount))
+
+
+def _mark_start(write: Write, place: Place, total: int) -> None:
+    """Replace the marks about this actor by a newer one, with the total from which it continues.
+
+    Old marks are pruned. Without one of its own, the new entry could lose the mark that it builds on, or meet a late
+    one that it has never seen. A value from which marks were pruned always has some left.
+    """
+    actor, number = write.dot
+    for entry in write.cell.below((*place, actor)):
+        write.remove(entry)
+    write.add((*place, actor, number - 1, total), None)
 
 
 def grow(write: Write, place: Place, operation: Add) -> None:

@@ -33,7 +33,7 @@ Value = int | bool | bytes | None | tuple[bytes, ...] | dict[tuple[bytes, ValueT
 """Plain data. A counter is an int, and a flag a bool. A set or register is a sorted tuple: its elements or siblings.
 A last-writer-wins register is bytes, or None without a value. A map is a dict from (name, type) to values."""
 
-MAX_ENTRIES: Final = 10_000
+MAX_ENTRIES = 10_000
 """The maximum number of elements and fields of one value, because each change copies them."""
 
 MAX_DEPTH: Final = 8
@@ -74,9 +74,17 @@ def change(
     write = Write(cell or Cell({}), dot, seen, time, factor)
     _change(write, (), value_type, operation)
     growth = len(write.added) - len(write.removed)
-    if growth > 0 and len(write.cell.entries) + growth > factor * MAX_ENTRIES:
+    if growth > 0 and len(write.cell.entries) + growth > factor * MAX_ENTRIES and _has_too_many_parts(write):
         raise Refused(f"The value would have more than {MAX_ENTRIES} parts. Nothing was changed. Use several keys.")
     return write.delta()
+
+
+def _has_too_many_parts(write: Write) -> bool:
+    """True if a write lets its value grow over the limit. Marks don't count, since no client could remove them."""
+    before = [entry for entry in write.cell.entries if entry[2] is not None]
+    kept = [entry for entry in before if entry[:2] not in write.removed]
+    added = [content for content in write.added.values() if content is not None]
+    return len(kept) + len(added) > max(len(before), write.factor * MAX_ENTRIES)
 
 
 def value(value_type: ValueType, cell: Cell) -> Value:

@@ -29,7 +29,7 @@ NEED_ROOT: Final = (
     "/etcdserverpb.Maintenance/",
     "/etcdserverpb.KV/Compact",
     *[f"/ostraka.v1.{name}/" for name in ("Joining", "Keyspaces", "Mirror", "Monitoring", "Nodes")],
-    *[f"/ostraka.v1.Buckets/{name}" for name in ("Create", "Delete", "ChangeRing")],
+    *[f"/ostraka.v1.Buckets/{name}" for name in ("Create", "Update", "Delete", "ChangeRing")],
 )
 """Prefixes of the methods for which "permission denied" means that the user lacks the role root."""
 NO_USER: Final = "etcdserver: user name is empty"

@@ -11,15 +11,19 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from ostraka.database.cluster import nodes
 from ostraka.database.cluster.members import MembershipStatus, address_of
 from ostraka.database.cluster.names import BUCKET_ROWS, name_error
 from ostraka.database.commands import (
+    BucketConfigured,
     BucketCreated,
+    BucketSettings,
     ChangeRing,
     Code,
     CreateBucket,
+    CreateGrowingBucket,
     DeleteBucket,
     Done,
     Failure,
@@ -27,11 +31,13 @@ from ostraka.database.commands import (
     Node,
     NodeState,
     SetSessionKey,
+    UpdateBucket,
 )
 from ostraka.database.digest import TrackedTable
-from ostraka.model.buckets import Bucket, Ring, RingMember
+from ostraka.model.buckets import Bucket, BucketBasics, EarlierSettings, Ring, RingMember, ValueType, WantedCopies
 from ostraka.model.ids import Count, NodeId
 from ostraka.model.machine import Table
+from ostraka.model.placement import DEFAULT_REPLICAS
 
 MAX_BUCKETS: Final = 1000
 """Maximum number of buckets in a cluster. Each member compares the replicas of each bucket with the other members."""
@@ -77,21 +83,116 @@ def create(table: TrackedTable, command: CreateBucket) -> BucketCreated | Failur
     """Create a bucket. The first one also creates the ring, with all `candidates`."""
     if refused := _voters_error(table.table, command) or name_error(table.table, "bucket", command.name):
         return refused
-    first = _RingRow(Ring(1, candidates(nodes.known(table.table), command.voters)))
-    stored = _ring_row(table.table) or first
-    if refused := _quorum_error(command, len(stored.ring.members)):
+    stored = _ring_for(table.table, command.voters)
+    quorums = command.replicas, command.read, command.write, command.durable_write
+    bucket = BucketBasics(command.name, stored.last_number + 1, command.value_type, *quorums, command.sloppy)
+    return _quorum_error(command, len(stored.ring.members)) or _add(table, stored.ring, bucket) or BucketCreated(bucket)
+
+
+def create_growing(table: TrackedTable, command: CreateGrowingBucket) -> BucketConfigured | Failure:
+    """As `create`, since version 15."""
+    if refused := _voters_error(table.table, command) or name_error(table.table, "bucket", command.name):
         return refused
+    stored = _ring_for(table.table, command.voters)
+    ring = stored.ring
+    if refused := _replicas_error(command.settings.replicas or 1, len(ring.members)):
+        return refused
+    single = Bucket(command.name, stored.last_number + 1, command.value_type, 1, 1, 1, 1, even=True)
+    settings = replace(command.settings, replicas=command.settings.replicas or DEFAULT_REPLICAS)
+    bucket = _with_settings(single, settings, len(ring.members))
+    if 0 < len(ring.before) < bucket.replicas:  # Otherwise, the earlier members could be too few for its quorums.
+        bucket = replace(bucket, earlier=EarlierSettings(len(ring.before), 1, bucket.available))
+    return _settings_error(bucket, len(ring.members)) or _add(table, ring, bucket) or BucketConfigured(bucket)
+
+
+def _ring_for(table: Table, voters: Sequence[NodeId]) -> _RingRow:
+    """The ring for a new bucket."""
+    return _ring_row(table) or _RingRow(Ring(1, candidates(nodes.known(table), voters)))
+
+
+def _add(table: TrackedTable, ring: Ring, bucket: BucketBasics) -> Failure | None:
     if len(known(table.table).buckets) >= MAX_BUCKETS:
         return _refusal(
             f"a cluster has at most {MAX_BUCKETS} buckets: delete one first, or use key prefixes in one bucket",
             Code.RESOURCE_EXHAUSTED,
         )
-    number = stored.last_number + 1
-    quorums = command.replicas, command.read, command.write, command.durable_write
-    bucket = Bucket(command.name, number, command.value_type, *quorums, command.sloppy)
-    table.put(_key(number), _encode(bucket))
-    table.put(_RING, _encode(msgspec.structs.replace(stored, last_number=number)))
-    return BucketCreated(bucket)
+    table.put(_key(bucket.number), _encode(bucket))
+    table.put(_RING, _encode(_RingRow(ring, bucket.number)))
+    return None
+
+
+def update(table: TrackedTable, command: UpdateBucket) -> BucketConfigured | Failure:
+    """Change the settings of a bucket. The ring gets a new epoch, so replicas with other settings can't cooperate."""
+    stored = _ring_row(table.table)
+    old = next((each for each in known(table.table).buckets if each.name == command.name), None)
+    if stored is None or old is None:
+        return not_found(command.name)
+    ring = stored.ring
+    new = _with_settings(old, command.settings, len(ring.members))
+    if refused := _settings_error(new, len(ring.members)):
+        return refused
+    if new != old:
+        new = replace(new, earlier=_earlier(old), ttl_since=old.ttl_since if old.ttl else command.wall_clock)
+        changing = replace(ring, epoch=ring.epoch + 1, before=ring.before or ring.members)
+        table.put(_key(new.number), _encode(new))
+        table.put(_RING, _encode(_RingRow(changing, stored.last_number)))
+    return BucketConfigured(new)
+
+
+def _with_settings(bucket: Bucket, settings: BucketSettings, members: int) -> Bucket:
+    old = bucket.wanted or _presumably_wanted(bucket)
+    wanted = WantedCopies(
+        min(settings.replicas, members) or bucket.replicas,
+        settings.replicas or old.replicas,
+        settings.read or old.read,
+        settings.write or old.write,
+        settings.durable_write or old.durable_write,
+    )
+    return replace(
+        bucket,
+        wanted=wanted,
+        sloppy=bucket.sloppy if settings.sloppy is None else settings.sloppy,
+        available=bucket.available if settings.available is None else settings.available,
+        ttl=bucket.ttl if settings.ttl is None else settings.ttl,
+    ).fitted(members)
+
+
+def _presumably_wanted(bucket: Bucket) -> WantedCopies:
+    """Older buckets don't record which quorums were given. Those that have their default values follow N."""
+    majority = bucket.replicas // 2 + 1
+    return WantedCopies(
+        bucket.replicas,
+        read=0 if bucket.read == majority else bucket.read,
+        write=0 if bucket.write == majority else bucket.write,
+        durable_write=0 if bucket.durable_write == bucket.write else bucket.durable_write,
+    )
+
+
+def _earlier(bucket: Bucket) -> EarlierSettings:
+    """The settings to respect during the handover, if these ones are replaced. One may be running already."""
+    first = bucket.earlier or bucket
+    return EarlierSettings(first.replicas, max(first.read, bucket.read), bucket.has_stand_ins)
+
+
+def _settings_error(bucket: Bucket, members: int) -> Failure | None:
+    if bucket.wanted_replicas > MAX_REPLICAS:
+        return _refusal(f"a bucket can't have {bucket.wanted_replicas} replicas: give 1 to {MAX_REPLICAS}")
+    if members < (needed := max(bucket.read, bucket.write)) <= max(bucket.replicas, bucket.wanted_replicas):
+        return _refusal(
+            f"the bucket would need {needed} members for its quorums, and its ring has {members}: add members first, "
+            "or use lower quorums",
+            Code.FAILED_PRECONDITION,
+        )
+    if reason := quorum_error(bucket.replicas, bucket.read, bucket.write, bucket.durable_write):
+        return _refusal(reason)
+    if bucket.type is ValueType.BOUNDED_COUNTER and (bucket.available or bucket.ttl):
+        return _refusal(
+            "bounded counters can't be --available or have a --ttl, since only their owners hold the rights to "
+            "subtract, and may use them at any time: use the type counter"
+        )
+    if bucket.available and not bucket.sloppy:
+        return _refusal("a bucket can't be both --strict and --available: choose one")
+    return None
 
 
 def delete(table: TrackedTable, command: DeleteBucket) -> Done | Failure:
@@ -118,7 +219,20 @@ def change_ring(table: TrackedTable, command: ChangeRing, checks_size: bool = Tr
     if checks_size and (reason := size_error(known(table.table).buckets, stored.ring, command.ring)):
         return _refusal(reason, Code.FAILED_PRECONDITION)
     table.put(_RING, _encode(_RingRow(command.ring, stored.last_number)))
+    _fit_buckets(table, command.ring)
     return Done()
+
+
+def _fit_buckets(table: TrackedTable, ring: Ring) -> None:
+    """Adapt the replicas of all buckets to a new ring. The rows of buckets from earlier versions stay as they are."""
+    for old in known(table.table).buckets:
+        new = old.fitted(len(ring.members))
+        if not ring.before:
+            new = replace(new, earlier=None)
+        elif new != old:
+            new = replace(new, earlier=_earlier(old))
+        if new != old:
+            table.put(_key(new.number), _encode(new))
 
 
 def change_ring_of_active_nodes(table: TrackedTable, command: ChangeRing) -> Done | Failure:
@@ -128,6 +242,8 @@ def change_ring_of_active_nodes(table: TrackedTable, command: ChangeRing) -> Don
     """
     stored = _ring_row(table.table)
     for member in sorted(command.ring.holders - stored.ring.holders) if stored is not None else ():
+        if member < 0:
+            return _refusal(f"{member} is not the id of a node: see `ostraka nodes`")
         node = nodes.find(table.table, member)
         if node is not None and node.state is not NodeState.ACTIVE:
             return _refusal(
@@ -141,7 +257,7 @@ def change_ring_of_active_nodes(table: TrackedTable, command: ChangeRing) -> Don
 def size_error(buckets: tuple[Bucket, ...], before: Ring, after: Ring) -> str:
     """The reason why a ring with fewer members is too small for the buckets, or ""."""
     size = len(after.members)
-    for bucket in buckets:
+    for bucket in [each.fitted(size) for each in buckets]:
         needed = max(bucket.read, bucket.write)
         if size < needed <= len(before.members):
             return (
@@ -168,7 +284,7 @@ def _key(number: Count) -> bytes:
     return BUCKET_ROWS[0] + number.to_bytes(8, "big")
 
 
-def _voters_error(table: Table, command: CreateBucket) -> Failure | None:
+def _voters_error(table: Table, command: CreateBucket | CreateGrowingBucket) -> Failure | None:
     addresses = [address_of(table, voter) for voter in command.voters]
     if not addresses or any(each is None or each.status is not MembershipStatus.MEMBER for each in addresses):
         return _refusal("the members of the cluster have just changed: try again", Code.UNAVAILABLE)
@@ -176,7 +292,11 @@ def _voters_error(table: Table, command: CreateBucket) -> Failure | None:
 
 
 def _quorum_error(command: CreateBucket, members: int) -> Failure | None:
-    replicas = command.replicas
+    reason = quorum_error(command.replicas, command.read, command.write, command.durable_write)
+    return _replicas_error(command.replicas, members) or (_refusal(reason) if reason else None)
+
+
+def _replicas_error(replicas: int, members: int) -> Failure | None:
     if not 1 <= replicas <= MAX_REPLICAS:
         return _refusal(f"a bucket can't have {replicas} replicas: give 1 to {MAX_REPLICAS}")
     if replicas > members:
@@ -185,8 +305,7 @@ def _quorum_error(command: CreateBucket, members: int) -> Failure | None:
             "replicas, or add members first",
             Code.FAILED_PRECONDITION,
         )
-    reason = quorum_error(replicas, command.read, command.write, command.durable_write)
-    return _refusal(reason) if reason else None
+    return None
 
 
 def quorum_error(replicas: int, read: int, write: int, durable_write: int) -> str:

@@ -667,6 +667,24 @@ declare(
     affects=Affects.LINEAGE,
 )
 declare(
+    c.CreateGrowingBucket,
+    reply=c.BucketConfigured,
+    feature=Feature.BUCKET_SETTINGS,
+    handler=cluster.with_notice(buckets.create_growing),
+    rules=rules.CREATES,
+    pbft=byzantine.refused,
+    affects=Affects.LINEAGE,
+)
+declare(
+    c.UpdateBucket,
+    reply=c.BucketConfigured,
+    feature=Feature.BUCKET_SETTINGS,
+    handler=cluster.with_notice(buckets.update),
+    rules=rules.CHANGES_SETTINGS,
+    pbft=byzantine.refused,
+    affects=Affects.LINEAGE,
+)
+declare(
     c.DeleteBucket,
     reply=c.Done,
     feature=Feature.BUCKETS,

@@ -9,7 +9,7 @@ from typing import Final
 
 from ostraka.api.monitoring import Finding
 from ostraka.model.ids import GroupId, NodeId
-from ostraka.model.placement import Placement, ReplicaState
+from ostraka.model.placement import DEFAULT_REPLICAS, Placement, ReplicaState
 from ostraka.node.placement.overview import FULL_SHARE, Contact, NodeView, Overview
 from ostraka.node.placement.planner import obstacles
 from ostraka.node.placement.ring import dead_owners
@@ -54,6 +54,7 @@ def problems(overview: Overview) -> Iterator[Finding]:
     """All problems of the placement, the worst first."""
     groups = overview.placements.groups
     yield from _stranded(overview)
+    yield from _weak_buckets(overview)
     if not groups and not overview.has_data_nodes:
         return
     if overview.is_cut_off:
@@ -94,6 +95,22 @@ def problems(overview: Overview) -> Iterator[Finding]:
     if stalled := [node for node in gone if node in overview.sick]:
         advice = "check their disks and processes; until they recover, an upgrade can't end"
         yield Finding("down", f"these data nodes have stalled: {overview.names(stalled)}", advice)
+
+
+def _weak_buckets(overview: Overview) -> Iterator[Finding]:
+    """Buckets with too few replicas, by the rule of `missing_replicas`."""
+    members = len(overview.ring.members)
+    is_single = len({view.node.machine for view in overview.nodes.values()}) == 1
+    for bucket in overview.buckets:
+        present = min(bucket.replicas, members)
+        wanted = bucket.wanted_replicas or bucket.replicas
+        what = f"replicas are missing in the bucket {bucket.name}, which has {present}"
+        update = f"`ostraka bucket update {bucket.name} --replicas"
+        if present < wanted and not (is_single and bucket.min_replicas == 1):
+            yield Finding("replicas", f"{what} of {wanted}", f"add machines to the ring, or run {update} {present}`")
+        elif not bucket.wanted_replicas and present < min(DEFAULT_REPLICAS, members):
+            advice = f"once all nodes are upgraded, run {update} {DEFAULT_REPLICAS}`, or give {present} to keep it so"
+            yield Finding("replicas", f"{what}, and does not grow with the cluster", advice)
 
 
 def _lacks_quorum(overview: Overview, placement: Placement) -> bool:

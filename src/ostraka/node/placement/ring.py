@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Sequence
 
-from ostraka.buckets.placement import PARTITIONS, preference
+from ostraka.buckets.placement import preferences
 from ostraka.buckets.ring_changes import followed
 from ostraka.model.buckets import Ring, RingMember
 from ostraka.model.ids import NodeId
@@ -50,8 +50,11 @@ def _absent(overview: Overview) -> list[NodeId]:
 
 def _can_spare(overview: Overview, nodes: Collection[NodeId]) -> bool:
     """True if the other members of the ring are enough for all replicas, and have room for them."""
+    # A bucket that has grown with its cluster shrinks with it, but only because an operator drains nodes.
+    may_shrink = all(node in overview.nodes and overview.nodes[node].is_draining for node in nodes)
     others = [each for each in overview.ring.members if each.member not in nodes]
-    return len(others) >= _replicas(overview) and not _overfilled(overview, others, FULL_SHARE)
+    needed = max([each.min_replicas if may_shrink else each.replicas for each in overview.buckets], default=1)
+    return len(others) >= needed and not _overfilled(overview, others, FULL_SHARE)
 
 
 def _with_room(overview: Overview, candidates: Sequence[RingMember]) -> list[RingMember]:
@@ -67,15 +70,13 @@ def _with_room(overview: Overview, candidates: Sequence[RingMember]) -> list[Rin
 def _overfilled(overview: Overview, members: Sequence[RingMember], free_share: float) -> set[NodeId]:
     """The nodes that would gain partitions in a ring of these members, and keep less than this share free."""
     nodes = overview.nodes
-    now, then = (_partitions(each, _replicas(overview)) for each in (overview.ring.members, members))
+    now, then = (_partitions(overview, each) for each in (overview.ring.members, members))
     size = sum(nodes[node].bucket_size for node in now if node in nodes) // now.total()
     gains = (then - now).items()
     return {node for node, count in gains if node in nodes and not nodes[node].has_room(count * size, free_share)}
 
 
-def _partitions(members: Sequence[RingMember], replicas: int) -> Counter[NodeId]:
-    return Counter(node for each in range(PARTITIONS) for node in preference(members, each)[:replicas])
-
-
-def _replicas(overview: Overview) -> int:
-    return max([each.replicas for each in overview.buckets], default=1)
+def _partitions(overview: Overview, members: Sequence[RingMember]) -> Counter[NodeId]:
+    replicas = max([each.replicas for each in overview.buckets], default=1)
+    orders = preferences(tuple(members), replicas, all(each.even for each in overview.buckets))
+    return Counter(node for order in orders for node in order[:replicas])

@@ -361,7 +361,10 @@ class ServerNode:
     def hand_over(self) -> Handover:
         """Prepare an orderly stop. Call its `transfer` before the clients' port closes, and `finish` afterwards."""
         return Handover(
-            self.host, HANDOVER_TIMEOUTS * self.config.settings.election_timeout, self.config.settings.heartbeat
+            self.host,
+            HANDOVER_TIMEOUTS * self.config.settings.election_timeout,
+            self.config.settings.heartbeat,
+            self.buckets,
         )
 
     def close(self) -> None:

@@ -8,23 +8,28 @@ Evidence: tests/server/services/test_buckets.py.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeAlias
 
+import msgspec
+
 from ostraka.api import etcd
 from ostraka.buckets.causality import Seen
-from ostraka.buckets.placement import PARTITIONS
+from ostraka.buckets.placement import PARTITIONS, Placement
 from ostraka.buckets.requests import BucketRequest, Change, Changed, Found, Get, Scan, Scanned, Session
 from ostraka.buckets.ring_changes import drop, join, leave
 from ostraka.database.access.users import Caller
 from ostraka.database.cluster.buckets import candidates, not_found, quorum_error
 from ostraka.database.commands import (
+    BucketConfigured,
     BucketCreated,
+    BucketSettings,
     ChangeRing,
     Command,
     CreateBucket,
+    CreateGrowingBucket,
     DeleteBucket,
     Failure,
     FindNode,
@@ -33,11 +38,13 @@ from ostraka.database.commands import (
     ListNodes,
     NodeState,
     Put,
+    UpdateBucket,
 )
 from ostraka.database.features import Feature
 from ostraka.errors import Conflict, NoSpace, NotExecuted, OstrakaError, Overloaded, Refused, StorageError
 from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
+from ostraka.model.placement import DEFAULT_REPLICAS
 from ostraka.server.auth.access import refusal_of
 from ostraka.server.auth.announcements import Announcements
 from ostraka.server.rpc.calls import CANCELLED, NOT_EXECUTED, Rpc
@@ -51,9 +58,9 @@ from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import ServerCall
 
 _SERVICE: Final = "/ostraka.v1.Buckets"
-DEFAULT_REPLICAS: Final = 3  # Number of replicas of a new bucket, if the request has none.
 REQUEST_ID_BYTES: Final = 16
 MAX_AGE: Final[Duration] = 1 << 61  # Older retries count as this old: 73 years.
+MAX_TTL: Final[Duration] = 1 << 61
 MAX_NAME_LENGTH: Final = 255  # Maximum number of characters of a name or a failure domain in a request.
 PERMISSION_PREFIX: Final = b"/buckets/"
 MAX_SCANNED_KEYS: Final = 1000
@@ -100,6 +107,7 @@ class Buckets:
 
     def register(self, methods: Methods) -> None:
         methods.unary(f"{_SERVICE}/Create", partial(self._execute, self.create))
+        methods.unary(f"{_SERVICE}/Update", partial(self._execute, self.update))
         methods.unary(f"{_SERVICE}/Delete", partial(self._execute, self.delete))
         methods.unary(f"{_SERVICE}/ChangeRing", partial(self._execute, self.change_ring))
         methods.unary(f"{_SERVICE}/List", self.list, ServedBy.LEARNERS)
@@ -117,13 +125,15 @@ class Buckets:
         member, buckets = self.member, self.member.buckets
         if refused := (yield from wait_for_feature(rpc, Feature.BUCKETS)):
             return refused
+        if _needs_settings(ask) and (refused := (yield from wait_for_feature(rpc, Feature.BUCKET_SETTINGS))):
+            return refused
         yield from read_index_for_root(rpc)
         try:
             command = command_of(ask)
         except Refused as error:
             return Status.INVALID_ARGUMENT, f"ostraka: {error}"
         before = _known(member).buckets
-        if isinstance(command, CreateBucket):
+        if isinstance(command, CreateBucket | CreateGrowingBucket):
             yield Wait(buckets.with_session_key)
         done = yield Propose(command)
         if isinstance(done, Failure):
@@ -131,18 +141,36 @@ class Buckets:
         if isinstance(command, DeleteBucket):
             yield Wait(partial(buckets.announce_deletion, before), has_timeout=False)
         response = b""
-        if isinstance(done, BucketCreated):
-            response = etcd.BucketCreateResponse(bucket=bucket_message(done.bucket)).SerializeToString()
+        if isinstance(done, BucketCreated | BucketConfigured):  # The response of an update has the same fields.
+            bucket = Bucket(*msgspec.structs.astuple(done.bucket))
+            response = etcd.BucketCreateResponse(bucket=bucket_message(bucket)).SerializeToString()
         return member.packer.header(0) + response
 
     def create(self, ask: etcd.BucketCreateRequest) -> Command:
         """The command that creates a bucket. Quorums that are missing in the request are majorities."""
         voters = self.member.group.meta.members.voters
+        kind = type_named(ask.type) if ask.type else ValueType.MULTI_VALUE_REGISTER
+        if self.member.group.supports(Feature.BUCKET_SETTINGS):
+            settings = BucketSettings(
+                ask.replicas, ask.read, ask.write, ask.durable_write, not ask.strict, ask.available, _ttl(ask.ttl_ms)
+            )
+            return CreateGrowingBucket(_short(ask.name), kind, settings, voters)
         replicas = ask.replicas or min(DEFAULT_REPLICAS, len(candidates(self.member.read(ListNodes()), voters)))
         write = ask.write or replicas // 2 + 1
         quorums = replicas, ask.read or replicas // 2 + 1, write, ask.durable_write or write
-        kind = type_named(ask.type) if ask.type else ValueType.MULTI_VALUE_REGISTER
         return CreateBucket(_short(ask.name), kind, *quorums, not ask.strict, voters)
+
+    def update(self, ask: etcd.BucketUpdateRequest) -> Command:
+        settings = BucketSettings(
+            ask.replicas,
+            ask.read,
+            ask.write,
+            ask.durable_write,
+            not ask.strict if ask.HasField("strict") else None,
+            ask.available if ask.HasField("available") else None,
+            _ttl(ask.ttl_ms) if ask.HasField("ttl_ms") else None,
+        )
+        return UpdateBucket(_short(ask.name), settings, self.member.buckets.wall_clock())
 
     def delete(self, ask: etcd.BucketDeleteRequest) -> Command:
         return DeleteBucket(_short(ask.name))
@@ -177,7 +205,8 @@ class Buckets:
         visible = [each for each in known.buckets if _is_visible(member, rpc.call, each.name)]
         response = etcd.BucketListResponse(
             buckets=[bucket_message(each) for each in sorted(visible, key=lambda each: each.name)],
-            members=[] if known.ring is None else _members(known.ring),
+            members=[] if known.ring is None else _members(known.ring, visible),
+            handing_over=known.ring is not None and bool(known.ring.before),
             replica=self._replica(),
         )
         return member.packer.header(0) + bytes(response.SerializeToString())
@@ -313,8 +342,8 @@ class Buckets:
             _key(ask),
             operation_of(ask.operation),
             self._contexts.unpack(ask.context, bucket.number),
-            write,
-            durable_write,
+            ask.write,
+            ask.durable_write,
             self._session(ask),
             ask.request,
             min(ask.age_ms * MILLISECOND, MAX_AGE),
@@ -425,6 +454,19 @@ def _content_size(ask: ValuesRequest) -> int:
     return size
 
 
+def _needs_settings(ask: object) -> bool:
+    """True if a request needs `Feature.BUCKET_SETTINGS`."""
+    if isinstance(ask, etcd.BucketCreateRequest):
+        return bool(ask.available or ask.ttl_ms)
+    return isinstance(ask, etcd.BucketUpdateRequest)
+
+
+def _ttl(milliseconds: int) -> Duration:
+    if milliseconds * MILLISECOND > MAX_TTL:
+        raise Refused("a TTL is at most 73 years: give 0 for keys that never expire; nothing was done")
+    return milliseconds * MILLISECOND
+
+
 def _short(name: str) -> str:
     """A name for the log. Raises Refused."""
     if len(name) > MAX_NAME_LENGTH:
@@ -449,15 +491,18 @@ def _known(member: Member) -> KnownBuckets:
     return known or KnownBuckets()
 
 
-def _members(ring: Ring) -> list[Any]:
+def _members(ring: Ring, buckets: Sequence[Bucket]) -> list[Any]:
     """The `BucketMember` messages of a ring."""
     now, before = ({each.member: each for each in part} for part in (ring.members, ring.before))
+    placement = Placement(ring)
+    sole_holders = {each.name: placement.sole_holders(each) for each in buckets}
     return [
         etcd.BucketMember(
             id=node,
             domain=(now.get(node) or before[node]).domain,
             leaving=node not in now,
             joining=bool(before) and node not in before,
+            last_copies=[name for name in sorted(sole_holders) if node in sole_holders[name]],
         )
         for node in sorted({*now, *before})
     ]

@@ -175,7 +175,7 @@ class CorruptionCheck:
     def _can_refill(self) -> bool:
         """True if the other nodes can do without this node's table, which all of its replicas share."""
         buckets = self._member.buckets.known().buckets
-        return all(each.replicas > 1 for each in buckets) and all(
+        return all(min(each.replicas, (each.earlier or each).replicas) > 1 for each in buckets) and all(
             map(self._others_can_elect, self._host.groups.values())
         )
 

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Sequence
 from functools import partial
 from typing import Final
 
-from ostraka.buckets.placement import PARTITIONS, Placement
+from ostraka.buckets.placement import Placement
 from ostraka.buckets.ring_changes import drop
 from ostraka.database.commands import (
     ChangeRing,
@@ -201,6 +201,7 @@ def _replica_sets(world: Simulation, catalog: Group) -> Iterator[tuple[Collectio
     known = catalog.query(ListBuckets())
     if known.ring is None:
         return
-    for replicas, durable in {(each.replicas, each.durable_write) for each in known.buckets}:
-        for owners in map(partial(Placement(known.ring).owners, replicas=replicas), range(PARTITIONS)):
-            yield from [(nodes, durable - 1) for nodes in (owners.now, owners.before)]
+    placement = Placement(known.ring)
+    for bucket in known.buckets:
+        for owners in placement.layout(bucket):
+            yield from [(nodes, bucket.durable_write - 1) for nodes in (owners.now, owners.before)]

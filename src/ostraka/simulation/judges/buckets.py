@@ -17,7 +17,7 @@ def differences(replicas: Mapping[NodeId, BucketReplica], buckets: Iterable[Buck
     epochs = {node: replica.epoch for node, replica in replicas.items()}
     if len(set(epochs.values())) != 1:
         return [f"the members have different rings: {epochs}"]
-    found = []
+    found = [f"{node} keeps durable hints" for node, replica in replicas.items() if replica.durable_hints.counts]
     for bucket in buckets:
         rows = {node: _rows(replica, bucket) for node, replica in replicas.items()}
         for partition in range(PARTITIONS):

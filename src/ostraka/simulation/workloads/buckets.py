@@ -2,6 +2,8 @@
 
 Each member runs the production driver of buckets. The clocks of some members are wrong. After the faults, all replicas
 must become equal, and `checkers.buckets` checks the history.
+
+In some runs, the buckets have sloppy quorums. These end with a lasting partition, in which each write must succeed.
 """
 
 from __future__ import annotations
@@ -17,16 +19,18 @@ from ostraka.buckets.causality import Seen
 from ostraka.buckets.operations import Add, AnyOperation, ChangeSet
 from ostraka.buckets.requests import BucketReply, Change, Changed, Found, Get, Session
 from ostraka.buckets.serving.writing import Writing
+from ostraka.buckets.state.peers import PEER_TIMEOUT
 from ostraka.checkers.buckets import check_counters, check_sets
 from ostraka.checkers.domain import Failure
 from ostraka.checkers.history import Operation, Type, Value
-from ostraka.database.commands import CreateBucket, encode
+from ostraka.database.commands import BucketSettings, Command, CreateBucket, CreateGrowingBucket, encode
 from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import MILLISECOND, SECOND, Count, Dice, Duration, NodeId, roll
 from ostraka.model.requests import Request
 from ostraka.node.buckets import Buckets
+from ostraka.node.group import Group
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.data_loss import OlderDisks
 from ostraka.simulation.faults.fault_plan import COMMON_FAULTS, STORAGE_FAULTS, PlannedFault, draw_faults
@@ -84,6 +88,10 @@ class BucketClients(RecordedWorkload):
         self._is_sloppy: Final = not world.scenario.data_nodes or not roll(dice, 3)
         if not self._is_sloppy:  # Only such buckets survive the loss of a zone.
             self._quorums = (self._quorums[0], 2, 2)
+        settings = world.dice("settings of buckets")
+        self._grows: Final = bool(roll(settings, 4))
+        # A sloppy quorum may be a single disk. With durable W = 1, no fault loses one.
+        self.is_available = self._grows and self._quorums[2] == 1 and bool(roll(settings, 4))
         self._changes: Final[list[tuple[Call, Change]]] = []  # Changes that no coordinator has made yet, for the trace.
         self._traced: Final[set[Count]] = set()  # The numbers of the tasks that were checked for changes.
 
@@ -122,11 +130,19 @@ class BucketClients(RecordedWorkload):
         group = self._world.members[node].group
         if group is None or not self._world.data_nodes.are_registered():
             return
-        for name, value_type in self.types.items():
+        for name in self.types:
             if self._number(node, name) is None:
-                voters = group.meta.members.voters
-                command = CreateBucket(name, value_type, self.replicas, *self._quorums, self._is_sloppy, voters)
-                group.propose(Request(encode(command)), _ignore)
+                group.propose(Request(encode(self._creation(group, name))), _ignore)
+
+    def _creation(self, group: Group, name: str) -> Command:
+        kind, voters = self.types[name], group.meta.members.voters
+        if not self._grows or not group.supports(Feature.BUCKET_SETTINGS):
+            return CreateBucket(name, kind, self.replicas, *self._quorums, self._is_sloppy, voters)
+        available = self.is_available and kind is not ValueType.BOUNDED_COUNTER
+        replicas = min(self.replicas, 2) if available else self.replicas  # So even three nodes have stand-ins.
+        return CreateGrowingBucket(
+            name, kind, BucketSettings(replicas, *self._quorums, self._is_sloppy, available), voters
+        )
 
     def _number(self, node: NodeId, name: str) -> int | None:
         """The number of a bucket on a node; None if the node can't serve it."""
@@ -239,12 +255,48 @@ class BucketClients(RecordedWorkload):
         """Wait until all replicas are equal, read all keys at all nodes, and check the history."""
         world = self._world
         self.wait_until_equal()
+        self._write_during_a_partition()
         for node in world.all_nodes:
             for key in KEYS:
                 program: Any = self._read(key, Memory(None))
                 self._begin(Call(self._new_client(), node, "final", key, program))
         world.wait_until(lambda: not self.under_way(), "reads were answered")
         super().verdict()
+
+    def _write_during_a_partition(self) -> None:
+        """Divide the nodes. With sloppy quorums, each one must accept each write, and read it back."""
+        world, buckets = self._world, self._buckets(self._world.nodes[0])
+        assert buckets is not None, "all nodes are running"
+        known = buckets.known()
+        keys = [key for key in KEYS for each in known.buckets if each.available and each.name == bucket_of(key)]
+        if not keys or known.ring is None:
+            return
+        sides = {node: roll(self._dice, 3) for node in sorted(known.ring.holders)}
+        for node in world.all_nodes:  # A node outside the ring needs one inside.
+            sides.setdefault(node, sides[min(known.ring.holders)])
+        links = [(a, b) for a in sides for b in sides if sides[a] != sides[b]]
+        world.network.cut(links, noticed=bool(roll(self._dice, 2)))
+        lasts_at = world.now + PEER_TIMEOUT
+        world.wait_until(lambda: world.now > lasts_at, "nodes have noticed the partition")
+        first = len(self.history)
+        for node in world.all_nodes:
+            for key in keys:
+                element = self._element()
+                program: Any = self._write_and_read(key, element)
+                self._begin(Call(self._new_client(), node, "add", (key, element), program))
+        world.wait_until(lambda: not self.under_way(), "writes during a partition were answered")
+        failed = [each for each in self.history[first:] if each.type not in (Type.INVOKE, Type.OK)]
+        assert not failed, f"with sloppy quorums, these writes have failed during a partition: {failed}"
+        world.counts["writes on all sides of a lasting partition"] += 1
+        world.network.heal()
+        self.wait_until_equal()
+
+    def _write_and_read(self, key: str, element: int) -> Program:
+        is_set = TYPES[bucket_of(key)] is ValueType.ADD_WINS_SET
+        yield from self._change(key, Memory(None), ChangeSet((b"%d" % element,)) if is_set else Add(element), element)
+        found: Any = yield from self._read(key, Memory(None))
+        assert not is_set or element in found, f"a node does not read back its own write of {element} to {key}"
+        return key, element
 
     def wait_until_equal(self) -> None:
         self._world.wait_until(self._are_equal, "replicas are equal", timeout=CONVERGENCE_TIMEOUT)

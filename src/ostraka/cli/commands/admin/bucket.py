@@ -1,24 +1,29 @@
-"""`ostraka bucket`: creates, lists and deletes buckets, and changes their ring. `bucket_values` has their values."""
+"""`ostraka bucket`: manages buckets and their ring. `bucket_values` has their values."""
 
 from __future__ import annotations
 
 import argparse
+import sys
 from collections.abc import Sequence
 from typing import Any, Final
 
-from ostraka.admin.backup.buckets import LIST
+from ostraka.admin.backup.buckets import LIST, UPDATE, check_settings_are_known
 from ostraka.api import etcd
 from ostraka.cli.commands.data.bucket_values import add_quorums
+from ostraka.cli.connection import open_client
 from ostraka.cli.request import (
     Table,
+    call_when_ready,
     command_parser,
     integer,
     is_confirmed,
     print_error,
     send_request,
 )
-from ostraka.errors import Refused
+from ostraka.cli.serve.settings import duration_argument
+from ostraka.errors import OstrakaError, Refused
 from ostraka.model.buckets import ValueType
+from ostraka.model.ids import MILLISECOND
 from ostraka.model.printed_ids import UNSIGNED_IDS, read_id
 
 
@@ -29,24 +34,55 @@ def create(arguments: Sequence[str]) -> int:
     parser.add_argument(
         "--type", choices=[str(each) for each in ValueType], default="register", help="type of all values"
     )
-    parser.add_argument("--replicas", type=integer(1, 16), default=0, metavar="N", help="members per key; default: 3")
-    add_quorums(parser, "default: a majority of the replicas")
-    parser.add_argument(
-        "--strict", action="store_true", help="if a replica can't be reached, no other member accepts writes for it"
-    )
+    _add_settings(parser, replicas="3, once the cluster has as many", quorums="a majority of the replicas")
     options = parser.parse_args(arguments)
-    request = etcd.BucketCreateRequest(
-        name=options.name,
-        type=options.type,
-        replicas=options.replicas,
-        read=options.read,
-        write=options.write,
-        durable_write=options.durable_write,
-        strict=options.strict,
-    )
+    request = etcd.BucketCreateRequest(name=options.name, type=options.type, **_settings(options))
+    if options.available or options.ttl_ms:
+        try:
+            with open_client(options) as client:
+                check_settings_are_known(client)
+        except OstrakaError as error:
+            return print_error(error)
     lines = [f"bucket {options.name} is created"]
-    table: Table = (_COLUMNS, lambda reply: [_row(reply.bucket)])
-    return send_request(options, "/ostraka.v1.Buckets/Create", request, lambda reply: lines, table)
+    return send_request(options, "/ostraka.v1.Buckets/Create", request, lambda reply: lines, _ONE_BUCKET)
+
+
+def update(arguments: Sequence[str]) -> int:
+    """Run `ostraka bucket update NAME`. Returns the exit code."""
+    parser = command_parser("bucket update", "Change the settings of a bucket while it is in use.")
+    parser.add_argument("name")
+    _add_settings(parser, replicas="unchanged", quorums="unchanged")
+    options = parser.parse_args(arguments)
+    request = etcd.BucketUpdateRequest(name=options.name, **_settings(options))
+    if request == etcd.BucketUpdateRequest(name=options.name):
+        parser.error("give a setting to change, such as --replicas")
+    lines = [f"bucket {options.name} is updated; ostraka bucket ring shows when all copies are made"]
+    return send_request(options, UPDATE, request, lambda reply: lines, _ONE_BUCKET)
+
+
+def _add_settings(parser: argparse.ArgumentParser, replicas: str, quorums: str) -> None:
+    """Add the options for settings. `replicas`, `quorums`: their defaults, for the help."""
+    parser.add_argument(
+        "--replicas", type=integer(1, 16), default=0, metavar="N", help=f"members per key; default: {replicas}"
+    )
+    add_quorums(parser, f"default: {quorums}")
+    for name, text in (
+        ("available", "sloppy quorums: each member reads and writes all keys, also while it is cut off"),
+        ("strict", "if a replica can't be reached, no other member accepts writes for it"),
+    ):
+        parser.add_argument(f"--{name}", action=argparse.BooleanOptionalAction, help=text)
+    text = "keys expire this long after their last write, such as 30m; 0: never"
+    parser.add_argument("--ttl", dest="ttl_ms", type=_milliseconds, metavar="DURATION", help=text)
+
+
+def _settings(options: argparse.Namespace) -> dict[str, Any]:
+    names = "replicas", "read", "write", "durable_write", "strict", "available", "ttl_ms"
+    return {name: getattr(options, name) for name in names}
+
+
+def _milliseconds(text: str) -> int:
+    """Parse a TTL. It is rounded up, since 0 means never."""
+    return 0 if text == "0" else -(-duration_argument(text) // MILLISECOND)
 
 
 def list_buckets(arguments: Sequence[str]) -> int:
@@ -81,6 +117,7 @@ def ring(arguments: Sequence[str]) -> int:
     ):
         change.add_argument(f"--{name}", type=_member, metavar="ID", help=text)
     parser.add_argument("--domain", default="", help="with --join: its failure domain, such as a rack")
+    parser.add_argument("--yes", action="store_true", help="in a terminal, drop a last copy without asking")
     options = parser.parse_args(arguments)
     if options.domain and not options.join:
         parser.error("--domain needs --join")
@@ -89,25 +126,50 @@ def ring(arguments: Sequence[str]) -> int:
             request = etcd.BucketChangeRingRequest(member=member, action=action.upper(), domain=options.domain)
             return _change_ring(options, request)
     options.output = options.output or "table"
-    table: Table = (("member", "state", "domain"), lambda reply: [_ring_row(each) for each in reply.members])
+    table: Table = (("member", "state", "domain"), lambda reply: [_ring_row(each, reply) for each in reply.members])
     return send_request(options, LIST, etcd.BucketListRequest(), lambda reply: [], table)
 
 
 def _change_ring(options: argparse.Namespace, request: etcd.BucketChangeRingRequest) -> int:
+    if options.drop:
+        try:
+            _confirm_drop(options)
+        except OstrakaError as error:
+            return print_error(error)
     lines = [f"the ring has changed; ostraka bucket ring shows when member {request.member:x} is done"]
     return send_request(options, "/ostraka.v1.Buckets/ChangeRing", request, lambda reply: lines, _NO_TABLE)
 
 
-_COLUMNS: Final = ("name", "type", "replicas", "read", "write", "durable write")
+def _confirm_drop(options: argparse.Namespace) -> None:
+    """Warn if a drop would lose keys, and ask in a terminal. Raises OstrakaError."""
+    with open_client(options) as client:
+        members = call_when_ready(client, LIST, etcd.BucketListRequest(), options.timeout).members
+    if names := [name for each in members if each.id == options.drop for name in each.last_copies]:
+        print(
+            f"ostraka: warning: member {options.drop:x} has the last copy of keys in these buckets: "
+            f"{', '.join(names)}. A drop loses those keys. If its disk still exists, start it and use --leave instead.",
+            file=sys.stderr,
+        )
+        if not (options.yes or is_confirmed("Drop the member, and lose these keys for ever?")):
+            raise Refused("nothing was dropped")
+
+
+_COLUMNS: Final = ("name", "type", "replicas", "read", "write", "durable write", "options")
 _NO_TABLE: Final[Table] = ((), lambda reply: [])
+_ONE_BUCKET: Final[Table] = (_COLUMNS, lambda reply: [_row(reply.bucket)])
 
 
 def _row(each: Any) -> Sequence[object]:
-    return each.name, each.type, each.replicas, each.read, each.write, each.durable_write
+    options = ["available"] if each.available else []
+    if each.ttl_ms:
+        options.append(f"ttl={each.ttl_ms / 1000:.15g}s")
+    return each.name, each.type, each.replicas, each.read, each.write, each.durable_write, ",".join(options)
 
 
-def _ring_row(each: Any) -> Sequence[object]:
+def _ring_row(each: Any, reply: Any) -> Sequence[object]:
     state = "joining" if each.joining else "leaving" if each.leaving else "stores data"
+    if reply.handing_over and not any(member.joining or member.leaving for member in reply.members):
+        state = "updating"
     return f"{each.id:x}", state, each.domain
 
 

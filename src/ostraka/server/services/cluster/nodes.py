@@ -168,7 +168,7 @@ def _ring_objection(overview: Overview, node: Node) -> str:
             f"`ostraka bucket ring --drop {node.id:x}`"
         )
     others = [each for each in ring - {node.id} if each in overview.nodes and overview.nodes[each].takes_replicas]
-    if any(len(others) < each.replicas for each in overview.buckets):
+    if any(len(others) < each.min_replicas for each in overview.buckets):
         return "too few nodes would be left for the replicas of the buckets: first add a node"
     return ""
 

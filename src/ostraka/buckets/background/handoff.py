@@ -1,0 +1,145 @@
+"""Hinted handoff: a member brings its durable hints to the owners, and removes them once enough owners have them.
+
+Follows:  DeCandia et al., "Dynamo", SOSP '07, §4.6.
+Departs:  a hint is for all owners of its key, whoever they are by then.
+
+A *round* sends all hints of one partition to the owners that can be reached. If this member has made writes of its own,
+the first round removes nothing, and ends with their clock. Only an owner that has got every batch may adopt the clock,
+and a round that was interrupted could not be repeated without its first batches.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ostraka.buckets.background.polls import POLL_TIMEOUT, Answers, poll
+from ostraka.buckets.messages import HandOff, KeepHint, Stored
+from ostraka.buckets.replica import BucketReplica
+from ostraka.buckets.state.data import decoded, page
+from ostraka.buckets.state.kept_hints import BATCH_ROWS
+from ostraka.buckets.state.store import key_in
+from ostraka.model.buckets import Bucket
+from ostraka.model.ids import Count, NodeId
+
+MAX_ROUNDS: Final = 8  # Rounds that run at a time. They share the window of each owner.
+
+
+class Handoff:
+    """The rounds of one replica."""
+
+    def __init__(self, replica: BucketReplica) -> None:
+        self._replica: Final = replica
+        self._waiting: Final[dict[tuple[Count, int], None]] = {}  # A queue of buckets and partitions.
+        self._running: Final[set[tuple[Count, int]]] = set()
+        self._reached: Final[dict[tuple[Count, int], list[NodeId]]] = {}  # Owners that got the whole last round.
+
+    def run(self) -> None:
+        """Plan a round for each partition with hints."""
+        hinted = self._replica.durable_hints.counts
+        for place in sorted(self._reached.keys() - hinted.keys()):
+            del self._reached[place]
+        self._waiting.update(dict.fromkeys(sorted(hinted.keys() - self._running)))
+        self._begin_rounds()
+
+    def _begin_rounds(self) -> None:
+        while self._waiting and len(self._running) < MAX_ROUNDS:
+            place = next(iter(self._waiting))
+            del self._waiting[place]
+            self._begin(*place)
+
+    def _begin(self, number: Count, partition: int) -> None:
+        replica, hints = self._replica, self._replica.durable_hints
+        if number in replica.data.deleted:
+            hints.end_actors(number, partition)
+            hints.remove(page(hints.scan(number, partition), BATCH_ROWS)[0])
+        if (bucket := replica.buckets.get(number)) is None:
+            return
+        owners = [each for each in replica.owners(bucket, partition).everyone if replica.is_reachable(each)]
+        is_news = bool(hints.clock(number, partition)) or owners != self._reached.get((number, partition))
+        if owners and (is_news or _are_enough(replica, bucket, partition, owners)):
+            self._running.add((number, partition))
+            _Round(replica, self, bucket, partition, owners).send_batch()
+
+    def end_round(self, bucket: Count, partition: int, reached: list[NodeId]) -> None:
+        self._running.remove((bucket, partition))
+        self._reached[bucket, partition] = reached
+        self._begin_rounds()
+
+
+def _are_enough(replica: BucketReplica, bucket: Bucket, partition: int, reached: list[NodeId]) -> bool:
+    """True if a hint is no longer needed once these owners have it: they are W, or all that are left."""
+    owners = replica.owners(bucket, partition)
+    are_all = bool(reached) and replica.handover.gone.union(reached).issuperset(owners.everyone)
+    return are_all or owners.are_quorum(bucket.write, set(reached))
+
+
+class _Round:
+    def __init__(
+        self, replica: BucketReplica, handoff: Handoff, bucket: Bucket, partition: int, owners: list[NodeId]
+    ) -> None:
+        self._replica: Final = replica
+        self._handoff: Final = handoff
+        self._bucket: Final = bucket
+        self._partition: Final = partition
+        self._owners = owners  # Those that have got all batches so far.
+        self._lives: Final = {**replica.peers.lives, replica.id: replica.life}
+        self._clock: Final = replica.durable_hints.clock(bucket.number, partition)
+        self._batch: list[tuple[bytes, bytes]] = []
+        self._is_last = False
+        self._sent_at = replica.now
+
+    def send_batch(self) -> None:
+        replica, bucket = self._replica, self._bucket.number
+        hints = replica.durable_hints.scan(bucket, self._partition, self._batch[-1][0] if self._batch else b"")
+        max_bytes = min([replica.peers.message_bytes(each) for each in self._owners]) // MAX_ROUNDS
+        self._batch, self._is_last = page(hints, BATCH_ROWS, max_bytes)
+        self._sent_at = replica.now
+        rows = tuple([(key_in(place), decoded(value)) for place, value in self._batch])
+        seen = self._clock if self._is_last else {}
+
+        def question(number: Count, owner: NodeId) -> HandOff:
+            return HandOff(number, replica.epoch, bucket, self._partition, self._lives.get(owner, 0), rows, seen)
+
+        transfer = max([replica.peers.windows[each].time_for(self._size()) for each in self._owners])
+        poll(replica, self._owners, question, self._on_answers, POLL_TIMEOUT + MAX_ROUNDS * transfer)
+
+    def _size(self) -> int:
+        return sum([len(place) + len(value) for place, value in self._batch])
+
+    def _on_answers(self, answers: Answers) -> None:
+        replica, hints = self._replica, self._replica.durable_hints
+        for owner in self._owners:
+            if owner not in answers:
+                replica.peers.windows[owner].timed_out(self._size())
+            elif len(answers) == len(self._owners):
+                replica.peers.windows[owner].answered(self._size(), replica.now - self._sent_at)
+        self._owners = sorted(answers)
+        clock = hints.clock(self._bucket.number, self._partition)
+        if not clock and _are_enough(replica, self._bucket, self._partition, self._owners):
+            hints.remove(self._batch)
+        if self._owners and not self._is_last:
+            self.send_batch()
+            return
+        if self._owners and clock and clock == self._clock:
+            hints.end_actors(self._bucket.number, self._partition)
+        self._handoff.end_round(self._bucket.number, self._partition, self._owners)
+
+
+def on_keep_hint(replica: BucketReplica, sender: NodeId, message: KeepHint) -> None:
+    """Keep a copy of a write that too few owners can get."""
+    bucket = replica.buckets.get(message.bucket)
+    if bucket is not None and replica.may_stand_in(bucket):
+        replica.durable_hints.keep(message.bucket, message.key, message.row)
+        replica.send(sender, Stored(message.number))
+
+
+def on_hand_off(replica: BucketReplica, sender: NodeId, message: HandOff) -> None:
+    """Merge hints. Without its data, an owner could not tell which of their entries were deleted."""
+    known = replica.knowledge(message.bucket, message.partition)
+    if message.bucket not in replica.buckets or not known.whole or message.life != replica.life:
+        return
+    for key, row in message.rows:
+        replica.data.absorb_hint(message.bucket, key, row)
+    known.adopt(message.seen, {})
+    replica.data.changed(message.bucket, message.partition)
+    replica.send(sender, Stored(message.number))

@@ -1,0 +1,103 @@
+"""Pruning of a row's metadata once it is *stable*: all owners have the writes that it is about.
+
+- Dependencies (`Row.after`) make a reader's session wait for writes. No owner needs to wait for a stable one.
+- Marks of removals defeat or correct concurrent writes. Once a mark is stable, no further one can be concurrent.
+
+Coordinators ask the owners in the background, and use the answers for later writes. So no write waits for this.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+import msgspec
+
+from ostraka.buckets.background.polls import Answers, find_unhinted, poll
+from ostraka.buckets.causality import Context, common, joined
+from ostraka.buckets.messages import AskClocks, ClocksRead, ReadDone
+from ostraka.buckets.placement import partition_of
+from ostraka.buckets.replica import BucketReplica
+from ostraka.buckets.requests import Session
+from ostraka.buckets.serving.surveys import survey
+from ostraka.buckets.values import Cell, Delta
+from ostraka.buckets.values.marks import count_marks, needless_marks
+from ostraka.model.buckets import Bucket
+from ostraka.model.ids import Count, NodeId
+
+MAX_DEPENDENCIES: Final = 6  # Up to this number of partitions, dependencies are not worth a question.
+MAX_MARKS = 200  # The same for the marks of one value.
+MAX_MARKED_KEYS: Final = 10_000  # Keys whose stable marks are remembered until their next write.
+
+
+def unstable_part(replica: BucketReplica, after: Session) -> Session:
+    """The dependencies without those that are known to be stable."""
+    if len(after.seen) <= MAX_DEPENDENCIES:
+        return after
+    rest = []
+    for bucket, partition, context in after.seen:
+        stable = replica.stable.get((bucket, partition), {})
+        unstable = {actor: last for actor, last in context.items() if last > stable.get(actor, 0)}
+        if unstable and bucket not in replica.data.deleted:
+            rest.append((bucket, partition, unstable))
+    if 2 * len(rest) >= MAX_DEPENDENCIES and replica.is_upgraded and not replica.asks_clocks:
+        _ask_clocks(replica, [(bucket, partition) for bucket, partition, _ in rest if bucket in replica.buckets])
+    return Session(tuple(rest))
+
+
+def _ask_clocks(replica: BucketReplica, partitions: list[tuple[Count, int]]) -> None:
+    """Find the stable writes of those partitions whose owners can all be reached."""
+    owners = {each: replica.owners(replica.buckets[each[0]], each[1]).everyone for each in partitions}
+    asked = tuple([each for each in partitions if all(map(replica.is_reachable, owners[each]))])
+
+    def note(answers: Answers) -> None:
+        replica.asks_clocks = False
+        for index, place in enumerate(asked):
+            stable = common([answers[node].clocks[index] if node in answers else {} for node in owners[place]])
+            replica.stable[place] = joined(replica.stable.get(place, {}), stable)
+
+    replica.asks_clocks = True
+    nodes = {node for each in asked for node in owners[each]}
+    poll(replica, nodes, lambda number, _: AskClocks(number, replica.epoch, asked), note)
+
+
+def on_ask_clocks(replica: BucketReplica, sender: NodeId, message: AskClocks) -> None:
+    known = [replica.knowledge(bucket, partition) for bucket, partition in message.partitions]
+    replica.send(sender, ClocksRead(message.number, tuple([dict(each.seen) if each.whole else {} for each in known])))
+
+
+def without_stable_marks(replica: BucketReplica, bucket: Bucket, key: bytes, cell: Cell, delta: Delta) -> Delta:
+    """A write that leaves a mark in a value with many, extended by the removal of those that are no longer needed."""
+    if len(cell.entries) <= MAX_MARKS or not replica.is_upgraded or all(each[1] is not None for each in delta.added):
+        return delta
+    stable = replica.stable_marks.get((bucket.number, key))
+    if stable:
+        del replica.stable_marks[bucket.number, key]
+        removed = {*delta.removed, *needless_marks(cell, stable)}
+        return msgspec.structs.replace(delta, removed=tuple(sorted(removed)))
+    if stable is None and count_marks(cell) > MAX_MARKS and len(needless_marks(cell, cell.context)) > MAX_MARKS:
+        _find_stable_marks(replica, bucket, key, cell.context)
+    return delta
+
+
+def _find_stable_marks(replica: BucketReplica, bucket: Bucket, key: bytes, own: Context) -> None:
+    """Get the rows of all owners. These have all writes that the owners made before they saw the marks."""
+    found, epoch = replica.stable_marks, replica.epoch
+
+    def note(answers: list[ReadDone] | None) -> None:
+        if answers is None or replica.epoch != epoch:
+            found.pop((bucket.number, key), None)
+        else:
+            others = [{} if each.row is None else each.row.cell.context for each in answers if not each.same]
+            found[bucket.number, key] = common([own, *others])
+
+    def ask_owners(unhinted: Collection[int]) -> None:
+        if partition_of(key) in unhinted:
+            survey(replica, bucket, key, note)
+        else:
+            note(None)
+
+    if len(found) >= MAX_MARKED_KEYS:
+        del found[next(iter(found))]
+    found[bucket.number, key] = {}  # Nothing is stable until the answers arrive.
+    find_unhinted(replica, bucket, ask_owners)

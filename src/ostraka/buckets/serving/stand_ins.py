@@ -1,0 +1,130 @@
+"""Stand-ins: members that serve a key from durable hints, because they reach none of its owners.
+
+Follows:  DeCandia et al., "Dynamo", SOSP '07, §4.6.
+Departs:  the member that got the request coordinates it, so it reads its writes back whichever others it reaches.
+Design:   docs/decisions/0075-stand-ins-keep-durable-hints.md.
+
+A stand-in reads from and writes to the first members of the preference list that it reaches. So all members on one side
+of a partition see each other's writes.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from ostraka.buckets.background.polls import Answers, poll
+from ostraka.buckets.causality import NUMBER_INTERVAL, Dot, Seen, seen
+from ostraka.buckets.messages import KeepHint, ReadDone, ReadHint, Row
+from ostraka.buckets.operations import Delete
+from ostraka.buckets.placement import partition_of
+from ostraka.buckets.replica import BucketReplica
+from ostraka.buckets.requests import Change, Changed, Found, Get, Session
+from ostraka.buckets.serving.own_writes import TOO_LARGE, deferred_by, seen_after
+from ostraka.buckets.serving.quorum_reads import SLOPPY_TIMEOUT, Reply
+from ostraka.buckets.serving.writing import clock_refusal, quorum_sizes
+from ostraka.buckets.sessions import after_seeing
+from ostraka.buckets.state.data import MAX_ROW_BYTES, changed_by, encoded, merged, new_row
+from ostraka.buckets.state.request_ids import place_of
+from ostraka.buckets.values import Cell, Delta, change, value
+from ostraka.errors import OstrakaError, OutcomeUnknown, Refused, TooFewReplicas
+from ostraka.model.buckets import Bucket
+from ostraka.model.ids import Count, NodeId
+
+
+class StandIn:
+    """One request at a stand-in."""
+
+    def __init__(self, replica: BucketReplica, bucket: Bucket, request: Get | Change, wall_clock: int, reply: Reply):
+        self._replica: Final = replica
+        self._bucket: Final = bucket
+        self._request: Final = request
+        self._partition: Final = partition_of(request.key)
+        self._wall_clock: Final = wall_clock
+        self._reply: Final = reply
+        self._row = Row(Cell({}))
+        owners = replica.owners(bucket, self._partition)
+        # Owners may answer, though none could coordinate the request: for example, while they fetch their data.
+        fallbacks = [each for each in owners.fallbacks if replica.is_reachable(each)][: bucket.replicas]
+        self._peers = [
+            each for each in (*owners.everyone, *fallbacks) if each != replica.id and replica.is_reachable(each)
+        ]
+
+    def begin(self) -> None:
+        poll(self._replica, self._peers, self._read_question, self._on_rows, SLOPPY_TIMEOUT)
+
+    def _read_question(self, number: Count, node: NodeId) -> ReadHint:
+        return ReadHint(number, self._replica.epoch, self._bucket.number, self._request.key)
+
+    def _write_question(self, number: Count, node: NodeId) -> KeepHint:
+        return KeepHint(number, self._replica.epoch, self._bucket.number, self._request.key, self._row)
+
+    def _on_rows(self, answers: Answers) -> None:
+        replica, bucket, request = self._replica, self._bucket, self._request
+        for row in (replica.row_with_hint(bucket, request.key), *[each.row for each in answers.values()]):
+            if row is not None:
+                self._row = merged(self._row, row)
+        if isinstance(request, Get):
+            cell = self._row.cell
+            found = None if replica.is_absent(bucket, cell) else value(bucket.type, cell)
+            replica.when_saved(partial(self._reply, Found(found, Seen(cell.context), self._session())))
+            return
+        try:
+            dot, delta = self._execute_once(request)
+        except OstrakaError as error:
+            self._reply(error)
+            return
+        found = None if request.omits_value else value(bucket.type, self._row.cell)
+        acknowledge = partial(self._reply, Changed(found, seen_after(request, dot, delta, self._row), self._session()))
+        # Even with W = 1, the first peer gets a copy: the other members of this side read there.
+        copies = max(1, quorum_sizes(bucket, request)[0] - 1)
+        keepers = [each for each in self._peers if each in answers and replica.is_in_ring(each)][:copies]
+        poll(replica, keepers, self._write_question, lambda _: replica.when_saved(acknowledge), SLOPPY_TIMEOUT)
+
+    def _session(self) -> Session:
+        return after_seeing(None, self._bucket.number, self._partition, self._row, self._replica.data.deleted)
+
+    def _execute_once(self, request: Change) -> tuple[Dot, Delta | None]:
+        """Make the write, unless an earlier attempt has. Raises NotExecuted and OutcomeUnknown."""
+        replica, bucket = self._replica, self._bucket
+        if not replica.may_stand_in(bucket):
+            raise TooFewReplicas("the ring or the bucket has changed meanwhile; nothing was written; try again")
+        place = place_of(bucket.number, request.key, request.request)
+        earlier = replica.requests.find(place)
+        if earlier is not None and earlier.dot is not None and seen(self._row.cell.context, earlier.dot):
+            replica.durable_hints.keep(bucket.number, request.key, self._row)
+            return earlier.dot, None
+        if request.age or earlier is not None or replica.requests.was_retried(place):
+            raise OutcomeUnknown(
+                "another attempt may have made this change, and the key's owners can't be asked: repeat it later with "
+                "the same request id"
+            )
+        if (refusal := clock_refusal(replica, bucket)) is not None:
+            raise refusal
+        if self._row.cell.entries and replica.is_expired(bucket, self._row.cell):
+            self._write(Change(bucket.number, request.key, Delete(), Seen(self._row.cell.context)))
+        delta = self._write(request)
+        replica.requests.remember(place, delta.dot, replica.now)
+        return delta.dot, delta
+
+    def _write(self, request: Change) -> Delta:
+        """Change the row, and keep it as a hint. Raises NotExecuted."""
+        replica, bucket, hints = self._replica, self._bucket, self._replica.durable_hints
+        actor, last = hints.last_writes.get((bucket.number, self._partition)) or (replica.new_actor(), 0)
+        count = max(last, replica.peers.agreed_time(replica.now) // NUMBER_INTERVAL) + 1
+        time = replica.hybrid_time(self._wall_clock)
+        delta = change(bucket.type, self._row.cell, request.operation, (actor, count), request.seen, time)
+        row = changed_by(self._row, delta, Session())
+        assert row is not None, f"write {count} of {actor} does not follow from its own state"
+        row = new_row(row.cell, row.after, [*row.deferred, *deferred_by(bucket, request, actor, delta.before)])
+        if not delta.only_removes() and len(encoded(row)) > MAX_ROW_BYTES:
+            raise Refused(TOO_LARGE)
+        self._row = row
+        hints.keep(bucket.number, request.key, row)
+        hints.note_write(bucket.number, self._partition, actor, count)
+        return delta
+
+
+def on_read_hint(replica: BucketReplica, sender: NodeId, message: ReadHint) -> None:
+    if (bucket := replica.buckets.get(message.bucket)) is not None:
+        replica.send(sender, ReadDone(message.number, False, False, replica.row_with_hint(bucket, message.key)))

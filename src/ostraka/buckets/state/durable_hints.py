@@ -1,0 +1,89 @@
+"""Durable hints: rows with acknowledged writes that too few owners have. `background.handoff` delivers them.
+
+They are kept apart from the replica's own rows, so no change of the ring removes them. Only the disk limits them.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from ostraka.buckets.causality import Actor, Context, Dot
+from ostraka.buckets.messages import Row
+from ostraka.buckets.placement import partition_of
+from ostraka.buckets.state.data import decoded, encoded, merged
+from ostraka.buckets.state.merkle import root_of, rows_of
+from ostraka.buckets.state.store import DURABLE_HINT, HINT_CLOCK, Store, key_in, row_key
+from ostraka.model.ids import Count
+
+_decode_clock: Final = msgspec.msgpack.Decoder(Context).decode
+
+
+class DurableHints:
+    """The durable hints of one replica, and the actors under which it writes as a stand-in."""
+
+    def __init__(self, store: Store) -> None:
+        self._store: Final = store
+        self.size = 0
+        self.counts: Final = Counter[tuple[Count, int]]()  # For each bucket and partition that has hints.
+        # The last write as a stand-in in each partition. It is not stored, since the disk may go back to an older copy.
+        self.last_writes: Final[dict[tuple[Count, int], Dot]] = {}
+        for place, value in store.scan(DURABLE_HINT, HINT_CLOCK):
+            self._count(place, 1, len(place) + len(value))
+
+    def _count(self, place: bytes, rows: int, size: int) -> None:
+        partition = int.from_bytes(place[1:5], "big"), partition_of(key_in(place))
+        self.size += size
+        self.counts[partition] += rows
+        if not self.counts[partition]:
+            del self.counts[partition]
+
+    def row(self, bucket: Count, key: bytes) -> Row | None:
+        found = self._store.get(_place(bucket, key)) if self.counts else None
+        return None if found is None else decoded(found)
+
+    def keep(self, bucket: Count, key: bytes, row: Row) -> None:
+        """Merge a row into the hint for its key."""
+        place = _place(bucket, key)
+        old = self._store.get(place)
+        new = encoded(merged(None if old is None else decoded(old), row))
+        self._store.put(place, new)
+        self._count(place, int(old is None), len(place) + len(new) if old is None else len(new) - len(old))
+
+    def scan(self, bucket: Count, partition: int, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
+        """The encoded hints of a partition after this place, with their places."""
+        start, stop = rows_of(bucket, root_of(partition))
+        return self._store.scan(max(DURABLE_HINT + start[1:], after + b"\0"), DURABLE_HINT + stop[1:])
+
+    def remove(self, hints: list[tuple[bytes, bytes]]) -> None:
+        """Remove hints that `scan` has returned, except for those that have changed since."""
+        for place, value in hints:
+            if self._store.get(place) == value:
+                self._store.put(place, None)
+                self._count(place, -1, -len(place) - len(value))
+
+    def clock(self, bucket: Count, partition: int) -> Context:
+        """The writes that this replica has made as a stand-in, and that no owner's clock has yet."""
+        found = self._store.get(_clock_place(bucket, partition))
+        return {} if found is None else _decode_clock(found)
+
+    def note_write(self, bucket: Count, partition: int, actor: Actor, count: Count) -> None:
+        self.last_writes[bucket, partition] = actor, count
+        clock = {**self.clock(bucket, partition), actor: count}
+        self._store.put(_clock_place(bucket, partition), msgspec.msgpack.encode(clock))
+
+    def end_actors(self, bucket: Count, partition: int) -> None:
+        """Forget the clock, so that hints can be removed. An actor without its writes must end: see `causality`."""
+        self.last_writes.pop((bucket, partition), None)
+        self._store.put(_clock_place(bucket, partition), None)
+
+
+def _place(bucket: Count, key: bytes) -> bytes:
+    return DURABLE_HINT + row_key(bucket, key)[1:]
+
+
+def _clock_place(bucket: Count, partition: int) -> bytes:
+    return HINT_CLOCK + bucket.to_bytes(4, "big") + partition.to_bytes(1, "big")

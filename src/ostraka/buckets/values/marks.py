@@ -1,0 +1,25 @@
+"""Marks: the entries that removals leave in counters and remove-wins sets, for the sake of concurrent writes."""
+
+from __future__ import annotations
+
+from ostraka.buckets.causality import Context, Dot, seen
+from ostraka.buckets.values.cells import Cell, Entry, Place
+
+
+def count_marks(cell: Cell) -> int:
+    return len([each for each in cell.entries if each[2] is None])
+
+
+def needless_marks(cell: Cell, stable: Context) -> list[tuple[Place, Dot]]:
+    """The marks that affect nothing, provided that the cell has all writes that are concurrent with `stable`.
+
+    The marks of one element or counter go together, and only if it has no other entry.
+    """
+    in_use = {_subject(each) for each in cell.entries if each[2] is not None or not seen(stable, each[1])}
+    return [(each[0], each[1]) for each in cell.entries if _subject(each) not in in_use]
+
+
+def _subject(entry: Entry) -> Place:
+    """The place of the element or counter to which an entry belongs. A counter's mark ends with three numbers."""
+    place, _, content = entry
+    return place[:-3] if content is None and isinstance(place[-1], int) else place

@@ -1,0 +1,298 @@
+"""Sloppy quorums with durable hinted handoff."""
+
+from __future__ import annotations
+
+from itertools import count
+
+import pytest
+from msgspec.structs import replace
+
+from ostraka.buckets.background import handoff
+from ostraka.buckets.messages import Compare, HandOff, KeepHint
+from ostraka.buckets.operations import Add, Assign, ChangeMap, ChangeSet, Delete, SetFlag
+from ostraka.buckets.placement import partition_of, position_of
+from ostraka.buckets.requests import Change, Get, Scan, Session
+from ostraka.errors import OutcomeUnknown, TooFewReplicas
+from ostraka.model.buckets import ValueType
+from ostraka.model.events import Receive
+from ostraka.model.ids import MILLISECOND
+from ostraka.simulation.judges.buckets import differences
+
+from .replicas import BOUNDED, COUNTER, SET, bucket, change, owners, ready, rows
+
+NEIGHBOUR = next(key for key in (b"%d" % each for each in count()) if partition_of(key) == partition_of(b"key"))
+X, Y = ChangeSet((b"x",)), ChangeSet((b"y",))
+
+
+def five(kind=SET):
+    """A cluster, the three owners of `key`, and the two other members."""
+    cluster = ready(5, replace(bucket(kind, 2, 2, 2), available=True))
+    homes = owners(cluster, b"key")
+    return cluster, homes, sorted(cluster.members.keys() - homes)
+
+
+def read(cluster, member, key=b"key", **fields):
+    return cluster.ask(member, Get(1, key, **fields)).value
+
+
+def settle(cluster):
+    cluster.heal()
+    for _ in range(30):
+        cluster.run(1)
+        if not differences({number: each.replica for number, each in cluster.members.items()}, cluster.buckets):
+            return
+    pytest.fail("the replicas differ, or hints are left")
+
+
+@pytest.mark.parametrize("noticed", [True, False])
+@pytest.mark.parametrize("sides", [([1, 2, 3], [4, 5]), ([1], [2], [3], [4], [5])])
+def test_each_member_writes_and_its_side_reads_it(sides, noticed):
+    cluster, _, _ = five(COUNTER)
+    cluster.divide(*sides, noticed=noticed)
+    cluster.run(0.06)
+    keys = [b"%d" % each for each in range(20)]
+    for key in keys:
+        for side in sides:
+            for member in side:
+                change(cluster, member, Add(1), key)
+            assert [read(cluster, member, key) for member in side] == [len(side)] * len(side)
+    settle(cluster)
+    assert {read(cluster, 1, key) for key in keys} == {5}
+
+
+def test_no_change_is_forwarded_to_an_owner_that_has_just_been_cut_off():
+    cluster, homes, others = five()
+    cluster.divide(homes, others, noticed=False)
+    cluster.run(0.06)
+    assert change(cluster, others[0], X).value == (b"x",)
+
+
+def test_a_hint_is_on_disk_before_it_is_acknowledged():
+    cluster, homes, others = five()
+    cluster.divide([*homes, others[1]], others[:1])
+    change(cluster, others[0], X)
+    member = cluster.members[others[0]]
+    member.restart(member.copy_disk())
+    settle(cluster)
+    assert read(cluster, homes[0]) == (b"x",)
+
+
+@pytest.mark.parametrize("is_owner", [True, False])
+@pytest.mark.parametrize("pause", [0, 9])
+def test_a_write_on_two_members_survives_an_older_disk_of_its_coordinator(is_owner, pause):
+    cluster, homes, others = five()
+    coordinator = homes[0] if is_owner else others[0]
+    change(cluster, coordinator, ChangeSet((b"a",)))
+    disk = cluster.members[coordinator].copy_disk()
+    cluster.divide([coordinator, others[1]], cluster.members.keys() - {coordinator, others[1]})
+    change(cluster, coordinator, X)
+    cluster.divide(others[1:], [*homes, others[0]])
+    cluster.members[coordinator].restart(disk)
+    cluster.run(pause)
+    change(cluster, coordinator, Y)
+    settle(cluster)
+    assert read(cluster, homes[1]) == (b"a", b"x", b"y")
+
+
+def test_a_stand_in_reads_its_write_before_the_handoff():
+    cluster, homes, others = five()
+    cluster.divide(homes, others)
+    change(cluster, others[0], X)
+    cluster.lose(HandOff)
+    cluster.heal()
+    assert read(cluster, others[0]) == (b"x",)
+
+
+def test_a_stand_in_takes_a_new_actor_after_a_handoff():
+    cluster, homes, others = five(COUNTER)
+    for _ in range(2):
+        cluster.divide(homes, others)
+        change(cluster, others[0], Add(1))
+        settle(cluster)
+    assert read(cluster, homes[0]) == 2
+
+
+def test_a_hint_stays_until_w_owners_have_it():
+    cluster, homes, others = five()
+    cluster.divide(homes, others)
+    change(cluster, others[0], X)
+    cluster.divide(homes[1:], [homes[0], *others])
+    cluster.run(5)
+    assert read(cluster, homes[0]) == (b"x",)
+    sent = cluster.bytes["HandOff"]
+    cluster.run(5)
+    assert cluster.members[others[0]].replica.status().hints == 1 and cluster.bytes["HandOff"] == sent
+
+
+@pytest.mark.parametrize("created_again", [False, True])
+@pytest.mark.parametrize(("kind", "first", "second", "value"), [(SET, X, Y, (b"y",)), (COUNTER, Add(5), Add(1), 1)])
+def test_a_late_hint_revives_no_deleted_key(kind, first, second, value, created_again):
+    cluster, homes, others = five(kind)
+    cluster.divide(homes, others)
+    written = change(cluster, others[0], first)
+    disk = cluster.members[others[0]].copy_disk()
+    settle(cluster)
+    change(cluster, homes[0], Delete(), seen=written.seen)
+    cluster.run(12)
+    assert not any(rows(cluster, each) for each in homes), "the tombstone should be gone"
+    if created_again:
+        change(cluster, homes[1], second)
+    cluster.members[others[0]].restart(disk)
+    assert cluster.members[others[0]].replica.status().hints == 1
+    settle(cluster)
+    assert read(cluster, homes[0], read=3) == (value if created_again else None)
+
+
+def test_a_tombstone_waits_until_the_clocks_have_its_writes():
+    """Only a copy of the hint arrives, without the clock. A second copy is delayed in the network."""
+    cluster, homes, others = five()
+    cluster.run(5)
+    disk = cluster.members[others[0]].copy_disk()
+    cluster.divide(homes, others)
+    written = change(cluster, others[0], X)
+    late = KeepHint(0, 1, 1, b"key", cluster.members[others[0]].replica.durable_hints.row(1, b"key"))
+    cluster.members[others[0]].restart(disk)
+    cluster.lose(Compare)
+    settle(cluster)
+    change(cluster, homes[0], Delete(), seen=written.seen)
+    cluster.run(12)
+    cluster.members[others[1]].step(Receive(others[0], late))
+    settle(cluster)
+    assert read(cluster, homes[0]) is None
+    cluster.lose()
+    cluster.run(30)
+    assert not any(rows(cluster, each) for each in homes)
+
+
+def test_a_tombstone_waits_for_concurrent_writes_in_hints():
+    cluster, homes, others = five(ValueType.REMOVE_WINS_SET)
+    cluster.divide(homes, others)
+    change(cluster, others[0], X)
+    change(cluster, homes[0], ChangeSet(remove=(b"x",)))
+    cluster.run(15)
+    settle(cluster)
+    assert read(cluster, homes[0]) is None
+
+
+def test_a_write_in_a_hint_is_not_taken_for_lost():
+    cluster, homes, others = five()
+    cluster.divide(homes, others)
+    first = change(cluster, others[0], X, NEIGHBOUR)
+    change(cluster, others[0], Y)
+    cluster.lose(HandOff)
+    cluster.heal()
+    assert read(cluster, others[0]) == (b"y",)  # The owners get the second write without the first.
+    cluster.divide(homes, others)
+    cluster.run(15)
+    assert isinstance(cluster.ask(homes[0], Get(1, NEIGHBOUR, session=first.session)), TooFewReplicas)
+    cluster.lose()
+    cluster.divide([*homes, others[0]], others[1:])
+    cluster.run(3)
+    assert read(cluster, homes[0], NEIGHBOUR, session=first.session) == (b"x",)
+
+
+def test_an_owner_adopts_the_clock_only_with_the_last_batch(monkeypatch):
+    monkeypatch.setattr(handoff, "BATCH_ROWS", 1)
+    cluster, homes, others = five()
+    cluster.divide(homes, others)
+    early, late = sorted([b"key", NEIGHBOUR], key=position_of)
+    change(cluster, others[0], X, early)
+    session = change(cluster, others[0], X, late).session
+    cluster.is_lost = lambda message: isinstance(message, HandOff) and late in dict(message.rows)
+    cluster.heal()
+    cluster.run(3)
+    assert isinstance(cluster.ask(homes[0], Get(1, late, session=session)), TooFewReplicas)
+
+
+def field(operation):
+    return ChangeMap(((b"f", SET, operation),))
+
+
+@pytest.mark.parametrize("at_owner", [False, True])
+@pytest.mark.parametrize(
+    ("kind", "first", "second", "value"),
+    [
+        (SET, ChangeSet((b"x", b"y")), ChangeSet(remove=(b"x",)), (b"y",)),
+        (SET, X, Delete(), None),
+        (ValueType.REMOVE_WINS_SET, ChangeSet(remove=(b"x",)), X, (b"x",)),
+        (ValueType.ENABLE_WINS_FLAG, SetFlag(True), SetFlag(False), False),
+        (ValueType.MULTI_VALUE_REGISTER, Assign(b"a"), Assign(b"b"), (b"b",)),
+        (ValueType.MAP, field(ChangeSet((b"x", b"y"))), field(ChangeSet(remove=(b"x",))), {(b"f", SET): (b"y",)}),
+    ],
+)
+def test_a_change_overrides_what_its_client_has_seen_on_the_other_side(kind, first, second, value, at_owner):
+    cluster, homes, others = five(kind)
+    cluster.divide(homes, others)
+    one, other = (others[0], homes[0]) if at_owner else (homes[0], others[0])
+    change(cluster, other, second, seen=change(cluster, one, first).seen)
+    settle(cluster)
+    assert read(cluster, homes[0]) == value
+    row = cluster.members[homes[0]].replica.data.row(1, b"key")
+    assert row is None or not row.deferred
+
+
+def test_a_deferred_removal_keeps_later_writes():
+    cluster, homes, others = five()
+    cluster.divide(homes, others)
+    change(cluster, others[0], Delete(), seen=change(cluster, homes[0], X).seen)
+    change(cluster, homes[0], Y)
+    settle(cluster)
+    assert read(cluster, homes[0]) == (b"y",)
+
+
+def test_a_stand_in_refuses_what_needs_an_owner():
+    cluster, homes, others = five(ValueType.MAP)
+    seen = change(cluster, homes[0], ChangeMap(((b"n", COUNTER, Add(5)), (b"stock", BOUNDED, Add(5))))).seen
+    cluster.divide(homes, others)
+    for request in (
+        Get(1, b"key", session=Session()),
+        Scan(1, partition_of(b"key")),
+        Change(1, b"key", ChangeMap(remove=((b"n", COUNTER),)), seen),
+        Change(1, b"key", ChangeMap(((b"stock", BOUNDED, Add(-1)),))),
+    ):
+        assert isinstance(cluster.ask(others[0], request), TooFewReplicas), request
+
+
+@pytest.mark.parametrize("at_owner", [False, True])
+def test_a_retry_on_the_other_side_is_not_counted_again(at_owner):
+    cluster, homes, others = five(COUNTER)
+    cluster.divide(homes, others)
+    one, other = (others[0], homes[0]) if at_owner else (homes[0], others[0])
+    change(cluster, one, Add(1), request=b"id")
+    retry = Change(1, b"key", Add(1), request=b"id", age=100 * MILLISECOND)
+    assert cluster.ask(one, retry).value == 1
+    assert isinstance(cluster.ask(other, retry), OutcomeUnknown)
+    settle(cluster)
+    assert cluster.ask(other, retry).value == 1
+
+
+def test_a_member_leaves_only_without_hints_and_then_uses_other_stand_ins():
+    cluster, homes, others = five()
+    cluster.divide(homes, others)
+    change(cluster, others[0], X)
+    cluster.lose(HandOff)
+    cluster.heal()
+    cluster.change_ring([*homes, others[1]])
+    cluster.run(8)
+    assert not cluster.finish_ring_change()
+    cluster.lose()
+    cluster.run(8)
+    assert cluster.finish_ring_change()
+    cluster.run(2)
+    cluster.divide(homes, others)
+    change(cluster, others[0], Y)
+    assert not cluster.members[others[0]].replica.status().hints
+    settle(cluster)
+    assert read(cluster, homes[0]) == (b"x", b"y")
+
+
+def test_an_owner_that_misses_the_end_of_a_handover_loses_no_write():
+    cluster, homes, others = five()
+    cluster.update(replicas=2)
+    cluster.run(8)
+    cluster.divide(homes[2:], [*homes[:2], *others])
+    assert cluster.finish_ring_change()
+    change(cluster, homes[2], X)
+    cluster.run(1)
+    settle(cluster)
+    assert read(cluster, homes[0]) == (b"x",)

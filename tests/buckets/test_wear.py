@@ -1,0 +1,206 @@
+"""Nothing wears out: keys expire, and tombstones, marks and dependencies go."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from ostraka.buckets import messages
+from ostraka.buckets.causality import Seen
+from ostraka.buckets.messages import Compare, Store, Write
+from ostraka.buckets.operations import Add, ChangeMap, ChangeSet, Delete
+from ostraka.buckets.placement import partition_of
+from ostraka.buckets.requests import Change, Get, Scan, Session
+from ostraka.buckets.serving import pruning
+from ostraka.errors import TooFewReplicas
+from ostraka.model.buckets import ValueType
+from ostraka.model.ids import SECOND
+
+from .replicas import BOUNDED, COUNTER, SET, are_equal, bucket, change, owners, ready, rows
+
+X, Y = ChangeSet((b"x",)), ChangeSet((b"y",))
+
+
+@pytest.fixture(autouse=True)
+def few_marks(monkeypatch):
+    monkeypatch.setattr(pruning, "MAX_MARKS", 20)
+
+
+def with_ttl(kind=SET):
+    return ready(3, replace(bucket(kind, 2, 2, 2), ttl=10 * SECOND))
+
+
+def read(cluster, member=1):
+    return cluster.ask(member, Get(1, b"key")).value
+
+
+def test_a_key_expires_after_its_last_write_and_leaves_no_row():
+    cluster = with_ttl()
+    change(cluster, 1, X)
+    cluster.run(8)
+    change(cluster, 2, Y)
+    cluster.run(9.7)
+    assert read(cluster) == (b"x", b"y")
+    cluster.run(0.4)
+    assert read(cluster) is None and not cluster.ask(1, Scan(1, partition_of(b"key"))).rows
+    cluster.run(11)
+    assert not any(rows(cluster, each) for each in cluster.members)
+
+
+@pytest.mark.parametrize(("kind", "first", "second", "value"), [(SET, X, Y, (b"y",)), (COUNTER, Add(5), Add(1), 1)])
+def test_a_write_does_not_renew_an_expired_value(kind, first, second, value):
+    cluster = with_ttl(kind)
+    change(cluster, 1, first)
+    cluster.run(1)
+    cluster.divide([1, 2], [3])
+    cluster.run(10)
+    assert change(cluster, 1, second).value == value
+    cluster.heal()
+    cluster.run(1.1)
+    assert read(cluster, 3) == value
+
+
+def test_an_outdated_owner_does_not_delete_a_renewed_key():
+    cluster = with_ttl()
+    first, *others = owners(cluster, b"key")
+    change(cluster, first, X)
+    cluster.run(1)
+    cluster.lose(Store, Compare)
+    cluster.divide([first], others)
+    for _ in range(3):
+        cluster.run(6)
+        change(cluster, others[0], Y)
+    cluster.heal()
+    cluster.run(7)
+    assert change(cluster, first, Y).value == (b"x", b"y")
+
+
+@pytest.mark.parametrize("skew", [-3600, 3600])
+def test_one_wrong_clock_changes_no_expiry(skew):
+    cluster = with_ttl()
+    first = owners(cluster, b"key")[0]
+    cluster.members[first].skew = skew * SECOND
+    cluster.run(2)
+    change(cluster, first, X)
+    cluster.run(9)
+    assert [read(cluster, each) for each in cluster.members] == [(b"x",)] * 3
+    cluster.run(2)
+    assert [read(cluster, each) for each in cluster.members] == [None] * 3
+
+
+def test_a_new_ttl_counts_from_the_update():
+    cluster = ready(3, bucket(SET, 2, 2, 2))
+    change(cluster, 1, X)
+    cluster.run(15)
+    cluster.update(ttl=10 * SECOND, ttl_since=cluster.members[1].wall_clock())
+    cluster.run(9)
+    assert read(cluster) == (b"x",)
+    cluster.run(2)
+    assert read(cluster) is None
+
+
+def test_a_map_with_a_bounded_counter_does_not_expire():
+    cluster = with_ttl(ValueType.MAP)
+    change(cluster, 1, ChangeMap(((b"stock", BOUNDED, Add(1)),)))
+    cluster.run(20)
+    assert read(cluster) == {(b"stock", BOUNDED): 1}
+
+
+def test_one_pass_removes_all_tombstones():
+    cluster = ready(3, bucket(SET, 2, 2, 2))
+    for number in range(1200):
+        cluster.members[1].ask(Change(1, b"%d" % number, Delete(), Seen({})), lambda _: None)
+    assert cluster.members[1].replica.status().tombstones == 1200
+    cluster.run(6)
+    assert not any(each.replica.status().tombstones for each in cluster.members.values())
+
+
+def slide(cluster, members, steps, kind=ValueType.MAP):
+    """Keep a window of ten counters or elements."""
+    for step in steps:
+        new, old = b"%d" % step, b"%d" % (step - 10)
+        in_map = ChangeMap(((new, COUNTER, Add(1)),), ((old, COUNTER),))
+        operation = in_map if kind is ValueType.MAP else ChangeSet((new,), (old,))
+        change(cluster, members[step % len(members)], operation, omits_value=True)
+
+
+def entries(cluster):
+    return len(cluster.members[1].replica.data.row(1, b"key").cell.entries)
+
+
+@pytest.mark.parametrize("kind", [ValueType.MAP, ValueType.REMOVE_WINS_SET])
+def test_a_sliding_window_stays_small(kind):
+    cluster = ready(3, bucket(kind, 2, 2, 2))
+    slide(cluster, [1, 2, 3], range(200), kind)
+    assert len(read(cluster)) == 10 and entries(cluster) < 60
+
+
+def test_marks_stay_until_all_owners_have_seen_them():
+    cluster = ready(3, bucket(ValueType.MAP, 1, 1, 1))
+    change(cluster, 3, ChangeMap(((b"0", COUNTER, Add(100)),)))
+    cluster.run(1)
+    cluster.lose(Write, Store, Compare)  # The others answer, but get no writes.
+    for step in range(1, 40):
+        slide(cluster, [1], [step])
+        cluster.run(0.1)
+    change(cluster, 3, ChangeMap(((b"0", COUNTER, Add(1)),)))
+    cluster.lose()
+    cluster.run(10)
+    assert are_equal(cluster) and read(cluster)[b"0", COUNTER] == 1
+
+
+def test_a_counter_that_begins_again_keeps_its_start_when_marks_are_pruned():
+    cluster = ready(3, bucket(ValueType.MAP, 1, 1, 1))
+    change(cluster, 3, ChangeMap(((b"0", COUNTER, Add(100)),)))
+    for step in range(1, 50):
+        cluster.run(0.2)
+        if cluster.members[1].replica.stable_marks.get((1, b"key")):
+            break
+        slide(cluster, [1], [step])
+    cluster.divide([1, 2], [3])
+    before = entries(cluster)
+    slide(cluster, [1], [step])
+    assert entries(cluster) < before - 10
+    change(cluster, 3, ChangeMap(((b"0", COUNTER, Add(1)),)))
+    cluster.heal()
+    cluster.run(5)
+    assert read(cluster)[b"0", COUNTER] == 1
+
+
+def test_rows_keep_few_dependencies_of_a_long_session():
+    cluster = ready(5, bucket(COUNTER, 2, 2, 2))
+    session = Session()
+    for number in range(200):
+        session = change(cluster, 1, Add(1), b"%d" % number, session=session).session
+        session = change(cluster, 1, Add(1), b"hot", session=session).session
+    assert len(session.seen) > 55
+    for key in (b"199", b"hot"):
+        inherited = cluster.ask(1, Get(1, key, session=Session())).session.seen
+        assert len([each for each in inherited if each[1] >= 0]) <= 15
+
+
+def test_a_dependency_stays_while_an_owner_lacks_it():
+    cluster = ready(3, bucket(COUNTER, 1, 1, 1))
+    cluster.is_lost = lambda each: isinstance(each, Store | Compare) or (isinstance(each, Write) and each.key != b"key")
+    session = Session()
+    for key in [*(b"%d" % each for each in range(20)), b"key"]:
+        session = change(cluster, 1, Add(1), key, session=session).session
+        cluster.run(0.2)
+    assert cluster.bytes["ClocksRead"]
+    reader = cluster.ask(3, Get(1, b"key", session=Session()))
+    assert reader.value == 1 and isinstance(cluster.ask(3, Get(1, b"0", session=reader.session)), TooFewReplicas)
+
+
+def test_nothing_is_pruned_or_batched_before_all_members_are_upgraded():
+    cluster = ready(3, bucket(ValueType.MAP, 2, 2, 2))
+    cluster.is_upgraded = False
+    cluster.tell_all()
+    cluster.run(1)
+    cluster.bytes.clear()
+    slide(cluster, [1], range(80))
+    session = Session()
+    for number in range(20):
+        session = change(cluster, 1, Delete(), b"%d" % number, seen=Seen({}), session=session).session
+    cluster.run(6)
+    assert entries(cluster) >= 80
+    assert max(getattr(messages, kind).__struct_config__.tag for kind in cluster.bytes) <= 22

@@ -111,8 +111,9 @@ def test_work_stops_when_its_caller_has_gone(world, path, ask):
     assert caller.account.abandoned == len(calls) - successes(calls) > 30
 
 
-@pytest.mark.parametrize("tells_timeout", [True, False])
-def test_lists_at_four_times_the_capacity_still_succeed(world, tells_timeout):
+@pytest.mark.parametrize(("tells_timeout", "cap"), [(True, 0.0), (False, 0.0), (True, 0.2)])
+def test_lists_at_four_times_the_capacity_still_succeed(world, tells_timeout, cap):
+    world.host.accounts.set_caps({(ADDRESS, "a"): cap})
     began, timeout, open_calls, done = world.clock.time, SECOND // 2, [], 0
     for number in range(2 * SECOND * 4 // SCAN_TIME):
         world.run(began + number * SCAN_TIME // 4 - world.clock.time)
@@ -123,7 +124,7 @@ def test_lists_at_four_times_the_capacity_still_succeed(world, tells_timeout):
             caller.deliver()
             caller.server.lost("timed out")
             done += successes([outcomes]) * (world.clock.time > began + SECOND)
-    assert done >= 0.7 * SECOND / SCAN_TIME
+    assert done >= 0.7 * (cap or 1) * SECOND / SCAN_TIME
 
 
 def test_a_cap_holds_on_an_idle_node_and_spares_the_operators_calls(world):

@@ -58,8 +58,11 @@ class Account:
         self.connections = 0
         self.cap = 0.0  # The largest part of the node's time that it may use; 0: any.
         self.capped_until: Instant = 0
-        self.write_time: Duration = 0  # The last `Flow.write_time`, as the estimate for new flows.
         self.conversions = 0  # Its long replies that wait for a turn to be converted to JSON.
+        self.write_time: Duration = 0  # The last `Flow.write_time`, as the estimate for new flows.
+        self.write_measured: Instant = 0
+        self.long_work: Flow | None = None  # All its long work waits in the queue of this one flow.
+        self.streak: Duration = 0  # The time that the first work in that queue has had in a row.
         self.is_closed = False  # True once `Accounts` has forgotten it.
         self.load: Final = Load()
         self.heaviest_flow: Final = Load()
@@ -88,6 +91,7 @@ class Flow:
         self.write_time = (3 * self.write_time + took) // 4 if self.write_measured else took
         self.write_measured = now or 1
         self.account.write_time = self.write_time
+        self.account.write_measured = self.write_measured
 
     def charge(self, took: Duration, now: Instant) -> None:
         account = self.account

@@ -10,6 +10,9 @@ from typing import Final
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
 
 CHEAP_WRITE_TIME: Final[Duration] = MILLISECOND // 8
+LONG_REST_FACTOR: Final = 4
+"""A bystander waits while the leader applies a write, and again while its own member does. After a rest of this
+multiple of the write's time, most of its calls meet neither."""
 POOL_BYTES: Final = 64 << 10  # A request of this size pays half of the pool.
 MAX_POOL_TIME: Final[Duration] = 50 * MILLISECOND
 REQUEST_OVERHEAD_BYTES: Final = 256
@@ -24,13 +27,15 @@ class ApplyCosts:
         self.pool: Duration = 0  # Uncharged time of work for several calls: sharded batches, and turns of buckets.
         self.backlogs = 0  # The number of groups that have paused between two entries.
         self.costly_time: Duration = 0  # The time of the last entry with costly requests, from any node.
+        self.costly_burst: Duration = 0  # The same, with earlier ones that no long rest has followed.
         self.costly_ended: Instant = _LONG_AGO
         self.foreign_write_at: Instant = _LONG_AGO  # The last plain write by a client of another member.
 
     def note_entry(self, took: Duration, requests: int, now: Instant) -> None:
         if took > requests * CHEAP_WRITE_TIME and took > MILLISECOND:
-            follows_directly = now - took - self.costly_ended < MILLISECOND
-            self.costly_time = took + (self.costly_time // 2 if follows_directly else 0)
+            rested = max(now - took - self.costly_ended, 0)
+            self.costly_burst = took + min(max(self.costly_burst - rested // LONG_REST_FACTOR, 0), 2 * took)
+            self.costly_time = took
             self.costly_ended = now
 
     def share(self, took: Duration) -> None:

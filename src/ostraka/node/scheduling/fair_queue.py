@@ -24,11 +24,14 @@ class Rotation(Generic[Item]):
         self.size = 0
         self.accounts: Final[dict[Account, dict[Flow, deque[Item]]]] = {}
 
-    def add(self, flow: Flow, item: Item) -> None:
+    def add(self, flow: Flow, item: Item, in_front: bool = False) -> None:
         flows = self.accounts.setdefault(flow.account, {})
         if flow not in flows:
             flows[flow] = deque()
-        flows[flow].append(item)
+        if in_front:
+            flows[flow].appendleft(item)
+        else:
+            flows[flow].append(item)
         self.size += 1
 
     def take(self, choose: Callable[[dict[Flow, deque[Item]]], Flow | None] | None = None) -> Item | None:

@@ -29,6 +29,7 @@ MIN_PAGE_ROWS: Final = 100
 MAX_PAGE_ROWS: Final = 1000
 CONSENSUS_TURNS: Final = 2  # The turns of the loop in which a group takes a step, and its results are sent.
 CHEAP_CALL_TIME: Final[Duration] = 5 * MILLISECOND
+MAX_STREAK: Final[Duration] = 2 * SECOND  # Then a long work lets the next one of its caller run.
 BYSTANDER_MEMORY: Final[Duration] = 3 * SECOND  # A bystander counts for this time after its last call.
 BYSTANDER_PAUSE: Final[Duration] = MILLISECOND  # The pause of heavy work after a bystander's call.
 MAX_PAUSE_FACTOR: Final = 3  # Pauses last at most this multiple of the heavy work, which so keeps a quarter.
@@ -56,6 +57,7 @@ class Scheduler:
         self._queue: Final[FairQueue[tuple[Flow, Callable[[], None]]]] = FairQueue()
         self._sources: Final[dict[InputSource, Flow]] = {}
         self._is_running = False
+        self._long_runner: Flow | None = None  # The flow whose long piece is running, until it has added the next one.
         self._is_in_turn = False  # True if `_next_turn` will be called.
         self._timer_is_set = False
         self._charged_before_turn: Duration = 0
@@ -115,14 +117,34 @@ class Scheduler:
     def run(self, flow: Flow, piece: Callable[[], None], is_long: bool = False) -> None:
         """Run a piece of work, in this call or later. `is_long`: it is a part of long work, so it overtakes none."""
         now = self._now()
-        is_light = not is_long and flow.is_light(now)
+        is_light = flow.is_light(now)
         self._begin_turn()
+        if is_long:
+            self._add_long(flow, piece)
+            return
         # The caller may be in the middle of anything, so no piece of another one may run in this call.
         is_next = not self._queue.light.size if is_light else not (self._queue.size or self._pause_end(now))
         if is_next and not self._is_running and self._has_room(now):
             self._run_piece(flow, piece, not is_light)
         else:
             self._queue.add(flow, (flow, piece), is_light)
+
+    def _add_long(self, flow: Flow, piece: Callable[[], None]) -> None:
+        """A caller's long works run one after the other. If they took turns, all would end as late as the last."""
+        account = flow.account
+        if account.long_work is None:
+            account.long_work = Flow(account, flow.address)
+        continues = self._long_runner is flow and account.streak < MAX_STREAK
+        if continues:
+            self._long_runner = None
+        self._queue.heavy.add(account.long_work, (flow, partial(self._run_long, flow, piece)), continues)
+
+    def _run_long(self, flow: Flow, piece: Callable[[], None]) -> None:
+        began = self._now()
+        self._long_runner = flow
+        piece()
+        flow.account.streak = 0 if self._long_runner else flow.account.streak + self._now() - began
+        self._long_runner = None
 
     def may_run_now(self, flow: Flow, now: Instant) -> bool:
         """True if a little input needs no place in the queue. The caller charges it."""

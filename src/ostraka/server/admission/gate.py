@@ -24,6 +24,8 @@ from ostraka.transport.http2.server import ServerCall
 CHECK_INTERVAL: Final[Duration] = MILLISECOND  # Room can also come with time, so a gate with waiters checks for it.
 SWEEP_INTERVAL: Final[Duration] = 50 * MILLISECOND  # The interval of the search for waiters that are gone or late.
 RESERVE_DIVISOR: Final = 20  # The last twentieth of a call's timeout is left for the way of its answer.
+MAX_LATE: Final = 3  # After this many late calls, some of a caller's calls must fail anyway.
+OVERLOAD_RESERVE_DIVISOR: Final = 3  # Then the others get a safe reserve.
 MAX_ABANDONED: Final = 3  # After a caller has abandoned this many seats, the longest of these calls is its timeout.
 
 
@@ -39,6 +41,7 @@ class Applicant:
         self.refuse: Final = refuse
         self.size = size  # In the gate's unit. 0: it takes no seat.
         self.is_light = False
+        self.request_bytes = 0
         self.arrived: Instant = 0
 
 
@@ -57,6 +60,7 @@ class Gate:
         self._seats: Final[dict[ServerCall, tuple[Account, int, Instant, bool]]] = {}
         self._usual_stay: Duration = 0  # The recent time for which heavy calls have kept their seats.
         self._abandoned: Final[dict[Account, list[Duration]]] = {}  # The ages of its last abandoned calls.
+        self._late: Final[dict[Account, int]] = {}  # The number of its late calls since the queue was empty.
         self._swept: Instant = 0
         self._check_is_due = self._admission_is_due = False
 
@@ -92,6 +96,7 @@ class Gate:
             self.crowded_since = applicant.arrived
             self._usual_stay = 0
             self._abandoned.clear()
+            self._late.clear()
         applicant.flow.account.waiting += 1
         if not applicant.is_light:
             applicant.flow.last_cost = CHEAP_CALL_TIME  # Its retries must not make it a bystander.
@@ -152,7 +157,7 @@ class Gate:
         while (applicant := self.queue.take(partial(self._choose, now))) is not None:
             # The last waiter takes nobody's seat, so it may try.
             is_wanted = self.queue.size > 0 and not applicant.is_light
-            if applicant.call.over or (is_wanted and self._is_late(applicant, now + 2 * self._usual_stay)):
+            if (is_wanted and self._is_late(applicant, now + 3 * self._usual_stay // 2)) or applicant.call.over:
                 self._refuse(applicant, now, self._shortage)
             else:
                 self._end_wait(applicant, now)
@@ -181,20 +186,25 @@ class Gate:
         self._swept = now + self.queue.size * MILLISECOND // 20  # A long queue is searched less often.
         for rotation in (self.queue.light, self.queue.heavy):
             for applicant in rotation.take_all():
-                if applicant.call.over or self._is_late(applicant, now):
+                if self._is_late(applicant, now) or applicant.call.over:
                     self._refuse(applicant, now, self._shortage)
                 else:
                     rotation.add(applicant.flow, applicant)
 
     def _is_late(self, applicant: Applicant, end: Instant) -> bool:
-        """True if the caller will probably be gone before it gets an answer that is sent at this time."""
-        call, timeout = applicant.call, self._max_wait
+        """Count and report a call whose caller will be gone before it gets an answer that is sent at this time."""
+        call, account = applicant.call, applicant.flow.account
+        began, timeout = applicant.arrived, self._max_wait
         if call.deadline is not None:
-            return end > call.deadline - (call.deadline - call.started) // RESERVE_DIVISOR
-        ages = self._abandoned.get(applicant.flow.account)
-        if ages is not None and len(ages) == MAX_ABANDONED:  # Clients of HTTP have timeouts that they don't tell.
-            timeout = max(ages)
-        return timeout > 0 and end > applicant.arrived + timeout - timeout // RESERVE_DIVISOR
+            began, timeout = call.started, call.deadline - call.started
+        elif len(ages := self._abandoned.get(account, [])) == MAX_ABANDONED:
+            timeout = max(ages)  # Clients of HTTP have timeouts that they don't tell.
+        is_overloaded = self._late.get(account, 0) >= MAX_LATE
+        reserve = timeout // (OVERLOAD_RESERVE_DIVISOR if is_overloaded else RESERVE_DIVISOR)
+        if not timeout or end <= began + timeout - reserve:
+            return False
+        self._late[account] = self._late.get(account, 0) + 1
+        return True
 
     def _end_wait(self, applicant: Applicant, now: Instant) -> None:
         applicant.flow.account.waiting -= 1

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
-from ostraka.node.scheduling.accounts import Flow
-from ostraka.node.scheduling.apply_costs import CHEAP_WRITE_TIME
-from ostraka.node.scheduling.scheduler import BYSTANDER_MEMORY, CHEAP_CALL_TIME, LONG_TURN_TIME
+from ostraka.node.scheduling.accounts import CAP_BURST, Flow
+from ostraka.node.scheduling.apply_costs import CHEAP_WRITE_TIME, LONG_REST_FACTOR
+from ostraka.node.scheduling.scheduler import BYSTANDER_MEMORY, CHEAP_CALL_TIME, LONG_TURN_TIME, MAX_STREAK
 from ostraka.server.admission.gate import CHECK_INTERVAL, Applicant, Gate
 from ostraka.server.rpc.backpressure import has_unread_reply
 from ostraka.server.rpc.calls import Rpc
@@ -21,7 +21,7 @@ from ostraka.transport.http2.server import ServerCall
 if TYPE_CHECKING:
     from ostraka.server.rpc.member import Member
 
-LONG_READS_PER_CALLER: Final = 4  # More at a time would only end later, and hold more memory.
+LONG_READS_PER_CALLER: Final = 2  # More at a time would only end later, and hold more memory.
 MAX_LONG_READS: Final = 8  # Of all callers together.
 MAX_READ_SEATS: Final = 32  # The others are for short reads, and for times when long ones wait for other nodes.
 MAX_KNOWN_RANGES: Final = 1000
@@ -31,6 +31,7 @@ MAX_LARGE_REQUEST_BYTES = 8 << 20
 assert Settings().max_uncommitted >= 8 * MAX_LARGE_REQUEST_BYTES, "the leader also gets the other members' requests"
 
 UNKNOWN_WRITE_TIME: Final[Duration] = MILLISECOND // 2  # The least estimate for a flow without a recent measurement.
+MAX_SCAN_REQUEST_BYTES: Final = 2 << 10  # A costly write up to this size scans a range, instead of bringing data.
 ESTIMATE_LIFETIME: Final[Duration] = SECOND
 MAX_WRITE_BACKLOG: Final[Duration] = 200 * MILLISECOND  # The estimated time of all costly writes in progress.
 
@@ -75,7 +76,7 @@ class LongReads(Gate):
 
     def has_room(self, applicant: Applicant, now: Instant) -> bool:
         account = applicant.flow.account
-        if self.used >= MAX_READ_SEATS or account.capped_until > now:
+        if self.used >= MAX_READ_SEATS or (account.capped_until > now + CAP_BURST):
             return False
         if applicant.is_light:
             return True
@@ -85,8 +86,10 @@ class LongReads(Gate):
         own = self.used_by.get(account, 0) + account.conversions
         if own < LONG_READS_PER_CALLER and self.used < (MAX_LONG_READS if own else 2 * MAX_LONG_READS):
             return True
-        is_idle = self.host.scheduler.is_idle and now - self._last_admitted >= CHEAP_CALL_TIME
-        return is_idle and self.used < MAX_READ_SEATS - MAX_LONG_READS and not self._memory.is_scarce
+        # The seats may belong to reads that wait for other nodes, or to very long ones.
+        interval = CHEAP_CALL_TIME if self.host.scheduler.is_idle else MAX_STREAK
+        has_spare = self.used < MAX_READ_SEATS - MAX_LONG_READS and not self._memory.is_scarce
+        return has_spare and now - self._last_admitted >= interval
 
     def is_ready(self, applicant: Applicant) -> bool:
         return not has_unread_reply(applicant.call.connection)
@@ -116,6 +119,7 @@ class CostlyWrites(Gate):
         if _estimate(flow, now) < CHEAP_WRITE_TIME:
             return True
         applicant = Applicant(rpc.call, flow, begin, rpc.refuse_for_shortage)
+        applicant.request_bytes = rpc.size
         is_cheap = (flow.write_time if flow.write_measured else flow.account.write_time) < CHEAP_CALL_TIME
         applicant.is_light = is_cheap and flow.is_light(now)
         return self.enter(applicant)
@@ -129,11 +133,13 @@ class CostlyWrites(Gate):
             return True
         if self.used >= MAX_WRITE_BACKLOG * (1 if own else 2):
             return False
-        if now - self._free_at > MAX_WRITE_BACKLOG:  # The clients of other members must not starve this one's.
-            return True
-        if costs.backlogs:
+        if now - self._free_at > MAX_WRITE_BACKLOG + 4 * LONG_REST_FACTOR * estimate:
+            return True  # The clients of other members must not starve this one's.
+        measured = flow.account.write_measured
+        is_guess = not measured or now - measured > ESTIMATE_LIFETIME
+        if costs.backlogs or (is_guess and own > estimate):
             return False
-        rest = self._rest_after(costs.costly_time, estimate, now)
+        rest = self._rest(estimate > CHEAP_CALL_TIME and applicant.request_bytes <= MAX_SCAN_REQUEST_BYTES, now)
         if not rest or (applicant.is_light and flow.account.is_light(now)):
             return self._free_at <= now + LONG_TURN_TIME
         return max(self._free_at, costs.costly_ended + rest) <= now
@@ -142,14 +148,14 @@ class CostlyWrites(Gate):
         applicant.size = estimate = _estimate(applicant.flow, now)
         self._free_at = max(self._free_at, now - CHECK_INTERVAL) + estimate
 
-    def _rest_after(self, took: Duration, estimate: Duration, now: Instant) -> Duration:
+    def _rest(self, is_long_scan: bool, now: Instant) -> Duration:
         """The time that is left to bystanders after applying costly writes. Those of other members wait for it, too."""
         host = self.host
         if not host.scheduler.has_bystander(now) and now - host.apply_costs.foreign_write_at > BYSTANDER_MEMORY:
             return 0
-        # A write can't be interrupted. Most calls of a bystander miss long ones only if these get under half the time.
-        is_overloaded = self.queue.size > 0 and now - self.crowded_since > SECOND
-        return 2 * took if is_overloaded and estimate > CHEAP_CALL_TIME else took // 4
+        if is_long_scan and self.queue.size and now - self.crowded_since > SECOND:
+            return LONG_REST_FACTOR * host.apply_costs.costly_burst
+        return host.apply_costs.costly_time // 4
 
 
 def _estimate(flow: Flow, now: Instant) -> Duration:
@@ -237,11 +243,14 @@ class SlowedWrites(Gate):
 class CappedCalls(Gate):
     """The calls of accounts that have used up their caps."""
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, member: Member, long_reads: LongReads) -> None:
         super().__init__(member.host, "an operator has capped this caller", member.request_timeout)
+        self._long_reads: Final = long_reads
 
     def has_room(self, applicant: Applicant, now: Instant) -> bool:
-        return applicant.flow.account.capped_until <= now
+        # Reads that have passed come first. Otherwise, the first pieces of new ones would use up the cap.
+        account = applicant.flow.account
+        return account.capped_until <= now and account not in self._long_reads.queue.heavy.accounts
 
 
 class Gates:
@@ -252,7 +261,7 @@ class Gates:
         self.long_reads: Final = LongReads(member)
         self.costly_writes: Final = CostlyWrites(member)
         self.large_requests: Final = LargeRequests(member)
-        self.capped_calls: Final = CappedCalls(member)
+        self.capped_calls: Final = CappedCalls(member, self.long_reads)
         self._slowed: dict[str, SlowedWrites] = {}
         member.on_stop.append(self._stop)
 

@@ -58,6 +58,9 @@ from ostraka.transport.http2.stream import MAX_UNSENT_BYTES
 COLD_ROWS: Final = 4
 """Rows between two readings of the clock while reads go to the disk, since each row may wait for it."""
 
+WARM_ROWS: Final = ROWS_PER_TURN // 2
+"""The same at other times. A stream's page is a part of its reply, and stays whole."""
+
 MAX_PAGE_ROWS: Final = 4 * ROWS_PER_TURN
 """Maximum number of rows in a page while its turn has time left. A part of a stream has only `ROWS_PER_TURN`."""
 
@@ -325,7 +328,7 @@ class _RangeRead:
         """The number of rows after which the page checks again if its turn has time left."""
         prefetcher = self._member.host.store.prefetcher
         is_cold = prefetcher is not None and prefetcher.is_cold(self.call.connection.now)
-        rows = min(COLD_ROWS if is_cold else ROWS_PER_TURN, self._page_rows)
+        rows = min(COLD_ROWS if is_cold else ROWS_PER_TURN if self._is_stream else WARM_ROWS, self._page_rows)
         self._page_rows -= rows
         return rows
 

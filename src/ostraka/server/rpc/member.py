@@ -54,7 +54,7 @@ class Member:
     raises_alarms = True  # False on a data node, which only reports its lack of space: see `DiskSpaceMonitor`.
     disk_headroom = 0  # Bytes by which the state can grow before the disk is full: see `DiskSpaceMonitor`.
     full_members: tuple[NodeId, ...] = ()  # The members without disk space: see `DiskSpaceMonitor`.
-    slow_call_time: Duration = 1 << 60
+    slow_call_time: Duration = 0
     # Gets each unary call that took at least that time, with its gRPC status and its duration.
     on_slow_call: Callable[[Rpc, int, Duration], None] | None = None
 

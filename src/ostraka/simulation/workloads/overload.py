@@ -62,7 +62,7 @@ KINDS: Final = (
     Carelessness("lists", "", "Range", etcd.RangeRequest(**_ALL), 0.7),
     Carelessness("sharded lists", SHARDED, "Range", etcd.RangeRequest(**_ALL), 0.7),
     Carelessness("puts with a count", "", "Txn", _COUNTED, 0.9 * OVERLOAD_FACTOR),
-    Carelessness("puts that compare a range", "", "Txn", _GUARDED, 0.2),  # See `CostlyWrites._rest_after`.
+    Carelessness("puts that compare a range", "", "Txn", _GUARDED, 0.15),  # See `LONG_REST_FACTOR`.
     Carelessness("lists in a Txn", "", "Txn", etcd.TxnRequest(success=[{"request_range": _ALL}]), 0.7),
     Carelessness("sharded puts with a count", SHARDED, "Txn", _COUNTED, 0.9 * OVERLOAD_FACTOR),
 )

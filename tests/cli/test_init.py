@@ -1,6 +1,5 @@
 """`ostraka init` without a cluster: its files, their renewal, and the files of clients."""
 
-import re
 import shutil
 from pathlib import Path
 
@@ -14,6 +13,7 @@ from ostraka.client import AsyncClient
 from ostraka.client.environment import defaults
 from ostraka.errors import ConfigurationError, NotExecuted
 from ostraka.transport.revoked_keys import read_revoked
+from tests.deploy.shipped import image_variables
 
 ADMIN = "cluster/admin/client.yaml"
 
@@ -73,11 +73,15 @@ def test_a_certificate_of_another_cluster_is_not_renewed():
     assert main(["init", "--renew"]) == 2 and contents() == before
 
 
-def test_the_variables_of_the_image_leave_a_folder_its_tls():
-    text = (Path(__file__).parents[2] / "deploy/Containerfile").read_text()
-    image = dict(re.findall(r"((?:ETCD|OSTRAKA)_\w+)=(\S+)", text))
-    config, warnings = configure(["--config-file", "cluster/n1/ostraka.yaml"], image)
-    assert config.listen_client_urls == ("https://0.0.0.0:2379",) and config.data_dir == Path("/data/member")
+def test_the_image_overrides_nothing_in_a_folder():
+    flags = ["--config-file", "cluster/n1/ostraka.yaml"]
+    assert configure(flags, image_variables()) == configure(flags, {})
+
+
+def test_variables_leave_a_folder_its_tls():
+    plain = {f"ETCD_{name}_CLIENT_URLS": "http://localhost:2379" for name in ("LISTEN", "ADVERTISE")}
+    config, warnings = configure(["--config-file", "cluster/n1/ostraka.yaml"], plain)
+    assert config.listen_client_urls == ("https://0.0.0.0:2379",)
     assert config.advertise_client_urls == ("https://db1.example:2379",)
     assert sum("would turn off the TLS" in each for each in warnings) == 2
 

@@ -9,6 +9,7 @@ import argparse
 import os
 import re
 import shlex
+import shutil
 import socket
 import subprocess
 import sys
@@ -18,8 +19,13 @@ from pathlib import Path
 
 import pytest
 
+from ostraka.api import etcd
+from ostraka.api.services import MIRROR_STATUS
+from ostraka.cli.__main__ import main
+from ostraka.cli.command_table import TOP_LEVEL, Group
 from ostraka.cli.serve.command import configure
 from ostraka.client import Client
+from ostraka.errors import ConfigurationError
 from ostraka.harness.cluster import Cluster
 from tests.certificates import Authority
 from tests.deploy.shipped import ROOT, documented_commands, image_command, image_instructions, image_variables
@@ -83,9 +89,60 @@ def test_the_variables_of_a_container_replace_the_urls_of_the_image(prefix: str)
     assert config.listen_client_urls == config.advertise_client_urls == ("https://127.0.0.1:1",) and not warnings
 
 
-def test_a_data_directory_that_the_image_overrides_causes_a_warning() -> None:
-    _, warnings = configure([], image_variables() | {"ETCD_DATA_DIR": "/var/lib/etcd"})
+def test_a_data_directory_that_a_variable_overrides_causes_a_warning() -> None:
+    _, warnings = configure([], {"OSTRAKA_DATA_DIR": "/data/member", "ETCD_DATA_DIR": "/var/lib/etcd"})
     assert warnings == ["OSTRAKA_DATA_DIR is '/data/member', and overrides ETCD_DATA_DIR, which is '/var/lib/etcd'"]
+
+
+@pytest.mark.parametrize("source", ["ETCD_DATA_DIR", "ETCD_CONFIG_FILE", "OSTRAKA_DATA_DIR"])
+def test_data_is_where_the_user_put_it_unless_an_earlier_image_has_overridden_that(source: str, tmp_path: Path) -> None:
+    own, default, file = tmp_path / "own", tmp_path / "default", tmp_path / "file"
+    file.write_text(f"data-dir: {own}")
+    variables = image_variables() | {"OSTRAKA_DEFAULT_DATA_DIR": str(default)}
+    variables[source] = str(file if "FILE" in source else own)
+    assert configure([], variables)[0].data_dir == own
+    default.mkdir()
+    (default / "identity").touch()
+    assert configure([], variables)[0].data_dir == (own if source == "OSTRAKA_DATA_DIR" else default)
+    own.symlink_to(default)
+    assert configure([], variables)[0].data_dir == own
+
+
+def test_the_data_of_an_earlier_image_is_found_and_moved_as_the_doctor_says(tmp_path: Path) -> None:
+    own, default, log = tmp_path / "own", tmp_path / "default", tmp_path / "log"
+    variables = image_variables() | {"OSTRAKA_DEFAULT_DATA_DIR": str(default), "ETCD_DATA_DIR": str(own)}
+    script, installed = image_instructions("COPY")[-1].split()
+    with isolated([str(ROOT / script)], variables | {"OSTRAKA_DATA_DIR": str(default)}, log) as member:
+        beside(member, "put", "key", "value")
+    with isolated([image_command()[0], installed], variables, log) as member:
+        until(lambda: f"copy all files of {default} into {own}" in beside(member, "nodes"), "there is a finding")
+    shutil.copytree(default, own)
+    with pytest.raises(ConfigurationError, match="both have data"):
+        configure([], variables)
+    with isolated(image_command(), variables | {"OSTRAKA_DATA_DIR": str(own)}, log) as member:
+        assert beside(member, "get", "key") == "key\nvalue\n"
+
+
+def test_the_image_has_each_command_that_a_finding_names() -> None:
+    texts = [path.read_text() for path in (ROOT / "src/ostraka").rglob("*.py")]
+    advice = "".join(text for text in texts if re.search(r"\b(Problem|Finding)\(", text))
+    assert not re.findall(r"`etcd[cu]tl .*", advice) and "`ostraka defrag`" in advice
+    for name, word in re.findall(r"`ostraka ([a-z-]+) ?([a-z-]*)", advice):
+        command = TOP_LEVEL.commands[name]
+        assert not isinstance(command, Group) or word in ("", *command.commands)
+
+
+def test_alarms_are_cleared_and_nodes_defragmented_without_etcdctl(tmp_path: Path, capsys) -> None:
+    with Cluster(tmp_path, 1, flags=FAST) as cluster:
+        cluster.start()
+        options = f"--endpoints={cluster.endpoints[0]}", f"--timeout={WHILE_STARTING}"
+        with Client(cluster.endpoints, timeout=WHILE_STARTING) as client:
+            until(lambda: client.call(MIRROR_STATUS, etcd.MirrorStatusRequest()).command_version > 1, "it has alarms")
+            alarm = etcd.AlarmRequest(action="ACTIVATE", memberID=10, alarm="CORRUPT")
+            client.call("/etcdserverpb.Maintenance/Alarm", alarm)
+        for command in ("alarm list", "alarm disarm", "alarm list", "defrag"):
+            assert main([*command.split(), *options]) == 0
+        assert capsys.readouterr().out == 2 * "member a: CORRUPT\n" + f"{cluster.endpoints[0]} is defragmented\n"
 
 
 def test_the_unit_is_installed_and_started_as_its_first_lines_say(tmp_path: Path) -> None:

@@ -30,6 +30,7 @@ KINDS: Final = {
     "settings": "the nodes have different settings",
     "clock": "the clocks differ",
     "space": "a disk or quota is nearly full",
+    "data_dir": "a node's data is not in its configured directory",
     "certificate": "a certificate ends soon, or has ended",
     "backup_failed": "the last regular backup has failed",
     "backup_disk": "regular backups are on the disk of a member's data",
@@ -68,12 +69,12 @@ _CONDITIONS: Final = {
 _ALARMS: Final = {
     "NOSPACE": (
         "the disk or the quota of a member is full, so puts are refused",
-        "delete keys, run `ostraka compaction` and `etcdctl defrag`; or delete other files, or raise the quota",
+        "delete keys, run `ostraka compaction` and `ostraka defrag`; or delete other files, or raise the quota",
     ),
     "CORRUPT": (
         "the data of members differ, or `ostraka mirror switch` has stopped this cluster, so all writes are refused",
         "after a switch, keep the alarm, and follow `ostraka mirror status` at the new cluster. Otherwise "
-        "remove the member with the wrong data, run `etcdctl alarm disarm`, and add the member again",
+        "remove the member with the wrong data, run `ostraka alarm disarm`, and add the member again",
     ),
 }
 

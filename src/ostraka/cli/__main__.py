@@ -50,6 +50,8 @@ def _run(path: str, group: Group, words: list[str]) -> int:
 
         print(f"ostraka {ostraka.__version__}{', compiled' if ostraka.is_compiled() else ''}")
         return 0
+    if group is TOP_LEVEL and os.path.basename(name) == "etcd":  # As in `docker run IMAGE /usr/local/bin/etcd`.
+        name = "serve"
     command = group.commands.get(name)
     if command is None:
         print(f"{path}: there is no command {name!r}; {_advice(path, group, name)}", file=sys.stderr)

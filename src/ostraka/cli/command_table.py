@@ -167,6 +167,14 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
             "update": Command("commands.admin.member.update_node", "change the peer URLs of a member or data node"),
         },
     ),
+    "defrag": Command("commands.admin.maintenance.defrag", "return the space of compacted data to the disks"),
+    "alarm": Group(
+        "list or clear the alarms that stop writes",
+        {
+            "list": Command("commands.admin.maintenance.list_alarms", "list the active alarms"),
+            "disarm": Command("commands.admin.maintenance.disarm", "clear all alarms"),
+        },
+    ),
     "move-leader": Command("commands.admin.member.move_leader", "transfer the leadership to another member"),
     "backup": Group(
         "save, verify and restore a whole cluster, in a directory or in S3",

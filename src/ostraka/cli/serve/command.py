@@ -17,7 +17,7 @@ import msgspec
 from ostraka import __version__
 from ostraka.cli.serve.auth_token import read_auth_token
 from ostraka.cli.serve.flags import GATES, IGNORED, IGNORED_NOTES, UNSUPPORTED, UNSUPPORTED_GATES, usage
-from ostraka.cli.serve.settings import TRUE, Setting, duration, normal, number, read_settings
+from ostraka.cli.serve.settings import DEFAULT_PREFIX, TRUE, Setting, duration, normal, number, read_settings
 from ostraka.errors import ConfigurationError
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
@@ -59,7 +59,7 @@ def run(arguments: Sequence[str]) -> int:
         if question:
             print(usage() if question == "help" else _versions())
             return 0
-        config = build(settings, warnings)
+        config = _with_earlier_data(build(settings, warnings), settings, os.environ)
         logs.start(config.log_level, config.log_format, config.log_outputs)
     except ConfigurationError as error:
         print(f"ostraka serve: {error}", file=sys.stderr)
@@ -89,7 +89,31 @@ def configure(arguments: Sequence[str], environment: Mapping[str, str]) -> tuple
     """The configuration from these flags and environment variables, and the warnings. Raises ConfigurationError."""
     warnings: list[str] = []
     settings, _ = read_settings(arguments, environment, warnings)
-    return build(settings, warnings), warnings
+    return _with_earlier_data(build(settings, warnings), settings, environment), warnings
+
+
+def _with_earlier_data(
+    config: ServerConfig, settings: Mapping[str, Setting], environment: Mapping[str, str]
+) -> ServerConfig:
+    """Keep using the image's data directory if it has the data. Up to 0.5.0, it outranked a file and ETCD_DATA_DIR."""
+    default = environment.get(f"{DEFAULT_PREFIX}DATA_DIR")
+    if not default or settings["data-dir"].source in ("--data-dir", "OSTRAKA_DATA_DIR"):
+        return config
+    from ostraka.server.process.bootstrap import is_new  # Wrong settings are reported without loading the server.
+
+    earlier = msgspec.structs.replace(config, data_dir=Path(default), unused_data_dir=config.data_dir)
+    try:
+        if is_new(earlier) or (config.data_dir.exists() and config.data_dir.samefile(default)):
+            return config
+        if is_new(config):
+            return earlier
+        problem = "both have data"
+    except OSError as error:
+        problem = f"one of them can't be read: {error}"
+    raise ConfigurationError(
+        f"{settings['data-dir'].source} is {config.data_dir}, but images up to 0.5.0 have used {default}, and "
+        f"{problem}: name the one with the present data in OSTRAKA_DATA_DIR; nothing was changed"
+    )
 
 
 def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:

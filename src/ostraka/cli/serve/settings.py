@@ -1,7 +1,7 @@
 """Settings of `ostraka serve`, read from flags in Go's style, from environment variables and from a YAML file.
 
-Priority, highest first: flag, OSTRAKA_* variable, ETCD_* variable, file, default. But no variable removes the TLS of a
-file that requires users: the image sets URLs with http://.
+Priority, highest first: flag, OSTRAKA_* variable, ETCD_* variable, file, OSTRAKA_DEFAULT_* variable, default. But no
+variable removes the TLS of a file that requires users.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from ostraka.model.ids import Duration
 from ostraka.model.paths import require_local
 
 PREFIXES = ("ETCD_", "OSTRAKA_")  # Prefixes of environment variables, the lowest priority first.
+DEFAULT_PREFIX = "OSTRAKA_DEFAULT_"  # The prefix of the variables with the defaults of an image.
 CLIENT_VARIABLES = tuple(
     f"OSTRAKA_{name}" for name in ("ENDPOINTS", "CACERT", "CERT", "KEY", "USER", "PASSWORD", "CLIENT_CONFIG")
 )
@@ -38,14 +39,16 @@ def read_settings(
 ) -> tuple[dict[str, Setting], str]:
     """All settings by the name of their flag, and the question (see `parse_flags`). Raises ConfigurationError."""
     from_flags, question = parse_flags(arguments)
-    settings = {**_from_environment(environment, warnings), **from_flags}
+    defaults = _from_environment(environment, [DEFAULT_PREFIX], warnings)
+    variables = {name: text for name, text in environment.items() if not name.startswith(DEFAULT_PREFIX)}
+    settings = {**_from_environment(variables, PREFIXES, warnings), **from_flags}
     in_file: dict[str, Setting] = {}
-    if (file := settings.get("config-file")) is not None and file.text and not question:
+    if (file := (defaults | settings).get("config-file")) is not None and file.text and not question:
         from ostraka.cli.serve.config_file import read_file
 
         require_local(file.text, file.source)
         in_file = read_file(file.text)
-    for name, setting in (*in_file.items(), *settings.items()):
+    for name, setting in (*defaults.items(), *in_file.items(), *settings.items()):
         _check_kind(name, setting)
     requires_users = "require-users" in in_file and in_file["require-users"].text in TRUE
     for name in sorted(in_file.keys() & settings.keys() - from_flags.keys()):
@@ -55,7 +58,7 @@ def read_settings(
             warnings.append(f"{variable} is ignored, since it would turn off the TLS of {key}")
         elif normal(name, text) != normal(name, other) and name != "join-user":  # A password is not logged.
             warnings.append(f"{variable} is {text!r}, and overrides {key}, which is {other!r}: etcd would use the file")
-    return {**in_file, **settings}, question
+    return {**defaults, **in_file, **settings}, question
 
 
 def parse_flags(arguments: Sequence[str]) -> tuple[dict[str, Setting], str]:
@@ -96,9 +99,11 @@ def suggestion(name: str, prefix: str = "--") -> str:
     return f"; did you mean {' or '.join(prefix + other for other in near)}?" if near else "; see ostraka serve --help"
 
 
-def _from_environment(environment: Mapping[str, str], warnings: list[str]) -> dict[str, Setting]:
+def _from_environment(
+    environment: Mapping[str, str], prefixes: Sequence[str], warnings: list[str]
+) -> dict[str, Setting]:
     settings: dict[str, Setting] = {}
-    for prefix in PREFIXES:
+    for prefix in prefixes:
         for variable in sorted(environment):
             if not variable.startswith(prefix) or variable.startswith(TEST_VARIABLES) or variable in CLIENT_VARIABLES:
                 continue

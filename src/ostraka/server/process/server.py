@@ -21,6 +21,7 @@ from ostraka.errors import (
     StorageError,
 )
 from ostraka.model.ids import SECOND, NodeId
+from ostraka.node.host_core import Problem
 from ostraka.server.assembly.node import ServerNode
 from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.ports import Ports
@@ -167,6 +168,11 @@ class Server:
     async def run(self) -> str:
         """Serve until `stop` is called. Returns the reason; "" for an orderly stop."""
         self.node.start()
+        if (unused := self.config.unused_data_dir) is not None and self.config.process == 1:
+            used = self.config.data_dir
+            what = f"an earlier image has put its data into {used} instead of {unused}, so it may be on no volume"
+            advice = f"stop it, copy all files of {used} into {unused}, and start it with OSTRAKA_DATA_DIR={unused}"
+            self.host.report("data_dir", Problem(what, advice))
         if self.config.process > 1:
             await self._share_ports()
         ports, credentials = self.ports, self._client_credentials

@@ -36,6 +36,7 @@ KINDS: Final = {
     "backup_disk": "regular backups are on the disk of a member's data",
     "backup_overdue": "a regular backup is overdue",
     "restore": "a restore is incomplete",
+    "unrestored": "the cluster has begun empty, beside the backups of its lost data",
     "mirror": "this mirror lags behind, or has stopped",
     "quorum": "a keyspace has no quorum",
     "lost": "a keyspace has lost too many replicas",

@@ -28,6 +28,8 @@ def handle_hello(link: PeerConnection, frame: bytes) -> bool:
             hello = wire.decode_refusal(frame)
         elif hello.channel == wire.FOR_CLIENT and not link.is_caller and not link.hello_accepted:
             hello = wire.decode_client_hello(frame)
+        elif hello.channel == wire.NEWCOMER:
+            hello = wire.decode_newcomer_hello(frame)
         else:
             hello = wire.decode_peer_hello(frame)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
@@ -136,6 +138,8 @@ def _answer_newcomer(link: PeerConnection, hello: Hello) -> bool:
     if reason:
         return refuse(link, reason)
     if link.network.has_data():
+        if isinstance(hello, wire.NewcomerHello):
+            link.network.on_newcomer(hello)
         link.network.tell_roster(partial(_send_roster, link))
     else:
         send_hello(link, wire.NO_DATA)

@@ -32,6 +32,15 @@ async def ask_roster(url: str, hello: Hello, credentials: Credentials) -> tuple[
         return answer, roster
 
 
+async def lacks_data(url: str, hello: Hello, credentials: Credentials) -> bool:
+    """True if the node at this URL answers that it has no data. Silence is not such an answer."""
+    try:
+        await ask_roster(url, hello, credentials)
+    except OSError as error:
+        return str(error) == wire.NO_DATA
+    return False
+
+
 async def open_for_client(
     url: str, hello: wire.ClientHello, credentials: Credentials, protocol: asyncio.Protocol
 ) -> asyncio.Transport:

@@ -75,6 +75,7 @@ class TcpNetwork:
         self.data_node_url: Callable[[NodeId], str] = lambda node: ""
         # Returns the server for a client of another node; None if there is none now.
         self.serve_client: Callable[[wire.ClientHello], asyncio.Protocol | None] = lambda hello: None
+        self.on_newcomer: Callable[[wire.NewcomerHello], None] = lambda hello: None
         self.tell_roster: TellRoster = lambda tell: tell(None)
         self.has_data: Callable[[], bool] = lambda: True
         self.has_registered_disk: Callable[[], bool] = lambda: False

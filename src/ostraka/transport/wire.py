@@ -89,6 +89,13 @@ class PeerHello(Hello, frozen=True):
     signature: bytes = b""
 
 
+class NewcomerHello(PeerHello, frozen=True):
+    """The hello with the channel `NEWCOMER`. With peer URLs, it asks to be added, which earlier releases ignore."""
+
+    peer_urls: tuple[str, ...] = ()
+    token: str = ""  # Its `--initial-cluster-token`.
+
+
 FOR_CLIENT: Final = 0xFE
 """The `Hello.channel` of a `ClientHello`."""
 
@@ -343,6 +350,9 @@ decode_frame: Final = msgspec.msgpack.Decoder(AnyFrame).decode
 decode_roster: Final = msgspec.msgpack.Decoder(Roster | CertifiedRoster).decode
 """Decodes a roster. Raises `msgspec.DecodeError`."""
 decode_refusal: Final = msgspec.msgpack.Decoder(SignedRefusal).decode
+decode_newcomer_hello: Final = msgspec.msgpack.Decoder(NewcomerHello).decode
+"""Decodes a hello with the channel `NEWCOMER`. Raises `msgspec.DecodeError`."""
+
 decode_client_hello: Final = msgspec.msgpack.Decoder(ClientHello).decode
 """Decodes a hello with the channel `FOR_CLIENT`. Raises `msgspec.DecodeError`."""
 decode_peer_hello: Final = msgspec.msgpack.Decoder(PeerHello).decode

@@ -84,12 +84,12 @@ class Backup:
         """True if the two are of different clusters.
 
         Clusters with equal flags have equal ids. But a member's backups descend from each other: see `series`.
+        After `--auto-restore` they also descend from those of the lost cluster, which may have had another id.
         """
-        if self.cluster and other.cluster and self.cluster != other.cluster:
-            return True
         member, other_member = (each._name.rpartition("-")[0] for each in (self, other))
         is_related = other._name in (self._manifest.earlier or ()) or self._name in (other._manifest.earlier or ())
-        return member == other_member and self._name != other._name and not is_related
+        has_other_id = "" != self.cluster != other.cluster != ""
+        return (has_other_id or (member == other_member and self._name != other._name)) and not is_related
 
 
 class Catalog:

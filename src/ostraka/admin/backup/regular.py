@@ -1,6 +1,7 @@
 """The process that a member starts for each regular backup. It runs the ordinary save, and deletes old backups.
 
-A slow or full backup disk therefore delays no request. The output is the text for an event.
+A slow or full backup disk therefore delays no request. The output is the text for an event. The same process runs
+the ordinary restore for `--auto-restore`.
 """
 
 from __future__ import annotations
@@ -18,13 +19,15 @@ from typing import Final
 
 import msgspec
 
+from ostraka.admin.backup.lost import lost_backups
+from ostraka.admin.backup.restoring import restore_backup
 from ostraka.admin.backup.saving import ClusterSave
 from ostraka.admin.reporter import Reporter
 from ostraka.api.services import WITHOUT_HISTORY
 from ostraka.backup.low_priority import lower_priority
 from ostraka.backup.whole.locations import Directory, Location, location_of
-from ostraka.backup.whole.manifest import NEWEST_FORMAT
-from ostraka.backup.whole.schedule import JOB_VARIABLE, BackupJob, read_record
+from ostraka.backup.whole.manifest import NEWEST_FORMAT, SavedMembers
+from ostraka.backup.whole.schedule import JOB_VARIABLE, BackupJob, BackupRecord, read_record
 from ostraka.backup.whole.series import INCOMPLETE, UNFINISHED, WHOLE, Series, backup_name, file_name
 from ostraka.client import Client
 from ostraka.errors import NotExecuted, OstrakaError, Refused
@@ -89,6 +92,8 @@ def save_regular(job: BackupJob) -> str:
     with suppress(OSError):  # The store may forbid deletions.
         series.delete_unfinished(owner)
     earlier = series.ancestors(record.own, job.heard)
+    if record.unrestored or not earlier:
+        record.unrestored = _unrestored(job, earlier, record.unrestored)
     location.create(name + UNFINISHED, owner)
     try:
         record.own = [*earlier, name]
@@ -97,6 +102,8 @@ def save_regular(job: BackupJob) -> str:
             save = RegularSave(client, location, name, earlier, warnings)
             manifest = save.run()
         manifest.ostraka_backup, manifest.earlier, manifest.is_empty = NEWEST_FORMAT, earlier, save.is_empty
+        if job.flags is not None:
+            manifest.members = SavedMembers(job.flags.token, job.flags.peer_urls)
         location.create(name + (INCOMPLETE if manifest.missing else WHOLE), manifest.encode())
     finally:
         with suppress(OSError):
@@ -121,6 +128,34 @@ def save_regular(job: BackupJob) -> str:
     return "; ".join(notes)
 
 
+def _unrestored(job: BackupJob, own: list[str], known: str) -> str:
+    """The value for `BackupRecord.unrestored`. `known`: the last one."""
+    if job.flags is None or not job.founded_at:
+        return ""
+    try:
+        found = lost_backups(job.location, job.flags, own).backups
+    except OSError:  # Another cluster's files must not prevent this one's backup.
+        return known
+    return next((each.path for each in reversed(found) if each.ended.timestamp() < job.founded_at), "")
+
+
+def restore_lost(job: BackupJob) -> str:
+    """Restore the newest backup of the lost cluster, and return its description. Raises OstrakaError, OSError."""
+    assert job.flags is not None, "members give their flags"
+    warnings = _Warnings()
+    chosen = lost_backups(job.location, job.flags).choose(reporter=warnings)
+    chosen.verify(reporter=warnings)
+    with Client([job.endpoint], timeout=CALL_TIMEOUT, token=job.token) as client:
+        # Later backups descend from this one. Otherwise the next loss would find backups of two clusters.
+        BackupRecord(job.location, newest=chosen._name).write(Path(job.record))
+        try:
+            restore_backup(client, chosen, reporter=warnings)
+        except (NotExecuted, Refused):  # An operator may have chosen an older one. Then the newer ones must stay.
+            Path(job.record).unlink()
+            raise
+    return "; ".join([f"{chosen.path}, so writes after {chosen._shown_end()} are lost", *warnings.texts])
+
+
 def _shares_disk(one: Path, other: Path) -> bool:
     return one.stat().st_dev == other.stat().st_dev
 
@@ -133,13 +168,14 @@ def _end_with_member() -> None:
 def main() -> int:
     job = msgspec.json.decode(os.environ.pop(JOB_VARIABLE), type=BackupJob)
     threading.Thread(target=_end_with_member, daemon=True).start()
-    lower_priority()
+    if not job.restores:
+        lower_priority()
     try:
         if is_url(job.location):  # With a fixed name, the files of killed processes don't add up.
             tempfile.tempdir = f"{tempfile.gettempdir()}/ostraka-backup-{Path(job.record).name}"
             shutil.rmtree(tempfile.tempdir, ignore_errors=True)
             os.mkdir(tempfile.tempdir, 0o700)
-        sys.stdout.write(save_regular(job))
+        sys.stdout.write(restore_lost(job) if job.restores else save_regular(job))
     except (OstrakaError, OSError) as error:
         sys.stderr.write(str(error))
         return 1

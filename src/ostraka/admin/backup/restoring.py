@@ -83,7 +83,9 @@ class Restore:
                 "a PBFT cluster, and its users with keys, need another command: give the backup's file "
                 f"{self._parts[0].file} to `ostraka snapshot restore --consensus pbft`; nothing was done"
             )
-        if users.enabled and not (login["user"] or login["cert"] or not isinstance(login["verify"], bool)):
+        if users.enabled and not (
+            login["user"] or login["cert"] or login["token"] or not isinstance(login["verify"], bool)
+        ):
             raise ConfigurationError("the backup requires a login: give one of its users with the role root in --user")
         status = wait_for(self._client, self._target.read_status())
         if status.phase != Phase.NONE and status.source != source:

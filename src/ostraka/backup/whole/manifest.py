@@ -60,6 +60,14 @@ class SavedSettings(msgspec.Struct):
     sha256: str = ""
 
 
+class SavedMembers(msgspec.Struct):
+    """The facts by which empty members recognize a regular backup. As `Origin`, they have their own digest."""
+
+    token: str  # The `--initial-cluster-token`.
+    peer_urls: list[str]  # One of each voter.
+    sha256: str = ""
+
+
 class _Format(msgspec.Struct):
     ostraka_backup: int
 
@@ -76,6 +84,7 @@ class Manifest(_Format):
     is_empty: bool | UnsetType = UNSET  # True for a regular backup of a cluster that has never had data.
     origin: Origin | UnsetType = UNSET
     settings: SavedSettings | UnsetType = UNSET
+    members: SavedMembers | UnsetType = UNSET
 
     @property
     def failures(self) -> str:
@@ -90,12 +99,14 @@ class Manifest(_Format):
 
     def sealed(self) -> Manifest:
         """A copy with the right digests. They don't depend on the layout of the text."""
-        digest = _digest(replace(self, sha256="", origin=UNSET, settings=UNSET))
+        digest = _digest(replace(self, sha256="", origin=UNSET, settings=UNSET, members=UNSET))
         sealed = replace(self, sha256=digest)
         if self.origin:
             sealed.origin = replace(self.origin, sha256=_digest(replace(self.origin, sha256=digest)))
         if self.settings:
             sealed.settings = replace(self.settings, sha256=_digest(replace(self.settings, sha256=digest)))
+        if self.members:
+            sealed.members = replace(self.members, sha256=_digest(replace(self.members, sha256=digest)))
         return sealed
 
     def encode(self) -> bytes:

@@ -12,8 +12,16 @@ from ostraka.files import WholeFile
 JOB_VARIABLE: Final = "_OSTRAKA_BACKUP_JOB"  # Other users could read the token in a command line.
 
 
+class ClusterFlags(msgspec.Struct, frozen=True):
+    """The names of a cluster that outlast its data."""
+
+    cluster: str  # The hexadecimal id.
+    token: str
+    peer_urls: list[str]  # One of each voter.
+
+
 class BackupJob(msgspec.Struct, frozen=True):
-    """The order to save one backup."""
+    """The order to save one backup, or to restore one."""
 
     location: str
     keep: int
@@ -23,6 +31,9 @@ class BackupJob(msgspec.Struct, frozen=True):
     heard: list[str]  # The newest backup of each other member.
     endpoint: str
     token: str
+    flags: ClusterFlags | None = None
+    founded_at: float = 0  # The time when this cluster began empty. 0: unknown, or a restore or mirror has filled it.
+    restores: bool = False
 
 
 class BackupRecord(msgspec.Struct):
@@ -33,6 +44,7 @@ class BackupRecord(msgspec.Struct):
     newest: str = ""  # The last one that this member has saved.
     saved_at: float = 0.0  # The time of its last whole one.
     shares_disk: bool = False  # True if it has saved the last one to the disk of its data.
+    unrestored: str = ""  # The newest backup of a lost cluster, in whose place this one has begun empty.
 
     def write(self, path: Path) -> None:
         with WholeFile(path) as new:

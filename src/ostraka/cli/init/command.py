@@ -168,7 +168,7 @@ def _create(options: argparse.Namespace) -> None:
     service = Address(options.service.host, options.service.port or CLIENT_PORT).client_url if options.service else ""
     issuer = Issuer.create(options.backup_dir, options.days, service, earlier)
     peers = [(name, address.peer_url) for name, address in members.items()]
-    folders = {name: issuer.member(name, address, peers, "new") for name, address in members.items()}
+    folders = {name: issuer.member(name, address, peers, "auto") for name, address in members.items()}
     folders[ADMIN] = issuer.administrator(each.client_url for each in members.values())
     write_folder(options.dir, {f"{top}/{name}": data for top, files in folders.items() for name, data in files.items()})
     for name, address in members.items():

@@ -65,6 +65,8 @@ class Issuer(NamedTuple):
             "require-users": True,
             "auto-compaction-retention": "auto",
             "backup-dir": backups or f"{CONFIG_DIR}/backups",
+            "auto-join": True,
+            "auto-restore": True,
         }
         if earlier is not None:
             service = service or earlier.service

@@ -129,6 +129,8 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
         _member_config(settings, text),
         join=_optional_urls(settings, "join"),
         requires_users=text.get("require-users") in TRUE,
+        auto_join=text.get("auto-join") in TRUE,
+        auto_restore=text.get("auto-restore") in TRUE,
         holds_version=text.get("hold-command-version") in TRUE,
         zone=text.get("zone", ""),
         processes=_number(settings, "processes", 1, minimum=1),

@@ -108,6 +108,13 @@ _STORAGE = (
     Flag("backup-dir", T, "", "Directory or s3://BUCKET/PREFIX for regular backups of the cluster. Default: none."),
     Flag("backup-interval", D, "1h", "Time between regular backups."),
     Flag("backup-keep", N, "24", "Number of regular backups to keep. Older ones are deleted."),
+    Flag(
+        "auto-restore",
+        B,
+        "false",
+        "If all members start without data, restore this cluster's newest backup in --backup-dir before clients are\n"
+        "      served. Give it to all members. --initial-cluster-state new then means auto.",
+    ),
 )
 
 _MONITORING = (
@@ -289,6 +296,13 @@ _CONSENSUS = (
 )
 
 _MEMBERSHIP = (
+    Flag(
+        "auto-join",
+        B,
+        "false",
+        "Add a member that starts without data and has the cluster's token, in place of any member at its address.\n"
+        "      Give it to all members. --initial-cluster-state new then means auto.",
+    ),
     Flag(
         "strict-reconfig-check",
         B,

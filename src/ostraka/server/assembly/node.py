@@ -53,6 +53,7 @@ from ostraka.server.services.cluster.service import known_members
 from ostraka.server.services.router import router_of
 from ostraka.server.tasks.agreed_changes import AgreedChanges
 from ostraka.server.tasks.auto_compaction import AutoCompaction
+from ostraka.server.tasks.auto_restore import AutoRestore
 from ostraka.server.tasks.backup_schedule import BackupSchedule
 from ostraka.server.tasks.corruption_check import CorruptionCheck
 from ostraka.server.tasks.disk_space import DiskSpaceMonitor
@@ -233,6 +234,7 @@ class ServerNode:
         )
         self.member.gates.large_requests.scale = platform.scale
         self._configure_logins()
+        self._restore = None if platform.lost_backup is None else AutoRestore(self.member, platform.lost_backup)
         self.monitor = Monitor(
             self.member,
             config,
@@ -348,7 +350,11 @@ class ServerNode:
             return
         if self.config.corruption_checks.at_start:
             yield from self.corruption_check.check_first()
+        if self._restore is not None:
+            yield from self._restore.hear_founders()
         self.member.begin_serving()
+        if self._restore is not None and self._platform.restorer is not None:
+            yield from self._restore.run(self._platform.restorer)
         publish_keyspace_urls(self.host, self.group, self.config.advertised_keyspace_urls())
         self.monitor.check()  # Every change that a client makes from now on is an event.
         if (saver := self._platform.backup_saver) is not None:

@@ -20,7 +20,7 @@ from ostraka.errors import Corruption
 from ostraka.model.ids import SECOND
 from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.keyspaces.readiness import confirm_node, lag
-from ostraka.server.rpc.member import Member
+from ostraka.server.rpc.member import AWAITS_RESTORE, Member
 from ostraka.server.rpc.options import DEFAULT
 from ostraka.translation.refusals import NO_LEADER, STALL_REASON, TIMED_OUT
 
@@ -99,7 +99,7 @@ class Probes:
         if self.member.host.health.is_stalled:
             return f"STALLED: {STALL_REASON}"
         if not group.log_damage:
-            return self.member.unready
+            return self.member.unready or (AWAITS_RESTORE if self.member.is_founding else "")
         waits = "" if group.leader else ", and waits until the others have a leader"
         return f"RECOVERING LOG: {group.log_damage}: this member recovers its log from the others{waits}"
 

@@ -146,6 +146,7 @@ class Monitor:
         time = max(self._wall_clock(), 0) / SECOND
         backups, pressures = self._member.records.backups, self._host.backlogs.pressures()
         details = Details(time, own_problems(self._member), *self._settings, backups, pressures)
+        details = replace(details, lost_backup=self._member.records.lost_backup)
         report = Report(health, (), samples, loads, details, callers=callers, slow=slow)
         self._own.add(report)
         events, self._unsent = self._unsent, []

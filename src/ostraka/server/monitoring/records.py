@@ -52,6 +52,7 @@ class Details(msgspec.Struct, frozen=True):
     retention: Retention
     backups: BackupState | None = None
     pressures: tuple[Pressure, ...] = ()
+    lost_backup: Time = 0  # See `tasks.auto_restore`.
 
 
 class Question(msgspec.Struct, frozen=True):
@@ -122,6 +123,7 @@ class Records:
     def __init__(self, name: Callable[[NodeId], str]) -> None:
         self.of: Final[defaultdict[NodeId, NodeRecord]] = defaultdict(NodeRecord)
         self.backups: BackupState | None = None  # This node's state; None: it saves no backups.
+        self.lost_backup = 0.0  # For this node's `Details`.
         self._name: Final = name
 
     def events(self) -> list[ClusterEvent]:

@@ -94,6 +94,8 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     strict_reconfig_check: bool = True  # False: members can be added while too few others are running.
     existing: bool = False  # True for a member that joins a running cluster: it never starts a new one.
     discovers: bool = False  # True if `discovery` decides whether a member without data founds or joins.
+    auto_join: bool = False  # See `auto_join`.
+    auto_restore: bool = False  # See `tasks.auto_restore`.
     peer_tls_upgrade: bool = False  # True if members with http:// URLs are called, and these URLs change to https://.
     token: str = DEFAULT_TOKEN
     join: tuple[str, ...] = ()  # Client URLs of the cluster that this server joins as a data node.
@@ -143,6 +145,15 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def is_data_node(self) -> bool:
         return bool(self.join) or self.process > 1
+
+    @property
+    def restores_backups(self) -> bool:
+        return self.auto_restore and self.backups.directory is not None and not self.is_data_node
+
+    @property
+    def asks_before_start(self) -> bool:
+        """True if an empty member runs `discovery`. No backup is restored merely because the others are silent."""
+        return not self.is_data_node and (self.discovers or self.auto_join or self.restores_backups)
 
     @property
     def inherits_retention(self) -> bool:
@@ -330,6 +341,8 @@ def _check_engine(config: ServerConfig) -> None:
         )
     checks = config.corruption_checks != CorruptionChecks()
     for flag, number in (
+        ("auto-join", config.auto_join),
+        ("auto-restore", config.auto_restore),
         ("leader-lease", config.settings.lease),
         ("leader-priority", config.settings.priority),
         ("corrupt-check-time and the other checks for corruption", checks),

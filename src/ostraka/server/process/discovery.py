@@ -3,7 +3,7 @@
 It founds the cluster only if all other members of `--initial-cluster` answer that they have no data either, or if the
 running cluster still waits for this founder. A member that does not answer may have the data, so a majority is not
 enough. Otherwise it waits until the cluster has added it. Meanwhile it answers the same question of the others, and
-/livez, so that an orchestrator lets it wait.
+/livez, so that an orchestrator lets it wait. `auto_join` and `founding` complete this rule: see docs/decisions/0078.
 
 Evidence: tests/server/process/test_discovery.py, tests/deploy/test_deploy.py.
 """
@@ -14,22 +14,30 @@ import asyncio
 import contextlib
 import logging
 import socket
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Final
 
-from ostraka.errors import ConfigurationError, WrongIdentity
+from msgspec.structs import asdict
+
+from ostraka.errors import ConfigurationError, OstrakaError, WrongIdentity
 from ostraka.model.ids import NodeId
 from ostraka.server.connections.plain_http import read_get, text_response
 from ostraka.server.connections.sockets import bind
-from ostraka.server.process import bootstrap
+from ostraka.server.process import bootstrap, founding
 from ostraka.server.process.bootstrap import JoinInfo
 from ostraka.server.process.config import ServerConfig
 from ostraka.transport import wire
+from ostraka.transport.join_query import lacks_data
 from ostraka.transport.tcp import TcpNetwork
 from ostraka.transport.tls import uses_tls
 from ostraka.transport.urls import endpoint
 
 PROBE_TIMEOUT: Final = 5.0  # Seconds in which a probe must send its request.
+_HAS_APPLIED: Final = "members with --auto-join now add it, or log why they can't"
+
+IsEmpty = Callable[[str], Awaitable[bool]]
+"""Asks the node at a peer URL if it has no data."""
 
 log = logging.getLogger("ostraka.server")
 
@@ -37,7 +45,8 @@ log = logging.getLogger("ostraka.server")
 async def discover(config: ServerConfig, hello: wire.Hello) -> JoinInfo | None:
     """Wait until this member can start. Returns the cluster to join; None: it is a founder. Raises OstrakaError."""
     credentials = bootstrap.load_credentials(config, config.peer_tls, config.initial_advertise_peer_urls)
-    inquiry, logged = bootstrap.Inquiry(config, hello, credentials), ""
+    inquiry, logged = bootstrap.Inquiry(config, _application(config, hello), credentials), ""
+    is_empty = partial(lacks_data, hello=hello, credentials=credentials)
     with contextlib.ExitStack() as stack:
         peers = _listen(stack, config.listen_peer_urls)
         network = TcpNetwork(asyncio.get_running_loop(), hello, [*{*peers.values()}], credentials=credentials)
@@ -47,23 +56,52 @@ async def discover(config: ServerConfig, hello: wire.Hello) -> JoinInfo | None:
         stack.callback(network.close)
         for sock in {*_listen(stack, [url for url in config.listen_metrics_urls if not uses_tls(url)]).values()}:
             stack.callback((await asyncio.start_server(_answer_probe, sock=sock)).close)
-        while True:
-            joined = await inquiry.ask()
-            if joined is not None:
-                try:
-                    own_id = bootstrap.find_member(config, joined)
-                except WrongIdentity as error:
-                    reason = str(error)
-                else:
-                    return None if _is_awaited_founder(config, joined, own_id) else joined
-            elif all(inquiry.failures[url] == wire.NO_DATA for url in inquiry.urls):
-                return None
-            else:
-                reason = "it founds the cluster once all members of --initial-cluster have started without data"
-            if reason != logged:
-                logged = reason
-                log.warning("this member has no data, and waits: %s", reason)
+        while isinstance(found := await _decide(config, inquiry, is_empty), str):
+            if found != logged:
+                log.warning("this member has no data, and waits: %s", logged := found)
             await asyncio.sleep(bootstrap.JOIN_RETRY_INTERVAL)
+        return found
+
+
+def _application(config: ServerConfig, hello: wire.Hello) -> wire.Hello:
+    """The hello for the members, which with `--auto-join` asks them to add this one."""
+    if not config.auto_join:
+        return hello
+    return wire.NewcomerHello(**asdict(hello), peer_urls=config.initial_advertise_peer_urls, token=config.token)
+
+
+async def _decide(config: ServerConfig, inquiry: bootstrap.Inquiry, is_empty: IsEmpty) -> JoinInfo | str | None:
+    """Ask the others once. Returns the result of `discover`, or the reason to wait."""
+    joined = await inquiry.ask()
+    if joined is not None:
+        try:
+            own_id = bootstrap.find_member(config, joined)
+        except WrongIdentity as error:
+            return f"{_HAS_APPLIED}; without that flag: {error}" if config.auto_join else str(error)
+        if config.existing or not _is_awaited_founder(config, joined, own_id):
+            founding.end(config)  # An earlier start may have been interrupted.
+            return joined
+    elif config.existing:
+        return "it joins once a majority of the members runs"
+    elif any(inquiry.failures[url] != wire.NO_DATA for url in inquiry.urls):
+        return "it founds the cluster once all members of --initial-cluster have started without data"
+    return await _look_for_backups(config, is_empty) if config.restores_backups else None
+
+
+async def _look_for_backups(config: ServerConfig, is_empty: IsEmpty) -> str | None:
+    """Prepare `--auto-restore`. Returns the reason why this member can't found the cluster yet, or None."""
+    try:
+        lost = await asyncio.to_thread(founding.search, config)
+    except (OstrakaError, OSError) as error:
+        return f"--backup-dir may have backups of this cluster, and can't be read: {error}"
+    if others := [url for url in lost.later_voters if not await is_empty(url)]:
+        return (
+            f"the last backup names further members, which may still serve: add {', '.join(others)} to "
+            "--initial-cluster; if they are gone for good, start with --auto-restore=false, and run "
+            "`ostraka backup restore`"
+        )
+    founding.begin(config, lost.saved_at)
+    return None
 
 
 def _is_awaited_founder(config: ServerConfig, joined: JoinInfo, own_id: NodeId) -> bool:

@@ -128,7 +128,7 @@ async def _find_cluster(config: ServerConfig, join: Join | None) -> bootstrap.Jo
     """The running cluster that this member joins; None if it has data, or founds a cluster. Raises OstrakaError."""
     if join is not None:
         return await join() if bootstrap.is_new(config) else None
-    if config.discovers and bootstrap.is_new(config):
+    if config.asks_before_start and bootstrap.is_new(config):
         from ostraka.server.process.discovery import discover  # Only the first start needs it.
 
         return await discover(config, hello_of(config))

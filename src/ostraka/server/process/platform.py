@@ -26,7 +26,7 @@ from ostraka.server.assembly.platform import Platform
 from ostraka.server.auth.passwords import PasswordThread
 from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.vitals import Vitals
-from ostraka.server.process import bootstrap
+from ostraka.server.process import bootstrap, founding
 from ostraka.server.process.adoption import adopt_etcd_data
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.loop_clock import LoopClock
@@ -93,6 +93,7 @@ class ServerPlatform(Platform):
         thread = PasswordThread(loop.call_soon_threadsafe)
         closers.append(thread.close)
         self.run_in_thread = thread.run
+        self.lost_backup = founding.pending(config)
         self._ca_file: Final = config.client_tls.trusted_ca_file
         self.revoked_keys = read_revoked(self._ca_file.parent) if self._ca_file else {}
 

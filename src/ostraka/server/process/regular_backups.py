@@ -9,17 +9,23 @@ import asyncio
 import os
 import secrets
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
-from ostraka.backup.whole.schedule import JOB_VARIABLE, BackupJob, BackupRecord, read_record
+from ostraka.backup.whole.schedule import JOB_VARIABLE, BackupJob, BackupRecord, ClusterFlags, read_record
+from ostraka.database.mirror.actions import ReadMirror
 from ostraka.server.connections.listener import Listener, ProtocolDetector
+from ostraka.server.process import founding
 from ostraka.server.process.config import ServerConfig
+from ostraka.server.services.cluster.service import known_members
 from ostraka.server.tasks.backup_process import BackupProcess
+from ostraka.storage.birth_record import FILE as BIRTH_FILE
+from ostraka.storage.birth_record import Birth
 from ostraka.transport.urls import MAX_SOCKET_PATH, UNIX
 
 FOLDER: Final = "saved-backups"  # In the data directory.
@@ -27,9 +33,11 @@ SAVE_TIMEOUT: Final = 12 * 3600  # Seconds. A mount that hangs must not keep the
 
 
 class RegularBackups:
-    """Starts the processes of regular backups. Implements `BackupSaver`."""
+    """Starts the processes of regular backups. Implements `BackupSaver` and `Restorer`."""
 
-    def __init__(self, listener: Listener, config: ServerConfig) -> None:
+    def __init__(self, listener: Listener, config: ServerConfig, birth: Birth) -> None:
+        began_empty = birth.voters and not birth.index
+        self._founded_at: Final = (config.data_dir / BIRTH_FILE).stat().st_mtime if began_empty else 0
         self._listener: Final = listener
         self._config: Final = config
         self._location: Final = str(config.backups.directory)
@@ -41,7 +49,23 @@ class RegularBackups:
         return read_record(self._record, self._location)
 
     def save(self, time: float, heard: list[str], done: Callable[[str, str], None]) -> None:
-        self._task = self._listener.loop.create_task(self._save(time, heard, done))
+        self._task = self._listener.loop.create_task(self._run(self._job(time, heard), done))
+
+    def restore(self, done: Callable[[str, str], None]) -> None:
+        self._task = self._listener.loop.create_task(self._run(replace(self._job(0, []), restores=True), done))
+
+    def end_founding(self) -> None:
+        with suppress(OSError):  # The next start comes to the same result.
+            founding.end(self._config)
+
+    def _job(self, time: float, heard: list[str]) -> BackupJob:
+        """A job without its endpoint and token."""
+        config, member = self._config, self._listener.member
+        voters = [url for each in known_members(member) or () if not each.learner for url in each.peer_urls[:1]]
+        flags = ClusterFlags(f"{member.cluster_id:x}", config.token, voters)
+        founded_at = 0 if member.group.query(ReadMirror()).epoch else self._founded_at
+        own = config.name, str(self._record)
+        return BackupJob(self._location, config.backups.keep, *own, time, heard, "", "", flags, founded_at)
 
     def stop(self) -> None:
         """Abort a running backup. The next one deletes its files."""
@@ -49,14 +73,13 @@ class RegularBackups:
         if self._task is not None:
             self._task.cancel()
 
-    async def _save(self, time: float, heard: list[str], done: Callable[[str, str], None]) -> None:
-        config, access, output = self._config, self._listener.member.access, bytearray()
+    async def _run(self, job: BackupJob, done: Callable[[str, str], None]) -> None:
+        access, output = self._listener.member.access, bytearray()
         ended: asyncio.Queue[str] = asyncio.Queue()
         access.backup_token = token = secrets.token_hex()
         try:
             with self._opened:
-                own = config.name, str(self._record)
-                job = BackupJob(self._location, config.backups.keep, *own, time, heard, await self._listen(), token)
+                job = replace(job, endpoint=await self._listen(), token=token)
                 variables = {**os.environ, JOB_VARIABLE: msgspec.json.encode(job).decode()}
                 process = BackupProcess("admin.backup.regular", (), output.extend, ended.put_nowait, variables)
                 self._opened.callback(process.stop)

@@ -29,6 +29,7 @@ from ostraka.server.connections.sockets import BACKLOG
 from ostraka.server.data_nodes.joining import JOINING_FILE
 from ostraka.server.process import bootstrap
 from ostraka.server.process.allocator import reuse_large_blocks
+from ostraka.server.process.auto_join import AutoJoin
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.counters import Activity
 from ostraka.server.process.logs import ready_log
@@ -136,8 +137,10 @@ class Server:
         platform.vitals.max_connections = most
         platform.vitals.clients = self.listener.client_certificates
         network.serve_client = self.listener.serve_forwarded
+        if config.auto_join and not config.is_data_node:
+            network.on_newcomer = AutoJoin(node.member, config.token, hello_of(config), credentials).consider
         if config.backups.directory is not None:
-            platform.backup_saver = backups = RegularBackups(self.listener, config)
+            platform.backup_saver = platform.restorer = backups = RegularBackups(self.listener, config, birth)
             self._closers.append(backups.stop)
         if config.process == 1 and has_processes:
             from ostraka.server.data_nodes.processes import Processes  # Imported late to save memory.

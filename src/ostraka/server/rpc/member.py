@@ -7,6 +7,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, Final
 
 from ostraka.api.packing import Packer
+from ostraka.database.mirror.actions import ReadMirror
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.ids import Duration, Epoch, Instant, NodeId
 from ostraka.model.machine import Query, QueryAnswer
@@ -22,7 +23,15 @@ from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES, PendingCall, Rpc, T
 from ostraka.server.rpc.internal_errors import InternalErrors
 from ostraka.server.rpc.steps import CallRefused
 from ostraka.server.rpc.write_fence import WriteFence
-from ostraka.translation.refusals import LOG_RECOVERY, NO_LEADER, NOT_FOR_LEARNERS, SERVER_STOPPED, STALLED, Refusal
+from ostraka.translation.refusals import (
+    LOG_RECOVERY,
+    NO_LEADER,
+    NOT_FOR_LEARNERS,
+    SERVER_STOPPED,
+    STALLED,
+    Refusal,
+    suspended,
+)
 from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import ServerCall
 
@@ -34,6 +43,12 @@ if TYPE_CHECKING:
 
 _DIAGNOSTIC_SERVICES: Final = "/grpc.", "/ostraka.v1.Monitoring/"
 _SERVED_IF_STALLED: Final = "/grpc.", "/etcdserverpb.Maintenance/Status", "/etcdserverpb.Cluster/MemberList"
+_SERVED_BEFORE_RESTORE: Final = (
+    *_DIAGNOSTIC_SERVICES,
+    *_SERVED_IF_STALLED,
+    *("/ostraka.v1.Mirror/", "/ostraka.v1.Joining/", "/ostraka.v1.Nodes/List", "/etcdserverpb.Auth/Authenticate"),
+)
+AWAITS_RESTORE: Final = "the cluster is empty, and first restores its backup: see `ostraka doctor`"
 
 
 class ServedBy(Enum):
@@ -97,6 +112,7 @@ class Member:
         self._quota_room = quota  # Bytes that requests may still add: see `measure_quota`.
         self._admitted: list[tuple[ServerCall, int]] = []  # Calls that count for the quota, with their sizes.
         self.on_quota_reached: Final[list[Callable[[int], None]]] = []  # Called with bytes that may not fit.
+        self.is_founding = False  # True until `tasks.auto_restore` has ended.
         self.access: Final = AccessControl(host, group)
         self.id: Final = host.identity.member
         self.cluster_id: Final = host.identity.cluster
@@ -133,6 +149,8 @@ class Member:
             return "this node waits until the cluster knows its new peer address: see `ostraka node update`"
         if not self.group.leader:
             return "this member has no state yet, and waits until it knows a leader"
+        if self.is_founding:
+            return "this member waits until all others have started, and have looked for backups"
         if self.is_learner:
             return "this member catches up with the others, and waits until the leader lets it vote"
         return "this member gets its state from the others, or compares it with theirs"
@@ -163,15 +181,23 @@ class Member:
         return self.id in self.group.meta.members.learners
 
     @property
+    def awaits_restore(self) -> bool:
+        """True until an automatic restore begins. From then on, the state machine refuses clients."""
+        mirror = self.query(ReadMirror()) if self.is_founding else None
+        return mirror is not None and not mirror.epoch
+
+    @property
     def admits_all(self) -> bool:
         """True if `admission_refusal` refuses no call on the default keyspace now, as usual."""
         group, host = self.group, self.host
         return group.leader != 0 and not (
-            group.log_damage or self.is_learner or host.suspension or host.health.is_stalled
+            group.log_damage or self.is_learner or host.suspension or host.health.is_stalled or self.is_founding
         )
 
     def suspension_refusal(self, head: RequestHead) -> Refusal | None:
-        """The refusal of a call whose data another lineage puts in doubt, or None."""
+        """The refusal of a call whose data another lineage or a pending restore puts in doubt, or None."""
+        if self.is_founding and self.awaits_restore and not head.path.startswith(_SERVED_BEFORE_RESTORE):
+            return suspended(AWAITS_RESTORE)
         if not self.host.suspension or head.path.startswith(_DIAGNOSTIC_SERVICES):
             return None
         return self.served.named_by(head).suspension()

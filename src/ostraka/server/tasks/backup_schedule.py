@@ -63,12 +63,11 @@ class BackupSchedule:
         self._saver: Final = saver
         self._mirror_epoch = 0  # When the last backup began.
         self._states: Final[dict[NodeId, BackupState]] = {}  # The last one of each member, even if it has died.
-        self._shares_disk = False  # As in the `BackupRecord`.
+        self._record = BackupRecord("")
 
     def start(self) -> None:
         """Take part in the schedule until the host stops."""
-        record = self._saver.record()
-        self._shares_disk = record.shares_disk
+        self._record = record = self._saver.record()
         self._publish(BackupState(record.newest, record.saved_at))
         is_alone = len(self._member.group.meta.members.everyone()) == 1
         Task(self._member.host, self._check, every=CHECK_INTERVAL).start(MILLISECOND if is_alone else START_DELAY)
@@ -88,7 +87,8 @@ class BackupSchedule:
         host.metrics.last_backup = saved_at
         if saved_at > own.failed_at:
             host.report("backup_failed", None)
-        host.report("backup_disk", _SHARES_DISK if self._shares_disk and own.saved_at >= saved_at else None)
+        host.report("backup_disk", _SHARES_DISK if self._record.shares_disk and own.saved_at >= saved_at else None)
+        host.report("unrestored", self._unrestored())
         pause = max(min(self._interval // 10, MAX_RETRY_INTERVAL), SECOND)
         is_due = now >= max(saved_at + self._interval / SECOND, failed_at + pause / SECOND)
         is_first = member.id == min(running, key=lambda node: (running[node].failed_at, node))
@@ -98,6 +98,15 @@ class BackupSchedule:
                 self._mirror_epoch = mirror.epoch
                 self._publish(replace(own, is_saving=True))
                 spawn(host, self._save())
+
+    def _unrestored(self) -> Problem | None:
+        if not self._record.unrestored or self._member.group.query(ReadMirror()).epoch:
+            return None
+        return Problem(
+            f"this cluster has begun empty, but had data before: its last backup is {self._record.unrestored}",
+            "run `ostraka backup restore` before clients write, or else in a new cluster; to do without that data, "
+            "keep its backups in another place",
+        )
 
     def _catch_up(self) -> Waits[str]:
         """Wait until this member's data is current. Returns the reason of a failure, or ""."""
@@ -128,7 +137,7 @@ class BackupSchedule:
 
     def _ended(self, failure: str, description: str) -> None:
         host, record = self._member.host, self._saver.record()
-        self._shares_disk = record.shares_disk
+        self._record = record
         mirror = self._member.query(ReadMirror())
         if failure and mirror is not None and mirror.epoch != self._mirror_epoch:
             # A new cluster saves a backup at its start, and a restore has closed it meanwhile. It is saved after that.

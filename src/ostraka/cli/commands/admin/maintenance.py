@@ -78,7 +78,7 @@ def disarm(arguments: Sequence[str]) -> int:
     return DONE
 
 
-def _rows(reply: Any) -> list[tuple[str, str]]:
+def _rows(reply: Any) -> list[Sequence[object]]:
     return [(f"{each.memberID:x}", AlarmKind(each.alarm).name) for each in reply.alarms]
 
 

@@ -1,0 +1,97 @@
+"""`--auto-restore`: the founders of a cluster serve no client until they have restored the backup of the lost one.
+
+Each founder has looked for backups before its first start, and reports the time of its newest one. They may have
+separate directories, so each waits for the reports of all. The one with the newest backup runs the ordinary restore.
+
+Evidence: tests/process/test_empty_nodes.py. Design: docs/decisions/0078.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, Protocol
+
+from ostraka.database.commands import ReadStatus
+from ostraka.database.mirror.actions import Phase, ReadMirror
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
+from ostraka.node.host_core import Problem
+from ostraka.node.tasks.steps import Pause, Waits
+from ostraka.server.monitoring.records import trusted_details
+from ostraka.server.rpc.member import Member
+
+CHECK_INTERVAL: Final[Duration] = 50 * MILLISECOND
+RETRY_INTERVAL: Final[Duration] = 10 * SECOND
+
+_KEY: Final = "restore automatic"
+_WAITING: Final = Problem(
+    "this cluster was lost, and serves no client until its backup is restored",
+    "keep all members running, and wait",
+    outage=True,
+)
+
+
+class Restorer(Protocol):
+    """The part of a platform that restores a lost cluster."""
+
+    def restore(self, done: Callable[[str, str], None]) -> None:
+        """`done` gets the reason of a failure or "", and the description of the restored backup."""
+
+    def end_founding(self) -> None:
+        """Let later starts serve at once."""
+
+
+class AutoRestore:
+    """The wait of one founder. It begins with the construction."""
+
+    def __init__(self, member: Member, newest: float) -> None:
+        """`newest`: the time of the newest backup that this member has found; 0: none."""
+        self._member: Final = member
+        self._found: Final[dict[NodeId, float]] = {member.id: newest}
+        self._next_attempt: Instant | None = 0  # None during an attempt.
+        member.records.lost_backup = newest
+        member.is_founding = True
+
+    def hear_founders(self) -> Waits[None]:
+        """Wait until all founders have told what they have found."""
+        while not self._is_filled() and None in self._reports().values():
+            yield Pause(CHECK_INTERVAL)
+
+    def run(self, restorer: Restorer) -> Waits[None]:
+        """Wait until the backup is restored, if there is one. An operator may also restore another one."""
+        member, host = self._member, self._member.host
+        while not self._is_filled() and any((found := self._reports()).values()):
+            if _KEY not in host.problems:
+                host.report(_KEY, _WAITING)
+            is_chosen = member.id == max(sorted(found), key=lambda node: found[node] or 0)
+            if is_chosen and self._next_attempt is not None and host.clock.now() >= self._next_attempt:
+                self._next_attempt = None
+                restorer.restore(self._ended)
+            yield Pause(CHECK_INTERVAL)
+        while self._next_attempt is None:  # The first regular backup needs the same socket.
+            yield Pause(CHECK_INTERVAL)
+        restorer.end_founding()
+        host.report(_KEY, None)
+        member.is_founding = False
+
+    def _reports(self) -> dict[NodeId, float | None]:
+        group = self._member.group
+        for node, details in trusted_details(self._member.records.of, group).items():
+            self._found.setdefault(node, details.lost_backup)
+        return {node: self._found.get(node) for node in group.meta.members.voters}
+
+    def _is_filled(self) -> bool:
+        """True if a restore has ended, or if none can begin any more."""
+        member, mirror = self._member, self._member.group.query(ReadMirror())
+        if mirror.phase is not Phase.NONE:
+            return not mirror.restores
+        has_keys = member.group.query(ReadStatus()).revision > 1
+        return bool(has_keys or member.keyspaces.known() or member.buckets.known().buckets)
+
+    def _ended(self, failure: str, description: str) -> None:
+        host = self._member.host
+        self._next_attempt = host.clock.now() + RETRY_INTERVAL
+        if failure:
+            advice = "correct that, or give `ostraka backup restore` the manifest of a backup"
+            host.report(_KEY, Problem(f"the automatic restore fails: {failure}", advice, outage=True))
+        else:
+            host.timeline.record("backup", f"the lost cluster is restored from {description}", True)

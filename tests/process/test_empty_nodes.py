@@ -1,0 +1,153 @@
+"""The rule for a member without data: it joins, restores, or founds. (docs/decisions/0078)"""
+
+import asyncio
+import json
+import shutil
+from contextlib import closing, suppress
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from ostraka.admin import Catalog
+from ostraka.cli.serve.command import configure
+from ostraka.errors import NotExecuted, OstrakaError
+from ostraka.server.process import discovery, founding
+from ostraka.server.process.server import hello_of
+from ostraka.transport.join_query import ask_roster
+from ostraka.transport.tls import Credentials
+from tests.conftest import CONSENSUS
+from tests.process.recorder import until
+from tests.process.secured import Nodes, address, client_at, init, run
+from tests.timeouts import WHILE_STARTING
+
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.timeout(400),
+    pytest.mark.skipif(CONSENSUS != "raft", reason="`init` sets up the default engine"),
+]
+
+N1, N2, N3 = ALL = [f"cluster/n{number}" for number in (1, 2, 3)]
+
+
+@pytest.fixture
+def nodes(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with closing(Nodes()) as running:
+        yield running
+
+
+def lose(nodes, *folders):
+    nodes.kill(*folders)
+    for each in folders:
+        shutil.rmtree(f"{each}/data")
+
+
+def first_answer(folder):
+    """The value of `key` in the first read that this member answers."""
+    found = []
+
+    def is_answered():
+        with suppress(OstrakaError), client_at(folder) as client:
+            found.append(client.get("key"))
+        return bool(found)
+
+    until(is_answered, f"{folder} serves")
+    return found[0] and found[0].value
+
+
+def filled_backups():
+    return [each for place in Path().glob("cluster/*/backups") for each in Catalog(place).backups if not each.is_empty]
+
+
+def save_now(nodes, folder):
+    """Let the only member save a backup with its present data."""
+    nodes.kill(folder)
+    nodes.launch(folder, "--backup-interval=3s")
+    until(lambda: bool(filled_backups()), "a backup is saved")
+
+
+def config_of(folder):
+    return configure([f"--config-file={folder}/ostraka.yaml"], {})[0]
+
+
+def has_finding(capfd, text):
+    capfd.readouterr()
+    code = run("doctor -o json")
+    return code == 1 and any(text in each["what"] for each in json.loads(capfd.readouterr().out)["findings"])
+
+
+def test_a_sole_member_reports_its_lost_data_and_stays_closed_until_a_backup_is_restored(nodes, capfd):
+    init(address())
+    nodes.start(N1)
+    assert run("put key saved") == 0
+    save_now(nodes, N1)
+    lose(nodes, N1)
+    other = replace(config_of(N1), token="another cluster")
+    assert founding.search(config_of(N1)).saved_at and not founding.search(other).saved_at
+    nodes.launch(N1, "--auto-restore=false")
+    nodes.wait(N1)
+    until(lambda: has_finding(capfd, "has begun empty, but had data before"), "the loss is reported")
+
+    lose(nodes, N1)
+    shutil.copytree(f"{N1}/backups", "copy")
+    for path in Path(N1, "backups").glob("*.db"):
+        path.write_bytes(b"damaged")
+    for _ in ("first start", "restart"):
+        nodes.close()
+        nodes.launch(N1)
+        until(lambda: has_finding(capfd, "the automatic restore fails"), "the failure is reported")
+        with client_at(N1) as client, pytest.raises(NotExecuted, match="first restores its backup"):
+            client.put("key", "too early")
+    assert run("backup restore copy") == 0
+    assert first_answer(N1) == b"saved"
+
+
+def test_three_members_restore_the_backup_of_one_and_replace_a_lost_disk(nodes, capfd):
+    init(" ".join(address() for _ in ALL))
+    alone = f"--initial-cluster=n2={config_of(N2).initial_advertise_peer_urls[0]}"
+    nodes.launch(N2, alone, "--backup-dir=")
+    nodes.wait(N2)
+    assert run("put key saved") == 0
+    save_now(nodes, N2)
+    lose(nodes, N2)
+    lost = filled_backups()
+
+    for each in ALL:  # They found a cluster with another id, and only n2 has backups.
+        nodes.launch(each)
+    assert [first_answer(each) for each in ALL] == [b"saved"] * 3
+    until(lambda: len(filled_backups()) > len(lost), "the new cluster has a backup")
+    place = Path(max(filled_backups(), key=lambda each: each.began).path).parent
+    assert Catalog(place).choose().cluster != lost[0].cluster
+    assert_no_founding_on_silence(place)
+
+    assert run("put key later") == run("bucket create cart --type set") == run("bucket add cart ann tea") == 0
+    lose(nodes, N3)
+    for token, reason in (("wrong", "another --initial-cluster-token"), (config_of(N3).token, "no node without data")):
+        until(lambda token=token, reason=reason: apply_for(N3, token) or reason in capfd.readouterr().err, reason)
+    nodes.launch(N3)
+    assert first_answer(N3) == b"later"
+    with client_at(N3, timeout=WHILE_STARTING) as client:
+        assert len(client.members()) == 3 and client.bucket("cart").set("ann").value() == {b"tea"}
+
+
+def apply_for(folder, token):
+    """Ask n1 to replace this member, from elsewhere. It must stay listed."""
+    config = replace(config_of(folder), token=token)
+    hello, url = discovery._application(config, hello_of(config)), config.initial_cluster["n1"][0]
+    with suppress(OSError):  # There may be an election.
+        _, roster = asyncio.run(ask_roster(url, hello, Credentials(config.peer_tls)))
+        assert config.name in [each.name for each in roster.members]
+
+
+def assert_no_founding_on_silence(place):
+    """A member that its flags leave alone waits for the members of its last backup, and for an unreadable location."""
+
+    async def is_empty(url):
+        return False
+
+    config = config_of(N1)
+    config = replace(config, data_dir=Path("unused"), initial_cluster={"n1": config.initial_cluster["n1"]})
+    for location, reason in ((place, "may still serve"), (f"{N1}/ca.crt", "can't be read")):
+        own = replace(config, backups=replace(config.backups, directory=str(location)))
+        assert reason in asyncio.run(discovery._look_for_backups(own, is_empty))

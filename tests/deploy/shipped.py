@@ -27,3 +27,9 @@ def image_variables() -> dict[str, str]:
 
 def image_command() -> list[str]:
     return [word for keyword in ("ENTRYPOINT", "CMD") for word in json.loads(image_instructions(keyword)[0])]
+
+
+def procedure(title: str) -> list[list[str]]:
+    """The commands of the manual's paragraph with this title."""
+    text = (ROOT / "docs/operate/deploying.md").read_text().partition(f"**{title}.**")[2].partition("\n**")[0]
+    return [shlex.split(line) for line in text.splitlines() if line.startswith("    ")]

@@ -15,6 +15,7 @@ import shutil
 import subprocess
 import sys
 import urllib.request
+from base64 import b64decode
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -24,9 +25,10 @@ import yaml
 
 from ostraka import __version__
 from ostraka.cli.__main__ import main
+from ostraka.cli.serve.command import configure
 from ostraka.client import Client
 from tests.certificates import Authority
-from tests.deploy.shipped import image_command, image_instructions, image_variables
+from tests.deploy.shipped import image_command, image_instructions, image_variables, procedure
 from tests.process.recorder import until
 from tests.timeouts import WHILE_STARTING
 
@@ -64,9 +66,10 @@ def pods(*settings: str, of: str = "db") -> list[Container]:
     [found] = [each for each in rendered(*settings) if each["kind"] == "StatefulSet" and each["metadata"]["name"] == of]
     [container] = found["spec"]["template"]["spec"]["containers"]
     names = [f"{found['metadata']['name']}-{number}" for number in range(found["spec"]["replicas"])]
+    variables = {each["name"]: each["value"] for each in container["env"] if "value" in each}
     domain = f"{found['spec']['serviceName']}.data.svc"
     return [
-        Container(f"{name}.{domain}", [each.replace("$(POD_NAME)", name) for each in container["args"]], {})
+        Container(f"{name}.{domain}", [each.replace("$(POD_NAME)", name) for each in container["args"]], variables)
         for name in names
     ]
 
@@ -74,7 +77,7 @@ def pods(*settings: str, of: str = "db") -> list[Container]:
 def test_the_chart_and_its_image_have_the_version_of_the_package() -> None:
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     assert chart["version"] == chart["appVersion"] == __version__
-    assert re.findall(r"image: \S+:(\S+)", yaml.dump(rendered())) == [__version__]
+    assert re.findall(r"image: \S+:(\S+)", yaml.dump(rendered())) == [__version__] * 2
 
 
 def composed() -> list[Container]:
@@ -144,29 +147,17 @@ def running(containers: Sequence[Container], directory: Path) -> Iterator[list[s
         yield [machines.endpoint(each) for each in containers]
 
 
-def procedure(title: str) -> list[list[str]]:
-    """The commands of the manual's paragraph with this title."""
-    text = (ROOT / "docs/operate/deploying.md").read_text().partition(f"**{title}.**")[2].partition("\n**")[0]
-    return [shlex.split(line) for line in text.splitlines() if line.startswith("    ")]
-
-
 def follow(title: str, machines: Machines, containers: list[Container]) -> list[Container]:
     """Run the commands of a procedure, and react as Kubernetes does. Returns the pods afterwards."""
     for words in procedure(title):
         named = {each.host.partition(".")[0]: each for each in containers}
         match words:
-            case ["kubectl", "exec", "--namespace", "data", name, "--", "ostraka", *arguments]:
-                local = [machines.local(each, named[name].host) for each in arguments]
-                assert main([*local, "--endpoints", machines.endpoint(named[name])]) == 0
             case ["kubectl", "delete", "--namespace", "data", claim, pod]:
                 each = named[pod.removeprefix("pod/")]
                 assert claim == pod.replace("pod/", "pvc/data-")
                 machines.stop(each)
                 shutil.rmtree(machines.directory / each.host)
                 machines.start(each)
-                until(lambda each=each: "has been started before" in machines.log(each).read_text(), "the pod waits")
-                with urllib.request.urlopen(f"http://{machines.address(each.host)}:2381/livez", timeout=30) as answer:
-                    assert answer.status == 200
             case ["helm", "upgrade", "db", "deploy/helm/ostraka", "--namespace", "data", "--reuse-values", *settings]:
                 containers = pods(*settings)
                 for each in reversed(containers):  # A rolling update waits until each pod is ready.
@@ -194,6 +185,10 @@ def test_the_members_form_a_cluster(containers: Any, tmp_path: Path) -> None:
             with Client([endpoint], timeout=WHILE_STARTING) as one:
                 assert one.get("key").value == b"value"
         assert len(client.members()) == 3
+        if containers is pods:
+            trim = ["node", "trim", "db=1", f"--endpoints={endpoints[0]}", f"--timeout={WHILE_STARTING}"]
+            until(lambda: main(trim) == 0, "two members are removed")
+            assert [each.name for each in client.members()] == ["db-0"] and client.put("key", "alone")
 
 
 @pytest.mark.timeout(150)
@@ -233,6 +228,9 @@ def test_data_nodes_join_by_one_number(tmp_path: Path) -> None:
         machines.await_ready(member, node)
         with Client([machines.endpoint(node)], timeout=WHILE_STARTING) as client:
             assert [each.name for each in client.members()] == ["db-0"]
+        options = f"--endpoints={machines.endpoint(member)}", f"--timeout={WHILE_STARTING}"
+        assert main(["node", "trim", "db=0", *options]) == 1
+        assert main(["node", "trim", "db=1", "db-data=0", *options]) == 0 == machines.processes[node.host].wait()
 
 
 def test_the_chart_is_valid() -> None:
@@ -304,20 +302,94 @@ def test_only_members_get_the_location_and_the_identity_for_backups() -> None:
     assert rendered("--set", "backups=null") == rendered()
 
 
-@pytest.mark.parametrize("change", ["backups.url=s3://b/p", "backups.secret=keys", "settings.backup-keep=9"])
-def test_an_upgrade_fails_if_no_member_would_get_new_settings_of_backups(tmp_path: Path, change: str) -> None:
-    def upgrade(installed: str, settings: str) -> str:
-        [running, _] = [each for each in rendered("--set", f"dataNodes=1,{installed}") if each["kind"] == "StatefulSet"]
-        (tmp_path / "running.yaml").write_text(yaml.safe_dump({"running": running}))
-        command = [tool("helm"), "template", "db", "chart", "-f", "running.yaml", "--set", f"dataNodes=1,{settings}"]
-        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False).stderr
+@pytest.fixture
+def upgrade(tmp_path: Path) -> Any:
+    """Renders the chart over an installed release. Returns the objects by kind and name, or the error."""
+    chart = shutil.copytree(CHART, tmp_path / "chart")
+    file = chart / "templates/_upgrade.tpl"  # Without Kubernetes, `lookup` is empty.
+    file.write_text(re.sub(r'lookup "\S+" "\w+" \S+', "index $.Values.global", file.read_text()))
 
-    names = (
-        shutil.copytree(CHART, tmp_path / "chart") / "templates/_names.tpl"
-    )  # Without Kubernetes, `lookup` is empty.
-    names.write_text(re.sub(r":= lookup .*", ":= .Values.running }}", names.read_text()))
-    assert "add --set rolling=members" in upgrade("", f"rolling=dataNodes,{change}")
-    assert not upgrade("", f"rolling=members,{change}") and not upgrade(change, f"rolling=dataNodes,{change}")
+    def run(installed: str, settings: str, *claims: str, ready: int = 3) -> Any:
+        found = {
+            each["metadata"]["name"]: each for each in rendered("--set", installed) if each["kind"] == "StatefulSet"
+        }
+        found["db"]["status"] = {"updatedReplicas": 3, "readyReplicas": ready}
+        objects = {"db-data": {}} | found | dict.fromkeys(claims, True)
+        (tmp_path / "installed.yaml").write_text(yaml.safe_dump({"global": objects}))
+        command = [tool("helm"), "template", "db", "chart", "-n", "data", "-f", "installed.yaml", "--set", settings]
+        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+        return done.stderr or {
+            (each["kind"], each["metadata"]["name"]): each for each in yaml.safe_load_all(done.stdout)
+        }
+
+    return run
+
+
+@pytest.mark.parametrize("change", ["backups.url=s3://b/p", "backups.secret=keys", "settings.max-txn-ops=9"])
+def test_a_change_reaches_the_members_first_whatever_rolling_says(upgrade: Any, change: str) -> None:
+    def held(installed: str, **status: int) -> list[int]:
+        found = upgrade(f"dataNodes=1,{installed}", f"dataNodes=1,rolling=dataNodes,{change}", **status)
+        sets = [found["StatefulSet", name]["spec"] for name in ("db", "db-data")]
+        return [each["updateStrategy"]["rollingUpdate"]["partition"] for each in sets]
+
+    assert held("") == held(change, ready=2) == [0, 1] and held(change) == [3, 0]
+
+
+def test_an_upgrade_removes_nodes_first_and_refuses_what_would_not_start(upgrade: Any) -> None:
+    for settings, shrinks in (("replicaCount=1,dataNodes=1", True), ("dataNodes=0", True), ("dataNodes=2", False)):
+        job = str(upgrade("dataNodes=1", settings)["Job", "db-trim"])
+        assert ("pre-upgrade" in job) == shrinks != ("--if-resolves" in job) and "pre-rollback" in job
+    assert "data-db-2 is left from a removed node" in upgrade("replicaCount=1", "replicaCount=3", "data-db-2")
+    assert "would found another cluster" in upgrade("replicaCount=1", "initialClusterState=new")
+    assert "other values of `ostraka init`" in upgrade("init.secret=files", "replicaCount=3")
+
+
+@pytest.mark.parametrize(
+    ("setting", "reason"),
+    [
+        ("backup.url=s3://b/p", "backup"),
+        ("tls.enabled=true", "enabled"),
+        ("replicaCount=0", "replicaCount"),
+        ("keyspacePorts.orders=2380", "keyspacePorts"),
+        ("settings.require-users=true", "root logs in with a certificate"),
+        ("init.release=other/db", "certificates are for other/db"),
+    ],
+)
+def test_a_wrong_value_is_reported(setting: str, reason: str) -> None:
+    with pytest.raises(subprocess.CalledProcessError) as failure:
+        rendered("--set", setting)
+    assert reason in failure.value.stderr
+
+
+def test_a_parent_chart_chooses_names_user_and_ports(tmp_path: Path) -> None:
+    shutil.copytree(CHART, tmp_path / "charts/ostraka")
+    own = {"fullnameOverride": "{{ .Release.Name }}-db", "userId": "", "keyspacePorts": {"orders": 2479}}
+    (tmp_path / "Chart.yaml").write_text("{apiVersion: v2, name: shop, version: 1.0.0}")
+    (tmp_path / "values.yaml").write_text(yaml.safe_dump({"global": {"a": 1}, "ostraka": own | {"dataNodes": 1}}))
+    text = subprocess.check_output([tool("helm"), "template", "shop", tmp_path], text=True)
+    assert all(each["metadata"]["name"].startswith("shop-db") for each in yaml.safe_load_all(text))
+    assert "runAsUser" not in text and text.count(" port: 2479") == 4 and "urls=orders=http://0.0.0.0:2479" in text
+
+
+def test_pods_get_the_output_of_init_and_its_renewal(tmp_path: Path) -> None:
+    directory, seen = tmp_path / "cluster", set()
+    values = "-f", str(directory / "values.yaml")
+    for words in ("--kubernetes=data/db", "--renew"):
+        assert main(["init", words, f"--dir={directory}"]) == 0
+        [secret] = [each["data"] for each in rendered(*values) if each["kind"] == "Secret"]
+        files = {each.name: each.read_bytes() for each in (directory / "pods").iterdir()}
+        assert {name: b64decode(text) for name, text in secret.items()} == files and "ca.key" not in files
+        seen.add(files["server.crt"])
+    flags = [each.replace("/tls/init", str(directory / "pods")) for each in pods(*values)[0].arguments[1:]]
+    config, warnings = configure(flags, image_variables())
+    assert config.requires_users and config.peer_tls.client_cert_auth and not warnings and len(seen) == 2
+    assert main(["init", "--add-member=db4", f"--dir={directory}"]) == 2
+
+
+def test_users_can_be_required_with_certificates_of_another_ca() -> None:
+    member = pods("--set", "tls.clientSecret=a,tls.rootSecret=b,settings.require-users=true")[0]
+    assert configure(member.arguments[1:], {})[0].requires_users
+    assert member.variables["OSTRAKA_CERT"] == "/tls/root/tls.crt"
 
 
 def test_the_directory_of_the_manual_is_writable_for_the_unit_the_image_and_the_chart() -> None:

@@ -49,7 +49,7 @@ LONG = (
 )
 ELSEWHERE = (
     r"dashboard: dashboard --config",  # tests/dashboard/test_certificate_login.py, with Chromium.
-    r"deploying: (helm|kubectl|--set) ",  # test_deploy.py renders the chart: they need Kubernetes.
+    r"deploying: (helm|kubectl|init --kubernetes) ",  # test_deploy.py and tests/soak/chart: they need Kubernetes.
     r"performance: (make bench|.venv/bin/python -m benchmarks)",  # tests/benchmarks/test_rows.py
 )
 

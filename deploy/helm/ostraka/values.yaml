@@ -4,21 +4,35 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Number of members: 1, 3 or 5. To change it later, see docs/operate/deploying.md.
+# The name of all objects, for ever. Default: the release's name. In a parent chart, give "{{ .Release.Name }}-db".
+fullnameOverride: ""
+
+# Certificates, users and settings: pass the values.yaml of `ostraka init --kubernetes`, which sets the first two.
+init:
+  release: ""  # NAMESPACE/NAME
+  files: {}  # The chart makes a Secret of them.
+  secret: ""  # Instead: an existing Secret with the files of the folder `pods`.
+
+# Number of members: 1, 3 or 5. An upgrade adds and removes nodes: see docs/operate/deploying.md.
 replicaCount: 3
 
-# Number of data nodes, for sharded keyspaces and buckets. To lower it, see docs/operate/deploying.md.
+# Number of data nodes, for sharded keyspaces and buckets.
 dataNodes: 0
-# With data nodes: the pods that an upgrade restarts, "members" or "dataNodes". Upgrade once with each value.
+# Only for `helm template` with data nodes: the pods that restart, "members" or "dataNodes". Apply once with each.
 rolling: members
-# With users: a secret whose key `user` has NAME:PASSWORD of a user with the role root. New data nodes need it.
+# With passwords: a secret whose key `user` has NAME:PASSWORD with the role root, to add data nodes and remove nodes.
 joinSecret: ""
 # With data nodes: the field of a pod that names its zone.
 zoneField: metadata.labels['topology.kubernetes.io/zone']
 
 # "auto": a pod with an empty volume finds out whether to found the cluster or to join it. It founds one only if all
-# pods run, and have no data. With "new", a majority is enough.
+# pods run, and have no data. With "new", a majority is enough, and nothing joins or is restored automatically.
 initialClusterState: auto
+# After the loss of a majority: the pods whose volumes survive, separated by spaces. This stops all nodes.
+recover: ""
+
+# Further ports, each for the clients of a sharded keyspace, such as orders: 2479.
+keyspacePorts: {}
 
 # Further settings of `ostraka serve`, such as quota-backend-bytes: "4294967296".
 settings: {}
@@ -33,11 +47,16 @@ backups:
   url: ""  # s3://BUCKET/PREFIX
   secret: ""  # A secret with variables for S3, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL.
   serviceAccountName: ""  # An existing account for the members, whose identity may use the bucket.
+  autoRestore: true  # Restore the newest backup if the volumes of all members are lost.
 
-# Secrets of type kubernetes.io/tls with tls.crt, tls.key and ca.crt. Without them, there is no TLS.
+# Instead of `init`: Secrets of type kubernetes.io/tls with tls.crt, tls.key and ca.crt.
 tls:
   clientSecret: ""
   peerSecret: ""
+  rootSecret: ""  # A client certificate with the CommonName root, for commands in the pods.
+
+# The user and group of all pods. "": the platform chooses them, as OpenShift does.
+userId: 10001
 
 resources:
   requests:

@@ -164,6 +164,7 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
         {
             "drain": Command("commands.admin.node.drain", "move all replicas of keyspaces away from a node"),
             "remove": Command("commands.admin.node.remove", "drain a data node, and remove it permanently"),
+            "trim": Command("commands.admin.trim.trim", "drain and remove the nodes from a number on, for the chart"),
             "update": Command("commands.admin.member.update_node", "change the peer URLs of a member or data node"),
         },
     ),

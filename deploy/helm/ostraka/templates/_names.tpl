@@ -1,19 +1,23 @@
+{{- define "ostraka.instance" -}}
+{{ with .Values.fullnameOverride }}{{ tpl . $ }}{{ else }}{{ .Release.Name }}{{ end }}
+{{- end }}
+
 {{- /* With `.data`, the names are those of the data nodes. */}}
 {{- define "ostraka.name" -}}
-{{ .Release.Name | trunc (empty .data | ternary 50 45) | trimSuffix "-" }}{{ if .data }}-data{{ end }}
+{{ include "ostraka.instance" . | trunc (empty .data | ternary 50 45) | trimSuffix "-" }}{{ if .data }}-data{{ end }}
 {{- end }}
 
 {{- define "ostraka.labels" -}}
 app.kubernetes.io/name: ostraka{{ if .data }}-data{{ end }}
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/instance: {{ include "ostraka.instance" . }}
 {{- end }}
 
 {{- define "ostraka.clientScheme" -}}
-{{ empty .Values.tls.clientSecret | ternary "http" "https" }}
+{{ or .Values.tls.clientSecret (include "ostraka.initSecret" .) | empty | ternary "http" "https" }}
 {{- end }}
 
 {{- define "ostraka.peerScheme" -}}
-{{ empty .Values.tls.peerSecret | ternary "http" "https" }}
+{{ or .Values.tls.peerSecret (include "ostraka.initSecret" .) | empty | ternary "http" "https" }}
 {{- end }}
 
 {{- define "ostraka.hosts" -}}
@@ -26,39 +30,16 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- include (first .) $root }}
 {{- if int $root.Values.dataNodes }}
 ---
-{{ include (first .) (dict "data" true "members" $root "Values" $root.Values "Release" $root.Release "Chart" $root.Chart) }}
+{{ include (first .) (dict "data" true "members" $root "Values" $root.Values "Release" $root.Release "Chart" $root.Chart "Template" $root.Template) }}
 {{- end }}
 {{- end }}
 
-{{- /* The StatefulSet whose pods an update restarts. */}}
-{{- define "ostraka.rolling" -}}
-{{- $rolling := .Values.rolling | default "members" }}
-{{- if not (has $rolling (list "members" "dataNodes")) }}
-{{- fail (printf "rolling is %v: give members or dataNodes" $rolling) }}
-{{- end }}
-{{- empty (int .Values.dataNodes) | ternary "members" $rolling }}
+{{- define "ostraka.size" -}}
+{{ empty .data | ternary .Values.replicaCount .Values.dataNodes | int }}
 {{- end }}
 
-{{- /* The settings of backups that are in use. */}}
-{{- define "ostraka.backups" -}}
-{{- $given := dict }}
-{{- range $name, $value := .Values.backups }}
-{{- if $value }}{{ $_ := set $given $name $value }}{{ end }}
-{{- end }}
-{{- range $name, $value := .Values.settings }}
-{{- if hasPrefix "backup-" $name }}{{ $_ := set $given $name $value }}{{ end }}
-{{- end }}
-{{- toJson $given }}
-{{- end }}
-
-{{- /* Only members save backups, and `--reuse-values` keeps the `rolling` of the last upgrade. */}}
-{{- define "ostraka.requireBackupsRolled" -}}
-{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "ostraka.name" .) }}
-{{- if and $running (ne (include "ostraka.rolling" .) "members") }}
-{{- if ne (dig "metadata" "annotations" "ostraka/backups" "{}" $running) (include "ostraka.backups" .) }}
-{{- fail "rolling is dataNodes, so no member would get the settings of backups: add --set rolling=members" }}
-{{- end }}
-{{- end }}
+{{- define "ostraka.firstMember" -}}
+{{ include "ostraka.clientScheme" . }}://{{ include "ostraka.name" . }}-0.{{ include "ostraka.domain" . }}:2379
 {{- end }}
 
 {{- /* The domain of the nodes: a node's host is its pod's name and this. */}}

@@ -9,7 +9,7 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels:
-      app.kubernetes.io/instance: {{ .Release.Name }}
+      app.kubernetes.io/instance: {{ include "ostraka.instance" . }}
     matchExpressions:
       - key: app.kubernetes.io/name
         operator: In

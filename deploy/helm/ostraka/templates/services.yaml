@@ -11,6 +11,10 @@ spec:
     - name: client
       port: 2379
       targetPort: client
+    {{- range .Values.keyspacePorts }}
+    - name: keyspace-{{ . }}
+      port: {{ . }}
+    {{- end }}
   selector:
     {{- include "ostraka.labels" . | nindent 4 }}
 ---
@@ -28,6 +32,10 @@ spec:
     - name: client
       port: 2379
       targetPort: client
+    {{- range .Values.keyspacePorts }}
+    - name: keyspace-{{ . }}
+      port: {{ . }}
+    {{- end }}
     - name: peer
       port: 2380
       targetPort: peer

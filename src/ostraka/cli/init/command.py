@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.cli.init import users
+from ostraka.cli.init import kubernetes, users
 from ostraka.cli.init.certificates import AUTHORITY_DAYS
 from ostraka.cli.init.cluster import connect, endpoints_of, members_of
 from ostraka.cli.init.folders import (
@@ -37,7 +37,7 @@ from ostraka.cli.request import (
 )
 from ostraka.client import Client
 from ostraka.errors import ConfigurationError, OstrakaError
-from ostraka.model.paths import s3_place
+from ostraka.model.paths import CONFIG_DIR, s3_place
 from ostraka.text import decode_text
 from ostraka.transport.urls import endpoint, ip_address
 
@@ -51,6 +51,10 @@ def run(arguments: Sequence[str]) -> int:
     try:
         if options.hosts:
             _create(options)
+        elif options.kubernetes:
+            kubernetes.create(options.dir, _new_issuer(options, options.backup_dir or ""), options.kubernetes)
+        elif kubernetes.is_used(options.dir):
+            _change_pods(options)
         else:
             _change(options, Issuer.read(options.dir / ADMIN, options.days).merged_with(options.dir))
     except OstrakaError as error:
@@ -59,6 +63,15 @@ def run(arguments: Sequence[str]) -> int:
         print(f"ostraka init: {error}; correct that, and repeat the command", file=sys.stderr)
         return NOT_DONE
     return DONE
+
+
+def _change_pods(options: argparse.Namespace) -> None:
+    if options.add_member or options.add_data_node or options.move:
+        raise ConfigurationError("this cluster runs on Kubernetes: set the chart's replicaCount or dataNodes instead")
+    try:
+        _change(options, Issuer.read(options.dir / ADMIN, options.days).merged_with(options.dir))
+    finally:  # A revocation is recorded even if the cluster does not answer.
+        kubernetes.update_values(options.dir)
 
 
 def _change(options: argparse.Namespace, issuer: Issuer) -> None:
@@ -91,6 +104,9 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         metavar="HOST",
         help=f"a member, as HOST or HOST:PORT. Clients use PORT, by default {CLIENT_PORT}, and peers the next port",
     )
+    task.add_argument(
+        "--kubernetes", type=kubernetes.release_argument, metavar="NAMESPACE/NAME", help="write values for the chart"
+    )
     task.add_argument("--add-member", type=_address, metavar="HOST", help="add a member to the running cluster")
     task.add_argument("--add-data-node", type=_address, metavar="HOST", help="write the folder of a data node")
     task.add_argument("--add-user", type=_user, metavar="NAME", help="add a user and a role for an application")
@@ -119,17 +135,19 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     if bool(options.move) != bool(options.to):
         parser.error("give --move together with --to")
-    if (options.authority or options.service) and not options.hosts:
+    if (options.authority or options.service) and not (options.hosts or options.kubernetes):
         parser.error("--authority and --service are for a new cluster: give its hosts")
     if (options.prefix and not options.add_user) or (options.keyspace and not options.prefix):
         parser.error("give --prefix ('' for all keys) only with --add-user, and --keyspace only with both")
-    if options.backup_dir and not options.hosts:
+    if options.backup_dir and not (options.hosts or options.kubernetes):
         parser.error(f"--backup-dir is for a new cluster: change it in each member's {NODE_FILE}")
     return options
 
 
 def _address(text: str) -> Address:
     """Parse HOST, HOST:PORT or [IPv6]:PORT. The port is 0 if none is given."""
+    if text.startswith("*."):
+        raise argparse.ArgumentTypeError("for the wildcard names of pods, give --kubernetes NAMESPACE/NAME instead")
     found = re.fullmatch(r"([\w-][\w.-]*|\[[\da-f:.]+\])(?::([1-9]\d{0,4}))?", text.lower(), re.ASCII)
     host, port = (found[1].strip("[]").rstrip("."), int(found[2] or 0)) if found else (text, 0)
     number = ip_address(host)
@@ -150,10 +168,20 @@ def _user(text: str) -> str:
     return _name(text)
 
 
-def _create(options: argparse.Namespace) -> None:
+def _new_issuer(options: argparse.Namespace, backups: str) -> Issuer:
     require_new(options.dir)
     if options.dir.resolve() == Path.cwd():
         raise ConfigurationError("--dir is the working directory: name a new folder")
+    s3_place(options.backup_dir or ".", "--backup-dir")  # No member would start with an invalid URL.
+    earlier = None
+    if options.authority:
+        earlier = users.with_revocations_of_its_cluster(Issuer.read(options.authority, options.days), options.authority)
+    service = Address(options.service.host, options.service.port or CLIENT_PORT).client_url if options.service else ""
+    return Issuer.create(backups, options.days, service, earlier)
+
+
+def _create(options: argparse.Namespace) -> None:
+    issuer = _new_issuer(options, options.backup_dir or f"{CONFIG_DIR}/backups")
     members: dict[str, Address] = {}
     for number, (host, given) in enumerate(options.hosts, 1):
         taken = _taken_ports(host, members.values())
@@ -161,12 +189,6 @@ def _create(options: argparse.Namespace) -> None:
         if port in taken:
             raise ConfigurationError(f"{host}:{port} is too close to another member: each needs PORT and PORT + 1")
         members[f"n{number}"] = Address(host, port)
-    s3_place(options.backup_dir or ".", "--backup-dir")  # No member would start with an invalid URL.
-    earlier = None
-    if options.authority:
-        earlier = users.with_revocations_of_its_cluster(Issuer.read(options.authority, options.days), options.authority)
-    service = Address(options.service.host, options.service.port or CLIENT_PORT).client_url if options.service else ""
-    issuer = Issuer.create(options.backup_dir, options.days, service, earlier)
     peers = [(name, address.peer_url) for name, address in members.items()]
     folders = {name: issuer.member(name, address, peers, "auto") for name, address in members.items()}
     folders[ADMIN] = issuer.administrator(each.client_url for each in members.values())

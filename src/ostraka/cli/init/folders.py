@@ -64,7 +64,7 @@ class Issuer(NamedTuple):
             "initial-cluster-token": token,
             "require-users": True,
             "auto-compaction-retention": "auto",
-            "backup-dir": backups or f"{CONFIG_DIR}/backups",
+            **({"backup-dir": backups} if backups else {}),
             "auto-join": True,
             "auto-restore": True,
         }
@@ -136,26 +136,37 @@ class Issuer(NamedTuple):
         files = self._node(name, address, {"join": endpoints, **login})
         return files | self.login("join", ROOT, JOIN_DAYS)
 
+    def pods(self, name: str, hosts: list[str], services: list[str]) -> Files:
+        """The files that all pods share. The chart adds their names and addresses."""
+        files = self._server(name, hosts, services, {})
+        files[NODE_FILE] += self.member_settings
+        return files
+
     def _node(self, name: str, address: Address, further: Mapping[str, object]) -> Files:
+        files = self._server(
+            name, [address.host], [], {"name": name, "data-dir": f"{CONFIG_DIR}/data", **_urls(address)}
+        )
+        files[NODE_FILE] += _as_yaml(further)
+        return files
+
+    def _server(self, name: str, hosts: list[str], services: list[str], place: Mapping[str, object]) -> Files:
         def security(own: str, authority: str) -> dict[str, object]:
             files = {"cert-file": f"{own}.crt", "key-file": f"{own}.key", "trusted-ca-file": f"{authority}.crt"}
             return {**_beside(files), "client-cert-auth": True}
 
         settings = {
-            "name": name,
-            "data-dir": f"{CONFIG_DIR}/data",
-            **_urls(address),
+            **place,
             "client-transport-security": security("server", "ca"),
             "peer-transport-security": security("peer", "peer-ca"),
         }
-        hosts = [address.host, endpoint(self.service)[0]] if self.service else [address.host]
+        services = [*services, endpoint(self.service)[0]] if self.service else services
         return {
-            NODE_FILE: _as_yaml({**settings, **further}),
+            NODE_FILE: _as_yaml(settings),
             **self._revoked_file(),
             "ca.crt": as_pem(self.clients.certificate),
             "peer-ca.crt": as_pem(self.peers.certificate),
-            **self.clients.issue("server", name, self.days, SERVER, hosts=hosts),
-            **self.peers.issue("peer", name, self.days, SERVER, CLIENT, hosts=[address.host]),
+            **self.clients.issue("server", name, self.days, SERVER, hosts=[*dict.fromkeys(hosts + services)]),
+            **self.peers.issue("peer", name, self.days, SERVER, CLIENT, hosts=hosts),
         }
 
     def moved(self, folder: Path, given: Address) -> tuple[Address, Address, Files]:

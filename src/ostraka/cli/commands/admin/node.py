@@ -51,7 +51,7 @@ def drain(arguments: Sequence[str]) -> int:
         with open_client(options) as client:
             reply = call_when_ready(client, f"{_SERVICE}/Drain", request, options.timeout)
             if not options.cancel and not options.no_wait:
-                _wait_until_drained(client, reply.id, options)
+                wait_until_drained(client, reply.id, options)
     except OstrakaError as error:
         return print_error(error)
     return _done(options, reply, "active" if options.cancel else "draining" if options.no_wait else "drained")
@@ -60,15 +60,21 @@ def drain(arguments: Sequence[str]) -> int:
 def remove(arguments: Sequence[str]) -> int:
     """Run `ostraka node remove NODE`. Returns the exit code."""
     options = _parser("remove", "Drain a data node, and remove it for good. Its process ends.").parse_args(arguments)
-    request = etcd.NodeRemoveRequest(node=options.node)
     try:
         with open_client(options) as client:
-            while not (reply := call_when_ready(client, f"{_SERVICE}/Remove", request, options.timeout)).removed:
-                _wait_until_drained(client, reply.id, options)
-                request.node = f"{reply.id:x}"  # Another node may have got its name meanwhile.
+            reply = remove_data_node(client, options)
     except OstrakaError as error:
         return print_error(error)
     return _done(options, reply, "removed")
+
+
+def remove_data_node(client: Client, options: argparse.Namespace) -> Any:
+    """Drain and remove `options.node`. Returns the last reply. Raises OstrakaError."""
+    request = etcd.NodeRemoveRequest(node=options.node)
+    while not (reply := call_when_ready(client, f"{_SERVICE}/Remove", request, options.timeout)).removed:
+        wait_until_drained(client, reply.id, options)
+        request.node = f"{reply.id:x}"  # Another node may have got its name meanwhile.
+    return reply
 
 
 def _parser(name: str, description: str) -> argparse.ArgumentParser:
@@ -83,7 +89,7 @@ def _done(options: argparse.Namespace, reply: Any, state: str) -> int:
     return DONE
 
 
-def _wait_until_drained(client: Client, node: int, options: argparse.Namespace) -> None:
+def wait_until_drained(client: Client, node: int, options: argparse.Namespace) -> None:
     """Print each change of the progress. Raises OstrakaError."""
     shown: list[str] = []
     unblocked_at = time.monotonic()

@@ -1,0 +1,181 @@
+{{- /* Empty if the members certainly save no backups. */}}
+{{- define "ostraka.hasBackups" -}}
+{{- $settings := merge (include "ostraka.initSettings" . | fromYaml) (.Values.settings | default dict) }}
+{{- if or (.Values.backups).url (.Values.backups).claim (get $settings "backup-dir") (.Values.init).secret }}true{{ end }}
+{{- end }}
+
+{{- /* The pod of a member, or with `.data` of a data node. */}}
+{{- define "ostraka.pod" -}}
+metadata:
+  labels:
+    {{- include "ostraka.labels" . | nindent 4 }}
+  annotations:
+    ostraka/settings: {{ include "ostraka.initSettings" . | sha256sum | quote }}  # New certificates need no restart.
+    {{- with .Values.podAnnotations }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
+spec:
+  {{- $backups := empty .data | ternary (.Values.backups | default dict) dict }}
+  {{- with $backups.serviceAccountName }}
+  serviceAccountName: {{ quote . }}
+  {{- end }}
+  {{- include "ostraka.commonPod" . | nindent 2 }}
+  terminationGracePeriodSeconds: 30
+  topologySpreadConstraints:
+    {{- range list .Values.topologyKey (dig "zoneKey" "topology.kubernetes.io/zone" .Values.AsMap) | compact | uniq }}
+    - maxSkew: 1
+      topologyKey: {{ . }}
+      whenUnsatisfiable: ScheduleAnyway
+      labelSelector:
+        matchLabels:
+          {{- include "ostraka.labels" $ | nindent 10 }}
+    {{- end }}
+  affinity:
+    podAntiAffinity:  # This also works on machines without a zone, which the rules above ignore.
+      preferredDuringSchedulingIgnoredDuringExecution:
+        - weight: 50
+          podAffinityTerm:
+            topologyKey: {{ .Values.topologyKey }}
+            labelSelector:
+              matchLabels:
+                {{- include "ostraka.labels" . | nindent 16 }}
+  containers:
+    - name: ostraka
+      {{- include "ostraka.commonContainer" . | nindent 6 }}
+      args:
+        - serve
+        - --name=$(POD_NAME)
+        - --data-dir=/data/member
+        - --listen-client-urls={{ include "ostraka.clientScheme" . }}://0.0.0.0:2379
+        - --advertise-client-urls={{ include "ostraka.clientScheme" . }}://$(POD_NAME).{{ include "ostraka.domain" . }}:2379
+        - --listen-peer-urls={{ include "ostraka.peerScheme" . }}://0.0.0.0:2380
+        - --initial-advertise-peer-urls={{ include "ostraka.peerScheme" . }}://$(POD_NAME).{{ include "ostraka.domain" . }}:2380
+        - --listen-metrics-urls=http://0.0.0.0:2381
+        {{- if .data }}
+        {{- /* The Service has no pods during a restore, which may need the room of data nodes. */}}
+        - --join={{ include "ostraka.clientScheme" . }}://{{ include "ostraka.name" .members }}.{{ .Release.Namespace }}.svc:2379,{{ include "ostraka.firstMember" .members }}
+        {{- range $option, $path := include "ostraka.login" . | fromYaml }}
+        - --join-{{ $option }}={{ $path }}
+        {{- end }}
+        {{- else }}
+        - --initial-cluster={{ include "ostraka.initialCluster" . }}
+        - --initial-cluster-state={{ .Values.initialClusterState }}
+        {{- end }}
+        {{- if include "ostraka.initSecret" . }}
+        - --config-file=/tls/init/ostraka.yaml
+        {{- else if not .data }}
+        - --initial-cluster-token={{ .Release.Namespace }}/{{ include "ostraka.instance" . }}
+        {{- end }}
+        {{- with .Values.keyspacePorts }}
+        {{- $urls := list }}
+        {{- range $keyspace, $port := . }}
+        {{- $urls = append $urls (printf "%s=%s://0.0.0.0:%v" $keyspace (include "ostraka.clientScheme" $) $port) }}
+        {{- end }}
+        - --listen-keyspace-urls={{ join "," $urls }}
+        {{- end }}
+        {{- if or (include "ostraka.requiresUsers" .) .Values.tls.rootSecret }}
+        - --client-cert-auth=true
+        {{- end }}
+        {{- if .Values.tls.clientSecret }}
+        - --cert-file=/tls/client/tls.crt
+        - --key-file=/tls/client/tls.key
+        - --trusted-ca-file=/tls/client/ca.crt
+        {{- end }}
+        {{- if .Values.tls.peerSecret }}
+        - --peer-cert-file=/tls/peer/tls.crt
+        - --peer-key-file=/tls/peer/tls.key
+        - --peer-trusted-ca-file=/tls/peer/ca.crt
+        - --peer-tls-upgrade=true
+        {{- end }}
+        {{- if or $backups.url $backups.claim }}
+        - {{ printf "--backup-dir=%s" ($backups.url | default "/mnt/backups") | quote }}
+        {{- end }}
+        {{- range $name, $value := .Values.settings }}
+        {{- /* Helm reads numbers as floats, and would write large ones as 4e+09. */}}
+        - {{ printf "--%s=%s" $name (kindIs "string" $value | ternary $value (toJson $value)) | quote }}
+        {{- end }}
+      {{- with $backups.secret }}
+      envFrom:
+        - secretRef:
+            name: {{ quote . }}
+      {{- end }}
+      env:
+        - name: POD_NAME
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.name
+        {{- /* After `--reuse-values`, a release of an older chart lacks the defaults of newer settings. */}}
+        {{- $zoneField := dig "zoneField" "metadata.labels['topology.kubernetes.io/zone']" .Values.AsMap }}
+        {{- if and (int .Values.dataNodes) $zoneField }}
+        - name: OSTRAKA_ZONE
+          valueFrom:
+            fieldRef:
+              fieldPath: {{ $zoneField }}
+        {{- end }}
+        {{- if and .data .Values.joinSecret }}
+        - name: OSTRAKA_JOIN_USER
+          valueFrom:
+            secretKeyRef:
+              name: {{ .Values.joinSecret }}
+              key: user
+        {{- end }}
+        {{- if not .data }}
+        {{- /* As variables, since an earlier image would refuse the flags. */}}
+        {{- $waitsForAll := ne .Values.initialClusterState "new" }}
+        - name: OSTRAKA_AUTO_JOIN
+          value: {{ quote $waitsForAll }}
+        - name: OSTRAKA_AUTO_RESTORE
+          value: {{ and $waitsForAll (include "ostraka.hasBackups" .) $backups.autoRestore | empty | not | quote }}
+        {{- end }}
+        {{- if include "ostraka.login" . }}
+        # For `kubectl exec … -- ostraka`.
+        - name: OSTRAKA_ENDPOINTS
+          value: https://$(POD_NAME).{{ include "ostraka.domain" . }}:2379
+        {{- include "ostraka.loginVariables" . | trim | nindent 8 }}
+        {{- end }}
+      ports:
+        - name: client
+          containerPort: 2379
+        - name: peer
+          containerPort: 2380
+        - name: metrics
+          containerPort: 2381
+        {{- range .Values.keyspacePorts }}
+        - name: keyspace-{{ . }}
+          containerPort: {{ . }}
+        {{- end }}
+      startupProbe:
+        httpGet:
+          path: /livez
+          port: metrics
+        periodSeconds: 2
+        failureThreshold: 150
+      livenessProbe:
+        httpGet:
+          path: /livez
+          port: metrics
+        periodSeconds: 10
+        timeoutSeconds: 5
+        failureThreshold: 6
+      readinessProbe:
+        httpGet:
+          path: /readyz
+          port: metrics
+        periodSeconds: 5
+        timeoutSeconds: 5
+      volumeMounts:
+        - name: data
+          mountPath: /data
+        {{- include "ostraka.commonMounts" . | nindent 8 }}
+        {{- if $backups.claim }}
+        - name: backups
+          mountPath: /mnt/backups
+        {{- end }}
+  volumes:
+    {{- include "ostraka.commonVolumes" . | nindent 4 }}
+    {{- with $backups.claim }}
+    - name: backups
+      persistentVolumeClaim:
+        claimName: {{ quote . }}
+    {{- end }}
+{{- end }}

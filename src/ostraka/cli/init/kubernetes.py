@@ -1,0 +1,87 @@
+"""`ostraka init --kubernetes`: one folder for all pods, and its files as values of the chart. (docs/decisions/0079)"""
+
+from __future__ import annotations
+
+import argparse
+import re
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import yaml
+
+from ostraka.cli.init.certificates import Files
+from ostraka.cli.init.folders import ADMIN, Issuer, write_file, write_folder
+from ostraka.cli.printing import shell_word
+from ostraka.text import decode_text
+
+PODS: Final = "pods"  # The folder of all nodes.
+VALUES_FILE: Final = "values.yaml"
+RELEASE_FILE: Final = "kubernetes"  # In the administrator's folder. It has NAMESPACE/NAME.
+FORWARDED_URL: Final = "https://localhost:2379"  # The address of `kubectl port-forward`.
+
+_ROOT_FILES: Final = "client.crt", "client.key"
+
+
+class Release(NamedTuple):
+    """An installation of the chart."""
+
+    namespace: str
+    name: str
+
+    @property
+    def url(self) -> str:
+        return f"https://{self.name}.{self.namespace}.svc:2379"
+
+    def hosts(self, *patterns: str) -> list[str]:
+        return [f"{each.format(self.name)}.{self.namespace}.svc" for each in patterns]
+
+
+def release_argument(text: str) -> Release:
+    """Parse NAMESPACE/NAME. The chart would shorten a longer name."""
+    found = re.fullmatch(r"([a-z0-9][a-z0-9-]{0,62})(?<!-)/([a-z][a-z0-9-]{0,44})(?<!-)", text)
+    if found is None:
+        raise argparse.ArgumentTypeError("give the namespace, and a release name of up to 45 characters, as data/db")
+    return Release(found[1], found[2])
+
+
+def create(directory: Path, issuer: Issuer, release: Release) -> None:
+    """Write all files of a new cluster."""
+    issuer = issuer._replace(service=issuer.service or release.url)
+    admin = issuer.administrator([FORWARDED_URL, release.url]) | {RELEASE_FILE: "/".join(release).encode()}
+    nodes, services = release.hosts("*.{}-members", "*.{}-data-nodes"), release.hosts("{}", "{}-data")
+    # The short forms, which a pod's search path completes, and the long form in the usual domain.
+    aliases = [name for each in services for name in (each.split(".")[0], each[:-4], f"{each}.cluster.local")]
+    pods = issuer.pods(release.name, nodes, [*services, *aliases, "localhost", "127.0.0.1"])
+    pods |= {name: admin[name] for name in _ROOT_FILES}
+    files = {f"{top}/{name}": data for top, each in ((ADMIN, admin), (PODS, pods)) for name, data in each.items()}
+    write_folder(directory, files | {VALUES_FILE: _values("/".join(release), pods)})
+    print(f"Keep {directory} private: it has the keys of the CAs and of root. Install the chart:")
+    _print_helm("install", directory, release, "--create-namespace")
+    print("For commands on this machine, such as --add-user, run:")
+    print(f"  kubectl port-forward --namespace {release.namespace} service/{release.name} 2379")
+
+
+def is_used(directory: Path) -> bool:
+    return (directory / ADMIN / RELEASE_FILE).exists()
+
+
+def update_values(directory: Path) -> None:
+    """Carry renewals, revocations and root's present key into the values. Raises OSError."""
+    for name in _ROOT_FILES:
+        write_file(directory / PODS / name, (directory / ADMIN / name).read_bytes())
+    release, path = decode_text((directory / ADMIN / RELEASE_FILE).read_bytes()).strip(), directory / VALUES_FILE
+    files = {each.name: each.read_bytes() for each in (directory / PODS).glob("[!.]*") if each.is_file()}
+    if not path.exists() or path.read_bytes() != _values(release, files):
+        write_file(path, _values(release, files))
+        print("Give the pods their new files:")
+        _print_helm("upgrade", directory, Release(*release.partition("/")[::2]), "--reuse-values")
+
+
+def _values(release: str, files: Files) -> bytes:
+    values = {"init": {"release": release, "files": {name: decode_text(data) for name, data in files.items()}}}
+    return f"# `ostraka init` rewrites this file from the folder {PODS}.\n{yaml.safe_dump(values)}".encode()
+
+
+def _print_helm(verb: str, directory: Path, release: Release, option: str) -> None:
+    values = shell_word(str(directory / VALUES_FILE))
+    print(f"  helm {verb} {release.name} deploy/helm/ostraka --namespace {release.namespace} {option} -f {values}")

@@ -1,0 +1,163 @@
+"""The stories of the chart. Where the manual has a procedure, they run its commands."""
+
+import re
+import threading
+from datetime import UTC, datetime
+from itertools import count
+from pathlib import Path
+
+from ostraka import __version__
+from ostraka.admin import Catalog
+from ostraka.cli.init.cluster import members_of
+from ostraka.client import Client
+from ostraka.errors import OstrakaError
+from tests.certificates import Authority
+
+RELEASE = "93dfc5ba"
+RELEASE_TAG = "0.5.0"
+SHOP = {"config": "cluster/shop/client.yaml"}
+
+
+class Load(threading.Thread):
+    """An application that puts new keys, and remembers the acknowledged ones."""
+
+    def __init__(self, cluster, **login):
+        super().__init__(daemon=True)
+        self.acknowledged, self._errors = [], 0
+        self._cluster, self._login, self._done = cluster, login, threading.Event()
+        self.start()
+
+    def run(self):
+        with Client(**self._login) as client:
+            for key in map("/shop/{}".format, count()):
+                if self._done.wait(0.1):
+                    return
+                try:
+                    client.put(key, "")
+                    self.acknowledged.append(key.encode())
+                except OstrakaError:
+                    self._errors += 1
+
+    def check(self, what, members, may_lose=()):
+        """Writes go on, all are there, and all members vote."""
+        before = len(self.acknowledged)
+        self._cluster.until(lambda: len(self.acknowledged) > before + 10, f"writes go on after {what}")
+        with Client(timeout=60, **self._login) as client:
+            missing = {*self.acknowledged} - {each.key for each in client.range(prefix="/shop/").kvs}
+            names = sorted(each.name for each in members_of(client) if not each.isLearner)
+        assert missing <= {*may_lose}, f"{what} has lost {sorted(missing)}"
+        assert names == [f"db-{number}" for number in range(members)], names
+        print(f"ok: {what}: {before} puts so far, {self._errors} new errors, {len(missing)} lost")
+        self._errors = 0
+        for key in missing:
+            self.acknowledged.remove(key)
+
+    def stop(self):
+        self._done.set()
+        self.join()
+
+
+def install(cluster, settings):
+    cluster.follow("A secure cluster", helm=["--set", settings])
+    cluster.run("ostraka init --add-user shop --prefix /shop/")
+    return Load(cluster, **SHOP)
+
+
+def fill_keyspace(cluster):
+    cluster.ostraka("keyspace create orders --sharded --groups 1")
+    cluster.ostraka("put order kept --keyspace orders")
+
+
+def scaling(cluster):
+    load = install(cluster, "replicaCount=1,userId=1000650000,keyspacePorts.orders=2479")
+    cluster.upgrade("replicaCount=3")
+    load.check("growth from 1 to 3", 3)
+    cluster.ostraka("keyspace create orders --sharded --groups 1")
+    cluster.ostraka("put order kept --endpoints https://db.data.svc:2479")
+    cluster.upgrade("replicaCount=1", fails="pre-upgrade hooks failed")
+    cluster.run("helm rollback db 1 --namespace data", fails="db-trim")
+    assert ["too few machines" in each.read_text() for each in Path("pods").glob("db-trim*")] == [True, True]
+    cluster.run("helm rollback db 2 --namespace data")
+    assert "draining" not in cluster.ostraka("nodes")
+    cluster.upgrade("init.release=,fullnameOverride=other", fails="leave the volumes behind")
+    load.check("refused changes", 3)
+    cluster.ostraka("keyspace update orders --replicas 1")
+    cluster.follow("Fewer members")
+    load.check("shrinking from 3 to 1", 1)
+    assert "kept" in cluster.ostraka("get order --keyspace orders")
+    load.stop()
+
+
+def data_nodes(cluster):
+    load = install(cluster, "replicaCount=1,dataNodes=1,rolling=dataNodes")
+    for expected in ([True, False], [True, True]):
+        cluster.upgrade("settings.max-txn-ops=200")
+        pods = map(cluster.kubelet.named, ("db-0", "db-data-0"))
+        assert ["--max-txn-ops=200" in each.container["args"] for each in pods] == expected
+    cluster.upgrade("dataNodes=0")
+    assert "db-data-0" not in cluster.ostraka("nodes")
+    cluster.upgrade("dataNodes=1", fails="left from a removed node")
+    load.check("an update and the removal of a data node", 1)
+    load.stop()
+
+
+def losses(cluster):
+    spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
+    cluster.create("PersistentVolumeClaim", "backups", spec=spec)
+    load = install(cluster, "backups.claim=backups,settings.backup-interval=45s")
+    fill_keyspace(cluster)
+    saved, moment = len(load.acknowledged), datetime.now(UTC)
+    cluster.follow("A lost volume")
+    cluster.await_ready(3)
+    load.check("the loss of one volume", 3)
+
+    [place] = Path("pods/volumes").glob("backups-*")
+    cluster.until(lambda: any(each.began > moment and not each.missing for each in Catalog(place).backups), "a backup")
+    cluster.lose(0, 1, 2)
+    unsaved = load.acknowledged[saved:]
+    cluster.await_ready(3)
+    load.check("the loss of all volumes", 3, may_lose=unsaved)
+    assert saved and "kept" in cluster.ostraka("get order --keyspace orders")
+    load.stop()
+
+
+def recovery(cluster):
+    load = install(cluster, "replicaCount=3")
+    fill_keyspace(cluster)
+    with Client("https://db-0.db-members.data.svc:2379", timeout=60, **SHOP) as survivor:
+        saved = len(load.acknowledged)
+        survivor.get("/shop/0")  # It now has all of these.
+    cluster.lose(1, 2)
+    unsaved = load.acknowledged[saved:]
+    printed = cluster.follow("Most volumes")
+    for command in re.findall(r"ostraka (keyspace \w+ orders .*)", printed):
+        cluster.ostraka(command.replace("/data/db-0/", "/data/"))
+    load.check("the loss of two volumes", 3, may_lose=unsaved)
+    assert "kept" in cluster.ostraka("get order --keyspace orders")
+    load.stop()
+
+
+def upgrade(cluster):
+    """The earlier chart has TLS, but can't require users."""
+    authority = Authority(Path("tls").absolute())
+    cert, key = authority.issue("tls", ["*.db-members.data.svc", "db.data.svc"])
+    files = {"tls.crt": cert, "tls.key": key, "ca.crt": authority.ca_file}
+    cluster.create("Secret", "tls", stringData={name: path.read_text() for name, path in files.items()})
+    cluster.run(
+        "helm install db release/deploy/helm/ostraka -n data --wait --set tls.clientSecret=tls,tls.peerSecret=tls"
+    )
+    load = Load(cluster, endpoints="https://db.data.svc:2379", ca_cert=authority.ca_file, cert=cert, cert_key=key)
+    objects = "kubectl get -n data statefulset,service,pvc,pdb -o custom-columns=:metadata.name,:metadata.uid"
+    before = cluster.run(objects)
+    assert RELEASE_TAG in cluster.ostraka("status")
+    cluster.upgrade("replicaCount=5", fails="first upgrade with the same replicaCount")
+    cluster.upgrade("backups.autoRestore=true")
+    assert cluster.run(objects) == before and __version__ in cluster.ostraka("status")
+    load.check(f"the upgrade from {RELEASE_TAG}", 3)
+    cluster.follow("A lost volume")
+    cluster.await_ready(3)
+    load.check("the loss of a volume after it", 3)
+    load.stop()
+
+
+STORIES = {each.__name__: each for each in (scaling, data_nodes, losses, recovery, upgrade)}

@@ -19,13 +19,14 @@ from typing import Final
 
 import msgspec
 
-from ostraka.admin.backup.lost import lost_backups
+from ostraka.admin.backup.catalog import Catalog
 from ostraka.admin.backup.restoring import restore_backup
 from ostraka.admin.backup.saving import ClusterSave
 from ostraka.admin.reporter import Reporter
 from ostraka.api.services import WITHOUT_HISTORY
 from ostraka.backup.low_priority import lower_priority
 from ostraka.backup.whole.locations import Directory, Location, location_of
+from ostraka.backup.whole.lost import lost_backups
 from ostraka.backup.whole.manifest import NEWEST_FORMAT, SavedMembers
 from ostraka.backup.whole.schedule import JOB_VARIABLE, BackupJob, BackupRecord, read_record
 from ostraka.backup.whole.series import INCOMPLETE, UNFINISHED, WHOLE, Series, backup_name, file_name
@@ -93,7 +94,7 @@ def save_regular(job: BackupJob) -> str:
         series.delete_unfinished(owner)
     earlier = series.ancestors(record.own, job.heard)
     if record.unrestored or not earlier:
-        record.unrestored = _unrestored(job, earlier, record.unrestored)
+        record.unrestored = _unrestored(job)
     location.create(name + UNFINISHED, owner)
     try:
         record.own = [*earlier, name]
@@ -128,22 +129,23 @@ def save_regular(job: BackupJob) -> str:
     return "; ".join(notes)
 
 
-def _unrestored(job: BackupJob, own: list[str], known: str) -> str:
-    """The value for `BackupRecord.unrestored`. `known`: the last one."""
+def _unrestored(job: BackupJob) -> str:
+    """The value for `BackupRecord.unrestored`."""
     if job.flags is None or not job.founded_at:
         return ""
-    try:
-        found = lost_backups(job.location, job.flags, own).backups
-    except OSError:  # Another cluster's files must not prevent this one's backup.
-        return known
-    return next((each.path for each in reversed(found) if each.ended.timestamp() < job.founded_at), "")
+    found = reversed(lost_backups(job.location, job.flags).manifests.items())
+    return next((name for name, each in found if each.ended.timestamp() < job.founded_at), "")
 
 
 def restore_lost(job: BackupJob) -> str:
     """Restore the newest backup of the lost cluster, and return its description. Raises OstrakaError, OSError."""
     assert job.flags is not None, "members give their flags"
     warnings = _Warnings()
-    chosen = lost_backups(job.location, job.flags).choose(reporter=warnings)
+    catalog, lost = Catalog(job.location), lost_backups(job.location, job.flags)
+    if lost.may_be_more and not catalog.unreadable:  # Only then `choose` can't tell if the newest one is left out.
+        raise NotExecuted(f"a manifest in {job.location} could not be read")
+    catalog.backups[:] = [each for each in catalog.backups if Path(each.path).name in lost.manifests]
+    chosen = catalog.choose(reporter=warnings)
     chosen.verify(reporter=warnings)
     with Client([job.endpoint], timeout=CALL_TIMEOUT, token=job.token) as client:
         # Later backups descend from this one. Otherwise the next loss would find backups of two clusters.

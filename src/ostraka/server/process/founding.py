@@ -31,17 +31,14 @@ def flags_of(config: ServerConfig) -> ClusterFlags:
 
 def search(config: ServerConfig) -> LostCluster:
     """Look into `--backup-dir`. Blocks. Raises OstrakaError, OSError."""
-    from ostraka.backup.whole.locations import location_of  # Few starts need these modules.
+    from ostraka.backup.whole.lost import lost_backups  # Few starts need its modules.
 
-    if not location_of(str(config.backups.directory)).names():
-        return LostCluster()
-    from ostraka.admin.backup.lost import lost_backups, saved_voters
-
-    catalog = lost_backups(str(config.backups.directory), flags_of(config))
-    if not catalog.backups:
-        return LostCluster(UNKNOWN_TIME if catalog.unreadable else 0)
-    newest = catalog.backups[-1]
-    voters, founders = saved_voters(newest), {*map(endpoint, config.peer_addresses().values())}
+    found = lost_backups(str(config.backups.directory), flags_of(config))
+    if not found.manifests:
+        return LostCluster(UNKNOWN_TIME if found.may_be_more else 0)
+    *_, newest = found.manifests.values()
+    voters = newest.members.peer_urls if newest.members else []  # Releases before 0.6.0 have saved none.
+    founders = {*map(endpoint, config.peer_addresses().values())}
     later = tuple([url for url in voters if endpoint(url) not in founders])
     quorum = min(len(voters) // 2 + 1, config.settings.phase2_quorum or len(voters))
     return LostCluster(newest.began.timestamp(), later if len(later) >= quorum else ())

@@ -37,9 +37,16 @@ def test_transactions_are_strictly_serializable_under_all_faults(engine):
 @pytest.mark.parametrize("engine", ["raft", "multipaxos"])
 def test_no_permission_is_used_after_its_end_was_acknowledged(engine):
     """Nodes that are cut off don't know the newest users and roles, and still get requests."""
-    world = World(0, nodes=3, consensus=ENGINES[engine], workload=ShardedLists, faults=[Partitions, Crashes])
-    world.run(3 * SECOND)
-    assert world.counts["txn: ok"] and world.counts["a change of users"] > 3, world.counts
+    counts = Counter()
+
+    def is_enough():
+        return counts["txn: ok"] and counts["a change of users"] > 3
+
+    for seed in until_enough(range(5), is_enough):
+        world = World(seed, nodes=3, consensus=ENGINES[engine], workload=ShardedLists, faults=[Partitions, Crashes])
+        world.run(3 * SECOND)
+        counts += world.counts
+    assert is_enough(), counts
 
 
 @pytest.mark.parametrize("engine", with_long_searches(["raft", "multipaxos"], "multipaxos"))

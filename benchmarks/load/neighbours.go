@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"slices"
@@ -128,8 +129,9 @@ func carelessRequest(name string, work workload) (method string, request any) {
 }
 
 type carelessReport struct {
-	Sent      float64 `json:"sent"` // Calls per second.
-	Completed float64 `json:"completed"`
+	Sent      float64        `json:"sent"` // Calls per second.
+	Completed float64        `json:"completed"`
+	Errors    map[string]int `json:"errors"` // By their texts, also those of the warm-up.
 }
 
 // careless sends calls at this rate, whatever becomes of them. With the rate 0, it runs a closed loop.
@@ -142,14 +144,21 @@ func careless(endpoints []string, name string, rate float64, work workload) (car
 	}
 	options := []grpc.CallOption{grpc.ForceCodecV2(undecoded{encoding.GetCodecV2("proto")}), grpc.MaxCallRecvMsgSize(1 << 30)}
 	var sent, completed atomic.Int64
+	var mutex sync.Mutex
+	failures := map[string]int{}
 	send := func(n int) {
 		ctx, cancel := context.WithTimeout(work.context(), carelessTimeout)
 		defer cancel()
 		method, request := carelessRequest(name, work)
 		sent.Add(1)
-		if clients[n%len(clients)].ActiveConnection().Invoke(ctx, "/etcdserverpb.KV/"+method, request, nil, options...) == nil {
+		err := clients[n%len(clients)].ActiveConnection().Invoke(ctx, "/etcdserverpb.KV/"+method, request, nil, options...)
+		if err == nil {
 			completed.Add(1)
+			return
 		}
+		mutex.Lock()
+		defer mutex.Unlock()
+		failures[err.Error()]++
 	}
 	if rate == 0 { // The load ends with the process.
 		for caller := range work.callers {
@@ -173,5 +182,7 @@ func careless(endpoints []string, name string, rate float64, work workload) (car
 	begin := time.Now()
 	time.Sleep(work.measured)
 	seconds := time.Since(begin).Seconds()
-	return carelessReport{float64(sent.Load()) / seconds, float64(completed.Load()) / seconds}, nil
+	mutex.Lock()
+	defer mutex.Unlock()
+	return carelessReport{float64(sent.Load()) / seconds, float64(completed.Load()) / seconds, maps.Clone(failures)}, nil
 }

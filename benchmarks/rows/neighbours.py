@@ -21,12 +21,14 @@ from __future__ import annotations
 
 import json
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from typing import Any
 
 from benchmarks.harness.cluster import Cluster
 from benchmarks.harness.driver import IDLE_CHECK_SECONDS, Driver, LoadFailed, build
-from benchmarks.harness.options import new_parser, positive
+from benchmarks.harness.options import new_parser, positive, progress
 from benchmarks.harness.systems import find_etcd, find_ostraka
 from benchmarks.harness.usage import await_idle
 
@@ -41,7 +43,7 @@ MIN_COMPLETED = 0.7
 def measure(cluster: Cluster, driver: Driver, load: str) -> str:
     """The cells of one line."""
 
-    def run(do: str, warmup: float, seconds: float, *more: str) -> dict[str, float]:
+    def run(do: str, warmup: float, seconds: float, *more: str) -> dict[str, Any]:
         flags = f"-operation={load}", f"-value={driver.value}", f"-warmup={warmup}s", f"-measured={seconds}s"
         return json.loads(driver.ask(cluster.nodes, do, *flags, *more))
 
@@ -57,6 +59,8 @@ def measure(cluster: Cluster, driver: Driver, load: str) -> str:
         careful = threads.submit(run, "careful", HEAD_START + driver.warmup, driver.seconds)
         time.sleep(HEAD_START)
         careless = run("careless", driver.warmup, driver.seconds, f"-rate={OVERLOAD * capacity}")
+    for text, count in Counter(careless["errors"]).most_common(3):
+        progress(f"{count} careless calls: {text}")
     beside, completed = careful.result(), careless["completed"] / capacity
     is_fast = all(beside[each] <= MAX_SLOWDOWN * usual[each] for each in ("put_us", "get_us"))
     is_met = is_fast and completed >= MIN_COMPLETED and not beside["errors"] and not beside["lost_locks"]

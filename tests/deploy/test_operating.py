@@ -176,6 +176,7 @@ def look_and_save(manual):
         manual.run(command)
     for command in ("scaling: nodes$", "scaling: nodes --groups", "troubleshooting: nodes", "troubleshooting: events"):
         manual.run(command)
+    manual.run("troubleshooting: top")
     manual.do("role add app")
     manual.run("users: role grant-permission")
     assert "/app/" in manual.run("users: role get")

@@ -188,6 +188,8 @@ class Overload(Programs):
         needed = int(self.kind.min_throughput * JUDGED_TIME / SCAN_TIME)
         self.world.note(f"{done} careless {self.kind.name} have succeeded, of {needed} that are needed")
         assert done >= needed, f"only {done} careless {self.kind.name} have succeeded, and not {needed}"
+        if self.kind.min_throughput < 1:
+            assert done < len(self._careless) // 2, f"the {self.kind.name} have overloaded no node"
         if self.kind.method == "Range":
             assert self._useless_work < SCAN_TIME // 3, f"{self.kind.name} go on after their caller has gone"
 

@@ -112,6 +112,7 @@ class MemoryStore:
         """A copy with the same rows, all flushed, and without flushes in flight."""
         other = MemoryStore(self._post, self.misses_before_index)
         other._values, other._keys = dict(self._values), list(self._keys)
+        other.on_row = self.on_row
         return other
 
     def durable_copy(self, post: Post | None = None) -> MemoryStore:

@@ -81,6 +81,10 @@ class Flow:
         self.account: Final = account
         self.address: Final = address
         self.load: Final = Load()
+        self.has_input = False  # True while its connection has more input than one turn could process.
+        self.waiting = 0  # See `Account`.
+        self.write_bytes = 0  # The size of its last write that may be costly, and the time of its arrival.
+        self.write_arrived: Instant = 0
         self.last_cost: Duration = 0  # The time of its last call, without that for reading its input.
         self.read_time: Duration = 0  # The same for its last long read; 0: it had none.
         self.write_time: Duration = 0  # The average time of its recent writes that may be costly.

@@ -172,8 +172,10 @@ class Scheduler:
         until = self._now() + TIME_SLICE
         while source.process_next():
             if self._now() >= until:
+                flow.has_input = True
                 self.enqueue(flow, source)
                 return
+        flow.has_input = False
 
     def _begin_turn(self) -> None:
         if not self._is_in_turn:

@@ -19,13 +19,15 @@ from ostraka.node.host_core import HostCore
 from ostraka.node.scheduling.accounts import Account, Flow
 from ostraka.node.scheduling.fair_queue import FairQueue
 from ostraka.node.scheduling.scheduler import CHEAP_CALL_TIME
-from ostraka.transport.http2.server import ServerCall
+from ostraka.transport.http2.server import MAX_STREAMS, ServerCall
 
 CHECK_INTERVAL: Final[Duration] = MILLISECOND  # Room can also come with time, so a gate with waiters checks for it.
 SWEEP_INTERVAL: Final[Duration] = 50 * MILLISECOND  # The interval of the search for waiters that are gone or late.
 RESERVE_DIVISOR: Final = 20  # The last twentieth of a call's timeout is left for the way of its answer.
-MAX_LATE: Final = 3  # After this many late calls, some of a caller's calls must fail anyway.
-OVERLOAD_RESERVE_DIVISOR: Final = 3  # Then the others get a safe reserve.
+OVERLOAD_LOSSES: Final = 3  # A caller is overloaded if this many more of its recent waiters were lost than admitted.
+MAX_LOSSES: Final = 200
+MAX_OVERLOADED_WAITERS: Final = MAX_STREAMS // 4 * 3
+"""Of one connection. With all its streams in use, further calls would wait in the client, and arrive too late."""
 MAX_ABANDONED: Final = 3  # After a caller has abandoned this many seats, the longest of these calls is its timeout.
 
 
@@ -60,7 +62,7 @@ class Gate:
         self._seats: Final[dict[ServerCall, tuple[Account, int, Instant, bool]]] = {}
         self._usual_stay: Duration = 0  # The recent time for which heavy calls have kept their seats.
         self._abandoned: Final[dict[Account, list[Duration]]] = {}  # The ages of its last abandoned calls.
-        self._late: Final[dict[Account, int]] = {}  # The number of its late calls since the queue was empty.
+        self._losses: Final[dict[Account, int]] = {}  # See `OVERLOAD_LOSSES`.
         self._swept: Instant = 0
         self._check_is_due = self._admission_is_due = False
 
@@ -96,8 +98,9 @@ class Gate:
             self.crowded_since = applicant.arrived
             self._usual_stay = 0
             self._abandoned.clear()
-            self._late.clear()
+            self._losses.clear()
         applicant.flow.account.waiting += 1
+        applicant.flow.waiting += 1
         if not applicant.is_light:
             applicant.flow.last_cost = CHEAP_CALL_TIME  # Its retries must not make it a bystander.
         self.queue.add(applicant.flow, applicant, applicant.is_light)
@@ -157,10 +160,10 @@ class Gate:
         while (applicant := self.queue.take(partial(self._choose, now))) is not None:
             # The last waiter takes nobody's seat, so it may try.
             is_wanted = self.queue.size > 0 and not applicant.is_light
-            if (is_wanted and self._is_late(applicant, now + 3 * self._usual_stay // 2)) or applicant.call.over:
+            if applicant.call.over or (is_wanted and self._is_late(applicant, now + 3 * self._usual_stay // 2)):
                 self._refuse(applicant, now, self._shortage)
             else:
-                self._end_wait(applicant, now)
+                self._end_wait(applicant, now, False)
                 self._seat(applicant, now)
                 applicant.call.connection.now = now  # Its request timeout begins now.
                 measured = scheduler.begin()
@@ -186,32 +189,39 @@ class Gate:
         self._swept = now + self.queue.size * MILLISECOND // 20  # A long queue is searched less often.
         for rotation in (self.queue.light, self.queue.heavy):
             for applicant in rotation.take_all():
-                if self._is_late(applicant, now) or applicant.call.over:
+                if applicant.call.over or self._is_late(applicant, now):
                     self._refuse(applicant, now, self._shortage)
                 else:
                     rotation.add(applicant.flow, applicant)
 
     def _is_late(self, applicant: Applicant, end: Instant) -> bool:
-        """Count and report a call whose caller will be gone before it gets an answer that is sent at this time."""
+        """True if the caller will probably be gone before it gets an answer that is sent at this time."""
         call, account = applicant.call, applicant.flow.account
         began, timeout = applicant.arrived, self._max_wait
         if call.deadline is not None:
             began, timeout = call.started, call.deadline - call.started
         elif len(ages := self._abandoned.get(account, [])) == MAX_ABANDONED:
             timeout = max(ages)  # Clients of HTTP have timeouts that they don't tell.
-        is_overloaded = self._late.get(account, 0) >= MAX_LATE
-        reserve = timeout // (OVERLOAD_RESERVE_DIVISOR if is_overloaded else RESERVE_DIVISOR)
-        if not timeout or end <= began + timeout - reserve:
-            return False
-        self._late[account] = self._late.get(account, 0) + 1
-        return True
+        reserve = timeout // RESERVE_DIVISOR
+        if self._losses.get(account, 0) >= OVERLOAD_LOSSES:
+            if applicant.flow.waiting > MAX_OVERLOADED_WAITERS:
+                return True
+            # Some calls must fail anyway, so the others get a safe reserve. With half of the timeout, clients that
+            # retry at once keep their caller overloaded only if they could not all be served in time.
+            reserve = timeout // 2
+        return timeout > 0 and end > began + timeout - reserve
 
-    def _end_wait(self, applicant: Applicant, now: Instant) -> None:
-        applicant.flow.account.waiting -= 1
-        applicant.flow.account.waited += now - applicant.arrived
+    def _end_wait(self, applicant: Applicant, now: Instant, is_lost: bool) -> None:
+        account = applicant.flow.account
+        losses = self._losses.pop(account, 0) + (1 if is_lost else -1)
+        if losses > 0:
+            self._losses[account] = min(losses, MAX_LOSSES)
+        applicant.flow.waiting -= 1
+        account.waiting -= 1
+        account.waited += now - applicant.arrived
 
     def _refuse(self, applicant: Applicant, now: Instant, reason: str) -> None:
-        self._end_wait(applicant, now)
+        self._end_wait(applicant, now, True)
         if not applicant.call.over:
             applicant.flow.account.refused += 1
         applicant.call.attempt(applicant.refuse, reason)

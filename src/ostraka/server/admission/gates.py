@@ -112,11 +112,22 @@ class CostlyWrites(Gate):
         super().__init__(member.host, "this node gets more writes than it can apply in time", member.request_timeout)
         self._free_at: Instant = 0  # The estimated time at which the admitted writes are applied.
 
+    def expects(self, rpc: Rpc) -> bool:
+        """True for a request that looks like the waiting ones of its flow. Parsing it before a refusal is a waste."""
+        flow = rpc.flow
+        return flow.waiting > 0 and 4 * abs(rpc.size - flow.write_bytes) < flow.write_bytes
+
+    def is_ready(self, applicant: Applicant) -> bool:
+        """Writes that still arrive are read first. In the socket, they would miss their deadlines unnoticed."""
+        flow, now = applicant.flow, self.host.clock.now()
+        return not flow.has_input or now - min(flow.write_arrived, self._free_at) > LONG_TURN_TIME
+
     def admit(self, rpc: Rpc, begin: Callable[[], None]) -> bool:
         """True if the write may go on. Otherwise it waits for `begin`, or is refused."""
         flow, now = rpc.flow, self.host.clock.now()
         rpc.may_be_costly = True
-        if _estimate(flow, now) < CHEAP_WRITE_TIME:
+        flow.write_bytes, flow.write_arrived = rpc.size, now
+        if _estimate(flow, now) < CHEAP_WRITE_TIME and not (flow.has_input or flow.waiting):
             return True
         applicant = Applicant(rpc.call, flow, begin, rpc.refuse_for_shortage)
         applicant.request_bytes = rpc.size
@@ -129,7 +140,7 @@ class CostlyWrites(Gate):
         estimate, own = _estimate(flow, now), self.used_by.get(flow.account, 0)
         if not self.used:  # All are applied, perhaps earlier than estimated.
             self._free_at = min(self._free_at, now)
-        if estimate < CHEAP_WRITE_TIME or (applicant.is_light and flow.write_measured and not own):
+        if not estimate or (applicant.is_light and flow.write_measured and not own):
             return True
         if self.used >= MAX_WRITE_BACKLOG * (1 if own else 2):
             return False

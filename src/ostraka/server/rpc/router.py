@@ -249,15 +249,20 @@ class Pipeline:
         try:
             if rpc.call.head.has_options and has_levels(rpc):
                 rpc.level = level_of(self._member.cluster_id, rpc.call.head)
+            may_be_costly = None if rpc.may_be_costly else self._may_be_costly
+            if may_be_costly and self._member.gates.costly_writes.expects(rpc) and self._must_wait(rpc, message):
+                return
             rpc.ask = ask = self._parse(message) if rpc.ask is None else rpc.ask
             self._admit(rpc, ask)
-            is_gated = self._may_be_costly is not None and not rpc.may_be_costly and self._may_be_costly(ask)
-            if not is_gated or self._member.gates.costly_writes.admit(rpc, partial(self._check_again, rpc, message)):
+            if not (may_be_costly and not rpc.may_be_costly and may_be_costly(ask) and self._must_wait(rpc, message)):
                 answer(rpc, self._handler(rpc, ask))
         except DecodeError as error:
             rpc.refuse(malformed(error))
         except CallRefused as refused:
             rpc.refuse(refused.refusal, refused.detail, refused.error)
+
+    def _must_wait(self, rpc: Rpc, message: bytes) -> bool:
+        return not self._member.gates.costly_writes.admit(rpc, partial(self._check_again, rpc, message))
 
     def _handle_stream(self, rpc: Rpc, stream: _WaitingStream) -> None:
         self._admit(rpc, None)

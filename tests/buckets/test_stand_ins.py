@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from ostraka.buckets.background import handoff
-from ostraka.buckets.messages import Compare, HandOff, KeepHint
+from ostraka.buckets.messages import Compare, HandOff, KeepHint, NewerRing
 from ostraka.buckets.operations import Add, Assign, ChangeMap, ChangeSet, Delete, SetFlag
 from ostraka.buckets.placement import partition_of, position_of
 from ostraka.buckets.requests import Change, Get, Scan, Session
@@ -296,3 +296,14 @@ def test_an_owner_that_misses_the_end_of_a_handover_loses_no_write():
     cluster.run(1)
     settle(cluster)
     assert read(cluster, homes[0]) == (b"x",)
+
+
+def test_a_stand_in_that_learns_a_newer_ring_reads_again():
+    cluster, homes, others = five()
+    cluster.divide(homes, others)
+    change(cluster, others[0], X)
+    cluster.run(0.3)
+    hints = cluster.members[others[1]].replica.durable_hints
+    hints.remove(list(hints.scan(1, partition_of(b"key"))))
+    cluster.members[others[0]].step(Receive(homes[0], NewerRing(0, replace(cluster.ring, epoch=2), cluster.buckets)))
+    assert read(cluster, others[1]) == (b"x",)

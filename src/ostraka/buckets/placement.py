@@ -24,12 +24,12 @@ PARTITIONS: Final = 1 << PARTITION_BITS
 """The number of partitions of each bucket. It can never change, because sessions and replicas store partitions."""
 
 
-@lru_cache(maxsize=256)  # Each request of a turn needs the position of its key several times.
 def position_of(key: bytes) -> int:
     """The place of a key in its bucket: a 64-bit hash."""
     return int.from_bytes(blake2b(key, digest_size=8).digest(), "big")
 
 
+@lru_cache(maxsize=16)  # Each request needs it several times.
 def partition_of(key: bytes) -> int:
     """The partition of a key, from 0."""
     return position_of(key) >> (64 - PARTITION_BITS)

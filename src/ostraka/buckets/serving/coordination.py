@@ -6,6 +6,7 @@ If no owner can be reached, and the bucket has sloppy quorums, another member st
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -77,7 +78,11 @@ def handle(
             for hint in (replica.durable_hints.row(bucket.number, request.key), forwarded.hint if forwarded else None):
                 if hint is not None:
                     replica.data.absorb_hint(bucket.number, request.key, hint)
-        _coordinate(replica, bucket, partition, request, wall_clock, reply)
+        if request.session is None:
+            _coordinate(replica, bucket, request, wall_clock, reply, None)
+        else:
+            proceed = partial(_coordinate, replica, bucket, request, wall_clock, reply)
+            when_caught_up(replica, bucket, partition, request.session, proceed)
     elif forwarded and forwarded.stands_in and replica.may_stand_in(bucket) and not isinstance(request, Scan):
         StandIn(replica, bucket, request, wall_clock, reply).begin()
     elif forwarded:
@@ -122,43 +127,50 @@ def _objection(bucket: Bucket, request: BucketRequest) -> str | None:
 
 
 def _coordinate(
-    replica: BucketReplica, bucket: Bucket, partition: int, request: BucketRequest, wall_clock: int, reply: Reply
+    replica: BucketReplica,
+    bucket: Bucket,
+    request: BucketRequest,
+    wall_clock: int,
+    reply: Reply,
+    refusal: OstrakaError | None,
 ) -> None:
-    def proceed(refusal: OstrakaError | None) -> None:
-        if refusal is not None:
-            reply(refusal)
-        elif isinstance(request, Scan):
-            scanning.begin(replica, bucket, request, reply)
-        elif isinstance(request, Get):
-            reading.begin(replica, bucket, request, reply)
-        else:
-            _change(replica, bucket, request, wall_clock, reply)
-
-    if request.session is None:
-        proceed(None)
+    if refusal is not None:
+        reply(refusal)
+    elif isinstance(request, Scan):
+        scanning.begin(replica, bucket, request, reply)
+    elif isinstance(request, Get):
+        reading.begin(replica, bucket, request, reply)
     else:
-        when_caught_up(replica, bucket, partition, request.session, proceed)
+        _Changing(replica, bucket, request, wall_clock, reply).begin()
 
 
-def _change(
-    replica: BucketReplica, bucket: Bucket, request: Change, wall_clock: int, reply: Reply, was_refused: bool = False
-) -> None:
-    """Execute a change. If the own row rules it out, as a counter that is too low, try again with the others' rows."""
+class _Changing:
+    """Executes a change. If the own row rules it out, as a counter that is too low, it tries the others' rows."""
 
-    def write(refusal: OstrakaError | None) -> None:
+    def __init__(self, replica: BucketReplica, bucket: Bucket, request: Change, wall_clock: int, reply: Reply) -> None:
+        self._replica: Final = replica
+        self._bucket: Final = bucket
+        self._request: Final = request
+        self._wall_clock: Final = wall_clock
+        self._reply: Final = reply
+        self._was_refused = False
+
+    def begin(self) -> None:
+        _, durable_write = writing.quorum_sizes(self._bucket, self._request)
+        when_fetched(self._replica, self._bucket, self._request, durable_write, self._write, self._was_refused)
+
+    def _write(self, refusal: OstrakaError | None) -> None:
         if refusal is not None:
-            reply(refusal)
+            self._reply(refusal)
         else:
-            writing.begin(replica, bucket, request, wall_clock, reply if was_refused else check)
+            writing.begin(self._replica, self._bucket, self._request, self._wall_clock, self._check)
 
-    def check(result: BucketReply | OstrakaError) -> None:
-        if isinstance(result, Refused):
-            _change(replica, bucket, request, wall_clock, reply, was_refused=True)
+    def _check(self, result: BucketReply | OstrakaError) -> None:
+        if isinstance(result, Refused) and not self._was_refused:
+            self._was_refused = True
+            self.begin()
         else:
-            reply(result)
-
-    _, durable_write = writing.quorum_sizes(bucket, request)
-    when_fetched(replica, bucket, request, durable_write, write, was_refused)
+            self._reply(result)
 
 
 def on_forward(replica: BucketReplica, sender: NodeId, message: Forward) -> None:

@@ -63,7 +63,7 @@ class _Reading(QuorumRead):
     def _repair(self) -> None:
         """Send the merged row to those that have another one. (DeCandia et al., §5, "read repair")"""
         replica, bucket, key, row = self._replica, self._bucket.number, self._request.key, self._row
-        if row is None or all(each == row for each in self._rows.values()):
+        if row is None or all(each is row or each == row for each in self._rows.values()):
             return
         if not replica.data.absorb(bucket, key, row, self._purges):
             return  # The key's tombstone was removed meanwhile.

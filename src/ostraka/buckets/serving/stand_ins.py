@@ -43,6 +43,7 @@ class StandIn:
         self._wall_clock: Final = wall_clock
         self._reply: Final = reply
         self._row = Row(Cell({}))
+        self._epoch: Final = replica.epoch
         owners = replica.owners(bucket, self._partition)
         # Owners may answer, though none could coordinate the request: for example, while they fetch their data.
         fallbacks = [each for each in owners.fallbacks if replica.is_reachable(each)][: bucket.replicas]
@@ -61,6 +62,9 @@ class StandIn:
 
     def _on_rows(self, answers: Answers) -> None:
         replica, bucket, request = self._replica, self._bucket, self._request
+        if replica.epoch != self._epoch:  # No answer counts, so the key would look missing.
+            StandIn(replica, bucket, request, self._wall_clock, self._reply).begin()
+            return
         for row in (replica.row_with_hint(bucket, request.key), *[each.row for each in answers.values()]):
             if row is not None:
                 self._row = merged(self._row, row)

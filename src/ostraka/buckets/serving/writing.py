@@ -77,24 +77,33 @@ def begin(
 
     After each wait, the change begins again here: meanwhile, a second copy of the request may have been executed.
     """
+    when_new(replica, bucket, request, partial(_proceed, replica, bucket, request, wall_clock, reply, has_actor))
+
+
+def _proceed(
+    replica: BucketReplica,
+    bucket: Bucket,
+    request: Change,
+    wall_clock: int,
+    reply: Reply,
+    has_actor: bool,
+    found: OstrakaError | Dot | None,
+) -> None:
+    """Continue `begin` with the result of `when_new`."""
     again = partial(begin, replica, bucket, request, wall_clock, reply, True)
-
-    def proceed(found: OstrakaError | Dot | None) -> None:
-        if isinstance(found, OstrakaError):
-            reply(found)
-        elif found is not None:
-            row = replica.data.row(bucket.number, request.key)
-            origin = Origin(*found, previous=found[1] - 1, request=request.request)
-            made = OwnWrite(origin, row or Row(Cell({})), None, dependencies(request.session), needs_row=True)
-            _replicate(replica, bucket, request, made, reply)
-        elif (refusal := _refusal(replica, bucket, request)) is not None:
-            reply(refusal)
-        elif has_actor or is_confirmed(replica, bucket, partition_of(request.key)):
-            _execute(replica, bucket, request, wall_clock, reply, again)
-        else:
-            when_confirmed(replica, bucket, request.key, again)
-
-    when_new(replica, bucket, request, proceed)
+    if isinstance(found, OstrakaError):
+        reply(found)
+    elif found is not None:
+        row = replica.data.row(bucket.number, request.key)
+        origin = Origin(*found, previous=found[1] - 1, request=request.request)
+        made = OwnWrite(origin, row or Row(Cell({})), None, dependencies(request.session), needs_row=True)
+        _replicate(replica, bucket, request, made, reply)
+    elif (refusal := _refusal(replica, bucket, request)) is not None:
+        reply(refusal)
+    elif has_actor or is_confirmed(replica, bucket, partition_of(request.key)):
+        _execute(replica, bucket, request, wall_clock, reply, again)
+    else:
+        when_confirmed(replica, bucket, request.key, again)
 
 
 def _refusal(replica: BucketReplica, bucket: Bucket, request: Change) -> OstrakaError | None:
@@ -109,6 +118,8 @@ def _quorum_refusal(replica: BucketReplica, bucket: Bucket, request: Change) -> 
     owners = replica.owners(bucket, partition_of(request.key))
     reachable = {each for each in owners.everyone if replica.is_reachable(each)}
     write, durable = quorum_sizes(bucket, request)
+    if owners.are_quorum(write, reachable):
+        return None
     if not owners.are_quorum(durable, reachable):
         return TooFewReplicas(
             f"durable W = {durable} can't be reached: {_reached(reachable, owners)}; nothing was written"

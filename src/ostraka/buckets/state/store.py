@@ -53,7 +53,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_numbers: Final = msgspec.msgpack.Decoder(Numbers).decode
 
 
-@lru_cache(maxsize=256)  # Each request needs it several times.
+@lru_cache(maxsize=16)  # Each request needs it several times.
 def row_key(bucket: Count, key: bytes) -> bytes:
     """The place of a key's row in the table."""
     return ROW + bucket.to_bytes(4, "big") + position_of(key).to_bytes(8, "big") + key

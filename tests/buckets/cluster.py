@@ -22,7 +22,7 @@ from ostraka.buckets.engine import BucketEngine
 from ostraka.buckets.messages import AnyMessage, Beat, Bundle
 from ostraka.buckets.requests import Answer, Ask, BucketReply, BucketRequest, Configure
 from ostraka.errors import OstrakaError
-from ostraka.model.buckets import Bucket, EarlierSettings, Ring, RingMember
+from ostraka.model.buckets import Bucket, Ring, RingMember
 from ostraka.model.effects import Save, Send
 from ostraka.model.events import LinkDown, LinkUp, Receive, Saved, Wake
 from ostraka.model.ids import MILLISECOND, SECOND
@@ -303,8 +303,7 @@ class Cluster:
     def update(self, count: int = 1, **settings: Any) -> None:
         """Begin a change of the settings of the first buckets."""
         changed = [
-            msgspec.structs.replace(each, earlier=EarlierSettings(each.replicas, each.read, each.available), **settings)
-            for each in self.buckets[:count]
+            msgspec.structs.replace(each, earlier=each.as_earlier(), **settings) for each in self.buckets[:count]
         ]
         self.buckets = (*changed, *self.buckets[count:])
         self.change_ring(each.member for each in self.ring.members)

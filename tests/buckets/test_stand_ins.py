@@ -307,3 +307,23 @@ def test_a_stand_in_that_learns_a_newer_ring_reads_again():
     hints.remove(list(hints.scan(1, partition_of(b"key"))))
     cluster.members[others[0]].step(Receive(homes[0], NewerRing(0, replace(cluster.ring, epoch=2), cluster.buckets)))
     assert read(cluster, others[1]) == (b"x",)
+
+
+def test_removals_are_deferred_until_sloppy_quorums_have_ended_everywhere():
+    cluster, homes, others = five()
+    cluster.divide(homes, others)
+    cluster.update(available=False)
+    cluster.run(1)
+    change(cluster, homes[0], Delete(), seen=change(cluster, others[0], X).seen)
+    settle(cluster)
+    assert read(cluster, homes[0]) is None
+
+
+def test_nobody_stands_in_for_owners_that_do_not_know_of_sloppy_quorums():
+    cluster = ready(3, bucket(SET, 1, 1, 1, replicas=1))
+    homes = owners(cluster, b"key")
+    others = sorted(cluster.members.keys() - homes)
+    cluster.divide(homes, others)
+    cluster.update(available=True)
+    cluster.run(1)
+    assert isinstance(cluster.ask(others[0], Change(1, b"key", X)), TooFewReplicas)

@@ -123,7 +123,7 @@ def test_a_bucket_grows_and_shrinks_with_its_ring(store) -> None:
     store.do(c.CreateGrowingBucket("cart", SET, c.BucketSettings(), (1,)))
     assert copies(store) == (1, 1, 1, 1)
     store.do(c.ChangeRing(ring_of(1, 2, 3, 4, epoch=2, before=(1,))))
-    assert copies(store) == (3, 2, 2, 2) and only_bucket(store).earlier == EarlierSettings(1, 1, False)
+    assert copies(store) == (3, 2, 2, 2) and only_bucket(store).earlier == EarlierSettings(1, 1, False, True)
     store.do(c.ChangeRing(ring_of(1, 2, 3, 4, epoch=3)))
     assert only_bucket(store).earlier is None
     assert store.do(c.ChangeRing(ring_of(2, epoch=4, before=(1, 2, 3, 4)))) == c.Done()

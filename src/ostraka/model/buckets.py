@@ -56,7 +56,8 @@ class EarlierSettings(msgspec.Struct, frozen=True, array_like=True):
 
     replicas: int
     read: int
-    available: bool
+    available: bool  # True if a member may still use sloppy quorums.
+    unavailable: bool  # True if a member may not know of them. After several updates, both can be true.
 
 
 class Bucket(BucketBasics, frozen=True):
@@ -83,11 +84,20 @@ class Bucket(BucketBasics, frozen=True):
         """True if members may have acknowledged writes that no owner has."""
         return self.available or (self.earlier is not None and self.earlier.available)
 
+    @property
+    def works_without_owners(self) -> bool:
+        """True if a member may serve a key without its owners. They must all know that, or none would ask for hints."""
+        return self.available and not (self.earlier is not None and self.earlier.unavailable)
+
+    def as_earlier(self) -> EarlierSettings:
+        """The settings to respect during the handover, if these ones are replaced. One may be running already."""
+        first = self.earlier or self
+        read = max(first.read, self.read)
+        return EarlierSettings(first.replicas, read, self.has_stand_ins, not self.works_without_owners)
+
     def with_strict_quorums(self) -> Bucket:
         """The settings for a request that needs its quorum of owners, while others may still use stand-ins."""
-        first = self.earlier or self
-        earlier = EarlierSettings(first.replicas, first.read, self.has_stand_ins)
-        return msgspec.structs.replace(self, available=False, earlier=earlier)
+        return msgspec.structs.replace(self, available=False, earlier=self.as_earlier())
 
     def fitted(self, members: int) -> Bucket:
         """The bucket with its replicas and quorums for a ring of this size."""

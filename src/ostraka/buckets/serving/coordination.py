@@ -222,7 +222,8 @@ class _Forwarding(Task):
         self._age: Final = request.age if isinstance(request, Change) else 0
         self._bucket: Final = bucket
         # A stand-in has too little data for a scan, and can't know which writes a session must see.
-        self._allows_stand_in: Final = bucket.available and request.session is None and not isinstance(request, Scan)
+        self._needs_owner: Final = request.session is not None or isinstance(request, Scan)
+        self._allows_stand_in: Final = bucket.works_without_owners and not self._needs_owner
         self._owners: Final = replica.owners(bucket, partition)
         self._candidates = sorted([each for each in self._owners.coordinators if each != replica.id], key=self._rank)
         self._seeks_stand_in = False  # True once the candidates are stand-ins.
@@ -309,7 +310,7 @@ class _Forwarding(Task):
                 "no owner of the key has answered, so the change may have been made: repeat it only with the same "
                 "request id"
             )
-        if self._bucket.available and not self._allows_stand_in:
+        if self._bucket.available and self._needs_owner:
             return TooFewReplicas(
                 "scans and sessions need an owner of the key, and none can be reached; nothing was done: ask another "
                 "member, or use single keys without a session"

@@ -47,7 +47,7 @@ def change_own_row(replica: BucketReplica, bucket: Bucket, request: Change, wall
     delta = change(bucket.type, cell, request.operation, (actor, count), request.seen, time, factor)
     if cell is not None:
         delta = without_stable_marks(replica, bucket, request.key, cell, delta)
-    deferred = deferred_by(bucket, request, actor, joined(known.seen, delta.before)) if bucket.available else []
+    deferred = deferred_by(bucket, request, actor, joined(known.seen, delta.before)) if bucket.has_stand_ins else []
     after = unstable_part(replica, dependencies(request.session))
     row = changed_by(old, delta, after)
     assert row is not None, f"write {count} of {actor} does not follow from its own state"

@@ -101,7 +101,7 @@ def create_growing(table: TrackedTable, command: CreateGrowingBucket) -> BucketC
     settings = replace(command.settings, replicas=command.settings.replicas or DEFAULT_REPLICAS)
     bucket = _with_settings(single, settings, len(ring.members))
     if 0 < len(ring.before) < bucket.replicas:  # Otherwise, the earlier members could be too few for its quorums.
-        bucket = replace(bucket, earlier=EarlierSettings(len(ring.before), 1, bucket.available))
+        bucket = replace(bucket, earlier=EarlierSettings(len(ring.before), 1, bucket.available, not bucket.available))
     return _settings_error(bucket, len(ring.members)) or _add(table, ring, bucket) or BucketConfigured(bucket)
 
 
@@ -132,7 +132,7 @@ def update(table: TrackedTable, command: UpdateBucket) -> BucketConfigured | Fai
     if refused := _settings_error(new, len(ring.members)):
         return refused
     if new != old:
-        new = replace(new, earlier=_earlier(old), ttl_since=old.ttl_since if old.ttl else command.wall_clock)
+        new = replace(new, earlier=old.as_earlier(), ttl_since=old.ttl_since if old.ttl else command.wall_clock)
         changing = replace(ring, epoch=ring.epoch + 1, before=ring.before or ring.members)
         table.put(_key(new.number), _encode(new))
         table.put(_RING, _encode(_RingRow(changing, stored.last_number)))
@@ -166,12 +166,6 @@ def _presumably_wanted(bucket: Bucket) -> WantedCopies:
         write=0 if bucket.write == majority else bucket.write,
         durable_write=0 if bucket.durable_write == bucket.write else bucket.durable_write,
     )
-
-
-def _earlier(bucket: Bucket) -> EarlierSettings:
-    """The settings to respect during the handover, if these ones are replaced. One may be running already."""
-    first = bucket.earlier or bucket
-    return EarlierSettings(first.replicas, max(first.read, bucket.read), bucket.has_stand_ins)
 
 
 def _settings_error(bucket: Bucket, members: int) -> Failure | None:
@@ -230,7 +224,7 @@ def _fit_buckets(table: TrackedTable, ring: Ring) -> None:
         if not ring.before:
             new = replace(new, earlier=None)
         elif new != old:
-            new = replace(new, earlier=_earlier(old))
+            new = replace(new, earlier=old.as_earlier())
         if new != old:
             table.put(_key(new.number), _encode(new))
 

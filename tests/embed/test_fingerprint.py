@@ -36,6 +36,7 @@ USES = [  # A definition in which 11 becomes 12, and its use in a method.
     ("class Base: FEE = 11", "self.FEE"),
     ("@dataclasses.dataclass\nclass Order:\n    def fee(self): return 11", "orders[0].fee()"),
     ("FEE = 11", "print(self._charge(FEE))"),
+    ("import xmlrpc.client\nproxy = xmlrpc.client._Method(None, 'a')", "proxy, 11"),
     ("log, lock = logging.getLogger(__name__), threading.Lock()", "log.info(lock, 11)"),
 ]
 

@@ -22,6 +22,7 @@ from contextlib import suppress
 from enum import Enum
 from functools import cache, cached_property, partial, partialmethod
 from hashlib import blake2b
+from inspect import getattr_static
 from numbers import Number
 from types import BuiltinMethodType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, Final, get_args, get_origin, get_type_hints
@@ -111,7 +112,9 @@ class _Walk:
         with suppress(Exception):  # Such as a proxy for the present web request.
             if origin := get_origin(value):
                 return [origin, *get_args(value)]
-            return [kind, getattr(value, "__qualname__", None), getattr(value, "__wrapped__", None)]
+            # A proxy, such as that of XML-RPC, would answer `getattr` with new proxies for ever.
+            name = getattr(value, "__qualname__", None)
+            return [kind, name if type(name) is str else None, getattr_static(value, "__wrapped__", None)]
         return [kind]
 
     def _class_parts(self, cls: type) -> list[Any]:

@@ -36,8 +36,10 @@ class Writeback:
     def expect_files(self) -> None:
         """Follow the files of a flush or compaction that begins now, and those of the compactions that it causes."""
         if _sync_file_range is not None and not (self._worker is not None and self._worker.is_alive()):
-            self._worker = threading.Thread(target=self._follow, name="ostraka-writeback", daemon=True)
-            self._worker.start()
+            worker = threading.Thread(target=self._follow, name="ostraka-writeback", daemon=True)
+            with contextlib.suppress(RuntimeError):  # Python 3.12 starts no thread at its end. Syncs work without it.
+                worker.start()
+                self._worker = worker
 
     def close(self) -> None:
         self._closed.set()

@@ -789,3 +789,30 @@ def test_a_count_after_a_put_has_the_same_answer_as_in_the_default_keyspace(worl
         put, is_new = {"request_put": {"key": key}}, {"key": key, "version": 0}
         request = etcd.TxnRequest(compare=[is_new], success=[put, count, count], failure=[count, put, count])
         assert without_term(world.sharded(TXN, request)) == without_term(world.end(TXN, request))
+
+
+@pytest.mark.parametrize("serializable", [False, True])
+def test_a_herd_of_long_reads_waits_for_seats_and_gets_whole_answers(world, monkeypatch, serializable):
+    monkeypatch.setattr(shard, "MAX_ROWS_TO_READ", 1)
+    for key in (b"a", b"b", b"c", b"x", b"y"):
+        world.sharded(PUT, etcd.PutRequest(key=key))
+    ask = etcd.RangeRequest(key=b"a", range_end=b"z", serializable=serializable)
+    txn = etcd.TxnRequest(success=[{"request_range": ask}, {"request_range": {"key": b"b", "range_end": b"y"}}])
+    for path, request in ((RANGE, ask), (TXN, txn)):
+        alone = world.finish(world.call(path, request, **ORDERS))
+        herd = [world.call(path, request, **ORDERS) for _ in range(12)]
+        assert not alone.status and {world.finish(each).body for each in herd} == {alone.body}
+    assert not world.member.gates.long_reads.used and not world.host.read_memory.used
+
+
+def test_a_long_read_stops_when_its_caller_has_gone(world, monkeypatch):
+    monkeypatch.setattr(shard, "MAX_ROWS_TO_READ", 1)
+    world.sharded(TXN, etcd.TxnRequest(success=[{"request_put": {"key": b"a%d" % each}} for each in range(50)]))
+    outcomes = world.call(RANGE, etcd.RangeRequest(key=b"a", range_end=b"b"), **ORDERS)
+    while not world.host.read_memory.used:
+        world.engine.decide()
+        world.clock.turn()
+    world.server.lost("gone")
+    for _ in range(5):
+        world.clock.turn()
+    assert not outcomes and not world.host.read_memory.used

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
+from ostraka.node.scheduling.accounts import LIGHT_LOAD, Load
 
 CHEAP_WRITE_TIME: Final[Duration] = MILLISECOND // 8
 LONG_REST_FACTOR: Final = 4
@@ -25,13 +26,19 @@ class ApplyCosts:
     def __init__(self) -> None:
         self.present: Duration = 0  # The time of the request that a group is answering now.
         self.pool: Duration = 0  # Uncharged time of work for several calls: sharded batches, and turns of buckets.
+        self._load: Final = Load()
         self.backlogs = 0  # The number of groups that have paused between two entries.
         self.costly_time: Duration = 0  # The time of the last entry with costly requests, from any node.
         self.costly_burst: Duration = 0  # The same, with earlier ones that no long rest has followed.
         self.costly_ended: Instant = _LONG_AGO
         self.foreign_write_at: Instant = _LONG_AGO  # The last plain write by a client of another member.
 
+    def is_busy(self, now: Instant) -> bool:
+        """True if applying takes over an eighth of the time. The rest of a write's work takes several times as long."""
+        return self._load.at(now) > 3 * LIGHT_LOAD
+
     def note_entry(self, took: Duration, requests: int, now: Instant) -> None:
+        self._load.value = self._load.at(now) + took
         if took > requests * CHEAP_WRITE_TIME and took > MILLISECOND:
             rested = max(now - took - self.costly_ended, 0)
             self.costly_burst = took + min(max(self.costly_burst - rested // LONG_REST_FACTOR, 0), 2 * took)

@@ -76,6 +76,9 @@ class Gate:
     def admitted(self, applicant: Applicant, now: Instant) -> None:
         """Called before an applicant gets its seat."""
 
+    def finished(self, since: Instant) -> None:
+        """Called when a call has got its answer on a seat that it had since this time."""
+
     def advanced(self) -> None:
         """Called after waiters may have left the queue."""
 
@@ -115,6 +118,8 @@ class Gate:
         self.used_by[account] -= size
         if not self.used_by[account]:
             del self.used_by[account]
+        if not call.cancelled:
+            self.finished(since)
         if self.queue.size:
             self._admit_soon()
             if not is_light:

@@ -111,6 +111,7 @@ class CostlyWrites(Gate):
     def __init__(self, member: Member) -> None:
         super().__init__(member.host, "this node gets more writes than it can apply in time", member.request_timeout)
         self._free_at: Instant = 0  # The estimated time at which the admitted writes are applied.
+        self._round_trip: Duration = 0  # The time of a write while no queue delays it.
 
     def expects(self, rpc: Rpc) -> bool:
         """True for a request that looks like the waiting ones of its flow. Parsing it before a refusal is a waste."""
@@ -150,23 +151,27 @@ class CostlyWrites(Gate):
         is_guess = not measured or now - measured > ESTIMATE_LIFETIME
         if costs.backlogs or (is_guess and own > estimate):
             return False
-        rest = self._rest(estimate > CHEAP_CALL_TIME and applicant.request_bytes <= MAX_SCAN_REQUEST_BYTES, now)
-        if not rest or (applicant.is_light and flow.account.is_light(now)):
+        has_bystander = self.host.scheduler.has_bystander(now) or now - costs.foreign_write_at < BYSTANDER_MEMORY
+        if not has_bystander or (applicant.is_light and flow.account.is_light(now)):
             return self._free_at <= now + LONG_TURN_TIME
+        # Other members admit writes, too. More than a round trip's work would only wait, in front of the bystander.
+        if own > max(self._round_trip // 2, estimate, MILLISECOND) and costs.is_busy(now):
+            return False
+        is_long_scan = estimate > CHEAP_CALL_TIME and applicant.request_bytes <= MAX_SCAN_REQUEST_BYTES
+        is_overloaded = self.queue.size > 0 and now - self.crowded_since > SECOND
+        rest = LONG_REST_FACTOR * costs.costly_burst if is_long_scan and is_overloaded else costs.costly_time // 4
         return max(self._free_at, costs.costly_ended + rest) <= now
+
+    def finished(self, since: Instant) -> None:
+        now = self.host.clock.now()
+        if not self._round_trip or now - since < self._round_trip:
+            self._round_trip = now - since
+        elif not self.host.apply_costs.is_busy(now):
+            self._round_trip += min(now - since - self._round_trip, self._round_trip) // 8
 
     def admitted(self, applicant: Applicant, now: Instant) -> None:
         applicant.size = estimate = _estimate(applicant.flow, now)
         self._free_at = max(self._free_at, now - CHECK_INTERVAL) + estimate
-
-    def _rest(self, is_long_scan: bool, now: Instant) -> Duration:
-        """The time that is left to bystanders after applying costly writes. Those of other members wait for it, too."""
-        host = self.host
-        if not host.scheduler.has_bystander(now) and now - host.apply_costs.foreign_write_at > BYSTANDER_MEMORY:
-            return 0
-        if is_long_scan and self.queue.size and now - self.crowded_since > SECOND:
-            return LONG_REST_FACTOR * host.apply_costs.costly_burst
-        return host.apply_costs.costly_time // 4
 
 
 def _estimate(flow: Flow, now: Instant) -> Duration:

@@ -96,3 +96,12 @@ def test_transactions_that_reserve_the_same_keys_take_turns(keyspace):
 
     keyspace.finish(*[keyspace.start(increment(number)) for number in range(10)])
     assert keyspace.run(coordinator.read(Range(b"a"))).kvs[0].value == b"11"
+
+
+def test_the_ledgers_keys_stay_reserved_while_the_commit_locks_other_groups(keyspace):
+    held = keyspace.run(reserve(keyspace.coordinator, [ALL], [], REQUEST, 1))
+    keyspace.advance(1)
+    keyspace.silence(RIGHT)
+    keyspace.start(commit(keyspace.coordinator, held, [ALL], SUM))
+    keyspace.advance(1)
+    assert keyspace.locks()[LEFT]

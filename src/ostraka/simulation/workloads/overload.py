@@ -38,7 +38,6 @@ SETTLING_TIME: Final[Duration] = 3 * SECOND  # For the preferred leaders to take
 USUAL_TIME: Final[Duration] = 2 * SECOND  # The time in which the usual latency is measured.
 ONSET_TIME: Final[Duration] = SECOND  # The queues fill in this time, so it does not count for medians and throughput.
 JUDGED_TIME: Final[Duration] = 2 * SECOND
-CALL_INTERVAL: Final = 0.03  # Average seconds between two careful calls.
 CALL_TIMEOUT: Final = 2.0  # Seconds.
 LOCK_TTL: Final = 2  # Seconds.
 MAX_SLOWDOWN: Final = 5  # Of the careful program's medians.
@@ -52,6 +51,7 @@ class Carelessness(NamedTuple):
     method: str
     request: Any
     min_throughput: float  # The calls that must succeed in each `SCAN_TIME`.
+    call_interval: float = 0.03  # Average seconds between two careful calls.
 
 
 _ALL: Final[dict[str, Any]] = {"key": b"p/", "range_end": b"p0"}
@@ -62,7 +62,8 @@ KINDS: Final = (
     Carelessness("lists", "", "Range", etcd.RangeRequest(**_ALL), 0.7),
     Carelessness("sharded lists", SHARDED, "Range", etcd.RangeRequest(**_ALL), 0.7),
     Carelessness("puts with a count", "", "Txn", _COUNTED, 0.9 * OVERLOAD_FACTOR),
-    Carelessness("puts that compare a range", "", "Txn", _GUARDED, 0.15),  # See `LONG_REST_FACTOR`.
+    # See `LONG_REST_FACTOR`. A third of the careful calls meets such a put, so a median needs more samples.
+    Carelessness("puts that compare a range", "", "Txn", _GUARDED, 0.15, 0.005),
     Carelessness("lists in a Txn", "", "Txn", etcd.TxnRequest(success=[{"request_range": _ALL}]), 0.7),
     Carelessness("sharded puts with a count", SHARDED, "Txn", _COUNTED, 0.9 * OVERLOAD_FACTOR),
 )
@@ -146,7 +147,7 @@ class Overload(Programs):
             while not self.world.faults_ended:
                 kind, node = next(turns)
                 tasks.create_task(self._call(at[node], node, kind))
-                await asyncio.sleep(CALL_INTERVAL * (50 + roll(self.dice, 100)) / 100)
+                await asyncio.sleep(self.kind.call_interval * (50 + roll(self.dice, 100)) / 100)
 
     async def _call(self, client: AsyncClient, node: NodeId, kind: str) -> None:
         called, error = self.world.now, ""

@@ -81,6 +81,7 @@ class Flow:
         self.account: Final = account
         self.address: Final = address
         self.load: Final = Load()
+        self.called_at: Instant = -1
         self.has_input = False  # True while its connection has more input than one turn could process.
         self.waiting = 0  # See `Account`.
         self.write_bytes = 0  # The size of its last write that may be costly, and the time of its arrival.

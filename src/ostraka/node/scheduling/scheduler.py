@@ -98,6 +98,9 @@ class Scheduler:
             self._turns_to_skip = CONSENSUS_TURNS
 
     def note_call(self, flow: Flow, now: Instant) -> None:
+        if flow.called_at == now:  # The calls of one read from a socket have the same time.
+            return
+        flow.called_at = now
         if flow.last_cost < CHEAP_CALL_TIME and flow.is_light(now):
             self._bystander = flow
             self._bystander_called = now

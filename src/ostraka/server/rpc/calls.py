@@ -165,7 +165,8 @@ class Rpc:
         took = now - call.started
         tally.successes.observe(took * 1e-9)
         self.flow.account.sent += size
-        self._settle(now)
+        if self.writes or self.is_long_read:
+            self._settle(now)
         self.flow.last_cost = self.cost
         self._end(0, took)
         call.reply(message)
@@ -196,7 +197,7 @@ class Rpc:
             self.cost += applied
             if self.may_be_costly:
                 self.flow.note_write(self.cost, now)
-        elif self.is_long_read:
+        else:
             self.flow.read_time = self.cost
 
     def _end(self, status: int, took: Duration) -> None:

@@ -195,7 +195,8 @@ class Gate:
         for rotation in (self.queue.light, self.queue.heavy):
             for applicant in rotation.take_all():
                 if applicant.call.over or self._is_late(applicant, now):
-                    self._refuse(applicant, now, self._shortage)
+                    # Hundreds may be late at once, so their refusals take turns with other work.
+                    self.host.scheduler.run(applicant.flow, self._drop(applicant, now, self._shortage))
                 else:
                     rotation.add(applicant.flow, applicant)
 
@@ -226,7 +227,11 @@ class Gate:
         account.waited += now - applicant.arrived
 
     def _refuse(self, applicant: Applicant, now: Instant, reason: str) -> None:
+        self._drop(applicant, now, reason)()
+
+    def _drop(self, applicant: Applicant, now: Instant, reason: str) -> Callable[[], None]:
+        """End a wait without a seat. Returns the function that tells the caller."""
         self._end_wait(applicant, now, True)
         if not applicant.call.over:
             applicant.flow.account.refused += 1
-        applicant.call.attempt(applicant.refuse, reason)
+        return partial(applicant.call.attempt, applicant.refuse, reason)

@@ -133,11 +133,14 @@ async def test_an_old_replica_follows_the_new_schedule_and_a_failed_run_stops_no
 
 
 @pytest.mark.process
-async def test_a_damaged_schedule_is_named(member):
+async def test_a_damaged_schedule_is_named_and_can_be_deleted(member, clock):
     async with AsyncClient(member) as client, AsyncPeriodicJob(client, "job", every=1) as job:
         await client.put("__job/schedule", "hourly")
         with pytest.raises(ConfigurationError, match="__job/schedule"):
             await job.work(print)
+        await client.delete("__job/schedule")
+    async with replica(member, print, every=HOUR) as reach:
+        await reach(START + HOUR)
 
 
 CRASHING = """

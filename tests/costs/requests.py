@@ -3,12 +3,16 @@
 import asyncio
 from contextlib import aclosing
 from dataclasses import dataclass
+from datetime import timedelta
 
+import msgspec
 import pytest
 
 from ostraka import recipes
 from ostraka.api.services import METHODS
 from ostraka.client import Delete, Get, Order, Put, Txn, Version
+from ostraka.recipes import periodic
+from ostraka.recipes.schedules import DueTimes, Schedule
 
 WAIT = 0.2  # Virtual seconds for which a waiter stays in its queue.
 QUEUES = ("lock", "election", "semaphore/queue", "rw/write", "rw/read")
@@ -130,6 +134,20 @@ async def job(data):
     await enter(data.queue.take())
 
 
+async def periodic_run(data):
+    """The job has missed as many times as the data has keys."""
+    day = timedelta(days=1)
+    missed = DueTimes().with_schedule(Schedule(day), periodic._now() - data.size * day)
+    await data.client.put("__daily/schedule", msgspec.json.encode(missed))
+
+    async def once(run):
+        await run.done()
+        await daily.close()
+
+    async with recipes.AsyncPeriodicJob(data.client, "daily", every=day, missed="last") as daily:
+        await daily.work(once)
+
+
 async def barrier(data):
     barrier = recipes.AsyncBarrier(data.client, "barrier")
     await barrier.close()
@@ -189,6 +207,7 @@ REQUESTS = {
     "Collection: page": lambda data: data.rows.page(10),
     "Collection: reverse page of an index": lambda data: data.rows.page(10, index="group", reverse=True),
     "Queue Item: a job": job,
+    "PeriodicJob JobRun": periodic_run,
     "Queue: length": lambda data: data.queue.length(),
     "Queue: failed": lambda data: data.queue.failed(),
     "Lock": lambda data: wait_in_vain(recipes.AsyncLock(data.client, "lock").acquire()),

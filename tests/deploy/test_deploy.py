@@ -152,7 +152,7 @@ def follow(title: str, machines: Machines, containers: list[Container]) -> list[
     for words in procedure(title):
         named = {each.host.partition(".")[0]: each for each in containers}
         match words:
-            case ["kubectl", "delete", "--namespace", "data", claim, pod]:
+            case ["kubectl", "delete", "--namespace", "data", "--wait=false", claim, pod]:
                 each = named[pod.removeprefix("pod/")]
                 assert claim == pod.replace("pod/", "pvc/data-")
                 machines.stop(each)

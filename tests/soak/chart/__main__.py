@@ -9,11 +9,13 @@ pods have other users. The files of a failed story stay.
 import compileall
 import json
 import os
+import re
 import shlex
 import shutil
 import subprocess
 import sys
 import tempfile
+from contextlib import closing
 from pathlib import Path
 
 from ostraka import __version__
@@ -41,6 +43,7 @@ class Kubernetes:
         """Returns the output. `fails`: a part of the expected error."""
         print(f"$ {command}")
         options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        deleted = [*map(self.kubelet.named, re.findall(r"pod/(\S+)", command))] if "kubectl delete" in command else []
         match shlex.split(command):
             case ["kubectl", "exec", "--namespace", "data", pod, "--", *words]:
                 process = self.kubelet.named(pod).launch(words, **options)
@@ -48,6 +51,8 @@ class Kubernetes:
                 process = subprocess.Popen(words, **options)
         output = process.communicate()[0]
         assert bool(process.returncode) == bool(fails) and fails in output, output
+        # kubectl's own wait can miss a deletion, since a new object of the same name follows at once.
+        self.until(lambda: all(self.kubelet.named(each.name) is not each for each in deleted), "the pods are gone")
         return output
 
     def follow(self, title, helm=()):
@@ -68,7 +73,7 @@ class Kubernetes:
 
     def lose(self, *numbers):
         objects = [f"{kind}db-{number}" for kind in ("pvc/data-", "pod/") for number in numbers]
-        self.run(f"kubectl delete --namespace data {' '.join(objects)}")
+        self.run(f"kubectl delete --namespace data --wait=false {' '.join(objects)}")
 
     def await_ready(self, size):
         names = [f"db-{number}" for number in range(size)]
@@ -110,7 +115,8 @@ def run_story(name, directory):
         cluster = Kubernetes(server, Kubelet(server, directory / "pods", sources))
         cluster.create("Namespace", "data")
         cluster.kubelet.start()
-        STORIES[name](cluster)
+        with closing(cluster.kubelet):
+            STORIES[name](cluster)
 
 
 def main(names):

@@ -108,6 +108,7 @@ class Kubelet(threading.Thread):
     def __init__(self, server, directory, sources):
         super().__init__(daemon=True)
         self.pods = {}  # By their uids.
+        self._closed = threading.Event()
         self._url, self._session = server.url + OBJECTS, server.session()
         self._directory, self._sources, self._numbers = directory, sources, count(2)
         (directory / "root").mkdir()
@@ -126,7 +127,7 @@ class Kubelet(threading.Thread):
         return next((each for each in [*self.pods.values()] if each.name == name), None)
 
     def run(self):
-        while True:
+        while not self._closed.wait(1):
             listed = {each["metadata"]["uid"]: each for each in self._get("pods")["items"]}
             for uid in self.pods.keys() - listed.keys():
                 if self.pods[uid].stop():
@@ -134,7 +135,10 @@ class Kubelet(threading.Thread):
             for uid, each in listed.items():
                 self._follow(uid, each)
             self._publish_names()
-            time.sleep(1)
+
+    def close(self):
+        self._closed.set()
+        self.join()
 
     def _get(self, path):
         return self._session.get(f"{self._url}/{path}").json()

@@ -32,7 +32,8 @@ from tests.timeouts import WHILE_STARTING
 
 METHOD_NAMES = {re.sub(r"^/(?!grpc\.reflection\.v1alpha).*\.", "", path): each for path, each in METHODS.items()}
 SHARDED = "orders"
-WITHOUT_KEYSPACE = "role add", "role list", "role delete"  # A role belongs to the cluster, unlike its permissions.
+# A role belongs to the cluster, unlike its permissions. So do alarms and disks.
+WITHOUT_KEYSPACE = "role add", "role list", "role delete", "alarm list", "alarm disarm", "defrag"
 FLAGS = "--bcrypt-cost=4", "--max-learners=2", "--election-timeout=3000", "--heartbeat-interval=100"
 
 REASONS = {

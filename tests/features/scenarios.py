@@ -174,6 +174,8 @@ def maintenance(at):
     """[alarms and defragmentation](../operate/disks.md), [downgrades](../operate/upgrades.md)"""
     at.call("Maintenance/Alarm")
     at.call("Maintenance/Defragment")
+    for command in ("alarm list", "alarm disarm", "defrag"):
+        at.run(command)
     at.call("Maintenance/Downgrade", version="3.5", refusal="all members run the newest version")
 
 
@@ -292,6 +294,9 @@ def data_nodes(at):
     at.run(f"node update {at.name} --peer-urls={_unused_url()}")
     at.run(f"node remove {at.name}")
     at.call("Nodes/Remove", "removed", node=at.name)
+    joining |= {"name": f"{at.name}-1", "peer_urls": [_unused_url()]}
+    at.call("Joining/Join", client_urls=[_unused_url()], **joining)
+    at.run(f"node trim {at.name}=1", "is removed")
 
 
 def keyspaces(at):

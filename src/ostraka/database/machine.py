@@ -93,7 +93,8 @@ class Database:
         before = encode(context.state)
         context.index, context.position, context.changes, context.now = entry.index, 0, [], entry.stamp
         context.notices, context.epoch = [], entry.epoch
-        context.indexed_changes, context.efforts = 0, None
+        context.indexed_changes = 0
+        context.forget_efforts()
         context.budget = budget = ResultBudget(context.state.knows(Feature.RESULT_LIMITS))
         replies: list[list[bytes]] = []
         for batch in entry.batches:

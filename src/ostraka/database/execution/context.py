@@ -86,6 +86,10 @@ class Context:
             self.efforts = self.efforts or {}
             self.efforts[self.position] = self.efforts.get(self.position, 0) + puts
 
+    def forget_efforts(self) -> None:
+        """Begin a new entry. If the caller assigned None itself, its compiled code would later accept only None."""
+        self.efforts = None
+
     def current_indexes(self) -> RangeIndexes:
         """The indexes, with the changes of the present entry so far."""
         if self.indexes is None:

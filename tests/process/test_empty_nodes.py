@@ -1,7 +1,6 @@
 """The rule for a member without data: it joins, restores, or founds. (docs/decisions/0078)"""
 
 import asyncio
-import json
 import shutil
 from contextlib import closing, suppress
 from pathlib import Path
@@ -13,9 +12,6 @@ from ostraka.admin import Catalog
 from ostraka.cli.serve.command import configure
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.server.process import discovery, founding
-from ostraka.server.process.server import hello_of
-from ostraka.transport.join_query import ask_roster
-from ostraka.transport.tls import Credentials
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
 from tests.process.secured import Nodes, address, client_at, init, run
@@ -73,8 +69,7 @@ def config_of(folder):
 
 def has_finding(capfd, text):
     capfd.readouterr()
-    code = run("doctor -o json")
-    return code == 1 and any(text in each["what"] for each in json.loads(capfd.readouterr().out)["findings"])
+    return run("doctor -o json") == 1 and text in capfd.readouterr().out
 
 
 def test_a_sole_member_reports_its_lost_data_and_stays_closed_until_a_backup_is_restored(nodes, capfd):
@@ -103,7 +98,7 @@ def test_a_sole_member_reports_its_lost_data_and_stays_closed_until_a_backup_is_
     assert first_answer(N1) == b"saved"
 
 
-def test_three_members_restore_the_backup_of_one_and_replace_a_lost_disk(nodes, capfd):
+def test_three_members_restore_the_backup_of_one_and_replace_a_lost_disk(nodes):
     init(" ".join(address() for _ in ALL))
     alone = f"--initial-cluster=n2={config_of(N2).initial_advertise_peer_urls[0]}"
     nodes.launch(N2, alone, "--backup-dir=")
@@ -114,7 +109,7 @@ def test_three_members_restore_the_backup_of_one_and_replace_a_lost_disk(nodes, 
     lost = filled_backups()
 
     for each in ALL:  # They found a cluster with another id, and only n2 has backups.
-        nodes.launch(each)
+        nodes.launch(each, "--log-outputs=stderr,log")
     assert [first_answer(each) for each in ALL] == [b"saved"] * 3
     until(lambda: len(filled_backups()) > len(lost), "the new cluster has a backup")
     place = Path(max(filled_backups(), key=lambda each: each.began).path).parent
@@ -123,21 +118,19 @@ def test_three_members_restore_the_backup_of_one_and_replace_a_lost_disk(nodes, 
 
     assert run("put key later") == run("bucket create cart --type set") == run("bucket add cart ann tea") == 0
     lose(nodes, N3)
-    for token, reason in (("wrong", "another --initial-cluster-token"), (config_of(N3).token, "no node without data")):
-        until(lambda token=token, reason=reason: apply_for(N3, token) or reason in capfd.readouterr().err, reason)
+    for flag, reason in (
+        ("--initial-cluster-token=wrong", "another --initial-cluster-token"),
+        (f"--listen-peer-urls=https://{address()}", "no node without data answers"),
+    ):
+        nodes.launch(N3, flag)
+        until(lambda reason=reason: reason in Path("log").read_text(), reason)
+        nodes.kill(N3)
+    with client_at(N1, timeout=WHILE_STARTING) as client:
+        assert "n3" in [each.name for each in client.members()]
     nodes.launch(N3)
     assert first_answer(N3) == b"later"
     with client_at(N3, timeout=WHILE_STARTING) as client:
         assert len(client.members()) == 3 and client.bucket("cart").set("ann").value() == {b"tea"}
-
-
-def apply_for(folder, token):
-    """Ask n1 to replace this member, from elsewhere. It must stay listed."""
-    config = replace(config_of(folder), token=token)
-    hello, url = discovery._application(config, hello_of(config)), config.initial_cluster["n1"][0]
-    with suppress(OSError):  # There may be an election.
-        _, roster = asyncio.run(ask_roster(url, hello, Credentials(config.peer_tls)))
-        assert config.name in [each.name for each in roster.members]
 
 
 def assert_no_founding_on_silence(place):

@@ -146,7 +146,10 @@ class Scheduler:
         began = self._now()
         self._long_runner = flow
         piece()
-        flow.account.streak = 0 if self._long_runner else flow.account.streak + self._now() - began
+        self._end_long(flow, self._now() - began)
+
+    def _end_long(self, flow: Flow, took: Duration) -> None:
+        flow.account.streak = flow.account.streak + took if self._long_runner is None else 0
         self._long_runner = None
 
     def may_run_now(self, flow: Flow, now: Instant) -> bool:

@@ -202,7 +202,8 @@ async def test_a_long_reply_is_written_no_faster_than_it_is_read():
         assert protocol.transport.get_write_buffer_size() < 4 << 20
         client.reader._transport.resume_reading()
         status, text = await client.answer()
-        assert status == 200 and len(text) > 26_000_000 and not sum(here.unread_bytes.values())
+        assert status == 200 and len(text) > 26_000_000
+        await port.until(lambda: not sum(here.unread_bytes.values()))
 
 
 @in_loop

@@ -1,6 +1,6 @@
 """A gate: the place where calls wait for a seat, which stands for a part of something scarce.
 
-All gates have the same order, and the same rule for refusals. A call is refused only if it can't end in time any more.
+All gates have the same order, and the same rule for refusals. Refusals begin when calls can't end in time any more.
 Without this rule, a long queue would begin each call just before its deadline, and finish none.
 
 Follows:  Kubernetes' API Priority and Fairness (KEP-1040): seats, and fair queues before them.

@@ -386,6 +386,12 @@ def test_pods_get_the_output_of_init_and_its_renewal(tmp_path: Path) -> None:
     assert main(["init", "--add-member=db4", f"--dir={directory}"]) == 2
 
 
+@pytest.mark.parametrize("setting", ["", "settings.consensus=pbft", "initialClusterState=new"])
+def test_pods_join_and_restore_by_themselves_where_they_can(setting: str) -> None:
+    variables = pods("--set", f"backups.claim=shared,{setting}")[0].variables
+    assert variables["OSTRAKA_AUTO_JOIN"] == variables["OSTRAKA_AUTO_RESTORE"] == ("false" if setting else "true")
+
+
 def test_users_can_be_required_with_certificates_of_another_ca() -> None:
     member = pods("--set", "tls.clientSecret=a,tls.rootSecret=b,settings.require-users=true")[0]
     assert configure(member.arguments[1:], {})[0].requires_users

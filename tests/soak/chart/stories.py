@@ -74,6 +74,17 @@ def scaling(cluster):
     load.check("growth from 1 to 3", 3)
     cluster.ostraka("keyspace create orders --sharded --groups 1")
     cluster.ostraka("put order kept --endpoints https://db.data.svc:2479")
+    cluster.ostraka("keyspace update orders --replicas 1")
+    cluster.follow("Fewer members")
+    load.check("shrinking from 3 to 1", 1)
+    assert "kept" in cluster.ostraka("get order --keyspace orders")
+    load.stop()
+
+
+def refusals(cluster):
+    load = install(cluster, "replicaCount=1")
+    cluster.upgrade("replicaCount=3")
+    fill_keyspace(cluster)
     cluster.upgrade("replicaCount=1", fails="pre-upgrade hooks failed")
     cluster.run("helm rollback db 1 --namespace data", fails="db-trim")
     assert ["too few machines" in each.read_text() for each in Path("pods").glob("db-trim*")] == [True, True]
@@ -81,10 +92,6 @@ def scaling(cluster):
     assert "draining" not in cluster.ostraka("nodes")
     cluster.upgrade("init.release=,fullnameOverride=other", fails="leave the volumes behind")
     load.check("refused changes", 3)
-    cluster.ostraka("keyspace update orders --replicas 1")
-    cluster.follow("Fewer members")
-    load.check("shrinking from 3 to 1", 1)
-    assert "kept" in cluster.ostraka("get order --keyspace orders")
     load.stop()
 
 
@@ -160,4 +167,4 @@ def upgrade(cluster):
     load.stop()
 
 
-STORIES = {each.__name__: each for each in (scaling, data_nodes, losses, recovery, upgrade)}
+STORIES = {each.__name__: each for each in (scaling, refusals, data_nodes, losses, recovery, upgrade)}

@@ -121,11 +121,11 @@ spec:
         {{- end }}
         {{- if not .data }}
         {{- /* As variables, since an earlier image would refuse the flags. */}}
-        {{- $waitsForAll := ne .Values.initialClusterState "new" }}
+        {{- $isAutomatic := and (ne .Values.initialClusterState "new") (ne (toString (.Values.settings).consensus) "pbft") }}
         - name: OSTRAKA_AUTO_JOIN
-          value: {{ quote $waitsForAll }}
+          value: {{ quote $isAutomatic }}
         - name: OSTRAKA_AUTO_RESTORE
-          value: {{ and $waitsForAll (include "ostraka.hasBackups" .) $backups.autoRestore | empty | not | quote }}
+          value: {{ and $isAutomatic (or (include "ostraka.hasBackups" .) (include "ostraka.initSecret" .)) $backups.autoRestore | empty | not | quote }}
         {{- end }}
         {{- if include "ostraka.login" . }}
         # For `kubectl exec … -- ostraka`.

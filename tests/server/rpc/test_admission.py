@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from ostraka.api import etcd
@@ -153,3 +155,14 @@ def test_waiting_calls_can_go_elsewhere_when_the_node_stops(world):
     world.member.stop()
     caller.deliver()
     assert calls[-1][0].trailers["ostraka-error"] == "NotExecuted"
+
+
+def test_answered_requests_of_transactions_do_not_count_as_abandoned(world):
+    caller, responses = world.connect("a"), []
+    receiver = SimpleNamespace(on_message=responses.append, on_end=[].append, on_drained=list)
+    for _ in range(20):
+        stream = caller.client.stream("/ostraka.v1.Transactions/Run", receiver, world.clock.time)
+        stream.send(etcd.RunRequest(range=LIST).SerializeToString())
+    caller.deliver()
+    world.run(SECOND)
+    assert [etcd.RunResponse.FromString(each).range.count for each in responses] == [KEYS] * 20

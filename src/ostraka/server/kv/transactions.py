@@ -43,7 +43,7 @@ from ostraka.translation.transactions import granted_keys, reserve_of, reserve_r
 from ostraka.transport.http2.batches import BatchHandler
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import Receiver, Route, ServerCall, ServerConnection
-from ostraka.transport.http2.stream import CLOSED
+from ostraka.transport.http2.stream import CLOSED, HALF_CLOSED_LOCAL
 
 REQUEST_ID_BYTES: Final = 16
 
@@ -328,7 +328,7 @@ class _RunRequest(ServerCall):
 
     def close(self) -> None:
         """End the call, so that the next large request can begin."""
-        self.state = CLOSED
+        self.state |= CLOSED
         if self.inbox is not None:
             self.inbox.answered()
 
@@ -344,6 +344,7 @@ class _RunRequest(ServerCall):
 
     def _respond(self, field: int, message: bytes) -> None:
         if not self.over:
+            self.state |= HALF_CLOSED_LOCAL  # Otherwise it would count as `cancelled`.
             self.close()
             self._run.respond(bytes((field << 3 | 2,)) + varint(len(message)) + message)
 

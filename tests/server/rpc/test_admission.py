@@ -11,7 +11,9 @@ from ostraka.database.commands import Put, Txn
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.node.scheduling.accounts import ADDRESS
 from ostraka.node.tasks.backlog import Pressure
+from ostraka.server.admission import gates
 from ostraka.translation.refusals import SHORTAGE
+from tests.server.ports import LARGE_PUT
 from tests.server.scripted import Caller, World
 
 PUT, RANGE, TXN = (f"/etcdserverpb.KV/{name}" for name in ("Put", "Range", "Txn"))
@@ -166,3 +168,14 @@ def test_answered_requests_of_transactions_do_not_count_as_abandoned(world):
     caller.deliver()
     world.run(SECOND)
     assert [etcd.RunResponse.FromString(each).range.count for each in responses] == [KEYS] * 20
+
+
+def test_a_killed_program_sets_no_timeout_for_its_neighbours(world, monkeypatch):
+    monkeypatch.setattr(gates, "MAX_LARGE_REQUEST_BYTES", 4 * LARGE_PUT.ByteSize())
+    other, killed = world.connect("a"), world.connect("a")
+    other.server.on_large_request = killed.server.on_large_request = world.member.gates.large_requests.handle
+    calls = [world.send(caller, PUT, LARGE_PUT) for caller in [killed] * 4 + [other] * 20]
+    world.clock.pass_time(10 * MILLISECOND)
+    world.callers.pop().server.lost("killed")
+    world.run(SECOND // 4)
+    assert successes(calls) == 20

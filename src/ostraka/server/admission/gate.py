@@ -62,6 +62,7 @@ class Gate:
         self._seats: Final[dict[ServerCall, tuple[Account, int, Instant, bool]]] = {}
         self._usual_stay: Duration = 0  # The recent time for which heavy calls have kept their seats.
         self._abandoned: Final[dict[Account, list[Duration]]] = {}  # The ages of its last abandoned calls.
+        self._abandoned_at: Instant = 0
         self._losses: Final[dict[Account, int]] = {}  # See `OVERLOAD_LOSSES`.
         self._swept: Instant = 0
         self._check_is_due = self._admission_is_due = False
@@ -130,7 +131,9 @@ class Gate:
         now = self.host.clock.now()
         # One very long call must not make all others look late.
         self._usual_stay += min(now - since - self._usual_stay, self._usual_stay + SWEEP_INTERVAL) // 4
-        if abandoned is not None and account.waiting:
+        # Calls that end together count once: a program has died, which says nothing about its caller's other programs.
+        if abandoned is not None and account.waiting and now - self._abandoned_at >= CHEAP_CALL_TIME:
+            self._abandoned_at = now
             self._abandoned[account] = [*self._abandoned.get(account, []), now - abandoned][-MAX_ABANDONED:]
 
     def refuse_all(self, reason: str) -> None:

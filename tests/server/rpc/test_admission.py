@@ -179,3 +179,20 @@ def test_a_killed_program_sets_no_timeout_for_its_neighbours(world, monkeypatch)
     world.callers.pop().server.lost("killed")
     world.run(SECOND // 4)
     assert successes(calls) == 20
+
+
+def test_a_process_that_stood_still_during_a_write_soon_admits_the_next(world):
+    caller, bystander = world.connect("a"), world.connect("b")
+    world.send(caller, TXN, GUARDED)
+    world.run(2 * SCAN_TIME)
+    calls = [world.send(caller, TXN, GUARDED) for _ in range(10)]
+
+    def stand_still():
+        world.clock.time += 2 * SECOND if world.memory.on_row else 0
+        world.memory.on_row = None
+
+    world.memory.on_row = stand_still
+    for _ in range(20):
+        world.send(bystander, PUT, SET)
+        world.run(SECOND // 10)
+    assert world.memory.on_row is None and successes(calls) == 10

@@ -33,6 +33,7 @@ assert Settings().max_uncommitted >= 8 * MAX_LARGE_REQUEST_BYTES, "the leader al
 UNKNOWN_WRITE_TIME: Final[Duration] = MILLISECOND // 2  # The least estimate for a flow without a recent measurement.
 MAX_SCAN_REQUEST_BYTES: Final = 2 << 10  # A costly write up to this size scans a range, instead of bringing data.
 ESTIMATE_LIFETIME: Final[Duration] = SECOND
+MAX_REST: Final[Duration] = SECOND  # A write may seem long because the whole process stood still.
 MAX_WRITE_BACKLOG: Final[Duration] = 200 * MILLISECOND  # The estimated time of all costly writes in progress.
 
 
@@ -160,7 +161,7 @@ class CostlyWrites(Gate):
         is_long_scan = estimate > CHEAP_CALL_TIME and applicant.request_bytes <= MAX_SCAN_REQUEST_BYTES
         is_overloaded = self.queue.size > 0 and now - self.crowded_since > SECOND
         rest = LONG_REST_FACTOR * costs.costly_burst if is_long_scan and is_overloaded else costs.costly_time // 4
-        return max(self._free_at, costs.costly_ended + rest) <= now
+        return max(self._free_at, costs.costly_ended + min(rest, MAX_REST)) <= now
 
     def finished(self, since: Instant) -> None:
         now = self.host.clock.now()

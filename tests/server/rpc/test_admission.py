@@ -196,3 +196,16 @@ def test_a_process_that_stood_still_during_a_write_soon_admits_the_next(world):
         world.send(bystander, PUT, SET)
         world.run(SECOND // 10)
     assert world.memory.on_row is None and successes(calls) == 10
+
+
+@pytest.mark.parametrize("input_share", [0.1, 0.3])
+def test_a_flood_of_refused_requests_leaves_half_of_a_cap(world, input_share):
+    world.host.accounts.set_caps({(ADDRESS, "a"): 0.1})
+    caller, calls, scheduler = world.connect("a"), [], world.host.scheduler
+    for _ in range(200):
+        began = scheduler.begin()
+        world.clock.time += int(input_share * SCAN_TIME)
+        calls.append(world.send(caller, RANGE, LIST, SECOND))
+        scheduler.finish_input(caller.server.flows.last, began, SECOND)
+        world.run(int((1 - input_share) * SCAN_TIME))
+    assert 3 <= successes(calls[100:]) <= 6

@@ -58,6 +58,7 @@ class Account:
         self.connections = 0
         self.cap = 0.0  # The largest part of the node's time that it may use; 0: any.
         self.capped_until: Instant = 0
+        self._input_paid_at: Instant = 0  # See `limit_input_debt`.
         self.conversions = 0  # Its long replies that wait for a turn to be converted to JSON.
         self.write_time: Duration = 0  # The last `Flow.write_time`, as the estimate for new flows.
         self.write_measured: Instant = 0
@@ -72,6 +73,17 @@ class Account:
         """True if it uses little time, or much less than another caller."""
         load = self.load.at(now)
         return load <= LIGHT_LOAD or 2 * load < self.heaviest_account.at(now)
+
+    def limit_input_debt(self, took: Duration, now: Instant) -> None:
+        """Take back a charge for input from the cap, if input has used half of it.
+
+        Waiting does not slow a flood of requests. Without this limit, none would succeed, even long after the flood.
+        """
+        debt = int(took / self.cap)
+        if self._input_paid_at > now:
+            self.capped_until -= debt
+        else:
+            self._input_paid_at = max(self._input_paid_at, now - CAP_BURST) + 2 * debt
 
 
 class Flow:

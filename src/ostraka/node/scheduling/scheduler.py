@@ -81,6 +81,13 @@ class Scheduler:
         flow.charge(min(took, limit), now)
         return took
 
+    def finish_input(self, flow: Flow, began: int, limit: Duration) -> Duration:
+        """As `finish`, for the time of reading requests."""
+        took = self.finish(flow, began, limit)
+        if flow.account.cap and flow.account.waiting:
+            flow.account.limit_input_debt(min(took, limit), self._now())
+        return took
+
     def count_rows(self, rows: int) -> None:
         """Report the rows that a piece has read."""
         self._rows += rows

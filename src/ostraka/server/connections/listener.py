@@ -693,7 +693,7 @@ class GrpcProtocol(asyncio.Protocol):
             self._listener.router.on_error("a client's connection", error)
             self.transport.abort()
         flow = self.flow
-        took = scheduler.finish(flow, began, MILLISECOND)
+        took = scheduler.finish_input(flow, began, MILLISECOND)
         flow.account.calls += connection.batched_calls
         connection.batched_calls = 0
         if flow.account.cap:

@@ -240,11 +240,12 @@ async def test_large_requests_wait_for_one_another_and_are_not_read_meanwhile(mo
         clients = [await http(port) for _ in range(3)]
         for client in clients[:2]:
             client.begin("/v3/kv/put", body)
-        await port.until(lambda: port.world.member.gates.large_requests.queue.size)
+        await port.until(lambda: port.world.member.gates.large_requests.queue.size and port.world.engine.proposed)
         assert len(port.world.engine.proposed) == 1
         clients[2].begin("/v3/kv/put", None)
         for part in (body[:20_000], body[20_000:], ""):
             clients[2].chunk(part)
+            await port.until(lambda: port.listener.http1._gateway.body_bytes)
             await asyncio.sleep(0.01)
         assert port.listener.http1._gateway.body_bytes == 20_000
         answers = asyncio.gather(*[client.answer() for client in clients])

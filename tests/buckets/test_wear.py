@@ -60,8 +60,9 @@ def test_a_write_does_not_renew_an_expired_value(kind, first, second, value):
     assert read(cluster, 3) == value
 
 
-def test_an_outdated_owner_does_not_delete_a_renewed_key():
-    cluster = with_ttl()
+@pytest.mark.parametrize("quorums", [(2, 2, 2), (3, 1, 1), (1, 1, 1)])
+def test_an_outdated_owner_does_not_delete_a_renewed_key(quorums):
+    cluster = ready(3, replace(bucket(SET, *quorums), ttl=10 * SECOND))
     first, *others = owners(cluster, b"key")
     change(cluster, first, X)
     cluster.run(1)
@@ -97,6 +98,19 @@ def test_a_new_ttl_counts_from_the_update():
     assert read(cluster) == (b"x",)
     cluster.run(2)
     assert read(cluster) is None
+
+
+def test_a_change_that_learns_of_a_removed_ttl_deletes_nothing():
+    cluster = with_ttl()
+    change(cluster, 1, X)
+    cluster.divide([1], [2, 3])
+    cluster.update(ttl=0)
+    cluster.run(11.5)
+    cluster.lose(messages.NewerRing)
+    cluster.divide()
+    cluster.run(1)
+    cluster.lose()
+    assert change(cluster, 1, Y).value == (b"x", b"y")
 
 
 def test_a_map_with_a_bounded_counter_does_not_expire():

@@ -165,7 +165,9 @@ class BucketReplica:
         return row if hint is None else merged(row, hint)
 
     def is_expired(self, bucket: Bucket, cell: Cell) -> bool:
-        return bool(bucket.ttl) and is_expired(bucket, cell, self.peers.agreed_time(self.now))
+        """Judges by the present TTL, since a request may have begun with an earlier one."""
+        present = self.buckets.get(bucket.number, bucket)
+        return bool(present.ttl) and is_expired(present, cell, self.peers.agreed_time(self.now))
 
     def is_absent(self, bucket: Bucket, cell: Cell) -> bool:
         """True if the key is deleted or expired."""

@@ -80,6 +80,11 @@ class Bucket(BucketBasics, frozen=True):
         return 0 if self.wanted is None else self.wanted.replicas
 
     @property
+    def fewest_copies(self) -> int:
+        """The number of disks that certainly have a write that was acknowledged with the bucket's quorums."""
+        return 1 if self.available or self.earlier is not None else self.durable_write
+
+    @property
     def has_stand_ins(self) -> bool:
         """True if members may have acknowledged writes that no owner has."""
         return self.available or (self.earlier is not None and self.earlier.available)

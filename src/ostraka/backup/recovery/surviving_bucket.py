@@ -51,7 +51,7 @@ class SurvivingBuckets:
 
     def may_lack_writes(self, bucket: Bucket) -> bool:
         """True if the missing members may have had writes that no survivor has."""
-        return self.missing >= (1 if bucket.available or bucket.earlier else bucket.durable_write)
+        return self.missing >= bucket.fewest_copies
 
     def backup(self, bucket: Bucket) -> Iterator[bytes]:
         """A backup of a bucket, in pieces, for `ostraka bucket restore`. Raises Corruption."""

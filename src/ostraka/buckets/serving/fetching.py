@@ -37,12 +37,14 @@ def when_fetched(
     `was_refused`: the replica's own row has ruled out the change, but that row may be outdated.
     """
     # An expired row may be outdated, too. The change would delete a value that others have renewed.
-    doubts_row = was_refused or expired_row(replica, bucket, request.key) is not None
+    is_expired = expired_row(replica, bucket, request.key) is not None
+    doubts_row = was_refused or is_expired
     if request.seen is not None and (was_refused or not doubts_row):
         fetching = _Fetching(replica, bucket, request.key, request.seen, 1, then)
     elif doubts_row or needs_earlier_writes(bucket.type, request.operation):
         owners = replica.owners(bucket, partition_of(request.key)).coordinators
-        read = min(bucket.read, durable_write, sum(map(replica.is_reachable, owners)))
+        finds_renewal = len(owners) - bucket.fewest_copies + 1 if is_expired else 0
+        read = min(max(min(bucket.read, durable_write), finds_renewal), sum(map(replica.is_reachable, owners)))
         fetching = _Fetching(replica, bucket, request.key, request.seen or request.observed or Seen({}), read, then)
     else:
         then(None)

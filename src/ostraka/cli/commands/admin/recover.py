@@ -201,7 +201,7 @@ def _save_buckets(recovered: Recovered, directory: Path) -> None:
         if found.may_lack_writes(each):
             print(
                 f"  ACKNOWLEDGED WRITES MAY BE MISSING: the data of {found.missing} members is missing or damaged, and "
-                f"writes were on {each.durable_write} disks when they were acknowledged (durable W)."
+                f"writes were on {each.fewest_copies} disks when they were acknowledged (durable W)."
             )
         print(f"  In the new cluster: ostraka bucket restore {each.name} {shell_word(path)}")
 

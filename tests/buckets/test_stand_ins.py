@@ -11,7 +11,7 @@ from ostraka.buckets.background import handoff
 from ostraka.buckets.messages import Compare, HandOff, KeepHint, NewerRing
 from ostraka.buckets.operations import Add, Assign, ChangeMap, ChangeSet, Delete, SetFlag
 from ostraka.buckets.placement import partition_of, position_of
-from ostraka.buckets.requests import Change, Get, Scan, Session
+from ostraka.buckets.requests import Change, Configure, Get, Scan, Session
 from ostraka.errors import OutcomeUnknown, TooFewReplicas
 from ostraka.model.buckets import ValueType
 from ostraka.model.events import Receive
@@ -327,3 +327,30 @@ def test_nobody_stands_in_for_owners_that_do_not_know_of_sloppy_quorums():
     cluster.update(available=True)
     cluster.run(1)
     assert isinstance(cluster.ask(others[0], Change(1, b"key", X)), TooFewReplicas)
+
+
+def test_a_member_that_has_left_keeps_no_hint_after_a_start_with_an_earlier_ring():
+    cluster, homes, others = five()
+    earlier = Configure(cluster.ring, cluster.buckets, tuple(cluster.members), True, True)
+    cluster.change_ring([*homes, others[1]])
+    cluster.run(8)
+    assert cluster.finish_ring_change()
+    cluster.divide([*homes, others[1]], others[:1])
+    cluster.members[others[0]].restart()
+    cluster.members[others[0]].step(earlier)  # Its default group lags.
+    assert isinstance(cluster.ask(others[0], Change(1, b"key", X)), TooFewReplicas)
+
+
+def test_a_hint_stays_while_only_joining_owners_have_it():
+    cluster = ready(4, replace(bucket(SET, 1, 1, 1, replicas=1), available=True))
+    homes = owners(cluster, b"key")
+    others = sorted(cluster.members.keys() - homes)
+    cluster.divide(homes, others)
+    change(cluster, others[0], X)
+    cluster.replace(homes[0])
+    cluster.run(5)
+    cluster.configure(replace(cluster.ring, epoch=cluster.ring.epoch + 1))  # Joining owners begin again.
+    cluster.run(8)
+    assert cluster.finish_ring_change()
+    settle(cluster)
+    assert read(cluster, others[0]) == (b"x",)

@@ -122,7 +122,8 @@ class BucketReplica:
     def may_stand_in(self, bucket: Bucket) -> bool:
         """True if this replica may accept durable hints. Otherwise `has_handed_over` could become false again."""
         present = self.buckets.get(bucket.number)
-        return bucket.available and present is not None and present.available and self.is_in_ring(self.id)
+        is_available = bucket.available and present is not None and present.available
+        return is_available and self.is_in_ring(self.id) and self.epoch >= self.durable_hints.first_epoch
 
     def has_handed_over(self) -> bool:
         """True if this replica has all data that it owns, and no hints that nobody would ask for after this epoch."""

@@ -69,6 +69,8 @@ class Handoff:
 def _are_enough(replica: BucketReplica, bucket: Bucket, partition: int, reached: list[NodeId]) -> bool:
     """True if a hint is no longer needed once these owners have it: they are W, or all that are left."""
     owners = replica.owners(bucket, partition)
+    if replica.may_stand_in(bucket) and not any(each in owners.coordinators for each in reached):
+        return False  # Joining owners drop their rows if the ring changes again.
     are_all = bool(reached) and replica.handover.gone.union(reached).issuperset(owners.everyone)
     return are_all or owners.are_quorum(bucket.write, set(reached))
 

@@ -112,6 +112,8 @@ def adopt_ring(replica: BucketReplica, ring: Ring, buckets: tuple[Bucket, ...]) 
     if ring.epoch <= numbers.epoch:
         return  # The replica has restarted.
     for bucket in replica.buckets.values():
+        if bucket.has_stand_ins and not replica.may_stand_in(bucket):
+            replica.durable_hints.refuse_before(ring.epoch)
         left = []
         for partition in range(PARTITIONS):
             owners = replica.owners(bucket, partition)

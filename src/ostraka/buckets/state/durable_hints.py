@@ -16,7 +16,7 @@ from ostraka.buckets.messages import Row
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.state.data import decoded, encoded, merged
 from ostraka.buckets.state.merkle import root_of, rows_of
-from ostraka.buckets.state.store import DURABLE_HINT, HINT_CLOCK, Store, key_in, row_key
+from ostraka.buckets.state.store import DURABLE_HINT, HINT_CLOCK, HINTS_REFUSED, Store, key_in, row_key
 from ostraka.model.ids import Count
 
 _decode_clock: Final = msgspec.msgpack.Decoder(Context).decode
@@ -28,6 +28,7 @@ class DurableHints:
     def __init__(self, store: Store) -> None:
         self._store: Final = store
         self.size = 0
+        self.first_epoch: Count = int.from_bytes(store.get(HINTS_REFUSED) or b"", "big")  # See `refuse_before`.
         self.counts: Final = Counter[tuple[Count, int]]()  # For each bucket and partition that has hints.
         # The last write as a stand-in in each partition. It is not stored, since the disk may go back to an older copy.
         self.last_writes: Final[dict[tuple[Count, int], Dot]] = {}
@@ -40,6 +41,11 @@ class DurableHints:
         self.counts[partition] += rows
         if not self.counts[partition]:
             del self.counts[partition]
+
+    def refuse_before(self, epoch: Count) -> None:
+        """Accept no hints under earlier rings. After a start, a default group that lags may give one of them again."""
+        self.first_epoch = epoch
+        self._store.put(HINTS_REFUSED, epoch.to_bytes(8, "big"))
 
     def row(self, bucket: Count, key: bytes) -> Row | None:
         found = self._store.get(_place(bucket, key)) if self.counts else None

@@ -15,6 +15,7 @@ the exact bytes.
 | `i`, bucket, position, name | a durable hint: the `Row` for all owners |
 | `j`, bucket, partition | the context of the own writes in durable hints |
 | `k`, bucket, partition | `Knowledge` |
+| `m` | the last epoch in which the replica has refused durable hints |
 | `n` | `Numbers`, which each record contains |
 | `p`, number | the requests that one turn has remembered, each as its place and `Remembered` |
 | `q`, `r` | the same before 0.6.0: the place of each request by its number, and `Remembered` by its place |
@@ -43,6 +44,7 @@ DELTA: Final = b"e"
 HINT: Final = b"h"
 DURABLE_HINT: Final = b"i"
 HINT_CLOCK: Final = b"j"
+HINTS_REFUSED: Final = b"m"
 DELETED: Final = b"x"
 _NUMBERS: Final = b"n"
 MAX_KEY_BYTES: Final = 1 << 10

@@ -3,6 +3,8 @@
 import pytest
 from msgspec import msgpack
 
+from ostraka.buckets.messages import Row
+from ostraka.buckets.values import Cell
 from ostraka.consensus.multipaxos import MULTIPAXOS
 from ostraka.database import commands as c
 from ostraka.database.cluster import repairs
@@ -13,6 +15,7 @@ from ostraka.node.tasks.runner import spawn
 from ostraka.server.process.config import CorruptionChecks
 from ostraka.server.tasks import corruption_check
 from ostraka.server.tasks.corruption_check import CorruptionCheck
+from tests.node.bucket_requests import with_bucket
 from tests.node.remote.fixed_placement import no_moves  # noqa: F401
 from tests.server.placed import HOLDERS, MEMBERS, SPARE, Placed, Port
 
@@ -95,6 +98,15 @@ def test_no_table_is_given_up_while_another_of_its_groups_lacks_a_replica():
     cluster = Placed(((4, 5, SPARE), HOLDERS))
     cluster.kill(SPARE)
     change_value(cluster, 5)
+    start_checks(cluster, interval=SECOND)
+    assert cluster.until(lambda: alarms(cluster) or failed(cluster)) == [5] and not failed(cluster)
+
+
+def test_no_table_is_given_up_with_durable_hints():
+    cluster = with_bucket(Placed())
+    change_value(cluster, 5)
+    # No handoff removes this hint, since its bucket is unknown.
+    cluster.nodes[5].buckets.driver.replica.durable_hints.keep(2, b"key", Row(Cell({1: 1})))
     start_checks(cluster, interval=SECOND)
     assert cluster.until(lambda: alarms(cluster) or failed(cluster)) == [5] and not failed(cluster)
 

@@ -174,7 +174,9 @@ class CorruptionCheck:
 
     def _can_refill(self) -> bool:
         """True if the other nodes can do without this node's table, which all of its replicas share."""
-        buckets = self._member.buckets.known().buckets
+        buckets, driver = self._member.buckets.known().buckets, self._member.buckets.driver
+        if driver is not None and driver.replica.durable_hints.counts:
+            return False
         return all(min(each.replicas, (each.earlier or each).replicas) > 1 for each in buckets) and all(
             map(self._others_can_elect, self._host.groups.values())
         )

@@ -80,9 +80,17 @@ class AutoJoin:
             return
         if known.ring is not None and old in known.ring.holders and old not in known.ring.lost:
             # The disk may only be unmounted. If it may have the last copy of a write, the operator must decide.
-            absent = len({*known.ring.holders} - running)
-            if all(each.durable_write > absent for each in known.buckets):
-                yield proposal(member.group, ChangeRing(drop(known.ring, old)))
+            # A dropped member counts until the handover has replaced its copies.
+            nodes = {each.member for each in (*known.ring.members, *known.ring.before)}
+            absent = len(nodes - running.difference(known.ring.lost))
+            if endangered := [each.name for each in known.buckets if each.fewest_copies <= absent]:
+                self._refuse(
+                    urls,
+                    f"its former disk may have the last copy of a write to the bucket {endangered[0]}: mount that "
+                    f"disk, or, if it is lost, run `ostraka bucket ring --drop {old:x}`",
+                )
+                return
+            yield proposal(member.group, ChangeRing(drop(known.ring, old)))
         change = MemberRemove(member.host, member.group, old)
         change.obstacle = partial(member.buckets.removal_refusal, old)
         if refusal := (yield from change.run(member.request_timeout // 50)):

@@ -694,8 +694,10 @@ class GrpcProtocol(asyncio.Protocol):
             self.transport.abort()
         flow = self.flow
         took = scheduler.finish_input(flow, began, MILLISECOND)
-        flow.account.calls += connection.batched_calls
-        connection.batched_calls = 0
+        if connection.batched_calls:
+            scheduler.note_call(flow, moment)
+            flow.account.calls += connection.batched_calls
+            connection.batched_calls = 0
         if flow.account.cap:
             connection.batched_head = None  # A batch passes no gate.
         if self.connection.incomplete_bytes // MEMORY_CHECK_BYTES > before // MEMORY_CHECK_BYTES:

@@ -461,7 +461,7 @@ async def test_the_service_waits_for_a_slow_reader():
         await client.head()
         while sent:
             sent -= len(json.loads(await client.line())["result"]["cancel_reason"])
-        assert not sum(here.unread_bytes.values())
+        await port.until(lambda: not sum(here.unread_bytes.values()))
 
 
 @in_loop

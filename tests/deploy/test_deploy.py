@@ -340,6 +340,7 @@ def test_an_upgrade_removes_nodes_first_and_refuses_what_would_not_start(upgrade
         job = str(upgrade("dataNodes=1", settings)["Job", "db-trim"])
         assert ("pre-upgrade" in job) == shrinks != ("--if-resolves" in job) and "pre-rollback" in job
     assert "data-db-2 is left from a removed node" in upgrade("replicaCount=1", "replicaCount=3", "data-db-2")
+    assert "data-db-data-0 is left from a removed node" in upgrade("dataNodes=0", "dataNodes=1", "data-db-data-0")
     assert "would found another cluster" in upgrade("replicaCount=1", "initialClusterState=new")
     assert "other values of `ostraka init`" in upgrade("init.secret=files", "replicaCount=3")
 

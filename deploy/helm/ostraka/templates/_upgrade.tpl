@@ -27,13 +27,13 @@ members
 
 {{- /* Refuses new pods that could not join. */}}
 {{- define "ostraka.checkGrowth" -}}
-{{- $set := include "ostraka.installed" . | fromJson }}
+{{- $set := include "ostraka.installed" (.members | default .) | fromJson }}
 {{- $joinsByItself := dig "metadata" "annotations" "ostraka/size" "" $set }}
 {{- range $number := untilStep (include "ostraka.installedSize" . | int) (include "ostraka.size" . | int) 1 }}
 {{- $claim := printf "data-%s-%d" (include "ostraka.name" $) $number }}
 {{- $exists := and $set (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim) }}
 {{- if and $exists $joinsByItself }}
-{{- fail (printf "the volume claim %s is left from a removed node, which can't start again: delete it first; nothing was changed" $claim) }}
+{{- fail (printf "the volume claim %s is left from a removed node, which can't start again: delete it first. If `ostraka nodes` still lists that node, use `helm rollback` instead; nothing was changed" $claim) }}
 {{- else if and $set (eq $.Values.initialClusterState "new") (not (or $exists $.data)) }}
 {{- fail "new members would found another cluster: first upgrade with initialClusterState=auto; nothing was changed" }}
 {{- else if and $set (not (or $exists $joinsByItself $.data)) }}

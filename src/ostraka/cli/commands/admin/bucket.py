@@ -147,10 +147,10 @@ def _confirm_drop(options: argparse.Namespace) -> None:
     if names := [name for each in members if each.id == options.drop for name in each.last_copies]:
         print(
             f"ostraka: warning: member {options.drop:x} has the last copy of keys in these buckets: "
-            f"{', '.join(names)}. A drop loses those keys. If its disk still exists, start it and use --leave instead.",
+            f"{', '.join(names)}. A drop loses those keys.",
             file=sys.stderr,
         )
-        if not (options.yes or is_confirmed("Drop the member, and lose these keys for ever?")):
+        if not (options.yes or is_confirmed("If it can still run, --leave keeps them. Drop it, and lose them?")):
             raise Refused("nothing was dropped")
 
 

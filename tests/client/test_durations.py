@@ -6,6 +6,7 @@ from datetime import timedelta
 import pytest
 
 import ostraka.client
+import ostraka.embed
 import ostraka.recipes
 from ostraka.client import Client
 from ostraka.recipes import Lock, Queue, Saga
@@ -18,7 +19,7 @@ MINUTE = timedelta(minutes=1)
 ENDINGS = ("timeout", "ttl", "delay", "staleness", "every", "retry_for", "keep_finished", "seconds")
 
 
-@pytest.mark.parametrize("package", [ostraka.client, ostraka.recipes])
+@pytest.mark.parametrize("package", [ostraka.client, ostraka.embed, ostraka.recipes])
 def test_each_duration_is_declared_so_that_the_type_checker_finds_a_missing_conversion(package):
     classes = filter(inspect.isclass, (getattr(package, name) for name in package.__all__))
     durations = [

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any, Final, Generic, Self, TypeVar, overload
 
 from ostraka.client import Client
+from ostraka.client.durations import Seconds
 from ostraka.client.threads import ThreadShare
 from ostraka.embed import node
 from ostraka.embed.marks import Replicable
@@ -23,7 +24,7 @@ class Replicated(Generic[T]):
         self._wrapped: Final = wrapped
         self._thread: ThreadShare | None = None
 
-    def at(self, level: str = "", max_staleness: float = 0.0, token: str = "") -> Replicated[T]:
+    def at(self, level: str = "", max_staleness: Seconds = 0.0, token: str = "") -> Replicated[T]:
         """See `ostraka.Replicated.at`."""
         other = Replicated(self._wrapped.at(level, max_staleness, token))
         other._thread = self._thread
@@ -128,7 +129,7 @@ class Node:
         """See `ostraka.Node.token`."""
         return self._wrapped.token
 
-    def add(self, address: str, timeout: float = 30.0) -> None:
+    def add(self, address: str, timeout: Seconds = 30.0) -> None:
         """See `ostraka.Node.add`."""
         self._running().wait(self._wrapped.add(address, timeout))
 

@@ -23,6 +23,7 @@ import msgspec
 
 from ostraka.api import etcd
 from ostraka.client import AsyncClient
+from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.levels import Level
 from ostraka.database.commands import UpdateMember, encode
 from ostraka.database.object_code import active_code
@@ -71,7 +72,7 @@ class Replicated(Generic[T]):
         self._queue: Queue | None = None
         self._create_future: Callable[[], asyncio.Future[Any]] = asyncio.Future
 
-    def at(self, level: str = "", max_staleness: float = 0.0, token: str = "") -> Replicated[T]:
+    def at(self, level: str = "", max_staleness: Seconds = 0.0, token: str = "") -> Replicated[T]:
         """The same object with another level for reads: `linearizable`, `bounded`, `session` or `eventual`.
 
         `max_staleness`: for `bounded`, in seconds: the read shows all calls that were answered so long before it began.
@@ -177,7 +178,7 @@ class Node:
         client_address: str = "",
         consensus: str = "raft",
         join: bool = False,
-        timeout: float = 5.0,
+        timeout: Seconds = 5.0,
         shared: bool = False,
         code: str = "",
         replay: str = "",
@@ -209,7 +210,7 @@ class Node:
         self._is_shared: Final = shared
         self._code: Final = code
         self._replay: Final = replay
-        self._timeout: Final = timeout
+        self._timeout: Final = in_seconds(timeout)
         self._scheme: Final = "https" if "peer_tls" in options else "http"
         self._address: Final = _checked_url("address", address, self._scheme) if address else ""
         self._config = self._configuration(name, peers, client_address, consensus, join, options)
@@ -400,13 +401,13 @@ class Node:
         token = self._caller().token()
         return str(token) if token.cluster else ""
 
-    async def add(self, address: str, timeout: float = 30.0) -> None:
+    async def add(self, address: str, timeout: Seconds = 30.0) -> None:
         """Add a member that will run at this `host:port`. Then start it with `join=True`.
 
         It votes once it is up to date. Members are added one by one: `timeout` is the time that the last one may take.
         Raises ConfigurationError, NotExecuted, OutcomeUnknown.
         """
-        client, deadline = self.client(), time.monotonic() + timeout
+        client, deadline = self.client(), time.monotonic() + in_seconds(timeout)
         url = _checked_url("address", address, self._scheme)
         if not self._config.listen_peer_urls:
             raise NotExecuted("other members can't reach this one: start it again with Node(address='host:port')")

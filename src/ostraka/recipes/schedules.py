@@ -17,6 +17,15 @@ from ostraka.recipes.base import MAX_DELAY
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 MIN_INTERVAL: Final = timedelta(milliseconds=1)
+_NAMED_EXPRESSIONS: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
 
 
 class Schedule(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -44,8 +53,9 @@ class Schedule(msgspec.Struct, frozen=True, omit_defaults=True):
         """The first due time after this one, in UTC."""
         if self.every is not None:
             return moment - (moment - EPOCH) % self.every + self.every
+        expression = _NAMED_EXPRESSIONS.get(self.cron.strip().lower(), self.cron)
         # Within one zone, Python compares times by their faces, which repeat when summer time ends.
-        times = (each.astimezone(UTC) for each in CronSim(self.cron, moment.astimezone(ZoneInfo(self.zone))))
+        times = (each.astimezone(UTC) for each in CronSim(expression, moment.astimezone(ZoneInfo(self.zone))))
         return next(each for each in times if each > moment)
 
     def last_between(self, first: datetime, end: datetime) -> datetime:

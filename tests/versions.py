@@ -22,7 +22,7 @@ def ranges():
     return [
         *RUNTIME,
         *chain(*PROJECT["project"]["optional-dependencies"].values()),
-        *PROJECT["dependency-groups"]["dev"],
+        *chain(*PROJECT["dependency-groups"].values()),
         *PROJECT["build-system"]["requires"],
         *PROJECT["tool"]["hatch"]["build"]["targets"]["wheel"]["hooks"]["custom"]["dependencies"],
         *INSTALLERS,

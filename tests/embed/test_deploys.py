@@ -6,7 +6,7 @@ from functools import cache, partial
 import pytest
 
 from ostraka.consensus.engines import ENGINES
-from ostraka.database.commands import VERSION_14, VERSION_15, CompareStates, encode
+from ostraka.database.commands import VERSION_14, VERSION_15, CompareStates, ReadApplication, encode
 from ostraka.database.object_code import active_code
 from ostraka.embed import deploys, objects
 from ostraka.embed.calls import CallQueue
@@ -33,11 +33,17 @@ class Service(World):
         self.edits, self.queues, self.calls = dict.fromkeys(self.nodes, ""), {}, {}
         self.down = set()
         self.make_application = objects.ReplicatedObjects
-        self.judge._compare_digests = lambda *_: None  # Only members with the active code have the row `w`.
+        self.judge._compare_digests = partial(self._compare_digests, self.judge._compare_digests)
         for each in self.members.values():
             each.version = version
         self.start()
         self.wait_for_calls()
+
+    def _compare_digests(self, compare, node, index):
+        """Only members with the active code have the present checksum of the replies."""
+        group = self.members[node].group
+        if group is not None and group.query(ReadApplication()).executes:
+            compare(node, index)
 
     def boot(self, node):
         if node not in self.down:

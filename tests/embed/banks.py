@@ -57,9 +57,12 @@ def source(edit=""):
     return text
 
 
-def load(text):
-    """The class `Bank` in this text."""
+def load(text, path=None):
+    """The class `Bank` in this text. `path`: a file for its source."""
     module = sys.modules["edited_bank"] = ModuleType("edited_bank")
+    if path:
+        path.write_text(text)
+        module.__file__ = str(path)
     exec(text, vars(module))
     return module.Bank
 

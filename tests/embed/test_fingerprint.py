@@ -7,8 +7,10 @@ from types import ModuleType
 
 import pytest
 
+from ostraka.embed.definition import Definition
 from ostraka.embed.fingerprint import fingerprint
-from tests.embed.banks import load
+from ostraka.embed.sources import source_fingerprint
+from tests.embed.banks import load, source
 
 IMPORTS = "import dataclasses, decimal, enum, functools, logging, msgspec, re, threading, types, typing\n"
 USES = [  # A definition in which 11 becomes 12, and its use in a method.
@@ -35,6 +37,9 @@ USES = [  # A definition in which 11 becomes 12, and its use in a method.
     ("class Base:\n    @property\n    def _fee(self): return 11", "self._fee"),
     ("class Base: FEE = 11", "self.FEE"),
     ("@dataclasses.dataclass\nclass Order:\n    def fee(self): return 11", "orders[0].fee()"),
+    ("FEES = {}\nFEES.update(a=11)", "FEES"),
+    ("def configure(fee):\n    global FEE\n    FEE = fee\nconfigure(11)", "FEE"),
+    ("RULES = []\ndef rule(f): RULES.append(f); return f\n@rule\ndef fee(): return 11", "RULES[0]()"),
     ("FEE = 11", "print(self._charge(FEE))"),
     ("import xmlrpc.client\nproxy = xmlrpc.client._Method(None, 'a')", "proxy, 11"),
     ("log, lock = logging.getLogger(__name__), threading.Lock()", "log.info(lock, 11)"),
@@ -51,11 +56,63 @@ def fingerprints():
 
 
 @pytest.mark.parametrize(("definition", "use"), USES)
-def test_an_edit_changes_it_and_the_rest_of_the_program_does_not(definition, use):
-    text = program(definition, use)
-    before = fingerprint(load(text))
-    assert fingerprint(load(text.replace("11", "12"))) != before
-    assert fingerprint(load(f"# A comment.\n\nlow = 3\n{text}\ndef view(): ...")) == before
+@pytest.mark.parametrize("take", [fingerprint, source_fingerprint])
+def test_an_edit_changes_it_and_the_rest_of_the_program_does_not(definition, use, take, tmp_path):
+    text, path = program(definition, use), tmp_path / "bank.py"
+    before = take(load(text, path))
+    assert take(load(text.replace("11", "12"), path)) != before
+    assert take(load(f"# A comment.\n\nlow = 3\n{text}\ndef view(): ...", path)) == before
+
+
+@pytest.mark.parametrize(
+    ("definition", "use"),
+    [
+        ("NAME = own()", "NAME == 'a' and print(NAME.upper())"),
+        ("CACHE = {}\nCACHE[own()] = 1", "CACHE.get(1)"),
+        ("NAME = None\ndef main():\n    global NAME\n    NAME = own()\nmain()", "open(NAME)"),
+        ("class Metrics:\n    def __init__(self): self.since = own()\nmetrics = Metrics()", "metrics.count()"),
+        ("class Base: NAME = own()", "print(self.NAME)"),
+        ("def audit(name=own()): ...", "audit()"),
+        ("from settings import NAME, FEE", "NAME, FEE"),
+        ("from settings import *", "NAME, FEE"),
+        ("import settings as s", "s.NAME, s.FEE"),
+        ("def fee():\n    import settings\n    return settings.NAME, settings.FEE", "fee()"),
+    ],
+)
+def test_an_unchanged_program_is_the_same_on_each_member(definition, use, tmp_path, monkeypatch):
+    def start(fee):
+        head = "from secrets import token_hex as own\n"
+        load(f"{head}Bank = NAME = own()\nFEE = [{fee}]", tmp_path / "settings.py")
+        monkeypatch.setitem(sys.modules, "settings", sys.modules["edited_bank"])
+        sys.modules["settings"].__name__ = "settings"
+        return Definition(load(head + program(definition, use), tmp_path / "bank.py")).fingerprint
+
+    assert start(1) == start(1)
+    assert (start(1) != start(2)) == ("settings" in definition)
+
+
+@pytest.mark.parametrize(
+    ("body", "counts"),
+    [
+        ("return amount - N", True),
+        ("self.totals[0] -= N", True),
+        ("if amount > N: raise ValueError", True),
+        ("if self.calls % N == 0 or self.calls > N: print(amount - N)", False),
+        ("global N; N = N + amount", False),
+        ("took = os.times().elapsed - N", False),
+    ],
+)
+def test_a_setting_counts_if_it_is_applied_to_a_call(body, counts, tmp_path):
+    text = f"import os\nN = int.from_bytes(os.urandom(9))\nclass Bank:\n  def pay(self, amount):\n    {body}"
+    assert len({source_fingerprint(load(text, tmp_path / "bank.py")) for _ in range(2)}) == 1 + counts
+
+
+@pytest.mark.parametrize("edit", ["method", "function", "constant"])
+def test_a_file_that_is_replaced_after_its_import_is_not_taken_for_the_loaded_code(edit, tmp_path):
+    new = source_fingerprint(load(source(edit), path := tmp_path / "bank.py"))
+    old = load(source(), path)
+    path.write_text(source(edit))
+    assert source_fingerprint(old) != new
 
 
 @pytest.mark.parametrize("body", ["return fees.fee()", "from fees import fee; fee()", "import fees as f; f.fee()"])

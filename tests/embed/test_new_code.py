@@ -4,13 +4,16 @@ import asyncio
 import re
 import subprocess
 import sys
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 
 import pytest
 
-from ostraka.embed import Node, deploys, replicate
-from ostraka.errors import ConfigurationError, NewerFormat
+from ostraka.embed import Node, blocking, deploys, replicate
+from ostraka.embed.definition import Definition
+from ostraka.embed.envelopes import Envelope, adapted_calls
+from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
 from ostraka.model.ids import SECOND
+from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.embed.banks import EDITS, bank, load, source
 
 
@@ -127,6 +130,105 @@ def test_the_correction_of_a_class_that_can_not_be_stored_must_keep_the_results(
             assert await it.all() == {"ann": 100}
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize("kind", ["dict[str, Note]", "dict"])
+@pytest.mark.parametrize("slots", [False, True])
+def test_a_rollback_keeps_the_values_of_a_new_field(started, kind, slots):
+    old = f"""
+import dataclasses, decimal
+@dataclasses.dataclass(slots={slots})
+class Note:
+    number: int
+class Bank:
+    notes: {kind}
+    def __init__(self): self.notes = {{}}
+    def add(self, name): self.notes[name] = Note(1); return repr(self.notes["a"])
+"""
+    new = old.replace(": int", ": int; fee: decimal.Decimal | None = None").replace("(1)", "(1, decimal.Decimal(2))")
+
+    async def run():
+        async with started(load(new)) as it:
+            first = await it.add("a")
+        with pytest.raises(ConfigurationError, match="fee") if slots else nullcontext():
+            async with started(load(old)) as it:
+                assert await it.add("b") == "Note(number=1)"
+        async with started(load(new)) as it:
+            assert await it.add("c") == first
+
+    asyncio.run(run())
+
+
+def test_old_code_keeps_a_new_field_of_an_argument():
+    old = "import dataclasses\n@dataclasses.dataclass\nclass Note: number: int\n"
+    old += "class Bank:\n    def add(self, note: Note): self.note = note"
+    new = old.replace(": int", ": int; currency: str = 'EUR'")
+    add = Definition(load(new)).methods["add"]
+    call = add.encode_call((add.types[0](1, "USD"),), {})
+    active = Definition(load(old))
+    [adapted] = adapted_calls(Envelope(b"\x91" + call, {add.key: add.parameters}), {add.key: active.methods["add"]})
+    (value := active.cls()).add(*adapted.arguments)
+    saved = active.snapshot(value)
+    assert vars(Definition(load(new)).restore(saved, foreign=()).note) == {"number": 1, "currency": "USD"}
+
+
+def test_an_unchanged_program_with_a_changing_global_starts_after_a_crash(started, tmp_path_factory):
+    text = source().replace("return credit", "SEEN.append(name); return credit") + "import os; SEEN = [os.urandom(8)]"
+
+    async def run():
+        for total in (100, 200):
+            async with started(load(text, tmp_path_factory.mktemp("code") / "bank.py"), crashes=True) as it:
+                await it.pay("ann", 100)
+                assert await it.all() == {"ann": total}
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+@pytest.mark.parametrize("case", ["pbft", "setting"])
+def test_a_start_that_gives_repeated_calls_another_outcome_is_refused(
+    started, case, crashes, tmp_path_factory, monkeypatch
+):
+    folder = tmp_path_factory.mktemp("code")
+    make_keys(folder, "a")
+    keys = {"node_key": folder / "a.key", "cluster_keys": folder / CLUSTER_KEYS_FILE}
+    options = {"name": "a", "consensus": "pbft", **keys} if case == "pbft" else {}
+
+    def version(fee, edit=""):
+        monkeypatch.setenv("FEE", str(fee))
+        text = source(edit).replace("- FEE", "- int(FEE)")
+        text += f"FEE = {fee}" if case == "pbft" else "import os; FEE = os.environ['FEE']"
+        return load(text if crashes else text.replace("return credit", "return 0"), folder / "bank.py")
+
+    async def run():
+        async with started(version(0), crashes, **options) as it:
+            await it.pay("ann", 100)
+            await it.pay("ann", 100)
+        with pytest.raises(OstrakaError, match="must repeat answered calls"):
+            async with started(version(1), **options) as it:
+                await it.all()
+        for edit in ("", "attribute" if case == "setting" else "new method"):
+            async with started(version(0, edit), **options) as it:
+                assert await it.all() == {"ann": 200}
+
+    asyncio.run(run())
+
+
+def test_the_correction_of_a_class_that_can_not_be_stored_must_keep_the_effects(started):
+    async def run():
+        async with started(load(source().replace("return credit", "self.lock = object(); return 0"))) as it:
+            await it.pay("ann", 100)
+        with pytest.raises(ConfigurationError, match=r"another effect on Bank\.credits"):
+            await started(load(source("constant").replace("return credit", "return 0"))).__aenter__()
+
+    asyncio.run(run())
+
+
+def test_a_renamed_class_is_reported(tmp_path, caplog):
+    for name in ("Bank", "Renamed"):
+        with blocking.Node(it := blocking.replicate(bank(), name=name), data_dir=tmp_path, timeout=60):
+            it.gift("ann")
+    assert 'name="Bank"' in caplog.text
 
 
 def test_the_end_of_python_is_a_clean_stop(started, tmp_path):

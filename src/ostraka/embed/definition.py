@@ -24,6 +24,7 @@ import msgspec
 from ostraka.embed.fingerprint import fingerprint
 from ostraka.embed.marks import READS, UNCHANGED
 from ostraka.embed.order import declares_set, in_order
+from ostraka.embed.sources import source_fingerprint
 from ostraka.embed.state import StateFormat
 from ostraka.errors import ConfigurationError, NotSupported, Refused
 from ostraka.model.declarations import classes_of, fields_of, types_of
@@ -296,6 +297,11 @@ class Definition(StateFormat):
     @functools.cached_property
     def fingerprint(self) -> str:
         """It is taken when the node starts, since the module may define constants below `replicate`."""
+        loaded = self.loaded_fingerprint  # This imports the modules that methods import.
+        return source_fingerprint(self.cls) or loaded
+
+    @functools.cached_property
+    def loaded_fingerprint(self) -> str:
         return fingerprint(self.cls)
 
     @functools.cached_property

@@ -14,6 +14,7 @@ import msgspec
 
 from ostraka.database.call_journal import EXACT
 from ostraka.embed.definition import CORRECTED, MAX_ARGUMENT_DEPTH, Method, Parameters, encode
+from ostraka.embed.fields import keep_foreign_fields
 from ostraka.embed.signals import is_from_signal
 from ostraka.model.differences import corrected
 from ostraka.model.shapes import Shape
@@ -80,6 +81,8 @@ def adapted_calls(envelope: Envelope, methods: Mapping[str, Method]) -> list[Any
 
 def _adapted(call: RawCall, given: Parameters, method: Method) -> Any:
     values = _decoder(method, tuple(given)).decode(call.arguments)
+    for encoded, decoded in zip(_decode_raw_arguments(call.arguments), values, strict=True):
+        keep_foreign_fields(encoded, decoded)
     if call.corrections:
         values = corrected(values, call.corrections)
     if len(call.arguments) > MAX_ARGUMENT_DEPTH and len(Shape(values).types) > MAX_ARGUMENT_DEPTH + 1:

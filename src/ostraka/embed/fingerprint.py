@@ -1,7 +1,7 @@
-"""The fingerprint of a replicated class: a hash of its code, and of the functions and constants that it names.
+"""The fingerprint of a loaded class: a hash of its code, and of the functions and values that it names.
 
-It only tells whether two programs are the same, and never what an edit means. It hashes the loaded code, since a deploy
-may already have replaced the files. Comments, line numbers, paths and the rest of the program don't count.
+It only tells whether two programs are the same, and never what an edit means. Comments, line numbers, paths and the
+rest of the program don't count. Values may differ between members, so `sources` replaces it where it can.
 
 A function of an installed library counts with its own code and its package's version. The library's globals have caches
 and handles, which differ between equal programs.
@@ -17,12 +17,13 @@ import logging
 import re
 import sys
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from enum import Enum
 from functools import cache, cached_property, partial, partialmethod
 from hashlib import blake2b
 from inspect import getattr_static
+from itertools import takewhile
 from numbers import Number
 from types import BuiltinMethodType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, Final, get_args, get_origin, get_type_hints
@@ -59,10 +60,10 @@ def digest_of(*parts: object) -> str:
 
 
 def fingerprint(cls: type) -> str:
-    return _Walk(cls.__module__.partition(".")[0]).digest(cls)
+    return Walk(cls.__module__.partition(".")[0]).digest(cls)
 
 
-class _Walk:
+class Walk:
     """Hashes everything that can be reached from a class."""
 
     def __init__(self, package: str) -> None:
@@ -99,15 +100,15 @@ class _Walk:
         if issubclass(kind, type):
             return self._class_parts(value)
         if issubclass(kind, ModuleType):
-            if self._is_library(value.__name__):
-                return [value.__name__, _version(value.__name__)]
+            if self.is_library(value.__name__):
+                return [value.__name__, version_of(value.__name__)]
             return [(name, each) for name, each in vars(value).items() if not name.startswith("__")]
         for wrapper, names in _WRAPPED.items():
             if issubclass(kind, wrapper):
                 return [getattr(value, name) for name in names]
         if kind in (tuple, frozenset):
             return _contents(value)
-        if issubclass(kind, _CONTAINERS) or not self._is_library(kind.__module__):
+        if issubclass(kind, _CONTAINERS) or not self.is_library(kind.__module__):
             return [kind, *_first_contents.setdefault(id(value), (value, _contents(value)))[1]]
         with suppress(Exception):  # Such as a proxy for the present web request.
             if origin := get_origin(value):
@@ -118,8 +119,8 @@ class _Walk:
         return [kind]
 
     def _class_parts(self, cls: type) -> list[Any]:
-        if self._is_library(cls.__module__):
-            return [cls.__qualname__, _version(cls.__module__)]
+        if self.is_library(cls.__module__):
+            return [cls.__qualname__, version_of(cls.__module__)]
         # Python keeps line numbers and caches under names such as __firstlineno__ and _value2member_map_.
         body = [
             (name, each)
@@ -137,11 +138,11 @@ class _Walk:
             with suppress(ValueError):  # It is empty.
                 cells.append(cell.cell_contents)
         module = function.__globals__.get("__name__", "")
-        if self._is_library(module):  # It may be a decorator's wrapper of the program's function.
+        if self.is_library(module):  # It may be a decorator's wrapper of the program's function.
             registered = getattr(function, "registry", None)  # By `functools.singledispatch`.
             wrapped = [each for each in cells if type(each) is FunctionType]
-            code = None if _is_standard(module) else function.__code__
-            return [function.__qualname__, _version(module), code, registered, *wrapped]
+            code = None if is_standard(module) else function.__code__
+            return [function.__qualname__, version_of(module), code, registered, *wrapped]
         named = self._named_values(function.__code__, function.__globals__)
         defaults = function.__defaults__, function.__kwdefaults__
         return [function.__code__, defaults, vars(function), *_hints(function), *cells, *named]
@@ -156,35 +157,36 @@ class _Walk:
                 value = namespace.get(step.argval, print if step.argval == "print" else None)
                 if value is print or value is logging or issubclass(type(value), logging.Logger):
                     logged_until = at + _plain_call_length(steps[at:])
-                yield self._attribute(value, steps[at + 1 :])
+                chain = takewhile(lambda each: each.opname in ("LOAD_ATTR", "LOAD_METHOD"), steps[at + 1 :])
+                yield self.attribute(value, [each.argval for each in chain])
             elif step.opname == "IMPORT_NAME":
                 with suppress(Exception):  # Then the method fails, too.
                     level, names = steps[at - 2].argval, steps[at - 1].argval
                     module = __import__(step.argval, namespace, None, names or ("__name__",), level)
-                    if not _is_standard(module.__name__):
+                    if not is_standard(module.__name__):
                         yield tuple(getattr(module, name, None) for name in names or code.co_names)
         for inner in code.co_consts:
             if isinstance(inner, CodeType):
                 yield from self._named_values(inner, namespace)
 
-    def _attribute(self, value: Any, steps: list[dis.Instruction]) -> Any:
-        for step in steps:
+    def attribute(self, value: Any, names: Sequence[str]) -> Any:
+        for name in names:
             kind = type(value)
-            if step.opname not in ("LOAD_ATTR", "LOAD_METHOD") or issubclass(kind, (*_CONTAINERS, *_WITH_EXACT_TEXT)):
+            if issubclass(kind, (*_CONTAINERS, *_WITH_EXACT_TEXT)):
                 break
-            if kind is ModuleType and _is_standard(value.__name__):
+            if kind is ModuleType and is_standard(value.__name__):
                 break
             try:
-                found = getattr(value, step.argval)
+                found = getattr(value, name)
             except Exception:  # noqa: BLE001 - this runs the user's properties.
                 break
             value = found
         return value
 
-    def _is_library(self, module: str) -> bool:
+    def is_library(self, module: str) -> bool:
         if module.partition(".")[0] == self._package:
             return False
-        return _is_standard(module) or "-packages/" in _path(module)
+        return is_standard(module) or "-packages/" in _path(module)
 
 
 def _plain_call_length(steps: list[dis.Instruction]) -> int:
@@ -204,14 +206,14 @@ def _path(module: str) -> str:
     return getattr(sys.modules.get(module), "__file__", None) or ""
 
 
-def _is_standard(module: str) -> bool:
+def is_standard(module: str) -> bool:
     """True for the modules of Python and Ostraka, whose upgrades keep their behaviour."""
     package = module.partition(".")[0]
     return package in sys.stdlib_module_names or package in ("ostraka", "msgspec")
 
 
-def _version(module: str) -> str:
-    return "" if _is_standard(module) else _installed_version(module.partition(".")[0])
+def version_of(module: str) -> str:
+    return "" if is_standard(module) else _installed_version(module.partition(".")[0])
 
 
 @cache

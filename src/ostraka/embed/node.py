@@ -26,13 +26,16 @@ from ostraka.client import AsyncClient
 from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.levels import Level
 from ostraka.database.commands import UpdateMember, encode
+from ostraka.database.digest import TrackedTable
 from ostraka.database.object_code import active_code
 from ostraka.embed.calls import Call, CallQueue, Queue
 from ostraka.embed.definition import Definition, Method
+from ostraka.embed.fingerprint import digest_of
 from ostraka.embed.marks import Replicable
 from ostraka.embed.objects import ReplicatedObjects, code_of
 from ostraka.embed.remote import RemoteQueue
 from ostraka.embed.service import ObjectService
+from ostraka.embed.witness import Witness
 from ostraka.embed.workers import Worker
 from ostraka.errors import ConfigurationError, NotExecuted
 from ostraka.model.consistency import Consistency, ReadLevel, SessionToken
@@ -206,7 +209,6 @@ class Node:
         if len({each.name for each in definitions}) < len(definitions):
             raise ConfigurationError("two replicated objects have the same name: choose one with replicate(…, name=…)")
         self._definitions: Final = definitions
-        self._make_application: Final = partial(ReplicatedObjects, definitions, code=code)
         self._is_shared: Final = shared
         self._code: Final = code
         self._replay: Final = replay
@@ -221,6 +223,7 @@ class Node:
         self._process = 0  # The process in which the node was started.
         self._client: AsyncClient | None = None
         self._worker: Worker | None = None
+        self._witness: Witness | None = None
         self._queue: CallQueue | None = None
         self._server: Server | None = None
         self._running: asyncio.Task[None] | None = None
@@ -303,6 +306,9 @@ class Node:
         urls = (*self._config.listen_client_urls, self._socket)
         config = msgspec.structs.replace(self._config, listen_client_urls=urls)
         joined = await bootstrap.join(config, hello_of(config)) if bootstrap.must_join(config) else None
+        loaded = self._code or digest_of(sorted(each.loaded_fingerprint for each in self._definitions))
+        code = self._code or code_of(self._definitions)
+        self._witness = witness = Witness(self.data_dir / "calls", code, loaded, self._replay)
         server = Server(loop, config, joined, make_application=self._make_application, environment={})
         queue = CallQueue(server.host, server.group, int(self._timeout * SECOND), self._replay)
         if self._objects:
@@ -311,14 +317,16 @@ class Node:
         self._previous_handler = loop.get_exception_handler()
         loop.set_exception_handler(self._on_exception)
         self._running = loop.create_task(self._run(server, queue))
-        if self._objects and server.group.byzantine:
-            _warn_of_new_code(self.data_dir / "code", queue.application.code)
+        self._running.add_done_callback(lambda _: witness.close())
         if len(server.group.status().everyone) == 1:
             await self._wait_for_member(server, queue)
             self._update_address(server)
             if self._objects and not server.group.byzantine:
                 await self._take_objects(queue)
         return queue
+
+    def _make_application(self, table: TrackedTable, byzantine: bool) -> ReplicatedObjects:
+        return ReplicatedObjects(self._definitions, table, byzantine, code=self._code, witness=self._witness)
 
     async def _take_objects(self, queue: CallQueue) -> None:
         """Wait until a member that is alone executes calls. Raises the reason why its code can't."""
@@ -479,17 +487,6 @@ class Node:
             )
 
 
-def _warn_of_new_code(path: Path, code: str) -> None:
-    """PBFT has no active code, so each member remembers its own."""
-    with contextlib.suppress(OSError):
-        if path.exists() and path.read_bytes() != code.encode():
-            log.warning(
-                "the replicated classes have changed, and with PBFT the new code repeats recent calls: if it gives "
-                "them another effect, start the earlier code again at once"
-            )
-        path.write_bytes(code.encode())
-
-
 async def _pause(queue: CallQueue) -> None:
     """Wait before the next check of a starting member. Raises NotExecuted if it has stopped."""
     await asyncio.sleep(VERSION_INTERVAL)
@@ -500,7 +497,10 @@ async def _pause(queue: CallQueue) -> None:
 def _save_objects(server: Server, queue: CallQueue) -> None:
     """Store the objects for other code; closing the store flushes them. If that fails, the stop counts as a crash."""
     host, group = server.host, server.group
-    if not host.stopped and not group.has_partial_entry and active_code(group.table) is not None:
+    if host.stopped or group.has_partial_entry:
+        return
+    host.attempt(queue.application.note_stop)
+    if active_code(group.table) is not None:
         host.attempt(queue.deploys.save_at_stop)
         host.attempt(group.commit_table)
 

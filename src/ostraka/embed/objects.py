@@ -44,6 +44,7 @@ from ostraka.embed.fingerprint import digest_of
 from ostraka.embed.results import KeptResults, LocalResults, Results
 from ostraka.embed.signals import is_from_signal
 from ostraka.embed.state import Snapshot
+from ostraka.embed.witness import Witness
 from ostraka.errors import ConfigurationError, NewerFormat
 from ostraka.model.ids import Index
 from ostraka.model.shapes import SCALARS
@@ -136,6 +137,7 @@ class ReplicatedObjects:
         checkpoint_bytes: int = CHECKPOINT_BYTES,
         code: str = "",
         replays: bool = False,
+        witness: Witness | None = None,
     ) -> None:
         """Restore the objects. Raises NewerFormat if a newer version of a class has written them.
 
@@ -144,6 +146,7 @@ class ReplicatedObjects:
         self.code: Final = code or code_of(definitions)
         self._definitions: Final = definitions
         self._replays: Final = replays
+        self._witness: Final = witness
         self._checkpoint_bytes: Final = checkpoint_bytes
         self._byzantine: Final = byzantine
         self._may_be_exact: Final = Feature.EXACT_OBJECTS.works_with(byzantine)
@@ -178,9 +181,13 @@ class ReplicatedObjects:
         self._journal: list[bytes] = []  # The executed lists of calls since the last checkpoint.
         self._journal_keys: list[bytes] = []  # The keys of the journal's rows.
         self.journal_size = 0
+        self._journal_checksum = 0  # Of the replies since the last checkpoint.
         self.unsaved_requests = 0  # The number of envelopes in the journal.
         for key, row in list(self._table.scan(*self._journal_rows)):
             self._repeat(key, row)
+        if active is None and not self._checkpoint_keys and self._journal_checksum != self._stored_checksum:
+            # Earlier releases have not recorded their code, so this may be an unchanged program that reads the clock.
+            log.warning("repeated calls of replicated objects have other results: was a class edited in an upgrade?")
         self.refusal = ""  # The reason why this member proposes no more calls.
         self._limit_journal()
 
@@ -214,10 +221,25 @@ class ReplicatedObjects:
             if request.startswith(ENVELOPE):
                 self._execute_envelope(request)
             elif request != SAVE and self.executes:
-                self._execute(request)
+                self._journal_checksum = crc32(encode(self._execute(request)), self._journal_checksum)
+        self._show_witness(key)
         may_have_missed = self.executes and not self._replays and requests[-1].startswith((ENVELOPE, SAVE))
         if may_have_missed and self._is_checkpoint_due(Feature.OBJECT_DEPLOYS.version, requests):
             self._write_checkpoint(is_exact=True)
+
+    def _show_witness(self, key: bytes) -> None:
+        """Check or record the outcome of the journal up to this row. Raises ConfigurationError."""
+        if self._witness is not None and self.executes:
+            self._witness.check(key, self._journal_checksum, self._values())
+            if not self._replays:
+                self._witness.note(key, self._journal_checksum)
+
+    def note_stop(self) -> None:
+        if self._witness is not None and self.executes and self._journal_keys:
+            self._witness.note_stop(self._journal_keys[-1], self._journal_checksum, self._values())
+
+    def _values(self) -> dict[str, Any]:
+        return {name: each.value for name, each in self.objects.items()}
 
     @property
     def is_unsaved(self) -> bool:
@@ -262,6 +284,7 @@ class ReplicatedObjects:
         for each in awaited:
             each.end_execution(replies)
         self.checksum = crc32(replies, self.checksum)
+        self._journal_checksum = crc32(replies, self._journal_checksum)
         return replies
 
     def read(self, envelope: Envelope) -> Results:
@@ -398,6 +421,7 @@ class ReplicatedObjects:
         self.journal_size += len(row)
         if not self.executes:
             return
+        self._show_witness(key)
         is_exact = Feature.EXACT_OBJECTS.is_on(version, self._byzantine)
         if self._is_checkpoint_due(version, requests):
             self._write_checkpoint(is_exact)
@@ -451,7 +475,7 @@ class ReplicatedObjects:
         delete_stop(self._compared.table)
         self.checkpoint_size = checkpoint.size()
         self.has_header = checkpoint.header is not None
-        self.journal_size = self.unsaved_requests = 0
+        self.journal_size = self.unsaved_requests = self._journal_checksum = 0
 
     def _checkpoint_of(self, snapshots: dict[str, Snapshot]) -> Checkpoint:
         if not self._active_code:
@@ -472,11 +496,15 @@ class ReplicatedObjects:
 
     def try_loading(self, checkpoint: bytes) -> None:
         """Raise what loading this checkpoint would raise."""
-        self._objects_in(Checkpoint.decode(checkpoint))
+        decoded = Checkpoint.decode(checkpoint)
+        for name in sorted(decoded.snapshots.keys() - self._objects_in(decoded).keys()):
+            log.warning('the object %s is kept unused; a renamed class needs replicate(…, name="%s")', name, name)
 
     def replayed(self) -> bytes:
         """The checkpoint after this code has executed the journal of another one. Raises what that raises."""
-        objects = ReplicatedObjects(self._definitions, self._compared, False, code=self.code, replays=True)
+        objects = ReplicatedObjects(
+            self._definitions, self._compared, False, code=self.code, replays=True, witness=self._witness
+        )
         if (checkpoint := objects.exported()) is None:
             raise ConfigurationError(objects.mistakes())
         return checkpoint

@@ -32,6 +32,7 @@ class RemoteQueue:
     def __init__(self, calls: Calls, secret: bytes = b"") -> None:
         self.refusal: OstrakaError | None = None
         self.seen = SessionToken(0, 0)  # The newest state that a reply has shown.
+        self.obstacle = ""  # The reason why no member runs, if this process knows it.
         self._calls: Final = calls
         self._secret: Final = secret
         self._after_fork()
@@ -115,7 +116,8 @@ class RemoteQueue:
                 failure = error
                 await asyncio.sleep(RETRY_PAUSE / SECOND)
             else:
+                self.obstacle = ""
                 if reply.cluster_id != self.seen.cluster or reply.index > self.seen.revision:
                     self.seen = SessionToken(reply.cluster_id, reply.index)
                 return reply
-        raise failure
+        raise Unavailable(self.obstacle) if self.obstacle else failure

@@ -14,6 +14,7 @@ from typing import Any, Final, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
+from ostraka.embed.fields import keep_foreign_fields, restore_own_fields
 from ostraka.embed.order import declares_set, in_order
 from ostraka.errors import ConfigurationError, NewerFormat
 from ostraka.model.shapes import SCALARS, Shape
@@ -95,10 +96,10 @@ class StateFormat:
             stored[_TAGGED] = self._tagged(tagged)
         return Snapshot(self.version, msgspec.Raw(_encode(stored)))
 
-    def restore(self, snapshot: Snapshot, foreign: Collection[str] = ()) -> Any:
+    def restore(self, snapshot: Snapshot, foreign: Collection[str] | None = None) -> Any:
         """Create an object with this state. Raises NewerFormat if a newer version of the class has written it.
 
-        `foreign`: attributes that only the writer's version has.
+        `foreign`: if another code has written it, the attributes that only that code has.
         """
         if snapshot.version > self.version:
             raise NewerFormat(
@@ -108,15 +109,19 @@ class StateFormat:
         stored = _decode_attributes(snapshot.state)
         try:
             encoded = stored.pop(_TAGGED, None)
-            tagged = {} if encoded is None else self._decode_tagged(msgspec.msgpack.decode(encoded), foreign)
+            tagged = {} if encoded is None else self._decode_tagged(msgspec.msgpack.decode(encoded), foreign or ())
         except TypeError as error:
             raise ConfigurationError(f"the state of {self.cls.__name__} can't be restored: {error}") from None
+        if foreign is not None:
+            restore_own_fields(tagged)
         if snapshot.version < self.version:
             old = {name: msgspec.msgpack.decode(value) for name, value in stored.items()} | tagged
             new = self.cls.upgrade_state(old, snapshot.version)
             attributes = {name: self._typed(name, self._convert, value) for name, value in new.items()}
         else:
             attributes = {name: self._typed(name, self._decode, value) for name, value in stored.items()} | tagged
+            for name in () if foreign is None else stored.keys() & self._decoders.keys():
+                keep_foreign_fields(stored[name], attributes[name])
         instance = self.cls.__new__(self.cls)
         for name, value in self._defaults.items():
             if name not in attributes or hasattr(instance, "__setstate__"):

@@ -1,0 +1,92 @@
+"""Fields of records that only another code has. They wait in their record for that code's return."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, get_type_hints
+
+import msgspec
+
+from ostraka.embed.order import in_order
+from ostraka.model.shapes import SCALARS, field_names, set_field
+
+_FOREIGN: Final = "_foreign_fields"  # The attribute of a record with these fields, each one encoded.
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+def keep_foreign_fields(encoded: msgspec.Raw, value: Any) -> None:
+    """Add the fields that decoding has skipped. Raises TypeError if a record has no room for them."""
+    try:
+        if type(value) in SCALARS or _encode(in_order(value, True, False)) == bytes(encoded):
+            return
+        stored = msgspec.msgpack.decode(encoded)
+    except (TypeError, msgspec.DecodeError):  # It has no plain form, such as a dict with records as keys.
+        return
+    _keep(stored, value)
+
+
+def _keep(stored: Any, value: Any) -> None:
+    """`stored`: the plain data from which `value` was decoded."""
+    kind, own = type(value), _fields(type(value))
+    if own and type(stored) is dict:
+        if foreign := {name: _encode(each) for name, each in stored.items() if name not in own}:
+            if not hasattr(value, "__dict__") or "<locals>" in kind.__qualname__:
+                raise _loss(kind.__name__, foreign)
+            vars(value)[_FOREIGN] = foreign
+        for name, attribute in own.items():
+            _keep(stored.get(name), getattr(value, attribute, None))
+    elif type(stored) is dict and kind is dict and value.keys() < stored.keys():  # A `TypedDict`.
+        for name, each in stored.items():
+            _keep(each, value.setdefault(name, each))
+    elif type(stored) is list and isinstance(value, set | frozenset):  # Two of its records may have become one.
+        known = {name for each in set(map(type, value)) for name in _fields(each)}
+        if lost := {name for each in stored if type(each) is dict for name in each} - known:
+            raise _loss("a set", lost)
+    elif type(stored) is list and own:  # A struct that is stored as an array.
+        if len(stored) > len(own):
+            raise _loss(kind.__name__, ["its last fields"])
+        for each, attribute in zip(stored, own.values(), strict=False):
+            _keep(each, getattr(value, attribute, None))
+    elif type(stored) in (list, dict):
+        for before, after in zip(_parts(stored), _parts(value), strict=False):
+            if type(before) not in SCALARS:
+                _keep(before, after)
+
+
+def _fields(kind: type) -> dict[str, str]:
+    """The attributes of a record by their stored names. The tag of a struct has none."""
+    names = field_names(kind) or ()
+    tag = kind.__struct_config__.tag_field if issubclass(kind, msgspec.Struct) else None
+    return ({tag: ""} if tag else {}) | dict(zip(getattr(kind, "__struct_encode_fields__", names), names, strict=True))
+
+
+def _loss(owner: str, fields: Iterable[str]) -> TypeError:
+    return TypeError(f"{owner} would lose the values of {', '.join(sorted(fields))}, so it needs these fields")
+
+
+def restore_own_fields(value: Any) -> None:
+    """Give each record the values that it has kept for this code."""
+    pending, visited = [value], set()
+    while pending:
+        part = pending.pop()
+        if type(part) not in SCALARS and id(part) not in visited:
+            visited.add(id(part))
+            _restore(part)
+            pending += _parts(part)
+
+
+def _restore(value: Any) -> None:
+    if foreign := getattr(value, "__dict__", {}).get(_FOREIGN):
+        for name in foreign.keys() & set(field_names(type(value)) or ()):
+            set_field(value, name, msgspec.msgpack.decode(foreign.pop(name), type=get_type_hints(type(value))[name]))
+        if not foreign:
+            del vars(value)[_FOREIGN]
+
+
+def _parts(value: Any) -> Iterator[Any]:
+    if isinstance(value, dict):
+        return iter(value.values())
+    if isinstance(value, list | tuple | set | frozenset | deque):
+        return iter(value)
+    return (getattr(value, name, None) for name in field_names(type(value)) or ())

@@ -1,0 +1,244 @@
+"""The fingerprint of a class by its source: a hash of the statements that define it, and everything that they name.
+
+The values of globals can't tell an edit from a member's name, a counter or a cache. Their statements can: `FEE = 2` is
+another one than `FEE = 1`, while `NAME = sys.argv[1]` is the same on all members. Without a source, the loaded value
+counts (`fingerprint`). `witness` notices a setting that changes the effect of calls.
+
+Evidence: tests/embed/test_fingerprint.py.
+"""
+
+from __future__ import annotations
+
+import ast
+import logging
+import sys
+import tokenize
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from importlib.util import resolve_name
+from numbers import Number
+from types import FunctionType, ModuleType
+from typing import Any, Final
+
+from ostraka.embed.fingerprint import Walk, digest_of, is_standard, version_of
+
+_Reference = tuple[str, ...]
+"""The name of a module, and a chain of attributes."""
+_FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
+_DEFINITIONS: Final = (*_FUNCTIONS, ast.ClassDef)
+
+
+def source_fingerprint(cls: type) -> str:
+    """Returns "" unless the class is defined at the top of a module with a source file."""
+    return _Sources(cls.__module__.partition(".")[0]).digest(cls)
+
+
+class _Sources:
+    """Follows names through the modules of a program."""
+
+    def __init__(self, package: str) -> None:
+        self._loaded: Final = Walk(package)
+        self._writers: Final[dict[str, dict[str, list[ast.stmt]]]] = {}  # By module and global.
+        self._texts: Final[list[str]] = []
+        self._hashed: Final[set[ast.stmt]] = set()
+
+    def digest(self, cls: type) -> str:
+        module, name = cls.__module__, cls.__qualname__
+        if not self._writers_of(module, name) or vars(sys.modules[module]).get(name) is not cls:
+            return ""
+        pending: list[_Reference] = [(module, name)]
+        visited = set()
+        while pending:
+            reference = pending.pop()
+            if reference not in visited and reference[0] in sys.modules and not is_standard(reference[0]):
+                visited.add(reference)
+                pending += self._follow(*reference)
+        return digest_of(self._texts) if self._texts else ""
+
+    def _writers_of(self, module: str, name: str) -> list[ast.stmt]:
+        """The statements at the top of a module that may set or change a global."""
+        if module not in self._writers:
+            self._writers[module] = defaultdict(list)
+            for statement in () if self._loaded.is_library(module) else _statements(module):
+                for written in set(_written(statement)):
+                    self._writers[module][written].append(statement)
+        return self._writers[module][name]
+
+    def _follow(self, module: str, *path: str) -> Iterator[_Reference]:
+        namespace = vars(sys.modules[module])
+        if self._loaded.is_library(module):
+            self._texts.append(version_of(module))
+        elif not path:
+            yield from [(module, name) for name in sorted(namespace) if self._writers_of(module, name)]
+        if not path or path[0].startswith("__"):
+            return
+        value = namespace.get(path[0])
+        if type(value) is ModuleType:
+            yield value.__name__, *path[1:]
+            if self._loaded.is_library(value.__name__):
+                return
+        writers = self._writers_of(module, path[0])
+        stars = self._writers_of(module, "*") if path[0] in namespace else []
+        for statement in (*writers, *stars):
+            yield from _imported(statement, namespace, path)
+            if not isinstance(statement, ast.Import | ast.ImportFrom) and statement not in self._hashed:
+                yield from self._hash(statement, module)
+        if writers or stars:
+            self._texts.extend(map(self._loaded.digest, _loaded_parts(writers, path[0], value)))
+            yield from sorted({(each.__module__, each.__qualname__) for each in _registered(value)})
+        elif path[0] in namespace and type(value) is not ModuleType:
+            self._texts.append(self._loaded.digest(self._loaded.attribute(value, path[1:])))
+
+    def _hash(self, statement: ast.stmt, module: str) -> Iterator[_Reference]:
+        self._hashed.add(statement)
+        self._texts.append(ast.dump(statement))
+        namespace = vars(sys.modules[module])
+        if isinstance(statement, _DEFINITIONS):  # Its calls count, too, such as `configure(fee=2)`.
+            yield module, statement.name
+        for name, *attributes in _operands(statement):
+            if issubclass(type(value := self._loaded.attribute(namespace.get(name), attributes)), Number):
+                self._texts.append(self._loaded.digest(value))
+        imports = [each for each in ast.walk(statement) if isinstance(each, ast.Import | ast.ImportFrom)]
+        for path in _read(statement, namespace):
+            yield module, *path
+            for each in imports:
+                yield from _imported(each, namespace, path)
+
+
+def _statements(module: str) -> list[ast.stmt]:
+    path = getattr(sys.modules.get(module), "__file__", None) or ""
+    with suppress(OSError, SyntaxError, ValueError), tokenize.open(path) as file:
+        return ast.parse(file.read()).body
+    return []
+
+
+def _loaded_parts(writers: list[ast.stmt], name: str, value: Any) -> list[Any]:
+    """Loaded code and plain numbers, since a deploy may have replaced the file after its import."""
+    match writers:
+        case [ast.Assign(value=ast.Constant(number))] if type(number) in (int, float) and number:
+            return [value]  # 0 may be a counter, or a placeholder that another module fills.
+        case [ast.FunctionDef(name=defined), *_] if defined == name and type(value) is FunctionType:
+            return [value.__code__]
+        case [ast.ClassDef(name=defined, body=body), *_] if defined == name and isinstance(value, type):
+            methods = [vars(value).get(each.name) for each in body if isinstance(each, _FUNCTIONS)]
+            return [each.__code__ for each in methods if type(each) is FunctionType]
+    return []
+
+
+def _registered(value: Any) -> list[Any]:
+    """The functions and classes in a registry, which decorators fill."""
+    items = list(value.values()) if type(value) is dict else value if type(value) is list else []
+    return [each for each in items if issubclass(type(each), FunctionType | type) and each.__module__]
+
+
+def _path(node: ast.AST) -> tuple[str, ...]:
+    """The names in `a.b.c`; none for another expression."""
+    if isinstance(node, ast.Attribute) and (owner := _path(node.value)):
+        return (*owner, node.attr)
+    return (node.id,) if isinstance(node, ast.Name) else ()
+
+
+def _locals(function: ast.AST) -> set[str]:
+    names, shared = set(), set()
+    pending = list(ast.iter_child_nodes(function))
+    while pending:
+        match node := pending.pop():
+            case ast.Name(name, ast.Store()) | ast.arg(name):
+                names.add(name)
+            case ast.Global(declared):
+                shared.update(declared)
+        if not isinstance(node, (*_DEFINITIONS, ast.Lambda, ast.comprehension)):
+            pending += ast.iter_child_nodes(node)
+    return names - shared
+
+
+def _written(node: ast.AST, is_top: bool = True) -> Iterator[str]:
+    """The globals that a statement may set or change. Calls such as `FEES.update(…)` count only at the top level."""
+    match node:
+        case ast.Name(ctx=ast.Store()) | ast.Attribute(ctx=ast.Store()) | ast.Subscript(ctx=ast.Store()):
+            yield from _root(node)
+        case ast.Expr(ast.Call(function)) if is_top:
+            yield from _root(function)
+        case ast.alias(name, alias) if is_top:
+            yield alias or name.partition(".")[0]
+        case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
+            if is_top:
+                yield node.name
+            yield from {name for each in node.body for name in _written(each, False)} - _locals(node)
+        case _ if not isinstance(node, ast.comprehension):
+            for child in ast.iter_child_nodes(node):
+                yield from _written(child, is_top)
+
+
+def _root(node: ast.AST) -> tuple[str, ...]:
+    return _root(node.value) if isinstance(node, ast.Attribute | ast.Subscript) else _path(node)
+
+
+def _read(node: ast.AST, namespace: dict[str, Any]) -> Iterator[tuple[str, ...]]:
+    """The globals that a statement names, with their attributes."""
+    if path := _path(node):
+        if path[0] != "print" and not (isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)):
+            yield path
+    elif not _is_plain_log_call(node, namespace):
+        own = _locals(node) if isinstance(node, _FUNCTIONS) else ()
+        for child in (*ast.iter_child_nodes(node), *_quoted_types(node)):
+            yield from [
+                each for each in _read(child, namespace) if each[0] not in own or not isinstance(child, ast.stmt)
+            ]
+
+
+def _operands(statement: ast.stmt) -> Iterator[tuple[str, ...]]:
+    """Globals that a function applies to its arguments, as in `return amount - FEE` or `if amount > LIMIT: raise …`.
+
+    Such a number decides the effect of calls, so its value counts even if it comes from the environment.
+    """
+    for function in [each for each in ast.walk(statement) if isinstance(each, _FUNCTIONS)]:
+        arguments = {each.arg for each in ast.walk(function.args) if isinstance(each, ast.arg)}
+        variables = {*_locals(function), *_written(function, is_top=False)}
+        for pair in _operations(function):
+            if any(arguments.intersection(_root(each)) for each in pair):
+                yield from [path for path in map(_path, pair) if path and path[0] not in variables]
+
+
+def _operations(node: ast.AST) -> Iterator[tuple[ast.expr, ast.expr]]:
+    match node:
+        case ast.Expr():  # Such as the call of a logger or a metric.
+            return
+        case ast.BinOp(left, operator, right) | ast.AugAssign(left, operator, right) if type(operator) is not ast.Mod:
+            yield left, right
+        case ast.If(ast.Compare(left, _, [right]), [ast.Raise()]):
+            yield left, right
+    for child in ast.iter_child_nodes(node):
+        yield from _operations(child)
+
+
+def _quoted_types(node: ast.AST) -> Iterator[ast.AST]:
+    annotation = getattr(node, "annotation", None) or getattr(node, "returns", None)
+    for each in ast.walk(annotation) if annotation else ():
+        if isinstance(each, ast.Constant) and isinstance(each.value, str):
+            with suppress(SyntaxError, ValueError):
+                yield ast.parse(each.value, mode="eval")
+
+
+def _is_plain_log_call(node: ast.AST, namespace: dict[str, Any]) -> bool:
+    """Its arguments can't reach the object, and may come from a file that each member has for itself."""
+    if not (isinstance(node, ast.Expr) and isinstance(node.value, ast.Call) and (path := _path(node.value.func))):
+        return False
+    owner = namespace.get(path[0])
+    is_log = path == ("print",) or owner is logging or issubclass(type(owner), logging.Logger)
+    return is_log and sum(isinstance(each, ast.Call | ast.NamedExpr) for each in ast.walk(node)) == 1
+
+
+def _imported(statement: ast.stmt, namespace: dict[str, Any], path: tuple[str, ...]) -> Iterator[_Reference]:
+    """The origins of a name, if this statement imports it."""
+    for node in ast.walk(statement):
+        for alias in node.names if isinstance(node, ast.Import | ast.ImportFrom) else ():
+            if (alias.asname or alias.name.partition(".")[0]) not in (path[0], "*"):
+                continue
+            if isinstance(node, ast.ImportFrom):
+                with suppress(ImportError):
+                    module = resolve_name("." * node.level + (node.module or ""), namespace.get("__package__"))
+                    yield module, path[0] if alias.name == "*" else alias.name, *path[1:]
+            else:
+                yield alias.name if alias.asname else path[0], *path[1:]

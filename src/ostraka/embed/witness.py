@@ -1,0 +1,122 @@
+"""A member's own record of the outcome of its calls. A changed program that repeats them must get the same outcome.
+
+The active code prevents most such repetitions. This covers the others: PBFT, a held upgrade, objects that can't be
+stored, and a changed setting. The record is a file, since the table lags behind the answered calls, and PBFT's members
+must have the same rows. It is not synced: an older record still checks the calls up to its own.
+
+Evidence: tests/embed/test_new_code.py.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+from zlib import crc32
+
+import msgspec
+
+from ostraka.embed.definition import encode
+from ostraka.errors import ConfigurationError
+from ostraka.model.shapes import SCALARS, field_names
+
+
+class _Record(msgspec.Struct, array_like=True):
+    code: str = ""
+    loaded: str = ""  # The fingerprint with the values of all globals.
+    row: bytes = b""  # The key of the last executed row of the journal.
+    checksum: int = 0  # Of the replies to the journal up to this row.
+    attributes: dict[str, bytes] = {}  # After this row. Only a clean stop records them.
+
+
+class Witness:
+    """The record of one run of a member."""
+
+    def __init__(self, path: Path, code: str, loaded: str, replay: str) -> None:
+        """`replay`: a code whose calls may get another outcome."""
+        self._path: Final = path
+        self._code: Final = code
+        self._loaded: Final = loaded
+        self._replay: Final = replay
+        self._file: int | None = None
+        self._last = _Record()
+        with suppress(OSError, ValueError):
+            stored = path.read_bytes()
+            encoded = stored[12 : 12 + int.from_bytes(stored[:8])]
+            if crc32(encoded) == int.from_bytes(stored[8:12]):
+                self._last = msgspec.msgpack.decode(encoded, type=_Record)
+
+    def check(self, row: bytes, checksum: int, objects: Mapping[str, Any]) -> None:
+        """Raise ConfigurationError if another program had another outcome after this row."""
+        last = self._last
+        if row != last.row or last.loaded == self._loaded or last.code == self._replay:
+            return
+        changed = []
+        for name, value in _values(objects).items():
+            with suppress(KeyError, TypeError, ValueError, OverflowError):  # It is new, or no plain data.
+                if not _is_same(msgspec.msgpack.decode(last.attributes[name]), value):
+                    changed.append(name)
+        if checksum != last.checksum or changed:
+            outcome = "other results" if checksum != last.checksum else f"another effect on {changed[0]}"
+            raise ConfigurationError(
+                f"this program must repeat answered calls, and gives them {outcome}: start the earlier program with "
+                f'its settings again, and see docs/use/deploying.md. Node(…, replay="{last.code}") accepts the change'
+            )
+
+    def note(self, row: bytes, checksum: int) -> None:
+        if row > self._last.row:
+            self._write(_Record(self._code, self._loaded, row, checksum))
+
+    def note_stop(self, row: bytes, checksum: int, objects: Mapping[str, Any]) -> None:
+        """Record the attributes, since a method may return nothing."""
+        if row >= self._last.row:
+            self._write(_Record(self._code, self._loaded, row, checksum, _attributes(objects)))
+
+    def close(self) -> None:
+        if self._file is not None:
+            os.close(self._file)
+            self._file = None
+
+    def _write(self, record: _Record) -> None:
+        self._last = record
+        encoded = encode(record)
+        with suppress(OSError):  # The log reports a full or failing disk.
+            if self._file is None:
+                self._file = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+            os.pwrite(self._file, len(encoded).to_bytes(8) + crc32(encoded).to_bytes(4) + encoded, 0)
+
+
+def _values(objects: Mapping[str, Any]) -> dict[str, Any]:
+    """The attributes that belong to the state. Those of different state versions can't be compared."""
+    found: dict[str, Any] = {}
+    for owner, value in objects.items():
+        with suppress(Exception):  # This runs the user's `__getstate__`.
+            version = getattr(value, "state_version", 1)
+            found |= {f"{owner}.{name} (version {version})": each for name, each in value.__getstate__().items()}
+    return found
+
+
+def _attributes(objects: Mapping[str, Any]) -> dict[str, bytes]:
+    found = {}
+    for name, value in _values(objects).items():
+        with suppress(Exception):  # It can't be stored.
+            found[name] = encode(value)
+    return found
+
+
+def _is_same(before: Any, value: Any) -> bool:
+    """Compare plain data with a value, whose records may have gained or lost fields."""
+    if (names := field_names(type(value))) is not None:
+        common = [name for name in names if name in before] if type(before) is dict else []
+        return all(_is_same(before[name], getattr(value, name)) for name in common)
+    if not isinstance(value, dict | list | tuple | set | frozenset):
+        return bool(before == value or encode(before) == encode(value))
+    if not isinstance(before, dict | list | tuple) or len(before) != len(value):
+        return False
+    if isinstance(value, dict):
+        return type(before) is dict and all(map(_is_same, before.items(), value.items()))
+    if isinstance(value, set | frozenset):  # Their order differs between processes.
+        return {encode(each) for each in before if type(each) in SCALARS} <= set(map(encode, value))
+    return all(map(_is_same, before, value))

@@ -348,8 +348,8 @@ def test_an_upgrade_removes_nodes_first_and_refuses_what_would_not_start(upgrade
 @pytest.mark.parametrize(
     ("setting", "reason"),
     [
-        ("backup.url=s3://b/p", "backup"),
-        ("tls.enabled=true", "enabled"),
+        ("init.secret=files,backup.url=s3://b/p", '["backup"] are unknown'),
+        ("init.secret=files,tls.enabled=true", '["tls.enabled"] are unknown'),
         ("replicaCount=0", "replicaCount"),
         ("keyspacePorts.orders=2380", "keyspacePorts"),
         ("settings.require-users=true", "root logs in with a certificate"),
@@ -360,6 +360,14 @@ def test_a_wrong_value_is_reported(setting: str, reason: str) -> None:
     with pytest.raises(subprocess.CalledProcessError) as failure:
         rendered("--set", setting)
     assert reason in failure.value.stderr
+
+
+def test_values_that_earlier_charts_have_ignored_are_only_a_warning() -> None:
+    command = [tool("helm"), "template", "db", str(CHART)]
+    assert "WARNING" not in subprocess.check_output(command, text=True)
+    mistyped = ["--set", "backup.url=s3://b/p,tls.enabled=true"]
+    assert 'WARNING: the values ["backup","tls.enabled"]' in subprocess.check_output([*command, *mistyped], text=True)
+    assert rendered(*mistyped) == rendered()
 
 
 def test_a_parent_chart_chooses_names_user_and_ports(tmp_path: Path) -> None:

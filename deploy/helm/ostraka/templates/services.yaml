@@ -1,5 +1,8 @@
 {{- define "ostraka.services" -}}
 # For clients.
+{{- with include "ostraka.unknownValues" . }}
+# {{ . }}
+{{- end }}
 apiVersion: v1
 kind: Service
 metadata:

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from ostraka.buckets.messages import Compare, Store, Write
 from ostraka.buckets.operations import Add
-from ostraka.buckets.requests import Get, Stopping
+from ostraka.buckets.requests import Change, Get, Stopping
+from ostraka.errors import PartlyWritten, TooFewReplicas
 
 from .replicas import COUNTER, are_equal, bucket, change, owners, ready, rows
 
@@ -65,3 +68,13 @@ def test_no_change_is_forwarded_to_the_former_life_of_a_member():
     cluster.run(0.2)
     cluster.heal()
     assert change(cluster, other, Add(1)).value == 1
+
+
+@pytest.mark.parametrize("noticed", [True, False])
+def test_a_lower_w_waits_until_no_member_has_the_earlier_r(noticed):
+    cluster = ready(3, bucket(COUNTER, 1, 3, 3))
+    cluster.divide([1, 2], [3], noticed=noticed)
+    cluster.update(read=2, write=2, durable_write=2)
+    cluster.run(1)
+    assert isinstance(cluster.ask(1, Change(1, b"key", Add(1))), TooFewReplicas if noticed else PartlyWritten)
+    change(cluster, 1, Add(1), write=2)

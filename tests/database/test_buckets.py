@@ -166,3 +166,12 @@ def test_a_ring_with_a_negative_id_is_refused(store, ring) -> None:
     store.do(c.ClusterVersion(14))
     create(store)
     assert "not the id of a node" in store.do(c.ChangeRing(ring)).message
+
+
+def test_a_bucket_grows_only_while_its_quorums_overlap(store) -> None:
+    store.do(c.ClusterVersion(15))
+    store.do(c.CreateGrowingBucket("cart", SET, c.BucketSettings(read=1), (1,)))
+    store.do(c.ChangeRing(ring_of(1, 2, 3, epoch=2)))
+    assert copies(store) == (2, 1, 2, 2)
+    store.do(c.UpdateBucket("cart", c.BucketSettings(replicas=3), 0))
+    assert copies(store) == (3, 1, 2, 2)

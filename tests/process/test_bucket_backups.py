@@ -5,9 +5,11 @@ from __future__ import annotations
 import shutil
 from itertools import product
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from ostraka.admin.backup.buckets import hint_warning
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.cli.__main__ import main
@@ -137,3 +139,10 @@ def test_values_that_no_request_can_hold_are_restored(tmp_path: Path) -> None:
             assert run(f"restore {name}2 {tmp_path}/{name}") == run(f"save {name}2 {tmp_path}/again") == 0
             is_equal = values_in(tmp_path / "again") == values_in(tmp_path / name)
             assert is_equal, f"{name} has changed"
+
+
+@pytest.mark.parametrize(("state", "warns"), [({}, False), ({"hints": 1}, True), ({"unreachable": [2]}, True)])
+def test_a_backup_warns_of_writes_that_may_be_only_in_hints(state, warns):
+    client = SimpleNamespace(call=lambda *_: etcd.BucketListResponse(replica=state))
+    assert bool(hint_warning(client, etcd.Bucket(available=True))) == warns
+    assert not hint_warning(client, etcd.Bucket())

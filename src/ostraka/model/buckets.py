@@ -58,6 +58,7 @@ class EarlierSettings(msgspec.Struct, frozen=True, array_like=True):
     read: int
     available: bool  # True if a member may still use sloppy quorums.
     unavailable: bool  # True if a member may not know of them. After several updates, both can be true.
+    durable_write: int = 1
 
 
 class Bucket(BucketBasics, frozen=True):
@@ -98,7 +99,8 @@ class Bucket(BucketBasics, frozen=True):
         """The settings to respect during the handover, if these ones are replaced. One may be running already."""
         first = self.earlier or self
         read = max(first.read, self.read)
-        return EarlierSettings(first.replicas, read, self.has_stand_ins, not self.works_without_owners)
+        durable_write = max(first.durable_write, self.durable_write)
+        return EarlierSettings(first.replicas, read, self.has_stand_ins, not self.works_without_owners, durable_write)
 
     def with_strict_quorums(self) -> Bucket:
         """The settings for a request that needs its quorum of owners, while others may still use stand-ins."""
@@ -109,7 +111,15 @@ class Bucket(BucketBasics, frozen=True):
         wanted = self.wanted
         if wanted is None:
             return self
-        replicas = max(wanted.min_replicas, min(wanted.replicas, members))
+        bucket = self._with_replicas(wanted, wanted.min_replicas)
+        for replicas in range(wanted.min_replicas + 1, min(wanted.replicas, members) + 1):
+            larger = self._with_replicas(wanted, replicas)
+            if bucket.read + bucket.durable_write > bucket.replicas and larger.read + larger.durable_write <= replicas:
+                break  # Reads would miss earlier writes. Only an operator may decide that.
+            bucket = larger
+        return bucket
+
+    def _with_replicas(self, wanted: WantedCopies, replicas: int) -> Bucket:
         majority = replicas // 2 + 1
         write = wanted.write or majority
         return msgspec.structs.replace(

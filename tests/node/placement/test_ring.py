@@ -119,6 +119,7 @@ def test_a_full_node_hands_over_its_partitions_and_frees_its_disk(cluster):
         ("a", 1, WantedCopies(1, 3), None),
         ("ab", 2, WantedCopies(1, 3), "has 2 of 3"),
         ("ab", 3, None, "has 2 of 3"),
+        ("abc", 1, WantedCopies(1, 3, 1, 1), "would not overlap"),
         ("abc", 1, None, "does not grow"),
         ("abc", 1, WantedCopies(1, 1), None),
     ],

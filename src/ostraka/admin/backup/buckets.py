@@ -40,6 +40,17 @@ def save_bucket(
     return count
 
 
+def hint_warning(client: Client, bucket: Any) -> str:
+    """The warning for a backup that begins now, if the answering member keeps hints or misses a member; or ""."""
+    replica = client.call(LIST, etcd.BucketListRequest()).replica if bucket.available else None
+    if replica is None or not (replica.hints or replica.unreachable):
+        return ""
+    return (
+        f"the backup of the bucket {bucket.name} may lack writes that are only in hints: save it again when all nodes "
+        "reach each other"
+    )
+
+
 def create_bucket(client: Client, name: str, saved: Any) -> Any:
     """Create a bucket with the settings of a saved one, and return its `Bucket`. Raises OstrakaError."""
     if saved.available or saved.ttl_ms:

@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import UNSET
 
-from ostraka.admin.backup.buckets import LIST, save_bucket
+from ostraka.admin.backup.buckets import LIST, hint_warning, save_bucket
 from ostraka.admin.backup.catalog import Backup
 from ostraka.admin.backup.certified import save_certified
 from ostraka.admin.backup.holds import HistoryHolds
@@ -238,6 +238,8 @@ class ClusterSave:
             self._require_space(path.parent, 0)
             advance(count)
 
+        if warning := hint_warning(client, bucket):
+            self._reporter.warn(warning)
         advance = self._reporter.progress("read", 0, "keys")
         save_bucket(client, bucket, path, on_keys=on_keys)
         return 0

@@ -118,6 +118,9 @@ def _quorum_refusal(replica: BucketReplica, bucket: Bucket, request: Change) -> 
     owners = replica.owners(bucket, partition_of(request.key))
     reachable = {each for each in owners.everyone if replica.is_reachable(each)}
     write, durable = quorum_sizes(bucket, request)
+    if not _suits_earlier_readers(bucket, request, owners, reachable):
+        text = "the earlier durable W holds until all members know the bucket's new settings"
+        return TooFewReplicas(f"{text}: {_reached(reachable, owners)}; nothing was written; give W with the request")
     if owners.are_quorum(write, reachable):
         return None
     if not owners.are_quorum(durable, reachable):
@@ -129,6 +132,13 @@ def _quorum_refusal(replica: BucketReplica, bucket: Bucket, request: Change) -> 
     if not owners.are_quorum(write, reachable.union(missing[: len(helpers)])):
         return TooFewReplicas(f"W = {write} can't be reached: {_reached(reachable, owners)}; nothing was written")
     return None
+
+
+def _suits_earlier_readers(bucket: Bucket, request: Change, owners: Owners, nodes: set[NodeId]) -> bool:
+    """False if a member that has missed an update would miss a write on these nodes, since it has the earlier R."""
+    if bucket.earlier is None or not owners.before or request.write or request.durable_write:
+        return True
+    return owners.have_data(bucket.earlier.durable_write, nodes)
 
 
 def clock_refusal(replica: BucketReplica, bucket: Bucket) -> OstrakaError | None:
@@ -260,6 +270,8 @@ class Writing(Task):
     def _check(self) -> None:
         """Answer the client if the quorums are complete."""
         owners = self._replica.owners(self._bucket, self._partition)
+        if not _suits_earlier_readers(self._bucket, self.request, owners, self._durable):
+            return
         accepted = owners.are_quorum(self._write, self._accepted | self._hinted)
         if accepted and owners.are_quorum(self._durable_write, self._durable) and self._replica.tasks.is_open(self):
             self._replica.tasks.end(self)

@@ -10,7 +10,15 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Any
 
-from ostraka.admin.backup.buckets import LIST, bucket_pairs, create_bucket, find_bucket, put_values, save_bucket
+from ostraka.admin.backup.buckets import (
+    LIST,
+    bucket_pairs,
+    create_bucket,
+    find_bucket,
+    hint_warning,
+    put_values,
+    save_bucket,
+)
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.cli.connection import open_client
@@ -37,7 +45,10 @@ def save(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     try:
         with open_client(options) as client:
-            count = save_bucket(client, find_bucket(client, options.bucket), options.file, options.read)
+            bucket = find_bucket(client, options.bucket)
+            if warning := hint_warning(client, bucket):
+                print(f"ostraka: warning: {warning}", file=sys.stderr)
+            count = save_bucket(client, bucket, options.file, options.read)
     except OSError as error:
         print(f"ostraka bucket save: {error}; nothing was saved", file=sys.stderr)
         return NOT_DONE

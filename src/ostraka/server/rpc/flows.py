@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from ostraka.database.access.users import Caller
 from ostraka.node.scheduling.accounts import ADDRESS, USER, Accounts, Flow
@@ -21,8 +21,8 @@ class Flows:
         self._accounts: Final = accounts
         self._by_token: Final[dict[str | None, Flow]] = {}
 
-    def of(self, call: ServerCall, access: AccessControl) -> Flow:
-        """The flow of a new call."""
+    def of(self, call: Any, access: AccessControl) -> Flow:
+        """The flow of a new call: a `ServerCall`, or the simulator's replacement for one."""
         self.last = self._of_user(call, access) if access.enabled else self.anonymous
         return self.last
 

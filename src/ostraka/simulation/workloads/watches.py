@@ -29,7 +29,7 @@ from ostraka.server.services.watch import service as production
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.translation import watches
 from ostraka.transport.http2.headers import RequestHead
-from ostraka.transport.http2.server import ServerCall
+from ostraka.transport.http2.server import Router, ServerCall, ServerConnection
 
 KEYS: Final = (b"", b"\0", b"a", b"a\0", b"ab", b"b", b"\xff")
 
@@ -39,6 +39,7 @@ class WatchCall:
 
     def __init__(self, counts: Counter[str], node: NodeId, life: int, wants_leader: bool) -> None:
         self.head = RequestHead("/etcdserverpb.Watch/Watch", {"hasleader": "true"} if wants_leader else {})
+        self.server: Final = ServerConnection(Router(), lambda: None, 0)  # It only names the account to charge.
         self.node: Final = node
         self.life: Final = life  # The number of the process that serves the stream.
         self.buffer: Final[deque[bytes]] = deque()

@@ -19,18 +19,23 @@ from ostraka.simulation.faults.faults import Crashes, Partitions
 from tests.embed.banks import EDITS, bank, load, source
 from tests.seeds import IS_SOAK
 
+HOSTS = ("host 1", "host 2", "host 3")  # The same program, with a setting that differs between members.
+
 
 @cache
 def definition(edit):
+    if edit in HOSTS:
+        return Definition(load(source() + f"    def host(self): return {edit!r}"))
     return Definition(load(source() + "    state_version = 2") if edit == "no conversion" else bank(edit))
 
 
 class Service(World):
     """Members with their own versions of the bank. Each call pays into a new account."""
 
-    def __init__(self, seed=0, nodes=3, faults=(), engine="raft", version=VERSION_15):
+    def __init__(self, seed=0, nodes=3, faults=(), engine="raft", version=VERSION_15, edits=()):
         super().__init__(seed, consensus=ENGINES[engine], nodes=nodes, faults=faults, workload=lambda *_: Load(self))
         self.edits, self.queues, self.calls = dict.fromkeys(self.nodes, ""), {}, {}
+        self.edits.update(zip(self.nodes, edits, strict=False))
         self.down = set()
         self.make_application = objects.ReplicatedObjects
         self.judge._compare_digests = partial(self._compare_digests, self.judge._compare_digests)
@@ -101,6 +106,17 @@ class Service(World):
                 if not isinstance(each.exception(), OutcomeUnknown):
                     assert isinstance(each.exception(), NotExecuted | ValueError | None)
                     assert state.get(name) == (None if each.exception() else each.result()), name
+
+    def check_without_each_member(self):
+        for dead in self.nodes:
+            self.down = {dead}
+            self.crash(dead)
+            for node in set(self.nodes) - self.down:
+                assert any(self.call(node, "pay", 10) == 10 for _ in range(4)), f"calls depend on member {dead}"
+            self.down = set()
+            self.boot(dead)
+            self.wait_for_calls()
+        self.check()
 
     def compare_rows(self):
         self.run_for(SECOND)
@@ -250,3 +266,41 @@ def test_an_upgrade_under_load_records_the_code():
     service.deploy("constant", *service.nodes)
     service.check()
     service.compare_rows()
+
+
+@pytest.mark.parametrize("version", [VERSION_14, VERSION_15])
+@pytest.mark.parametrize("edits", [HOSTS, ("host 1", "host 2", "host 2")])
+def test_members_with_different_fingerprints_survive_the_death_of_each(version, edits):
+    service = Service(version=version, edits=edits)
+    assert len({each.application.code for each in service.queues.values()}) == len(set(edits))
+    for node in service.nodes if version == VERSION_14 else ():
+        service.members[node].version = VERSION_15
+        service.deploy(service.edits[node], node)
+        service.wait_for_calls()
+    assert service.run_until(lambda: all(each.deploys.is_announced() for each in service.queues.values()), 9 * SECOND)
+    service.check_without_each_member()
+
+
+@pytest.mark.parametrize("seed", range(20 if IS_SOAK else 1))
+def test_a_cluster_loses_its_common_code_and_gets_one_again(seed):
+    service = Service(seed)
+    service.workload.run(40 * MILLISECOND)
+    for node, edit in zip(service.nodes, HOSTS, strict=True):
+        service.deploy(edit, node)
+        service.wait_for_calls()
+    service.check_without_each_member()
+    service.compare_rows()
+    service.workload.run(40 * MILLISECOND)
+    for edit in ("", "constant"):
+        for node in service.nodes:
+            service.deploy(edit, node)
+            service.wait_for_calls()
+    service.check()
+
+
+def test_two_canaries_do_not_execute_calls():
+    service = Service()
+    service.deploy("constant", 1)
+    service.deploy("function", 2)
+    service.check()
+    assert [service.call(node, "pay", 100) for node in service.nodes] == 3 * [100]

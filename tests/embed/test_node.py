@@ -17,6 +17,7 @@ from ostraka.errors import (
     ConfigurationError,
     DirectoryInUse,
     NotExecuted,
+    NotSupported,
     Overloaded,
     TimedOut,
     TooLarge,
@@ -26,6 +27,7 @@ from ostraka.server.process.config import CorruptionChecks
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from ostraka.transport.tls import TlsConfig
 from tests.embed.addresses import free_addresses
+from tests.embed.banks import bank
 from tests.embed.machines import Counter, Groups, Notes
 from tests.embed.quick_settings import QUICK
 from tests.own_process import in_own_process
@@ -285,5 +287,30 @@ def test_a_member_alone_becomes_a_cluster(tmp_path):
             await node.close()  # The other two are a quorum.
             await others[0].write("then", ["three", 3])
             assert await others[1].all() == {"begun": "alone", "then": ["three", 3]}
+
+    asyncio.run(run())
+
+
+def test_a_cluster_that_grows_with_different_codes_does_not_depend_on_its_founder(tmp_path, caplog):
+    async def run():
+        banks, nodes, peers = [replicate(bank(edit)) for edit in ("", "", "new method")], [], []
+        async with AsyncExitStack() as stack, asyncio.timeout(120):
+            for name, address, own in zip("abc", free_addresses(3), banks, strict=True):
+                peers.append(f"{name}={address}")
+                if nodes:
+                    await nodes[0].add(address)
+                place = {"peers": peers, "join": True} if nodes else {"address": address}
+                node = Node(own, name=name, code=name, data_dir=tmp_path / name, settings=QUICK, timeout=30, **place)
+                nodes.append(await stack.enter_async_context(node))
+                assert await own.pay("ann", 1) == 1
+            while caplog.text.count("code=") < 3 or any(each.learner for each in await nodes[0].client().members()):
+                await asyncio.sleep(0.02)
+            with pytest.raises(NotSupported):  # So the third member must not execute it.
+                await replicate(bank("new method"), client=nodes[1].client()).bonus("ann")
+            assert await replicate(bank(), client=nodes[1].client()).pay("ann", 1) == 1
+            await nodes[0].close()
+            assert await banks[1].pay("ann", 1) == 1
+            assert await banks[1].all() == await banks[2].all() == {"ann": 5}
+        assert caplog.text.count("code=") == 3, "each member warns once"
 
     asyncio.run(run())

@@ -7,6 +7,9 @@ their code at each start. Once most of them run another one, the code changes in
 2. A member offers a checkpoint with every call whose effect somebody may have seen.
 3. A member with the next code loads it for a trial, and adopts it. This replaces checkpoint and journal on all members.
 
+Calls must not depend on a minority. So if the members have no code in common, `ANY_CODE` is active, which all of them
+run. It comes and goes by the same steps.
+
 No rule here depends on the member's own code. `embed.deploys` proposes the commands.
 
 Design:   docs/decisions/0073-only-its-own-code-executes-a-call.md.
@@ -26,6 +29,7 @@ from ostraka.database.commands import AnnounceCode, OfferObjects, encode
 from ostraka.database.digest import TrackedTable
 from ostraka.model.machine import Table
 
+ANY_CODE: Final = "(any)"  # Each member executes the calls with its own code.
 ACTIVE_CODE: Final = b"\0wr"
 _ANNOUNCEMENTS: Final = b"zo"
 _OFFERS: Final = b"\0wo", b"\0wp"  # The digest of an offer and the number of a part follow.
@@ -42,6 +46,7 @@ class ActiveCode(msgspec.Struct, array_like=True):
     next_code: str = ""  # Set during a change.
     change: int = 0  # The number of the last change.
     offer: bytes = b""  # The digest of the first complete offer of this change.
+    former: list[int] = []  # The members that have run this code, and have announced another one since.
 
     def needed_position(self) -> int:
         """The least position of an offer. Later calls were executed nowhere, so nobody has got their results."""
@@ -67,15 +72,28 @@ def announcements(table: Table) -> dict[int, AnnounceCode]:
     return {} if row is None else _decode_announcements(row)
 
 
-def begin(table: Table, code: str) -> ActiveCode:
-    """Make this the first active code."""
+def matches(own: str, code: str) -> bool:
+    """True if a member with the code `own` executes calls while `code` is active."""
+    return bool(own) and code in (own, ANY_CODE)
+
+
+def majority_code(table: Table) -> str:
+    """The code that most members have announced, or ""."""
+    counts, members = Counter([each.code for each in announcements(table).values()]), len(_members(table))
+    return next((code for code, count in counts.items() if 2 * count > members), "")
+
+
+def begin(table: Table, proposed: str) -> ActiveCode:
+    """Choose the first active code. A quorum has announced its codes: see `Deploys.knows_codes`."""
+    is_common = all(each.code in (proposed, "") for each in announcements(table).values())
+    code = proposed if is_common else majority_code(table) or ANY_CODE
     active = ActiveCode(code, int.from_bytes(table.get(CHECKSUM) or b"", "big"), _runs_with(table, code))
     _choose_next(table, active, False)
     return active
 
 
 def _runs_with(table: Table, code: str) -> dict[int, int]:
-    return {member: each.run for member, each in announcements(table).items() if each.code == code}
+    return {member: each.run for member, each in announcements(table).items() if matches(each.code, code)}
 
 
 def announce(tracked: TrackedTable, command: AnnounceCode) -> None:
@@ -91,17 +109,19 @@ def announce(tracked: TrackedTable, command: AnnounceCode) -> None:
     if earlier_run is not None:
         # After a crash, the member does not know how far it had come.
         active.seen = max(active.seen, command.stopped_at if earlier_run in command.stopped_runs else active.position)
-    if command.code == active.code:
+    if matches(command.code, active.code):
         active.runs[command.member] = command.run
+    elif earlier_run is not None and command.member not in active.former:
+        active.former.append(command.member)
     _choose_next(table, active, command.needs_state)
 
 
 def is_current(table: Table, active: ActiveCode, own: AnnounceCode) -> bool:
     """False if repeating this announcement would change something."""
     announced, members = announcements(table), _members(table)
-    if own.code == active.code and active.runs.get(own.member) != own.run:
+    if matches(own.code, active.code) and active.runs.get(own.member) != own.run:
         return False
-    preferred = _preferred(list(announced.values()), len(members), active.code)
+    preferred = _preferred(list(announced.values()), len(members), active)
     has_removed = own.member in members and not announced.keys() <= set(members)
     return not has_removed and (preferred or active.code) == (active.next_code or active.code)
 
@@ -112,7 +132,7 @@ def _members(table: Table) -> list[int]:
 
 def _choose_next(table: Table, active: ActiveCode, needs_state: bool) -> None:
     announced = list(announcements(table).values())
-    next_code = _preferred(announced, len(_members(table)), active.code)
+    next_code = _preferred(announced, len(_members(table)), active)
     if next_code == active.code and not needs_state:
         next_code = ""
     if next_code != active.next_code or active.offer:  # The announcement may have raised the needed position.
@@ -124,20 +144,23 @@ def _choose_next(table: Table, active: ActiveCode, needs_state: bool) -> None:
     save(table, active)
 
 
-def _preferred(announced: list[AnnounceCode], members: int, active: str) -> str:
+def _preferred(announced: list[AnnounceCode], members: int, active: ActiveCode) -> str:
     """The code that should be active; "" if the active one can't hand over.
 
     Calls wait during a change, so it needs a majority: then each quorum has a member that can finish it. If nobody runs
-    the active code, they wait anyway.
+    the active code, they wait anyway. A code that most members have never run gives way to `ANY_CODE`. Those that have
+    left it are in a deploy, so their codes may really differ.
     """
     objecting = {each.code for each in announced if each.objection}
-    if active in objecting:
+    if active.code in objecting:
         return ""
     counts = Counter([each.code for each in announced if each.code and each.code not in objecting])
+    chosen, former = active.code, active.former
     for code, count in counts.most_common(1):
-        if 2 * count > members or active not in counts:
-            return code
-    return active
+        if 2 * count > members or not any(matches(each, active.code) for each in counts):
+            chosen, former = code, []
+    strangers = [each for each in announced if each.code not in (chosen, "") and each.member not in former]
+    return ANY_CODE if 2 * len(strangers) > members and not objecting else chosen
 
 
 def offer(table: Table, command: OfferObjects) -> None:

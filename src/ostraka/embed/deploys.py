@@ -13,7 +13,7 @@ from typing import Final, cast
 from ostraka.database import object_code
 from ostraka.database.commands import AdoptObjects, AnnounceCode, OfferObjects, ReadApplication, SaveObjects
 from ostraka.database.features import Feature
-from ostraka.database.object_code import ActiveCode
+from ostraka.database.object_code import ANY_CODE, ActiveCode, matches
 from ostraka.embed import checkpoints
 from ostraka.embed.objects import ReplicatedObjects, parts_of
 from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
@@ -76,6 +76,13 @@ class Deploys:
             self._task.wake()
         return False
 
+    def knows_codes(self) -> bool:
+        """False while too few members have announced their codes to choose the first active one."""
+        if self._code:
+            return True
+        voters, announced = self._group.meta.members.voters, object_code.announcements(self._group.table)
+        return 2 * len(announced.keys() & voters) > len(voters)
+
     def is_changing(self) -> bool:
         active = object_code.active_code(self._group.table)
         return active is not None and bool(active.next_code)
@@ -86,6 +93,8 @@ class Deploys:
             return str(self.failure)
         if self.is_changing():
             return "the members are changing to another code"
+        if self.is_on and not self.knows_codes():
+            return "most members have not announced their code: start them with ostraka.Node"
         if not self.objects.executes:
             return f"no member with the active code {self._code} answers: start one, or finish the deploy"
         return ""
@@ -111,7 +120,7 @@ class Deploys:
 
     def _round(self) -> Waits[None]:
         active = object_code.active_code(self._group.table)
-        if not self.is_on or (active is None and not self.objects.code):
+        if not self.is_on or not (active or self.objects.code or object_code.announcements(self._group.table)):
             return
         if active is not None and active.code != self._code:
             self._note_code(active.code)
@@ -125,14 +134,19 @@ class Deploys:
             yield from self._shorten_journal(active)
         elif not active.offer:
             yield from self._offer(active)
-        elif active.next_code == self.objects.code:
+        elif matches(self.objects.code, active.next_code):
             yield from self._adopt(active)
 
     def _note_code(self, code: str) -> None:
         self._code = code
         self._objection = ""
         self.failure = None
-        if self.objects.executes:
+        if code == ANY_CODE:
+            log.warning(
+                "no code of the replicated objects runs on most members, so each executes the calls with its own: "
+                "before you edit their classes, give all members the same Node(…, code=…)"
+            )
+        elif self.objects.executes:
             log.info("this member executes the calls of replicated objects, with the code %s", code)
         elif len(self._group.meta.members.everyone()) > 1:
             log.warning(
@@ -212,7 +226,7 @@ class Deploys:
         """Objects that can't be stored have only their journal, which the corrected class must execute."""
         table, objects = self._group.table, self.objects
         is_allowed = self._replay == active.code or objects.is_postponed or checkpoints.last_stop(table).is_unstorable
-        return is_allowed and active.next_code == objects.code and not self._is_run_by_a_member(active)
+        return is_allowed and matches(objects.code, active.next_code) and not self._is_run_by_a_member(active)
 
     def _is_run_by_a_member(self, active: ActiveCode) -> bool:
         return any(each.code == active.code for each in object_code.announcements(self._group.table).values())

@@ -336,10 +336,10 @@ class Node:
         while not deploys.is_on and time.monotonic() < upgraded_by:
             await _pause(queue)
         while deploys.is_on and len(group.status().everyone) == 1:
-            if deploys.failure is not None:
-                raise deploys.failure
             if deploys.is_announced() and deploys.objects.executes:
                 return
+            if deploys.failure is not None:
+                raise deploys.failure
             await _pause(queue)
 
     async def wait_until_ready(self) -> None:

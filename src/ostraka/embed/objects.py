@@ -36,7 +36,7 @@ from ostraka.database.call_journal import CHECKSUM, PLAIN_CALLS, SAVE
 from ostraka.database.call_journal import EXACT as EXACT
 from ostraka.database.digest import TrackedTable
 from ostraka.database.features import Feature
-from ostraka.database.object_code import active_code
+from ostraka.database.object_code import ANY_CODE, active_code, matches
 from ostraka.embed.checkpoints import Checkpoint, Header, delete_stop
 from ostraka.embed.definition import Definition, Failed, Replies, encode, failure_of
 from ostraka.embed.envelopes import ENVELOPE, Envelope, Unfit, adapted_calls, unpack
@@ -172,7 +172,7 @@ class ReplicatedObjects:
     def load(self) -> None:
         active = active_code(self._compared.table)
         self._active_code = "" if active is None else active.code
-        self.executes = active is None or active.code == self.code or self._replays
+        self.executes = active is None or matches(self.code, active.code) or self._replays
         self._postponed = int.from_bytes(self._table.get(self._postponed_row) or b"", "big")
         self._executed: list[bytes] = []  # The calls of the present log entry.
         self._stored_checksum = int.from_bytes(self._compared.get(CHECKSUM) or b"", "big")
@@ -271,7 +271,7 @@ class ReplicatedObjects:
         self.unsaved_requests += 1
         if self.executes:
             envelope, results = unpack(packed), Results()
-            if envelope.code == self.code and not envelope.is_remote:
+            if (envelope.code == self.code or self._active_code == ANY_CODE) and not envelope.is_remote:
                 results.replies = self._answer(envelope.calls, envelope.calls, ())
             else:
                 results.replies = self._answer(packed, envelope.calls, () if self.has_plain_calls else (results,))
@@ -319,9 +319,11 @@ class ReplicatedObjects:
         if self._active_code and encoded.startswith(ENVELOPE):
             envelope = unpack(encoded)
             adapted = adapted_calls(envelope, self._by_key)
+            if self._active_code == ANY_CODE and not envelope.code:  # Its proposer refuses it, so all members must.
+                return [Unfit("the member's code lacks this method, or has other parameters") for _ in adapted]
             for call in adapted:
                 # Others have executed this call, so it must not be refused. For example, a time zone is missing here.
-                if type(call) is Unfit and envelope.code == self._active_code:
+                if type(call) is Unfit and matches(envelope.code, self._active_code):
                     raise msgspec.DecodeError(call.reason)
             return adapted
         calls = encoded.removeprefix(EXACT) if self._may_be_exact else encoded

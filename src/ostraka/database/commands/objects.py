@@ -25,7 +25,7 @@ class CallObjects(Command, frozen=True, tag=62):
     """Add calls to the journal. It replaces `Calls`. Its reply has no results, since not every member executes them."""
 
     payload: bytes
-    code: str  # The code of the proposing member. The very first call makes it the active one.
+    code: str  # The code of the proposing member. The very first call may make it the active one.
     user: str = PROGRAM
     auth_revision: Unsigned = 0
     key: bytes = b""  # The key that the user must be allowed to read and write. Empty for a member's own program.

@@ -56,9 +56,10 @@ def add_calls(context: Context, command: commands.CallObjects) -> Reply:
 
 def announce(context: Context, command: commands.AnnounceCode) -> Reply:
     object_code.announce(context.tracked, command)
-    if command.code and object_code.active_code(context.table) is None and any(context.table.scan(*OBJECT_ROWS)):
+    code = object_code.majority_code(context.table)
+    if code and object_code.active_code(context.table) is None and any(context.table.scan(*OBJECT_ROWS)):
         # An earlier release has written these objects, and has not recorded their code.
-        object_code.begin(context.table, command.code)
+        object_code.begin(context.table, code)
         if context.application is not None:
             context.application.load()
         save(context, commands.SaveObjects())

@@ -16,9 +16,9 @@ def bucket(kind: ValueType, read: int, write: int, durable: int, sloppy: bool = 
     return Bucket("bucket", 1, kind, replicas, read, write, durable, sloppy)
 
 
-def ready(members: int, settings: Bucket) -> Cluster:
+def ready(members: int, *settings: Bucket) -> Cluster:
     """A cluster whose members know each other."""
-    cluster = Cluster(1, members, settings)
+    cluster = Cluster(1, members, *settings)
     cluster.run(2)
     return cluster
 

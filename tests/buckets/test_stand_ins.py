@@ -354,3 +354,74 @@ def test_a_hint_stays_while_only_joining_owners_have_it():
     assert cluster.finish_ring_change()
     settle(cluster)
     assert read(cluster, others[0]) == (b"x",)
+
+
+def hand_off_to_joining_owners(leaves):
+    """The only owner is lost, and the member with the hint may no longer stand in. Returns the cluster and it."""
+    cluster = ready(4, replace(bucket(SET, 1, 1, 1, replicas=1), available=True))
+    (home,) = owners(cluster, b"key")
+    keeper = cluster.members[home].replica.owners(cluster.buckets[0], partition_of(b"key")).fallbacks[-1]
+    cluster.divide([keeper], cluster.members.keys() - {keeper})
+    change(cluster, keeper, X)
+    cluster.members.pop(home).crash()
+    if not leaves:
+        cluster.buckets = tuple(replace(each, available=False, earlier=each.as_earlier()) for each in cluster.buckets)
+    cluster.change_ring(cluster.members.keys() - ({keeper} if leaves else set()))
+    cluster.heal()
+    cluster.run(8)
+    return cluster, keeper
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("leaves", [False, True])
+def test_a_former_stand_in_hands_off_again_when_joining_owners_begin_again(leaves, restarts):
+    cluster, keeper = hand_off_to_joining_owners(leaves)
+    cluster.lose(HandOff)
+    cluster.configure(replace(cluster.ring, epoch=cluster.ring.epoch + 1))
+    if restarts:
+        cluster.members[keeper].restart()
+    cluster.run(5)
+    has_ended_early = cluster.finish_ring_change()
+    cluster.lose()
+    cluster.run(8)
+    assert cluster.finish_ring_change()
+    cluster.members[keeper].crash()  # The owners no longer need it.
+    cluster.run(1)
+    assert read(cluster, min(cluster.members.keys() - {keeper})) == (b"x",) and not has_ended_early
+
+
+@pytest.mark.parametrize("leaves", [False, True])
+def test_a_hint_that_outlasts_its_handover_goes_and_revives_nothing(leaves):
+    cluster, keeper = hand_off_to_joining_owners(leaves)
+    cluster.lose(HandOff)
+    cluster.configure(replace(cluster.ring, epoch=cluster.ring.epoch + 1))  # The owners lose the hint's clock.
+    cluster.run(1)
+    cluster.lose()
+    cluster.run(8)
+    cluster.lose(HandOff)
+    assert cluster.finish_ring_change()
+    cluster.run(1)
+    change(cluster, keeper, Delete(), seen=cluster.ask(keeper, Get(1, b"key")).seen)
+    cluster.run(15)
+    assert not any(rows(cluster, each) for each in cluster.members), "the tombstone should be gone"
+    assert read(cluster, keeper) is None
+    cluster.lose()
+    cluster.run(5)
+    assert read(cluster, keeper) is None and not cluster.members[keeper].replica.status().hints
+
+
+def test_a_tombstone_waits_for_a_gap_after_sloppy_quorums_have_ended():
+    """Two copies of a hint arrive without its clock: one before the deletion, and one long after it."""
+    cluster, homes, others = five()
+    cluster.divide(homes, others)
+    written = change(cluster, others[0], X)
+    hint = cluster.members[others[0]].replica.durable_hints.row(1, b"key")
+    strict = ready(3, bucket(SET, 2, 2, 2))
+    strict.lose(Compare)
+    strict.members[1].replica.durable_hints.keep(1, b"key", hint)
+    strict.run(2)
+    change(strict, 1, Delete(), seen=written.seen)
+    strict.run(12)
+    strict.members[2].replica.durable_hints.keep(1, b"key", hint)
+    strict.run(2)
+    assert read(strict, 1) is None

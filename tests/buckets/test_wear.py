@@ -182,7 +182,7 @@ def test_a_counter_that_begins_again_keeps_its_start_when_marks_are_pruned():
 
 
 def test_rows_keep_few_dependencies_of_a_long_session():
-    cluster = ready(5, bucket(COUNTER, 2, 2, 2))
+    cluster = ready(5, replace(bucket(COUNTER, 2, 2, 2), available=True))
     session = Session()
     for number in range(200):
         session = change(cluster, 1, Add(1), b"%d" % number, session=session).session
@@ -194,7 +194,7 @@ def test_rows_keep_few_dependencies_of_a_long_session():
 
 
 def test_a_dependency_stays_while_an_owner_lacks_it():
-    cluster = ready(3, bucket(COUNTER, 1, 1, 1))
+    cluster = ready(3, replace(bucket(COUNTER, 1, 1, 1), available=True))
     cluster.is_lost = lambda each: isinstance(each, Store | Compare) or (isinstance(each, Write) and each.key != b"key")
     session = Session()
     for key in [*(b"%d" % each for each in range(20)), b"key"]:
@@ -203,6 +203,24 @@ def test_a_dependency_stays_while_an_owner_lacks_it():
     assert cluster.bytes["ClocksRead"]
     reader = cluster.ask(3, Get(1, b"key", session=Session()))
     assert reader.value == 1 and isinstance(cluster.ask(3, Get(1, b"0", session=reader.session)), TooFewReplicas)
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+@pytest.mark.parametrize("through", [1, 2])
+def test_a_session_misses_no_inherited_write_on_an_older_disk(through, is_older):
+    """It inherits through the same bucket, or through one that prunes. With its present disk, the member serves it."""
+    strict = bucket(COUNTER, 1, 1, 1)
+    cluster = ready(3, strict, replace(strict, number=2, available=True))
+    disk, session = cluster.members[3].copy_disk(), Session()
+    for number in range(20):
+        session = change(cluster, 1, Add(1), b"%d" % number, session=session).session
+        cluster.run(0.2)
+    cluster.ask(1, Change(through, b"key", Add(1), session=session))
+    inherited = cluster.ask(1, Get(through, b"key", session=Session())).session
+    cluster.members[3].restart(disk if is_older else None)
+    cluster.divide([1, 2], [3])
+    found = cluster.ask(3, Get(1, b"0", session=inherited))
+    assert isinstance(found, TooFewReplicas) if is_older else found.value == 1
 
 
 def test_nothing_is_pruned_or_batched_before_all_members_are_upgraded():

@@ -114,6 +114,7 @@ class BucketReplica:
         self.placement = Placement(ring)
         self._layouts.clear()
         self._shared.clear()
+        self.durable_hints.delivered.clear()
 
     def is_in_ring(self, node: NodeId) -> bool:
         """True if the node is a member of the ring, and not leaving it."""
@@ -126,8 +127,9 @@ class BucketReplica:
         return is_available and self.is_in_ring(self.id) and self.epoch >= self.durable_hints.first_epoch
 
     def has_handed_over(self) -> bool:
-        """True if this replica has all data that it owns, and no hints that nobody would ask for after this epoch."""
-        hinted = [self.buckets[number] for number, _ in self.durable_hints.counts if number in self.buckets]
+        """True if this replica has all data that it owns, and has delivered the hints that nobody will ask for."""
+        undelivered = [each for each in self.durable_hints.counts if each not in self.durable_hints.delivered]
+        hinted = [self.buckets[number] for number, _ in undelivered if number in self.buckets]
         knows_all = all(number in self.buckets or number in self.data.deleted for number in self.settings)
         return knows_all and self.handover.is_complete() and all(map(self.may_stand_in, hinted))
 

@@ -6,6 +6,9 @@ Departs:  a hint is for all owners of its key, whoever they are by then.
 A *round* sends all hints of one partition to the owners that can be reached. If this member has made writes of its own,
 the first round removes nothing, and ends with their clock. Only an owner that has got every batch may adopt the clock,
 and a round that was interrupted could not be repeated without its first batches.
+
+Joining owners drop their rows if the ring changes again. So a hint that only they have stays until the change has
+ended, and is delivered again in each epoch.
 """
 
 from __future__ import annotations
@@ -56,7 +59,8 @@ class Handoff:
             return
         owners = [each for each in replica.owners(bucket, partition).everyone if replica.is_reachable(each)]
         is_news = bool(hints.clock(number, partition)) or owners != self._reached.get((number, partition))
-        if owners and (is_news or _are_enough(replica, bucket, partition, owners)):
+        is_useful = (number, partition) not in hints.delivered or _keep_rows(replica, bucket, partition, owners)
+        if owners and (is_news or (is_useful and _are_enough(replica, bucket, partition, owners))):
             self._running.add((number, partition))
             _Round(replica, self, bucket, partition, owners).send_batch()
 
@@ -67,12 +71,15 @@ class Handoff:
 
 
 def _are_enough(replica: BucketReplica, bucket: Bucket, partition: int, reached: list[NodeId]) -> bool:
-    """True if a hint is no longer needed once these owners have it: they are W, or all that are left."""
+    """True if a hint is delivered once these owners have it: they are W, or all that are left."""
     owners = replica.owners(bucket, partition)
-    if replica.may_stand_in(bucket) and not any(each in owners.coordinators for each in reached):
-        return False  # Joining owners drop their rows if the ring changes again.
     are_all = bool(reached) and replica.handover.gone.union(reached).issuperset(owners.everyone)
     return are_all or owners.are_quorum(bucket.write, set(reached))
+
+
+def _keep_rows(replica: BucketReplica, bucket: Bucket, partition: int, reached: list[NodeId]) -> bool:
+    """False if all these owners are joining."""
+    return any(each in reached for each in replica.owners(bucket, partition).coordinators)
 
 
 class _Round:
@@ -118,7 +125,10 @@ class _Round:
         self._owners = sorted(answers)
         clock = hints.clock(self._bucket.number, self._partition)
         if not clock and _are_enough(replica, self._bucket, self._partition, self._owners):
-            hints.remove(self._batch)
+            if _keep_rows(replica, self._bucket, self._partition, self._owners):
+                hints.remove(self._batch)
+            elif self._is_last:
+                hints.delivered.add((self._bucket.number, self._partition))
         if self._owners and not self._is_last:
             self.send_batch()
             return

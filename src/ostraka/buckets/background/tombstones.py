@@ -112,8 +112,8 @@ def _may_purge(replica: BucketReplica, bucket: Bucket, key: bytes, digest: int) 
     known = replica.knowledge(bucket.number, partition_of(key))
     if row is None or not replica.is_absent(bucket, row.cell) or not known.whole:
         return False
-    if bucket.has_stand_ins and not includes(known.seen, row.cell.context):
-        return False  # A late hint with these writes would look new.
+    if (bucket.has_stand_ins or known.beyond) and not includes(known.seen, row.cell.context):
+        return False  # A late hint with these writes would look new. It may outlast the sloppy quorums.
     return digest_of(bucket.number, key, row) == digest
 
 

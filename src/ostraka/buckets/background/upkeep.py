@@ -78,6 +78,8 @@ class Upkeep(Task):
         if finds_expired:
             self._expiry_passes[number] = replica.now
         if finds_expired or replica.data.has_tombstones(number):
+            if not bucket.has_stand_ins:
+                self._check_gaps(bucket)  # Tombstones wait for gaps, and a sole owner has no comparison to close them.
             purging = tombstones.Purging(replica, number, finds_expired, self._delete_expired)
             self._purgings[number] = replica.tasks.begin(purging, replica.now)
 

@@ -1,6 +1,7 @@
 """Pruning of a row's metadata once it is *stable*: all owners have the writes that it is about.
 
-- Dependencies (`Row.after`) make a reader's session wait for writes. No owner needs to wait for a stable one.
+- Dependencies (`Row.after`) make a reader's session wait for writes. No owner needs to wait for a stable one,
+  unless it starts from an older copy of its disk. Only buckets with sloppy quorums accept that stale read.
 - Marks of removals defeat or correct concurrent writes. Once a mark is stable, no further one can be concurrent.
 
 Coordinators ask the owners in the background, and use the answers for later writes. So no write waits for this.
@@ -36,13 +37,19 @@ def unstable_part(replica: BucketReplica, after: Session) -> Session:
         return after
     rest = []
     for bucket, partition, context in after.seen:
-        stable = replica.stable.get((bucket, partition), {})
+        stable = replica.stable.get((bucket, partition), {}) if _may_prune(replica, bucket) else {}
         unstable = {actor: last for actor, last in context.items() if last > stable.get(actor, 0)}
         if unstable and bucket not in replica.data.deleted:
             rest.append((bucket, partition, unstable))
-    if 2 * len(rest) >= MAX_DEPENDENCIES and replica.is_upgraded and not replica.asks_clocks:
-        _ask_clocks(replica, [(bucket, partition) for bucket, partition, _ in rest if bucket in replica.buckets])
+    prunable = [(bucket, partition) for bucket, partition, _ in rest if _may_prune(replica, bucket)]
+    if 2 * len(prunable) >= MAX_DEPENDENCIES and replica.is_upgraded and not replica.asks_clocks:
+        _ask_clocks(replica, prunable)
     return Session(tuple(rest))
+
+
+def _may_prune(replica: BucketReplica, bucket: Count) -> bool:
+    """True if rows, in whichever bucket, may omit the stable writes of this one."""
+    return bucket in replica.buckets and replica.buckets[bucket].available
 
 
 def _ask_clocks(replica: BucketReplica, partitions: list[tuple[Count, int]]) -> None:

@@ -209,3 +209,17 @@ def test_a_flood_of_refused_requests_leaves_half_of_a_cap(world, input_share):
         scheduler.finish_input(caller.server.flows.last, began, SECOND)
         world.run(int((1 - input_share) * SCAN_TIME))
     assert 3 <= successes(calls[100:]) <= 6
+
+
+@pytest.mark.parametrize(("burst", "load", "may_fail"), [(50, 0.4, 0), (50, 0.9, 0), (90, 0.6, 170)])
+def test_scanning_writes_that_fit_are_not_refused_beside_a_light_caller(world, burst, load, may_fail):
+    """`may_fail`: the first calls, during and soon after a burst that is too long for its timeout."""
+    caller, bystander, began = world.connect("a"), world.connect("b"), world.clock.time
+    calls, puts = [world.send(caller, TXN, GUARDED, 3 * SECOND // 2) for _ in range(burst)], []
+    for number in range(int(4 * SECOND * load / SCAN_TIME)):
+        world.run(began + int(number * SCAN_TIME / load) - world.clock.time)
+        calls.append(world.send(caller, TXN, GUARDED, 3 * SECOND // 2))
+        puts.append(world.send(bystander, PUT, SET))
+        assert successes(puts) >= len(puts) - 4
+    world.run(3 * SECOND // 2)
+    assert successes(calls[may_fail:]) == len(calls) - may_fail

@@ -86,6 +86,15 @@ class Gate:
     def has_seat(self, call: ServerCall) -> bool:
         return call in self._seats
 
+    def is_overloaded(self, account: Account) -> bool:
+        """True while most of a caller's waiting calls fail."""
+        return self._losses.get(account, 0) >= OVERLOAD_LOSSES
+
+    def count_losses(self, account: Account, change: int) -> None:
+        losses = self._losses.pop(account, 0) + change
+        if losses > 0:
+            self._losses[account] = min(losses, MAX_LOSSES)
+
     def enter(self, applicant: Applicant) -> bool:
         """True if the call has its seat at once, without `begin`. Otherwise it waits."""
         now = self.host.clock.now()
@@ -212,7 +221,7 @@ class Gate:
         elif len(ages := self._abandoned.get(account, [])) == MAX_ABANDONED:
             timeout = max(ages)  # Clients of HTTP have timeouts that they don't tell.
         reserve = timeout // RESERVE_DIVISOR
-        if self._losses.get(account, 0) >= OVERLOAD_LOSSES:
+        if self.is_overloaded(account):
             if applicant.flow.waiting > MAX_OVERLOADED_WAITERS:
                 return True
             # Some calls must fail anyway, so the others get a safe reserve. With half of the timeout, clients that
@@ -222,9 +231,7 @@ class Gate:
 
     def _end_wait(self, applicant: Applicant, now: Instant, is_lost: bool) -> None:
         account = applicant.flow.account
-        losses = self._losses.pop(account, 0) + (1 if is_lost else -1)
-        if losses > 0:
-            self._losses[account] = min(losses, MAX_LOSSES)
+        self.count_losses(account, 1 if is_lost else -1)
         applicant.flow.waiting -= 1
         account.waiting -= 1
         account.waited += now - applicant.arrived

@@ -158,9 +158,10 @@ class CostlyWrites(Gate):
         # Other members admit writes, too. More than a round trip's work would only wait, in front of the bystander.
         if own > max(self._round_trip // 2, estimate, MILLISECOND) and costs.is_busy(now):
             return False
-        is_long_scan = estimate > CHEAP_CALL_TIME and applicant.request_bytes <= MAX_SCAN_REQUEST_BYTES
-        is_overloaded = self.queue.size > 0 and now - self.crowded_since > SECOND
-        rest = LONG_REST_FACTOR * costs.costly_burst if is_long_scan and is_overloaded else costs.costly_time // 4
+        rest = costs.costly_time // 4
+        if _is_long_scan(applicant, estimate) and self.queue.size > 0 and now - self.crowded_since > SECOND:
+            # Rests must not cause the first refusals, so only a caller whose calls fail anyway gets them.
+            rest = LONG_REST_FACTOR * costs.costly_burst if self.is_overloaded(flow.account) else 0
         return max(self._free_at, costs.costly_ended + min(rest, MAX_REST)) <= now
 
     def finished(self, since: Instant) -> None:
@@ -173,6 +174,14 @@ class CostlyWrites(Gate):
     def admitted(self, applicant: Applicant, now: Instant) -> None:
         applicant.size = estimate = _estimate(applicant.flow, now)
         self._free_at = max(self._free_at, now - CHECK_INTERVAL) + estimate
+        if _is_long_scan(applicant, estimate):
+            # The calls that a rest has displaced don't count. Otherwise, rests would keep their caller overloaded.
+            rested = now - self.host.apply_costs.costly_ended
+            self.count_losses(applicant.flow.account, -min(rested // estimate, LONG_REST_FACTOR))
+
+
+def _is_long_scan(applicant: Applicant, estimate: Duration) -> bool:
+    return estimate > CHEAP_CALL_TIME and applicant.request_bytes <= MAX_SCAN_REQUEST_BYTES
 
 
 def _estimate(flow: Flow, now: Instant) -> Duration:

@@ -98,6 +98,18 @@ def test_heavy_work_keeps_a_quarter_beside_many_small_calls_and_more_beside_few(
     assert least < (heavy.account.time - before) / (loop.clock.time - began) < most
 
 
+def test_heavy_work_keeps_a_quarter_beside_a_crowd_of_new_connections(loop):
+    heavy = loop.flow("heavy")
+    loop.add_input(heavy, takes=SHORT_TURN_TIME)
+    loop.run(SECOND // 10)
+    began, before = loop.clock.time, heavy.account.time
+    crowd = [loop.add_input(loop.flow("crowd"), 1, SHORT_TURN_TIME) for _ in range(200)]
+    while crowd[-1].parts:
+        loop.scheduler.note_call(loop.flow("light"), loop.clock.time)
+        loop.turn()
+    assert 0.2 < (heavy.account.time - before) / (loop.clock.time - began) < 0.3
+
+
 def test_a_short_message_is_completed_before_the_next_one(loop):
     sources = [loop.add_input(loop.flow("a"), 10, TIME_SLICE // 10) for _ in range(100)]
     loop.turn()

@@ -238,6 +238,9 @@ class Scheduler:
             if taken is None:
                 return
             self._run_piece(taken[0], taken[1], queue.heavy.size < heavy_before)
+        # Hundreds of new connections are all light. Their pieces must not take the quarter of the heavy work.
+        if queue.light.size and self._now() >= self._rested_at and (overdue := queue.heavy.take()) is not None:
+            self._run_piece(overdue[0], overdue[1], True)
 
     def _run_piece(self, flow: Flow, piece: Callable[[], None], is_heavy: bool) -> None:
         now, charged_before = self._now(), self.charged

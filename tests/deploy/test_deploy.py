@@ -188,7 +188,8 @@ def test_the_members_form_a_cluster(containers: Any, tmp_path: Path) -> None:
         if containers is pods:
             trim = ["node", "trim", "db=1", f"--endpoints={endpoints[0]}", f"--timeout={WHILE_STARTING}"]
             until(lambda: main(trim) == 0, "two members are removed")
-            assert [each.name for each in client.members()] == ["db-0"] and client.put("key", "alone")
+            with Client(endpoints[0], timeout=WHILE_STARTING) as last:  # A removed member may end during a call.
+                assert [each.name for each in last.members()] == ["db-0"] and last.put("key", "alone")
 
 
 @pytest.mark.timeout(150)

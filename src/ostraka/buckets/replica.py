@@ -61,7 +61,7 @@ class BucketReplica:
         numbers.disk = actor
         self.buckets: Final[dict[Count, Bucket]] = {}
         self.placement: Placement | None = None
-        self.settings: dict[Count, Bucket] = {}  # Those of the ring's epoch, also for buckets that are not open yet.
+        self.settings: dict[Count, Bucket] = {}  # The settings of the ring's epoch, also for unopened buckets.
         self._layouts: Final[dict[Count, list[Owners]]] = {}  # By bucket.
         self._shared: Final[dict[tuple[Count, NodeId], tuple[int, ...]]] = {}
         self.is_upgraded = False  # See `Configure`.

@@ -23,7 +23,7 @@ class Header(msgspec.Struct, array_like=True):
 
     code: str
     checksum: int
-    attributes: dict[str, list[str]]  # Those that a new object of each class has in this code.
+    attributes: dict[str, list[str]]  # The attributes of a new object of each class in this code.
     results: list[tuple[int, int, Results]]
 
 

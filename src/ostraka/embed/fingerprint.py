@@ -83,7 +83,7 @@ class Walk:
             elif id(value) in visited:
                 texts.append(f"@{visited[id(value)][0]}")
             else:
-                if type(value) not in (tuple, frozenset, CodeType):  # Whether equal constants are shared is chance.
+                if type(value) not in (tuple, frozenset, CodeType):  # Equal constants are shared by chance.
                     visited[id(value)] = len(visited), value
                 parts = self._parts(value)
                 texts.append(f"{type(value).__name__}({len(parts)})")

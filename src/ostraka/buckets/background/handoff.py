@@ -90,7 +90,7 @@ class _Round:
         self._handoff: Final = handoff
         self._bucket: Final = bucket
         self._partition: Final = partition
-        self._owners = owners  # Those that have got all batches so far.
+        self._owners = owners  # The owners that have got all batches so far.
         self._lives: Final = {**replica.peers.lives, replica.id: replica.life}
         self._clock: Final = replica.durable_hints.clock(bucket.number, partition)
         self._batch: list[tuple[bytes, bytes]] = []

@@ -353,7 +353,7 @@ class SloppyWriting(Writing):
     def __init__(self, replica: BucketReplica, bucket: Bucket, request: Change, made: OwnWrite, reply: Reply) -> None:
         super().__init__(replica, bucket, request, made, reply)
         self._asked: Final[set[NodeId]] = set()  # The stand-ins that were asked since the last repetition.
-        self._keepers: Final[set[NodeId]] = set()  # Those that have the hint on disk.
+        self._keepers: Final[set[NodeId]] = set()  # The nodes that have the hint on disk.
 
     def on_answer(self, sender: NodeId, message: Message) -> None:
         if isinstance(message, Stored):

@@ -30,7 +30,7 @@ class DurableHints:
         self.size = 0
         self.first_epoch: Count = int.from_bytes(store.get(HINTS_REFUSED) or b"", "big")  # See `refuse_before`.
         self.counts: Final = Counter[tuple[Count, int]]()  # For each bucket and partition that has hints.
-        self.delivered: Final[set[tuple[Count, int]]] = set()  # Those whose joining owners got them in this epoch.
+        self.delivered: Final[set[tuple[Count, int]]] = set()  # Joining owners got these hints in this epoch.
         # The last write as a stand-in in each partition. It is not stored, since the disk may go back to an older copy.
         self.last_writes: Final[dict[tuple[Count, int], Dot]] = {}
         for place, value in store.scan(DURABLE_HINT, HINT_CLOCK):

@@ -101,7 +101,7 @@ class Listener:
         self.max_message_bytes: Final = member.max_request_bytes + MESSAGE_OVERHEAD_BYTES
         self.undecided: Final[dict[ProtocolDetector, int]] = {}
         self.grpc: Final[dict[GrpcProtocol, None]] = {}
-        self.active: Final[dict[GrpcProtocol, None]] = {}  # Those with recent input or a deadline: each tick sees them.
+        self.active: Final[dict[GrpcProtocol, None]] = {}  # Ticks visit connections with recent input or a deadline.
         self._unswept_ticks = 0
         self._max_streams = MAX_STREAMS
         self.ending: Final[dict[asyncio.Transport, int]] = {}  # Connections to close soon, and their age in ticks.

@@ -93,15 +93,22 @@ def test_the_number_of_long_reads_is_limited(world):
     waiting = [world.call(RANGE, all_keys(serializable=True)) for _ in range(8 * MAX_LONG_READS)]
     for _ in range(8 * MAX_LONG_READS):
         world.clock.turn()
-    world.deliver()
-    waiting = [outcomes for outcomes in waiting if not outcomes]
-    world.group.propose(Request(encode(DeleteRange(b"k00000"))), lambda reply, error: None)
-    world.engine.decide()
+    # One deletion could fall between the end of a read and the begin of the next.
+    unanswered = []  # The reads at each deletion.
+    for number in range(8):
+        world.deliver()
+        unanswered.append([outcomes for outcomes in waiting if not outcomes])
+        world.group.propose(Request(encode(DeleteRange(b"k%05d" % number))), lambda reply, error: None)
+        world.engine.decide()
+        world.clock.turn()
     while not all(waiting):
         world.clock.turn()
         world.deliver()
-    held = [etcd.RangeResponse.FromString(outcomes[0].body).count == KEYS for outcomes in waiting]
-    assert 1 < sum(held) <= MAX_LONG_READS < len(held)
+    held = [
+        sum(etcd.RangeResponse.FromString(outcomes[0].body).count >= KEYS - deleted for outcomes in reads)
+        for deleted, reads in enumerate(unanswered)
+    ]
+    assert 1 < max(held) <= MAX_LONG_READS < len(unanswered[0])
 
 
 def test_a_page_without_a_count_does_not_change_later_counts(world):

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from ostraka import errors
+from ostraka import errors, is_compiled
 from ostraka.api import etcd
 from ostraka.buckets.causality import Seen
 from ostraka.buckets.requests import Announce, Answer, Ask, Changed, Found, Session
@@ -44,6 +44,8 @@ class BucketWorld(World):
         self.execute(CreateBucket(name, CART.type, 2, 1, 1, 1, True, (ME, OTHER)), SetSessionKey(b"k" * 32))
 
     def open_replica(self):
+        if is_compiled():  # CI then runs this test on the source.
+            pytest.skip("the methods of a compiled engine can't be replaced")
         self.settle()
         replica = self.node.buckets.driver.replica
         replica.step, replica.has_seen = self._step, lambda session: session.seen[0][2][7] < 10

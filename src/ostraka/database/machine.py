@@ -94,7 +94,7 @@ class Database:
         context.index, context.position, context.changes, context.now = entry.index, 0, [], entry.stamp
         context.notices, context.epoch = [], entry.epoch
         context.indexed_changes = 0
-        context.forget_efforts()
+        context.take_efforts()
         context.budget = budget = ResultBudget(context.state.knows(Feature.RESULT_LIMITS))
         replies: list[list[bytes]] = []
         for batch in entry.batches:
@@ -123,8 +123,10 @@ class Database:
             context.indexes.note_changes(changes[context.indexed_changes :])
             context.indexes.note_removed(deletions.removed, context.state.revision)
         if not (deletions.begun or deletions.removed):
-            return Outcome(replies, changes, moved, context.notices, (), (), context.efforts)
-        outcome = Outcome(replies, changes, moved, context.notices, deletions.begun, deletions.removed, context.efforts)
+            return Outcome(replies, changes, moved, context.notices, (), (), context.take_efforts())
+        outcome = Outcome(
+            replies, changes, moved, context.notices, deletions.begun, deletions.removed, context.take_efforts()
+        )
         deletions.begun, deletions.removed = [], []
         return outcome
 

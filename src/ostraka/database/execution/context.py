@@ -86,9 +86,11 @@ class Context:
             self.efforts = self.efforts or {}
             self.efforts[self.position] = self.efforts.get(self.position, 0) + puts
 
-    def forget_efforts(self) -> None:
-        """Begin a new entry. If the caller assigned None itself, its compiled code would later accept only None."""
+    def take_efforts(self) -> dict[int, int] | None:
+        """Remove and return the efforts so far. Queries between two entries also add some, which belong to neither."""
+        efforts = self.efforts
         self.efforts = None
+        return efforts
 
     def current_indexes(self) -> RangeIndexes:
         """The indexes, with the changes of the present entry so far."""

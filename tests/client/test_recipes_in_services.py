@@ -16,6 +16,7 @@ from ostraka.recipes import (
     Barrier,
     Configuration,
     Counter,
+    DoubleBarrier,
     Queue,
     Registry,
 )
@@ -63,12 +64,12 @@ def test_a_dropped_copy_ends_its_watch(member):
         assert lost.wait(60)
 
 
-async def test_a_copy_for_asyncio_that_was_never_entered_says_so(member):
+async def test_a_copy_for_asyncio_that_was_never_entered_says_so(member, caplog):
     async with AsyncClient(member) as client:
         settings = AsyncConfiguration(client, "app/")
-        for read in (lambda: settings.get("a"), lambda: list(settings), AsyncRegistry(client, "mail").instances):
-            with pytest.raises(RuntimeError, match="async with"):
-                read()
+        assert settings.get("a", "default") == "default"
+        assert list(settings) == AsyncRegistry(client, "mail").instances() == []
+        assert caplog.text.count("async with") == 2
 
 
 def test_a_timeout_of_0_takes_what_is_ready(endpoint):
@@ -83,6 +84,9 @@ def test_a_timeout_of_0_takes_what_is_ready(endpoint):
         assert Counter(client, "app/visits", timeout=0).add() == 1
         with Configuration(client, "app/", timeout=0) as settings:
             assert settings["visits"] == "1"
+        with DoubleBarrier(client, "round", 1, timeout=0):
+            pass
+        assert client.get("round/ready") is None
         barrier = Barrier(client, "gate", timeout=0)
         barrier.wait()
         barrier.close()

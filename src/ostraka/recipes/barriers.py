@@ -102,10 +102,11 @@ class AsyncDoubleBarrier(AsyncQueuedKey):
     ) -> None:
         """`clients`: the number of clients. `ttl`: seconds after which a client that has died counts as left.
 
-        `timeout`: maximum seconds for entering, and for leaving; None: no limit.
+        `timeout`: maximum seconds for entering, and for leaving; None: no limit; 0: the client's timeout.
         """
         super().__init__(async_client(client, self)._calls, name, ttl, None)
         self._timeout = timeout
+        self._leave_timeout: Final = time_for_requests(timeout, async_client(client, self))
         self._clients: Final = clients
         self._ready: Final = self.name + b"/ready"
         self._opened = 0  # The revision at which this round has begun. Its clients have older keys.
@@ -168,7 +169,7 @@ class AsyncDoubleBarrier(AsyncQueuedKey):
             return
         try:
             with after_effect(f"this client has left {self.name!r}, but others may still be there"):
-                async with time_limit(self._timeout, self.name):
+                async with time_limit(self._leave_timeout, self.name):
                     await self._await_others()
         finally:
             await self._release()

@@ -63,6 +63,7 @@ class AsyncMirror:
         self._following: asyncio.Task[None] | None = None
         self._is_inherited = False  # True after a fork, until this process updates its copy.
         self._is_unused = True
+        self._has_warned = False
         forks.register(self)
 
     def _after_fork(self) -> None:
@@ -107,11 +108,10 @@ class AsyncMirror:
                 following.get_loop().call_soon_threadsafe(following.cancel)
 
     def _contents(self) -> dict[bytes, KeyValue]:
-        """The pairs for a reader. Raises RuntimeError if nobody has tried to read them, since they would seem empty."""
-        if self._is_unused:
-            raise RuntimeError(
-                f"this {type(self).__name__} has not read {self.prefix!r} yet: enter it with `async with`"
-            )
+        """The pairs for a reader. An early read is no error: a program may use defaults until it enters the copy."""
+        if self._is_unused and not self._has_warned:
+            self._has_warned = True
+            log.warning("this %s of %r is empty until you enter it with `async with`", type(self).__name__, self.prefix)
         return self.pairs
 
     async def __aexit__(self, *exception: object) -> None:

@@ -31,6 +31,8 @@ class Bank:
         return self.credits
 """
 
+UNSTORABLE = SOURCE.replace("return credit", "self.lock = object(); return credit")
+
 _CREDIT = "credit = net(amount)"
 EDITS = {
     "method": {_CREDIT: f"{_CREDIT} - 1"},

@@ -6,7 +6,16 @@ from functools import cache, partial
 import pytest
 
 from ostraka.consensus.engines import ENGINES
-from ostraka.database.commands import VERSION_14, VERSION_15, CompareStates, ReadApplication, encode
+from ostraka.database.call_journal import SAVE
+from ostraka.database.commands import (
+    VERSION_14,
+    VERSION_15,
+    AnnounceMethods,
+    Calls,
+    CompareStates,
+    ReadApplication,
+    encode,
+)
 from ostraka.database.object_code import active_code
 from ostraka.embed import deploys, objects
 from ostraka.embed.calls import CallQueue
@@ -16,7 +25,7 @@ from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.requests import Request
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Crashes, Partitions
-from tests.embed.banks import EDITS, bank, load, source
+from tests.embed.banks import EDITS, UNSTORABLE, bank, load, source
 from tests.seeds import IS_SOAK
 
 HOSTS = ("host 1", "host 2", "host 3")  # The same program, with a setting that differs between members.
@@ -24,13 +33,17 @@ HOSTS = ("host 1", "host 2", "host 3")  # The same program, with a setting that 
 
 @cache
 def definition(edit):
-    if edit in HOSTS:
-        return Definition(load(source() + f"    def host(self): return {edit!r}"))
+    if edit.startswith(HOSTS):
+        host, _, edit = edit.partition(": ")
+        text = UNSTORABLE if edit == "unstorable" else source(edit)
+        return Definition(load(text + f"    def host(self): return {host!r}"))
     return Definition(load(source() + "    state_version = 2") if edit == "no conversion" else bank(edit))
 
 
 class Service(World):
     """Members with their own versions of the bank. Each call pays into a new account."""
+
+    checkpoint_bytes = 1000
 
     def __init__(self, seed=0, nodes=3, faults=(), engine="raft", version=VERSION_15, edits=()):
         super().__init__(seed, consensus=ENGINES[engine], nodes=nodes, faults=faults, workload=lambda *_: Load(self))
@@ -56,7 +69,7 @@ class Service(World):
 
     def make_database(self, member, table):
         own = [definition(self.edits[member.node])]
-        self.make_application = partial(objects.ReplicatedObjects, own, checkpoint_bytes=1000)
+        self.make_application = partial(objects.ReplicatedObjects, own, checkpoint_bytes=self.checkpoint_bytes)
         return super().make_database(member, table)
 
     def send(self, node, name, *arguments):
@@ -117,6 +130,11 @@ class Service(World):
             self.boot(dead)
             self.wait_for_calls()
         self.check()
+
+    def propose(self, node, command):
+        member = self.members[node]
+        member.post(partial(member.group.propose, Request(encode(command)), lambda *_: None))
+        self.run_for(SECOND // 2)
 
     def compare_rows(self):
         self.run_for(SECOND)
@@ -304,3 +322,100 @@ def test_two_canaries_do_not_execute_calls():
     service.deploy("function", 2)
     service.check()
     assert [service.call(node, "pay", 100) for node in service.nodes] == 3 * [100]
+
+
+WITHOUT_ACTIVE_CODE = {
+    "pbft": {"engine": "pbft", "nodes": 4},
+    "held": {"version": VERSION_14},
+    "held pbft": {"engine": "pbft", "nodes": 4, "version": VERSION_14},
+}
+
+
+@pytest.mark.parametrize("case", WITHOUT_ACTIVE_CODE)
+def test_a_new_method_waits_for_all_members_and_can_be_rolled_back(case, monkeypatch):
+    monkeypatch.setattr(Service, "checkpoint_bytes", 1 << 20)
+    service = Service(**WITHOUT_ACTIVE_CODE[case])
+    for node in service.nodes:
+        service.deploy("new method", node, crashes=node == 2)
+        service.wait_for_calls()
+        reply = service.call(1, "bonus")
+        assert reply == 7 if node == service.nodes[-1] else type(reply) is NotSupported
+    service.wait_for_calls()
+    for node in service.nodes:
+        service.deploy("", node)
+        service.wait_for_calls()
+    service.check()
+    service.compare_rows()
+    assert all(each.application.depends_on_stop == (case == "held pbft") for each in service.queues.values())
+
+
+def test_members_that_start_together_can_call_a_new_method_at_once():
+    service = Service(version=VERSION_14)
+    service.down = {3}
+    service.deploy("new method", *service.nodes)
+    assert any(service.call(1, "pay", 10) == 10 for _ in range(4))
+    reply = service.send(1, "bonus")
+    service.down = set()
+    service.boot(3)
+    assert service.run_until(reply.done, 9 * SECOND) and reply.result() == 7
+
+
+def test_a_faulty_member_can_neither_withdraw_a_method_nor_split_the_others_with_a_new_one():
+    service = Service(engine="pbft", nodes=4)
+    for node in (1, 2):
+        service.deploy("new method", node)
+        service.wait_for_calls()
+    service.queues[4].methods._own = {}
+    for command in (
+        AnnounceMethods(4, {}),
+        AnnounceMethods(3, {}),
+        Calls(SAVE),
+        Calls(encode([("Bank.bonus", ["x"])])),
+    ):
+        service.propose(4, command)
+        assert service.call(1, "pay", 10) == 10
+    service.check()
+    service.compare_rows()
+
+
+@pytest.mark.parametrize("seed", range(20 if IS_SOAK else 1))
+@pytest.mark.parametrize("edit", ["new method", "removed method", "parameter"])
+def test_without_a_common_code_methods_come_and_go_under_load(edit, seed):
+    service = Service(seed, edits=HOSTS)
+    service.workload.run(40 * MILLISECOND)
+    for version in (edit, ""):
+        for node, host in zip(service.nodes, HOSTS, strict=True):
+            service.deploy(f"{host}: {version}", node, crashes=(seed + node) % 2)
+            service.wait_for_calls()
+            assert service.run_until(lambda node=node: service.queues[node].application.executes, 9 * SECOND)
+    service.check()
+    service.compare_rows()
+
+
+@pytest.mark.parametrize("others", [("host 2", "host 3"), ("host 2", "host 2")])
+def test_objects_that_can_not_be_stored_do_not_depend_on_their_founder(others, monkeypatch):
+    with monkeypatch.context() as alone:  # The first call is made as if the others had not joined yet.
+        alone.setattr(deploys.Deploys, "knows_codes", lambda _: True)
+        real = deploys.Deploys._must_announce
+        alone.setattr(
+            deploys.Deploys, "_must_announce", lambda it, active: it._host.identity.member == 1 and real(it, active)
+        )
+        alone.setattr(Service, "wait_for_calls", lambda _: None)
+        service = Service(edits=[f"{host}: unstorable" for host in ("host 1", *others)])
+        assert any(service.call(1, "pay", 10) == 10 for _ in range(4))
+        assert service.queues[1].application.has_one_code
+    service.wait_for_calls()
+    service.check_without_each_member()
+
+
+def test_with_pbft_a_member_stops_rather_than_skip_a_call_that_the_others_have_executed():
+    service = Service(engine="pbft", nodes=4, edits=4 * ["new method"])
+    service.down = {4}
+    service.deploy("", 4)
+    assert any(service.call(1, "bonus") == 7 for _ in range(4))
+    service.down = set()
+    service.boot(4)
+    assert service.run_until(lambda: service.counts["an old version that ended"], 9 * SECOND)
+    service.edits[4] = "new method"
+    service.wait_for_calls()
+    service.compare_rows()

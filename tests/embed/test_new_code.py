@@ -8,13 +8,15 @@ from contextlib import asynccontextmanager, nullcontext
 
 import pytest
 
-from ostraka.embed import Node, blocking, deploys, replicate
+from ostraka.database.commands import VERSION_14
+from ostraka.embed import Node, blocking, deploys, objects, replicate
 from ostraka.embed.definition import Definition
 from ostraka.embed.envelopes import Envelope, adapted_calls
 from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
 from ostraka.model.ids import SECOND
+from ostraka.server.assembly import platform
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
-from tests.embed.banks import EDITS, bank, load, source
+from tests.embed.banks import EDITS, UNSTORABLE, bank, load, source
 
 
 @pytest.fixture
@@ -32,11 +34,24 @@ def started(tmp_path, monkeypatch):
     return start
 
 
-def test_calls_keep_their_effect_through_each_edit_and_its_rollback(started):
+@pytest.fixture
+def options(case, tmp_path_factory, monkeypatch):
+    """The arguments of `Node` for a kind of cluster."""
+    if case == "held":
+        monkeypatch.setattr(platform, "COMMAND_VERSION", VERSION_14)
+        monkeypatch.setattr(Node, "_take_objects", lambda *_: asyncio.sleep(0))
+    if case != "pbft":
+        return {}
+    make_keys(folder := tmp_path_factory.mktemp("keys"), "a")
+    return {"name": "a", "consensus": "pbft", "node_key": folder / "a.key", "cluster_keys": folder / CLUSTER_KEYS_FILE}
+
+
+@pytest.mark.parametrize("case", ["raft", "held", "pbft"])
+def test_calls_keep_their_effect_through_each_edit_and_its_rollback(started, options):
     async def run():
         total = 0
         for edit in ["", *EDITS, "attribute", ""]:
-            async with started(bank(edit)) as it:
+            async with started(bank(edit), **options) as it:
                 assert (await it.all()).get("ann", 0) == total
                 total += await it.pay("ann", 10 if edit == "limit" else 100)
                 total += 0 if edit == "removed method" else await it.gift("ann")
@@ -122,7 +137,7 @@ def test_a_new_attribute_with_a_new_class_survives_a_rollback_and_gets_new_field
 
 def test_the_correction_of_a_class_that_can_not_be_stored_must_keep_the_results(started):
     async def run():
-        async with started(load(source().replace("return credit", "self.lock = object(); return credit"))) as it:
+        async with started(load(UNSTORABLE)) as it:
             await it.pay("ann", 100)
         with pytest.raises(ConfigurationError, match="other results"):
             await started(bank("constant")).__aenter__()
@@ -185,14 +200,11 @@ def test_an_unchanged_program_with_a_changing_global_starts_after_a_crash(starte
 
 
 @pytest.mark.parametrize("crashes", [False, True])
-@pytest.mark.parametrize("case", ["pbft", "setting"])
-def test_a_start_that_gives_repeated_calls_another_outcome_is_refused(
-    started, case, crashes, tmp_path_factory, monkeypatch
+@pytest.mark.parametrize("case", ["pbft", "held", "setting"])
+def test_a_start_never_gives_repeated_calls_another_outcome(
+    started, case, options, crashes, tmp_path_factory, monkeypatch
 ):
     folder = tmp_path_factory.mktemp("code")
-    make_keys(folder, "a")
-    keys = {"node_key": folder / "a.key", "cluster_keys": folder / CLUSTER_KEYS_FILE}
-    options = {"name": "a", "consensus": "pbft", **keys} if case == "pbft" else {}
 
     def version(fee, edit=""):
         monkeypatch.setenv("FEE", str(fee))
@@ -204,9 +216,9 @@ def test_a_start_that_gives_repeated_calls_another_outcome_is_refused(
         async with started(version(0), crashes, **options) as it:
             await it.pay("ann", 100)
             await it.pay("ann", 100)
-        with pytest.raises(OstrakaError, match="must repeat answered calls"):
+        with pytest.raises(OstrakaError, match="must repeat answered calls") if crashes else nullcontext():
             async with started(version(1), **options) as it:
-                await it.all()
+                assert await it.all() == {"ann": 200}
         for edit in ("", "attribute" if case == "setting" else "new method"):
             async with started(version(0, edit), **options) as it:
                 assert await it.all() == {"ann": 200}
@@ -224,11 +236,72 @@ def test_the_correction_of_a_class_that_can_not_be_stored_must_keep_the_effects(
     asyncio.run(run())
 
 
-def test_a_renamed_class_is_reported(tmp_path, caplog):
-    for name in ("Bank", "Renamed"):
-        with blocking.Node(it := blocking.replicate(bank(), name=name), data_dir=tmp_path, timeout=60):
-            it.gift("ann")
-    assert 'name="Bank"' in caplog.text
+def test_a_class_that_can_not_be_stored_takes_an_edit_that_keeps_its_effects(started):
+    async def run():
+        for number, text in enumerate((UNSTORABLE, UNSTORABLE + "    def new(self): ...", UNSTORABLE, source())):
+            async with started(load(text)) as it:
+                await it.pay("ann", 100)
+                assert await it.all() == {"ann": 100 * (number + 1)}
+
+    asyncio.run(run())
+
+
+def test_a_renamed_class_is_refused_and_a_removed_one_is_kept(tmp_path):
+    def gift(*names):
+        banks = [blocking.replicate(bank(), name=name) for name in names]
+        with blocking.Node(*banks, data_dir=tmp_path, timeout=60):
+            banks[0].gift("ann")
+            return banks[0].all()["ann"]
+
+    assert gift("Bank") == 1
+    with pytest.raises(ConfigurationError, match='name="Bank"'):
+        gift("Other")
+    assert [gift("Bank", "Other"), gift("Other"), gift("Bank")] == [2, 1, 3]
+
+
+@pytest.mark.parametrize("case", ["raft", "held"])
+@pytest.mark.parametrize(("kind", "name"), [("list[Note]", "number"), ("list", "number"), ("list", "notes")])
+def test_a_renamed_field_or_attribute_never_reads_its_default(started, case, options, kind, name):
+    old = f"""
+import dataclasses
+@dataclasses.dataclass
+class Note:
+    number: int = 0
+class Bank:
+    notes: {kind}
+    def __init__(self): self.notes = []
+    def add(self, value, padding=b""): self.notes.append(Note(value)); return self.notes[0].number
+"""
+
+    async def run():
+        async with started(load(old)) as it:
+            await it.add(7, bytes(objects.CHECKPOINT_BYTES))
+        with pytest.raises(ConfigurationError, match=f"other in place of the stored {name}"):
+            await started(load(old.replace(name, "other"))).__aenter__()
+        async with started(load(old)) as it:
+            assert await it.add(1) == 7
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("case", ["held"])
+@pytest.mark.parametrize("is_random", [False, True])
+def test_an_edit_during_the_upgrade_is_found_by_the_stored_reply(started, options, is_random, tmp_path, monkeypatch):
+    monkeypatch.setattr(deploys.Deploys, "save_at_stop", lambda _: None)  # As in 0.5.0.
+    text = source().replace("return credit", "import os; return os.urandom(9).hex()").replace(" -> int", "")
+    old = load(text) if is_random else bank()
+
+    async def run():
+        async with started(old) as it:
+            await it.pay("ann", 100)
+        (tmp_path / "calls").unlink()
+        for _ in range(0 if is_random else 2):
+            with pytest.raises(ConfigurationError, match='replay="earlier"'):
+                await started(bank("constant")).__aenter__()
+        async with started(old) as it:
+            assert await it.all() == {"ann": 100}
+
+    asyncio.run(run())
 
 
 def test_the_end_of_python_is_a_clean_stop(started, tmp_path):

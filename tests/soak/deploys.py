@@ -59,7 +59,27 @@ app = fastapi.FastAPI(lifespan=lifespan)
 async def call(method: str, request: fastapi.Request):
     return ["done", await getattr(bank, method)(*await request.json())]
 """
+DJANGO_SERVICE = """
+import json, os
+from django.conf import settings
+from django.core.management import execute_from_command_line
+from django.http import JsonResponse
+from django.urls import path
+
+settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"], SECRET_KEY="test")
+bank = ostraka.blocking.replicate(Bank)
+ostraka.blocking.Node(bank, shared=True, **json.loads(os.environ["NODE"])).start()
+
+
+def call(request, method):
+    return JsonResponse(["done", getattr(bank, method)(*json.load(request))], safe=False)
+
+
+urlpatterns = [path("<method>", call)]
+execute_from_command_line()
+"""
 SERVERS = {
+    "django": "manage runserver {host}:{port}",
     "gunicorn": "gunicorn -w 2 -b {host}:{port} app:app",
     "preload": "gunicorn -w 3 --preload -b {host}:{port} app:app",
     "uvicorn": "uvicorn --workers 3 --no-access-log --host {host} --port {port} asgi:app",
@@ -87,6 +107,7 @@ class Computer:
 
     def write(self, edit):
         (self.directory / "asgi.py").write_text(source(edit) + ASGI_SERVICE)
+        (self.directory / "manage.py").write_text(source(edit) + DJANGO_SERVICE)
         (self.directory / "app.py").write_text(source(edit) + SERVICE)
 
     def start(self, edit=""):
@@ -206,13 +227,15 @@ def test_one_computer_with_several_processes(server, tmp_path):
         computer.start()
         computer.wait()
         command = [sys.executable, "-c", "import app; app.bank.gift('command')"]
+        if server == "django":
+            command = [sys.executable, "manage.py", "shell", "-c", "from __main__ import bank; bank.gift('command')"]
         subprocess.run(command, cwd=computer.directory, env=computer.environment, check=True, timeout=60)
         if server in ("gunicorn", "uvicorn"):
             computer.kill_member()
             computer.wait()
         pay("first", 100)
         for edit, credit in (("constant", 98), ("method", 99)):
-            if server == "flask":
+            if server in ("flask", "django"):
                 computer.write(edit)
             elif server == "gunicorn":
                 computer.write(edit)

@@ -98,6 +98,7 @@ class Feature(Enum):
     MOVES_BY_KEY = VERSION_15, "moves that read only their range"
     INDEXED_COUNTS = VERSION_15, "counts within transactions that need not read their keys"
     OBJECT_DEPLOYS = VERSION_15, "clients and safe deploys of replicated objects", _FIRST_FORMAT
+    COMMON_METHODS = VERSION_15, "agreed lists of the methods of replicated objects"
     WAIT_QUEUES = VERSION_15, "wait queues for sharded locks"
     SPREADING_ON_DEMAND = VERSION_15, "keyspaces that stay in one group until they need more"
     BUCKET_SETTINGS = VERSION_15, "sloppy quorums, TTLs and updates of buckets", "they have no buckets"

@@ -79,7 +79,7 @@ def matches(own: str, code: str) -> bool:
 
 def majority_code(table: Table) -> str:
     """The code that most members have announced, or ""."""
-    counts, members = Counter([each.code for each in announcements(table).values()]), len(_members(table))
+    counts, members = Counter([each.code for each in announcements(table).values()]), len(member_ids(table))
     return next((code for code, count in counts.items() if 2 * count > members), "")
 
 
@@ -99,7 +99,7 @@ def _runs_with(table: Table, code: str) -> dict[int, int]:
 def announce(tracked: TrackedTable, command: AnnounceCode) -> None:
     """Record a member's code. This may begin or cancel a change."""
     table = tracked.table
-    members = _members(table)
+    members = member_ids(table)
     others = {member: each for member, each in announcements(table).items() if member in members}
     tracked.put(_ANNOUNCEMENTS, encode(others | {command.member: command}))
     active = active_code(table)
@@ -116,9 +116,31 @@ def announce(tracked: TrackedTable, command: AnnounceCode) -> None:
     _choose_next(table, active, command.needs_state)
 
 
+def share_journal(table: Table) -> bool:
+    """End a change of objects that can't be stored with `ANY_CODE`, unless a deploy is under way. True if it has.
+
+    Such objects have only their journal. Otherwise their calls would depend on a minority, or on no member at all.
+    """
+    active, announced = active_code(table), list(announcements(table).values())
+    if active is None or active.code == ANY_CODE or not active.next_code:
+        return False
+    is_run = any(each.code == active.code for each in announced)
+    if is_run and 2 * _strangers(announced, active.code, active.former) <= len(member_ids(table)):
+        return False
+    active.code = ANY_CODE
+    active.runs = _runs_with(table, ANY_CODE)
+    save(table, active)
+    return True
+
+
+def _strangers(announced: list[AnnounceCode], code: str, former: list[int]) -> int:
+    """The number of members that have never run a code."""
+    return len([each for each in announced if each.code not in (code, "") and each.member not in former])
+
+
 def is_current(table: Table, active: ActiveCode, own: AnnounceCode) -> bool:
     """False if repeating this announcement would change something."""
-    announced, members = announcements(table), _members(table)
+    announced, members = announcements(table), member_ids(table)
     if matches(own.code, active.code) and active.runs.get(own.member) != own.run:
         return False
     preferred = _preferred(list(announced.values()), len(members), active)
@@ -126,13 +148,13 @@ def is_current(table: Table, active: ActiveCode, own: AnnounceCode) -> bool:
     return not has_removed and (preferred or active.code) == (active.next_code or active.code)
 
 
-def _members(table: Table) -> list[int]:
+def member_ids(table: Table) -> list[int]:
     return [member for member, each in known_members(table).addresses if each.status is MembershipStatus.MEMBER]
 
 
 def _choose_next(table: Table, active: ActiveCode, needs_state: bool) -> None:
     announced = list(announcements(table).values())
-    next_code = _preferred(announced, len(_members(table)), active)
+    next_code = _preferred(announced, len(member_ids(table)), active)
     if next_code == active.code and not needs_state:
         next_code = ""
     if next_code != active.next_code or active.offer:  # The announcement may have raised the needed position.
@@ -152,15 +174,14 @@ def _preferred(announced: list[AnnounceCode], members: int, active: ActiveCode) 
     left it are in a deploy, so their codes may really differ.
     """
     objecting = {each.code for each in announced if each.objection}
-    if active.code in objecting:
+    if active.code in objecting or (active.code == ANY_CODE and any(each.is_unstorable for each in announced)):
         return ""
     counts = Counter([each.code for each in announced if each.code and each.code not in objecting])
     chosen, former = active.code, active.former
     for code, count in counts.most_common(1):
         if 2 * count > members or not any(matches(each, active.code) for each in counts):
             chosen, former = code, []
-    strangers = [each for each in announced if each.code not in (chosen, "") and each.member not in former]
-    return ANY_CODE if 2 * len(strangers) > members and not objecting else chosen
+    return ANY_CODE if 2 * _strangers(announced, chosen, former) > members and not objecting else chosen
 
 
 def offer(table: Table, command: OfferObjects) -> None:

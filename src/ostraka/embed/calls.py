@@ -44,12 +44,14 @@ from ostraka.embed.definition import (
 from ostraka.embed.deploys import RETRY_PAUSE as RETRY_PAUSE
 from ostraka.embed.deploys import Deploys
 from ostraka.embed.envelopes import Envelope
+from ostraka.embed.methods import CommonMethods
 from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
 from ostraka.embed.relay import RESULTS_LOST, Relay
 from ostraka.embed.results import LocalResults, Results, copy_of, unfitting
 from ostraka.embed.signals import is_from_signal
 from ostraka.errors import (
     NotExecuted,
+    NotSupported,
     OstrakaError,
     OutcomeUnknown,
     Overloaded,
@@ -117,6 +119,18 @@ class _Request:
         self.session = 0  # The session in which the request was sent; 0: none yet.
         self.attempts = 0  # Number of attempts that may have been executed.
 
+    def refuse(self, missing: set[str]) -> None:
+        """End and remove the calls of these methods, which another member lacks."""
+        for _, method, _, promise in self.calls:
+            if method.key in missing and not promise.done():
+                promise.set_exception(
+                    NotSupported(
+                        f"another member lacks {method.key}, or has other parameters: call it once all members have "
+                        "it, including those that are down; nothing was done"
+                    )
+                )
+        self.calls = [each for each in self.calls if each[1].key not in missing]
+
     def fail(self, error: Exception) -> None:
         """End all calls with this error, or with OutcomeUnknown if they may have been executed."""
         if self.attempts and type(error) is not OutcomeUnknown:
@@ -135,6 +149,7 @@ class CallQueue:
         `replay`: see `Deploys`.
         """
         self.deploys: Final = Deploys(host, group, replay)
+        self.methods: Final = CommonMethods(host, group, self.deploys, timeout // 2)
         self.relay: Final = Relay(host, group, self.deploys)
         self.refusal: OstrakaError | None = None  # The reason why no more calls are accepted.
         self._host: Final = host
@@ -295,9 +310,14 @@ class CallQueue:
         if not request.session:
             spawn(self._host, self._register(), key=self)
             return
-        if self.deploys.is_on and not self.relay.may_propose():
+        if not self.methods.are_known or (self.deploys.is_on and not self.relay.may_propose()):
             self._retry(partial(self._propose, number))
             return
+        if not request.attempts and (missing := self.methods.missing()):
+            if self.methods.may_arrive() and not missing.isdisjoint(_parameters(request.calls)):
+                self._retry(partial(self._propose, number))
+                return
+            request.refuse(missing)
         calls = self._encoded_calls(request)
         if request.results is None or request.results.calls != calls:
             request.results = LocalResults(calls, self._is_plain)

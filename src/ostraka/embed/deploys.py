@@ -14,6 +14,7 @@ from ostraka.database import object_code
 from ostraka.database.commands import AdoptObjects, AnnounceCode, OfferObjects, ReadApplication, SaveObjects
 from ostraka.database.features import Feature
 from ostraka.database.object_code import ANY_CODE, ActiveCode, matches
+from ostraka.database.object_methods import UnknownMethods
 from ostraka.embed import checkpoints
 from ostraka.embed.objects import ReplicatedObjects, parts_of
 from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
@@ -50,6 +51,7 @@ class Deploys:
         self._is_stopping = False
         self._code = ""  # The active code in the last round.
         self._objection = ""
+        self._is_unstorable = False  # True if that is the reason of the objection.
         self._idle: tuple[int, Instant] = (-1, 0)  # The last position, and the time at which it was first seen.
         self._saved_position = -1  # A checkpoint that has failed is not tried again before the next call.
         self._task: Final = Task(host, self._round, every=CHECK_INTERVAL, retry=RETRY_PAUSE)
@@ -89,8 +91,8 @@ class Deploys:
 
     def obstacle(self) -> str:
         """The reason why calls wait, with the way out; "" if it is not the code."""
-        if self.failure is not None:
-            return str(self.failure)
+        if failure := self.failure or self.objects.failure:
+            return str(failure)
         if self.is_changing():
             return "the members are changing to another code"
         if self.is_on and not self.knows_codes():
@@ -103,13 +105,9 @@ class Deploys:
         """Leave the objects for the next code. From now on, the member shows no results."""
         self._is_stopping = True
         self._task.stop()
-        table, objects = self._group.table, self.objects
-        active = object_code.active_code(table)
-        if active is not None and objects.executes:
-            stored = objects.exported() if objects.is_unsaved else b""
-            runs = (*checkpoints.last_stop(table).runs, self._run)[-MAX_STOPPED_RUNS:]
-            stop = checkpoints.Stop(runs, active.position, objects.checksum, is_unstorable=stored is None)
-            checkpoints.write_stop(table, stop, parts_of(stored or b""))
+        active = object_code.active_code(self._group.table)
+        runs = (*self.objects.stops.last().runs, self._run)[-MAX_STOPPED_RUNS:]
+        self.objects.save_at_stop(runs, 0 if active is None else active.position)
 
     def _observe(self, entry: Entry, outcome: Outcome) -> None:
         for notice in outcome.notices:
@@ -140,6 +138,7 @@ class Deploys:
     def _note_code(self, code: str) -> None:
         self._code = code
         self._objection = ""
+        self._is_unstorable = False
         self.failure = None
         if code == ANY_CODE:
             log.warning(
@@ -167,9 +166,11 @@ class Deploys:
         return not object_code.is_current(self._group.table, active, own)
 
     def _announcement(self, needs_state: bool = False) -> Wait:
-        stop, member = checkpoints.last_stop(self._group.table), self._host.identity.member
+        stop, member, code = self.objects.stops.last(), self._host.identity.member, self.objects.code
         return self._proposal(
-            AnnounceCode(member, self.objects.code, self._run, stop.runs, stop.position, self._objection, needs_state)
+            AnnounceCode(
+                member, code, self._run, stop.runs, stop.position, self._objection, needs_state, self._is_unstorable
+            )
         )
 
     def _proposal(self, command: AnnounceCode | OfferObjects | AdoptObjects | SaveObjects) -> Wait:
@@ -181,7 +182,8 @@ class Deploys:
             self._idle = active.position, now
         if not objects.executes:
             has_objections = any(each.objection for each in object_code.announcements(self._group.table).values())
-            if objects.journal_size > max(MAX_PASSIVE_BYTES, objects.checkpoint_size) and not has_objections:
+            is_long = objects.journal_size > max(MAX_PASSIVE_BYTES, objects.checkpoint_size)
+            if (is_long or isinstance(objects.failure, UnknownMethods)) and not has_objections:
                 yield self._announcement(needs_state=True)
         elif objects.is_unsaved and self._saved_position != active.position:
             idle_time = IDLE_TIME * (1 + objects.checkpoint_size // IDLE_BYTES)
@@ -210,46 +212,49 @@ class Deploys:
         """A checkpoint that the change can use, with its position."""
         table, objects = self._group.table, self.objects
         if objects.executes:
-            if (stored := objects.exported()) is not None:
-                return active.position, stored
-            self._object(ConfigurationError(f"the objects can't be handed to other code: {objects.mistakes()}"))
-            return None
-        stop = checkpoints.last_stop(table)
-        if stop.position >= active.needed_position() and (stored := checkpoints.checkpoint_at_stop(table)):
+            return self._exported(active, objects)
+        stop = objects.stops.last()
+        if stop.position >= active.needed_position() and (stored := objects.stops.checkpoint()):
             return stop.position, stored
         position = active.position - objects.unsaved_requests
         if position >= active.needed_position() and objects.has_header:
             return position, checkpoints.stored_checkpoint(table)
         return None
 
+    def _exported(self, active: ActiveCode, objects: ReplicatedObjects) -> tuple[int, bytes] | None:
+        if (stored := objects.exported()) is not None:
+            return active.position, stored
+        self._is_unstorable = True
+        self._object(f"the objects can't be handed to other code: {objects.mistakes()}")
+        return None
+
     def _may_replay(self, active: ActiveCode) -> bool:
         """Objects that can't be stored have only their journal, which the corrected class must execute."""
-        table, objects = self._group.table, self.objects
-        is_allowed = self._replay == active.code or objects.is_postponed or checkpoints.last_stop(table).is_unstorable
+        objects = self.objects
+        is_allowed = self._replay == active.code or objects.is_postponed or objects.stops.last().is_unstorable
         return is_allowed and matches(objects.code, active.next_code) and not self._is_run_by_a_member(active)
 
     def _is_run_by_a_member(self, active: ActiveCode) -> bool:
-        return any(each.code == active.code for each in object_code.announcements(self._group.table).values())
+        return any(matches(each.code, active.code) for each in object_code.announcements(self._group.table).values())
 
     def _replayed_state(self, active: ActiveCode) -> tuple[int, bytes] | None:
         log.warning("calls that the code %s has executed are repeated with this code", active.code)
         try:
-            stored = self.objects.replayed()
+            replayed = self.objects.replayed()
         except Exception as error:  # noqa: BLE001 - this runs the user's `upgrade_state`.
             self._refuse_objects(active, error)
             return None
-        stop, header = checkpoints.last_stop(self._group.table), checkpoints.Checkpoint.decode(stored).header
-        assert header is not None, "there is an active code"
-        if self._replay != active.code and stop.position == active.position and stop.checksum != header.checksum:
+        stop = self.objects.stops.last()
+        if self._replay != active.code and stop.position == active.position and stop.checksum != replayed.checksum:
             self._refuse_objects(
                 active, ValueError("it gives other results to their calls, so correct only the storing")
             )
             return None
-        return active.position, stored
+        return self._exported(active, replayed)
 
     def _lack_state(self, active: ActiveCode) -> None:
         """Explain the wait to callers. Usually another member is about to offer the state."""
-        self.failure = ConfigurationError(
+        self.failure = self.objects.failure or ConfigurationError(
             f"only the earlier code {active.code} can repeat the last calls of the replicated objects, as after a "
             "crash: start it once on any member, and stop it cleanly. If this code gives those calls the same effect, "
             f'start it with Node(…, replay="{active.code}") instead; nothing was changed'
@@ -266,16 +271,14 @@ class Deploys:
 
     def _refuse_objects(self, active: ActiveCode, error: Exception) -> None:
         kind = NewerFormat if isinstance(error, NewerFormat) else ConfigurationError
-        self._object(
-            kind(
-                f"this code can't load the replicated objects ({type(error).__name__}: {error}). They stay with the "
-                f"code {active.code}: start that again, or raise state_version and convert them in upgrade_state"
-            )
+        self.failure = kind(
+            f"this code can't load the replicated objects ({type(error).__name__}: {error}). They stay with the "
+            f"code {active.code}: start that again, or raise state_version and convert them in upgrade_state"
         )
+        self._object(str(self.failure))
 
-    def _object(self, error: OstrakaError) -> None:
+    def _object(self, reason: str) -> None:
         """Cancel the change, so that the active code continues."""
-        log.error("%s", error)
-        self.failure = error
-        self._objection = ascii(str(error))
+        log.error("%s", reason)
+        self._objection = ascii(reason)
         self._task.wake()

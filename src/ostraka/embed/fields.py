@@ -3,20 +3,34 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any, Final, get_type_hints
 
 import msgspec
 
 from ostraka.embed.order import in_order
+from ostraka.errors import ConfigurationError
 from ostraka.model.shapes import SCALARS, field_names, set_field
 
 _FOREIGN: Final = "_foreign_fields"  # The attribute of a record with these fields, each one encoded.
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
+class Renamed(ConfigurationError):
+    """One edit has removed a stored name, and added another. The new one would silently begin with its default."""
+
+
+def refuse_renaming(owner: str, removed: Collection[str], added: Collection[str], advice: str = "") -> None:
+    if removed and added:
+        raise Renamed(
+            f"{owner} has {', '.join(sorted(added))} in place of the stored {', '.join(sorted(removed))}: "
+            f"{advice or 'raise state_version, and move the values in upgrade_state'}, or if they are unrelated, add "
+            "and remove them in separate deploys"
+        )
+
+
 def keep_foreign_fields(encoded: msgspec.Raw, value: Any) -> None:
-    """Add the fields that decoding has skipped. Raises TypeError if a record has no room for them."""
+    """Add the fields that decoding has skipped. Raises Renamed, or TypeError if a record has no room for them."""
     try:
         if type(value) in SCALARS or _encode(in_order(value, True, False)) == bytes(encoded):
             return
@@ -31,6 +45,7 @@ def _keep(stored: Any, value: Any) -> None:
     kind, own = type(value), _fields(type(value))
     if own and type(stored) is dict:
         if foreign := {name: _encode(each) for name, each in stored.items() if name not in own}:
+            refuse_renaming(kind.__name__, foreign, own.keys() - stored.keys())
             if not hasattr(value, "__dict__") or "<locals>" in kind.__qualname__:
                 raise _loss(kind.__name__, foreign)
             vars(value)[_FOREIGN] = foreign

@@ -27,7 +27,6 @@ from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.levels import Level
 from ostraka.database.commands import UpdateMember, encode
 from ostraka.database.digest import TrackedTable
-from ostraka.database.object_code import active_code
 from ostraka.embed.calls import Call, CallQueue, Queue
 from ostraka.embed.definition import Definition, Method
 from ostraka.embed.fingerprint import digest_of
@@ -499,10 +498,8 @@ def _save_objects(server: Server, queue: CallQueue) -> None:
     host, group = server.host, server.group
     if host.stopped or group.has_partial_entry:
         return
-    host.attempt(queue.application.note_stop)
-    if active_code(group.table) is not None:
-        host.attempt(queue.deploys.save_at_stop)
-        host.attempt(group.commit_table)
+    host.attempt(queue.deploys.save_at_stop)
+    host.attempt(group.commit_table)
 
 
 _nodes: Final[weakref.WeakSet[Node]] = weakref.WeakSet()  # The running nodes of this process.

@@ -7,7 +7,8 @@ members must write it after the same log entry, and only a new command version m
 (`_is_checkpoint_due`). If an object can't be stored, no checkpoint is written, and the journal keeps its state.
 
 A member that doesn't run the active code (`database.object_code`) has no objects in memory, and only adds to its
-journal. If it starts with the active code again, it writes the checkpoints that it has missed.
+journal. If it starts with the active code again, it writes the checkpoints that it has missed. A member that
+can't decode a call does the same, until it gets a checkpoint from another one.
 
 If a method raises, the object is restored from its last saved state, and the calls since then are repeated. So the
 state is a function of the log alone, if the methods are deterministic. If they are not, the replies of the members
@@ -25,6 +26,7 @@ import logging
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import chain, islice
 from types import MethodType
 from typing import Annotated, Any, Final, Union
 from weakref import WeakSet
@@ -36,16 +38,17 @@ from ostraka.database.call_journal import CHECKSUM, PLAIN_CALLS, SAVE
 from ostraka.database.call_journal import EXACT as EXACT
 from ostraka.database.digest import TrackedTable
 from ostraka.database.features import Feature
-from ostraka.database.object_code import ANY_CODE, active_code, matches
-from ostraka.embed.checkpoints import Checkpoint, Header, delete_stop
+from ostraka.database.object_code import ANY_CODE, active_code, matches, member_ids
+from ostraka.database.object_methods import UnknownMethods, signatures_in
+from ostraka.embed.checkpoints import Checkpoint, Header, Stop, StopRows
 from ostraka.embed.definition import Definition, Failed, Replies, encode, failure_of
 from ostraka.embed.envelopes import ENVELOPE, Envelope, Unfit, adapted_calls, unpack
 from ostraka.embed.fingerprint import digest_of
 from ostraka.embed.results import KeptResults, LocalResults, Results
 from ostraka.embed.signals import is_from_signal
 from ostraka.embed.state import Snapshot
-from ostraka.embed.witness import Witness
-from ostraka.errors import ConfigurationError, NewerFormat
+from ostraka.embed.witness import Witness, contradicts_sessions
+from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
 from ostraka.model.ids import Index
 from ostraka.model.shapes import SCALARS
 
@@ -111,6 +114,18 @@ class ReplicatedObject:
                 self._report(self.mistake)
             return None
 
+    def agrees_with(self, saved: Snapshot) -> bool:
+        """True if this object has the values of a stored state, except for attributes that only one code knows."""
+        try:
+            own = self.definition.encoded_attributes(self.value)
+            stored = self.definition.encoded_attributes(self.definition.restore(saved))
+        except MemoryError:
+            raise
+        except Exception:  # noqa: BLE001 - this runs the user's `upgrade_state`.
+            return True  # This code can't use that state, so only the results of its calls can be compared.
+        common = stored.keys() & {*own, *self.definition.initial_attributes}
+        return all(own.get(name) == stored[name] for name in common)
+
     def _report_change(self, message: str) -> None:
         self.change = message
         self._report(message)
@@ -159,6 +174,8 @@ class ReplicatedObjects:
         # After a checkpoint that could not be written: the size of the journal for the next attempt.
         self._postponed_row: Final = prefix + b"p"
         self._by_key: Final = {method.key: method for each in definitions for method in each.methods.values()}
+        self.signatures: Final = {key: len(each.types) for key, each in self._by_key.items()}
+        self.stops: Final = StopRows(table.table, byzantine)
         methods = [(each.name, method) for each in definitions for method in each.methods.values()]
         self._methods: Final = {method.call_type: (name, method) for name, method in methods}
         if Feature.TYPED_CALLS.works_with(byzantine):
@@ -167,14 +184,27 @@ class ReplicatedObjects:
         self._decode_calls: Final[Callable[[bytes], list[Any]]] = msgspec.msgpack.Decoder(
             list[Union[tuple(self._methods)]] if methods else _NO_CALLS  # type: ignore[misc]  # noqa: UP007
         ).decode
+        self._executed: list[bytes] = []  # The calls of the present log entry.
         self.load()
 
     def load(self) -> None:
+        self._load()
+        for request in self._executed:  # The journal gets them only at the end of their entry.
+            if request.startswith(ENVELOPE):
+                self._execute_envelope(request)
+        if self._witness is None or not self.executes or self._replays or self._executed or not self._journal_keys:
+            return
+        if not self._active_code and self._witness.is_blank:
+            self._check_earlier_release(self._witness)
+        self._witness.note(self._journal_keys[-1], self._journal_checksum)
+
+    def _load(self) -> None:
         active = active_code(self._compared.table)
         self._active_code = "" if active is None else active.code
         self.executes = active is None or matches(self.code, active.code) or self._replays
+        self.failure: OstrakaError | None = None  # The reason why this member has stopped executing calls.
+        self.depends_on_stop = False  # True if this code can't get the objects from checkpoint and journal alone.
         self._postponed = int.from_bytes(self._table.get(self._postponed_row) or b"", "big")
-        self._executed: list[bytes] = []  # The calls of the present log entry.
         self._stored_checksum = int.from_bytes(self._compared.get(CHECKSUM) or b"", "big")
         self.checksum = self._stored_checksum if active is None else active.first_checksum  # Of all replies.
         self._load_checkpoint()
@@ -182,14 +212,23 @@ class ReplicatedObjects:
         self._journal_keys: list[bytes] = []  # The keys of the journal's rows.
         self.journal_size = 0
         self._journal_checksum = 0  # Of the replies since the last checkpoint.
+        self._last_replies: list[bytes] = []  # Those to the last repeated row, if it has no envelopes.
         self.unsaved_requests = 0  # The number of envelopes in the journal.
-        for key, row in list(self._table.scan(*self._journal_rows)):
-            self._repeat(key, row)
-        if active is None and not self._checkpoint_keys and self._journal_checksum != self._stored_checksum:
-            # Earlier releases have not recorded their code, so this may be an unchanged program that reads the clock.
-            log.warning("repeated calls of replicated objects have other results: was a class edited in an upgrade?")
+        self._repeat_journal()
         self.refusal = ""  # The reason why this member proposes no more calls.
         self._limit_journal()
+
+    def _repeat_journal(self) -> None:
+        rows = list(self._table.scan(*self._journal_rows))
+        for key, row in rows[self._repeat_until_stop(rows) :]:
+            requests = self._repeat(key, row)
+            self._ask_witness(key)
+            may_have_missed = self._active_code and self.executes and requests[-1].startswith((ENVELOPE, SAVE))
+            is_due = self._is_checkpoint_due(Feature.OBJECT_DEPLOYS.version, requests)
+            if may_have_missed and is_due and not self._replays:
+                self._write_checkpoint(is_exact=True)
+        if self.failure is not None and (self._replays or not self._active_code):
+            raise self.failure
 
     def _load_checkpoint(self) -> None:
         rows = [*self._table.scan(*self._checkpoint_rows)]
@@ -202,44 +241,133 @@ class ReplicatedObjects:
         self.kept = KeptResults(header.results if header else ())
         if header is not None:
             self.checksum = header.checksum
+        try:
+            self._take_objects(checkpoint)
+        except (NewerFormat, ConfigurationError) as error:
+            if self._active_code != ANY_CODE:  # There, only one of the codes has tried the checkpoint.
+                raise
+            self._stop_executing(error)
+
+    def _take_objects(self, checkpoint: Checkpoint) -> None:
         self.objects = self._objects_in(checkpoint) if self.executes else {}
         # Objects that this program does not have.
         self._others = {name: each for name, each in checkpoint.snapshots.items() if name not in self.objects}
 
     def _objects_in(self, checkpoint: Checkpoint) -> dict[str, ReplicatedObject]:
-        return {
-            each.name: ReplicatedObject(each, checkpoint.snapshot_for(each, self.code)) for each in self._definitions
-        }
+        states = zip(
+            self._definitions, checkpoint.snapshots_for(self._definitions, self.code, self._byzantine), strict=True
+        )
+        return {each.name: ReplicatedObject(each, saved) for each, saved in states}
 
-    def _repeat(self, key: bytes, row: bytes) -> None:
-        """Execute a row of the journal again."""
+    def _repeat(self, key: bytes, row: bytes) -> list[bytes]:
+        """Execute a row of the journal again, and return its requests."""
         self.journal_size += len(row)
         self._journal_keys.append(key)
         self.kept.trim()
+        self._last_replies = []
         requests = msgspec.msgpack.decode(row, type=list[bytes])
         for request in requests:
             if request.startswith(ENVELOPE):
                 self._execute_envelope(request)
             elif request != SAVE and self.executes:
-                self._journal_checksum = crc32(encode(self._execute(request)), self._journal_checksum)
-        self._show_witness(key)
-        may_have_missed = self.executes and not self._replays and requests[-1].startswith((ENVELOPE, SAVE))
-        if may_have_missed and self._is_checkpoint_due(Feature.OBJECT_DEPLOYS.version, requests):
-            self._write_checkpoint(is_exact=True)
+                try:
+                    self._last_replies.append(encode(self._execute(request)))
+                    self._journal_checksum = crc32(self._last_replies[-1], self._journal_checksum)
+                except UnknownMethods as error:
+                    self._stop_executing(error)
+        return requests
 
-    def _show_witness(self, key: bytes) -> None:
-        """Check or record the outcome of the journal up to this row. Raises ConfigurationError."""
-        if self._witness is not None and self.executes:
+    def _stop_executing(self, error: OstrakaError) -> None:
+        if self._active_code:
+            log.warning("this member passes calls of replicated objects to the others, since %s", error)
+        self.failure = error
+        self.executes = False
+        self.objects = {}
+
+    def _repeat_until_stop(self, rows: list[tuple[bytes, bytes]]) -> int:
+        """Reach the state of the last clean stop, whatever this code does with its calls. Returns `Stop.rows`, or 0."""
+        stop = self.stops.last()
+        stored = self.stops.checkpoint() if self.executes else b""
+        if not stored or stop.rows_checksum != self._rows_checksum(stop.rows):
+            return 0
+        key = b""
+        for key, row in rows[: stop.rows]:
+            self._repeat(key, row)
+        checkpoint = Checkpoint.decode(stored)
+        assert checkpoint.header is not None, "`exported` writes one"
+        is_alone = len(member_ids(self._compared.table)) <= 1
+        # Only a header tells which attributes and fields are new.
+        needs_header = (
+            is_alone and self._checkpoint_keys and not self.has_header and checkpoint.header.code != self.code
+        )
+        # Otherwise the repeated state is preferred, since its sets have the same order as on the other members.
+        if not needs_header and self._has_reached(stop, checkpoint):
+            self._ask_witness(key)
+            return stop.rows
+        if not is_alone:  # Code with other effects must not run beside the earlier one.
+            self._ask_witness(key)
+        self.executes = self.depends_on_stop = True
+        self.failure = None
+        self._take_objects(checkpoint)
+        self._journal.clear()
+        self._journal_checksum = stop.journal_checksum
+        if self._active_code:
+            self.checksum = stop.checksum
+            self.kept = KeptResults(checkpoint.header.results)
+        return stop.rows
+
+    def _has_reached(self, stop: Stop, checkpoint: Checkpoint) -> bool:
+        if not self.executes or self._journal_checksum != stop.journal_checksum:
+            return False
+        saved = checkpoint.snapshots
+        return all(each.agrees_with(saved[name]) for name, each in self.objects.items() if name in saved)
+
+    def _rows_checksum(self, journal_rows: int) -> int:
+        checksum = 0
+        journal = islice(self._table.scan(*self._journal_rows), journal_rows)
+        for _, row in chain(self._table.scan(*self._checkpoint_rows), journal):
+            checksum = crc32(row, checksum)
+        return checksum
+
+    def _check_earlier_release(self, witness: Witness) -> None:
+        """Releases before 0.6.0 have not recorded their code, but some of its replies. Raises ConfigurationError."""
+        if self.depends_on_stop:
+            return
+        first = self._journal_checksum
+        differs = not self._checkpoint_keys and first != self._stored_checksum
+        key = self._journal_keys[-1].removeprefix(self._journal_rows[0])
+        if contradicts_sessions(self._compared.table, key, self._last_replies):
+            self._load()
+            if self._journal_checksum == first:  # Otherwise a method reads the clock, and may be unchanged.
+                witness.refuse("other results")
+        if differs:  # It may have been edited long ago.
+            log.warning("repeated calls of replicated objects have other results: was a class edited in an upgrade?")
+
+    def _ask_witness(self, key: bytes) -> None:
+        """Check the outcome of the journal up to this row. Raises ConfigurationError."""
+        if self._witness is not None and self.executes and key:
             self._witness.check(key, self._journal_checksum, self._values())
-            if not self._replays:
-                self._witness.note(key, self._journal_checksum)
 
-    def note_stop(self) -> None:
-        if self._witness is not None and self.executes and self._journal_keys:
+    def save_at_stop(self, runs: tuple[int, ...], position: int) -> None:
+        """Leave the objects for the next code. The arguments are those of `Stop`."""
+        rows = len(self._journal_keys)
+        if not self.executes or not (rows or self._checkpoint_keys or self._active_code):
+            return
+        if self._witness is not None and rows:
             self._witness.note_stop(self._journal_keys[-1], self._journal_checksum, self._values())
+        stored = self.exported() if self.is_unsaved else b""
+        stop = Stop(
+            runs, position, self.checksum, stored is None, rows, self._rows_checksum(rows), self._journal_checksum
+        )
+        self.stops.write(stop, parts_of(stored or b""))
 
     def _values(self) -> dict[str, Any]:
         return {name: each.value for name, each in self.objects.items()}
+
+    @property
+    def has_one_code(self) -> bool:
+        """False if each member executes the calls with its own code."""
+        return self._active_code not in ("", ANY_CODE)
 
     @property
     def is_unsaved(self) -> bool:
@@ -262,20 +390,28 @@ class ReplicatedObjects:
         replies = b""
         if self._active_code and calls.startswith(ENVELOPE):
             self._execute_envelope(calls)
-        elif not (self._active_code and calls == SAVE):
+        elif calls != SAVE:
             replies = self._answer(calls, calls, ())
         self._executed.append(calls)
         return replies
 
     def _execute_envelope(self, packed: bytes) -> None:
         self.unsaved_requests += 1
-        if self.executes:
-            envelope, results = unpack(packed), Results()
-            if (envelope.code == self.code or self._active_code == ANY_CODE) and not envelope.is_remote:
-                results.replies = self._answer(envelope.calls, envelope.calls, ())
-            else:
-                results.replies = self._answer(packed, envelope.calls, () if self.has_plain_calls else (results,))
-            self.kept.keep(envelope.client, envelope.number, envelope.acked, results)
+        if not self.executes:
+            return
+        envelope = unpack(packed)
+        try:
+            self.kept.keep(envelope.client, envelope.number, envelope.acked, self._results_of(packed, envelope))
+        except UnknownMethods as error:
+            self._stop_executing(error)
+
+    def _results_of(self, packed: bytes, envelope: Envelope) -> Results:
+        if (envelope.code == self.code or self._active_code == ANY_CODE) and not envelope.is_remote:
+            with suppress(UnknownMethods):  # Its parameters may only need to be adapted.
+                return Results(self._answer(envelope.calls, envelope.calls, ()))
+        results = Results()
+        results.replies = self._answer(packed, envelope.calls, () if self.has_plain_calls else (results,))
+        return results
 
     def _answer(self, request: bytes, calls: bytes, copies: Sequence[Results]) -> bytes:
         """Execute a request, which is these calls or their envelope."""
@@ -341,11 +477,13 @@ class ReplicatedObjects:
         try:
             calls = self._decode(encoded)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-            raise NewerFormat(
+            unknown = UnknownMethods(
                 "another program of this cluster has called a method that this one does not have, or with other "
-                f"arguments ({error}): start the same program as there, or choose another data directory; nothing was "
-                "changed"
-            ) from error
+                f"arguments ({error}): start the same program as there. Before you remove a method, end its calls, and "
+                "stop each member cleanly; nothing was changed"
+            )
+            unknown.signatures = signatures_in(encoded).difference(self.signatures.items())
+            raise unknown from error
         self._journal.append(encoded)
         is_exact = encoded.startswith(EXACT)
         results: list[Any] = []
@@ -423,7 +561,9 @@ class ReplicatedObjects:
         self.journal_size += len(row)
         if not self.executes:
             return
-        self._show_witness(key)
+        self._ask_witness(key)
+        if self._witness is not None:
+            self._witness.note(key, self._journal_checksum)
         is_exact = Feature.EXACT_OBJECTS.is_on(version, self._byzantine)
         if self._is_checkpoint_due(version, requests):
             self._write_checkpoint(is_exact)
@@ -448,6 +588,8 @@ class ReplicatedObjects:
     def _is_checkpoint_due(self, version: int, last_requests: list[bytes]) -> bool:
         if SAVE in last_requests:
             return True
+        if self.depends_on_stop and not (self._active_code or self._byzantine or self._postponed):
+            return True  # The upgrade may be taken back, and earlier releases don't know the rows of a stop.
         full = max(self._checkpoint_bytes, self._journal_ratio * self.checkpoint_size)
         if Feature.LONG_JOURNALS.is_on(version, self._byzantine) and len(self._journal_keys) < LONG_JOURNAL_ENTRIES:
             full = max(full, min(LONG_JOURNAL_RATIO * self.checkpoint_size, LONG_JOURNAL_BYTES))
@@ -470,20 +612,25 @@ class ReplicatedObjects:
         self._journal_keys.clear()
         self._checkpoint_keys.clear()
         checkpoint = self._checkpoint_of({name: each.saved for name, each in self.objects.items()})
+        if not self._active_code:
+            checkpoint.header = None
         for number, part in enumerate(parts_of(checkpoint.encode())):
             key = self._checkpoint_rows[0] + number.to_bytes(4, "big")
             self._table.put(key, part)
             self._checkpoint_keys.append(key)
-        delete_stop(self._compared.table)
+        self.stops.delete()
+        self.depends_on_stop = False
         self.checkpoint_size = checkpoint.size()
         self.has_header = checkpoint.header is not None
         self.journal_size = self.unsaved_requests = self._journal_checksum = 0
 
     def _checkpoint_of(self, snapshots: dict[str, Snapshot]) -> Checkpoint:
-        if not self._active_code:
-            return Checkpoint(self._others | snapshots, None)
         attributes = {each.name: each.initial_attributes for each in self._definitions}
-        return Checkpoint(self._others | snapshots, Header(self.code, self.checksum, attributes, self.kept.newest()))
+        fields = {
+            name: each.definition.tagged_fields(each.value, snapshots[name]) for name, each in self.objects.items()
+        }
+        header = Header(self.code, self.checksum, attributes, self.kept.newest(), fields)
+        return Checkpoint(self._others | snapshots, header)
 
     # Changes of the code.
 
@@ -498,15 +645,10 @@ class ReplicatedObjects:
 
     def try_loading(self, checkpoint: bytes) -> None:
         """Raise what loading this checkpoint would raise."""
-        decoded = Checkpoint.decode(checkpoint)
-        for name in sorted(decoded.snapshots.keys() - self._objects_in(decoded).keys()):
-            log.warning('the object %s is kept unused; a renamed class needs replicate(…, name="%s")', name, name)
+        self._objects_in(Checkpoint.decode(checkpoint))
 
-    def replayed(self) -> bytes:
-        """The checkpoint after this code has executed the journal of another one. Raises what that raises."""
-        objects = ReplicatedObjects(
+    def replayed(self) -> ReplicatedObjects:
+        """The objects after this code has executed the journal of another one. Raises what that raises."""
+        return ReplicatedObjects(
             self._definitions, self._compared, False, code=self.code, replays=True, witness=self._witness
         )
-        if (checkpoint := objects.exported()) is None:
-            raise ConfigurationError(objects.mistakes())
-        return checkpoint

@@ -96,7 +96,7 @@ class ObjectService:
 
     def _write(self, rpc: Rpc, envelope: Envelope, key: bytes) -> Steps[Results | None]:
         member, queue = self._member, self._queue
-        if not queue.relay.may_propose():
+        if not queue.methods.are_known or not queue.relay.may_propose():
             raise _not_executed(queue.deploys.obstacle() or "this member is starting")
         objects = queue.application
         if objects.refusal:
@@ -106,7 +106,7 @@ class ObjectService:
             raise CallRefused(caller)
         # A call that doesn't fit is proposed, too: the earlier code may have executed its first attempt.
         is_permitted = not key or member.access.read_refusal(rpc.call, key) is None
-        if is_permitted and objects.can_decode(envelope):
+        if is_permitted and objects.can_decode(envelope) and queue.methods.missing().isdisjoint(envelope.parameters):
             envelope.code = objects.code
         command = CallObjects(envelope.packed(), objects.code)
         if key:

@@ -17,7 +17,7 @@ import msgspec
 from ostraka.embed.fields import keep_foreign_fields, restore_own_fields
 from ostraka.embed.order import declares_set, in_order
 from ostraka.errors import ConfigurationError, NewerFormat
-from ostraka.model.shapes import SCALARS, Shape
+from ostraka.model.shapes import SCALARS, Shape, field_names
 from ostraka.model.tagged import decode_tagged, encode_tagged, split_tagged
 
 _TAGGED: Final = ""  # The key of the tagged attributes. They are encoded together, because they may share parts.
@@ -162,6 +162,15 @@ class StateFormat:
             tagged = decode_tagged(msgspec.msgpack.decode(encoded), self.cls.__module__)
             stored |= {name: self._tagged({name: value}) for name, value in tagged.items()}
         return stored
+
+    def tagged_fields(self, instance: Any, snapshot: Snapshot) -> dict[str, list[str]]:
+        """The fields of each class in the tagged attributes, whose encoding can't tell fields from other attributes."""
+        stored = _decode_attributes(snapshot.state)
+        if _TAGGED not in stored:
+            return {}
+        shapes = [Shape(value) for name, value in self._attributes(instance).items() if name not in stored]
+        kinds = {kind for shape in shapes for level in shape.types for kind in level}
+        return dict(sorted((kind.__qualname__, list(names)) for kind in kinds if (names := field_names(kind))))
 
     def _is_default(self, name: str, value: Any, shape: Shape) -> bool:
         """True if an attribute need not be stored. So a constant follows the program, when that changes."""

@@ -10,6 +10,7 @@ Evidence: tests/embed/test_new_code.py.
 from __future__ import annotations
 
 import os
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -18,13 +19,16 @@ from zlib import crc32
 
 import msgspec
 
+from ostraka.database.commands import CallsDone, decode_reply
+from ostraka.database.sessions import Session, reply_and_user, reply_key
 from ostraka.embed.definition import encode
 from ostraka.errors import ConfigurationError
+from ostraka.model.machine import Table
 from ostraka.model.shapes import SCALARS, field_names
 
 
 class _Record(msgspec.Struct, array_like=True):
-    code: str = ""
+    code: str = "earlier"  # Without a record: that of a release before 0.6.0.
     loaded: str = ""  # The fingerprint with the values of all globals.
     row: bytes = b""  # The key of the last executed row of the journal.
     checksum: int = 0  # Of the replies to the journal up to this row.
@@ -48,10 +52,14 @@ class Witness:
             if crc32(encoded) == int.from_bytes(stored[8:12]):
                 self._last = msgspec.msgpack.decode(encoded, type=_Record)
 
+    @property
+    def is_blank(self) -> bool:
+        return not self._last.row
+
     def check(self, row: bytes, checksum: int, objects: Mapping[str, Any]) -> None:
         """Raise ConfigurationError if another program had another outcome after this row."""
         last = self._last
-        if row != last.row or last.loaded == self._loaded or last.code == self._replay:
+        if row != last.row or last.loaded == self._loaded:
             return
         changed = []
         for name, value in _values(objects).items():
@@ -59,10 +67,14 @@ class Witness:
                 if not _is_same(msgspec.msgpack.decode(last.attributes[name]), value):
                     changed.append(name)
         if checksum != last.checksum or changed:
-            outcome = "other results" if checksum != last.checksum else f"another effect on {changed[0]}"
+            self.refuse("other results" if checksum != last.checksum else f"another effect on {changed[0]}")
+
+    def refuse(self, outcome: str) -> None:
+        """Raise ConfigurationError, unless the user has accepted that."""
+        if (code := self._last.code) != self._replay:
             raise ConfigurationError(
                 f"this program must repeat answered calls, and gives them {outcome}: start the earlier program with "
-                f'its settings again, and see docs/use/deploying.md. Node(…, replay="{last.code}") accepts the change'
+                f'its settings again, and see docs/use/deploying.md. Node(…, replay="{code}") accepts the change'
             )
 
     def note(self, row: bytes, checksum: int) -> None:
@@ -86,6 +98,23 @@ class Witness:
             if self._file is None:
                 self._file = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
             os.pwrite(self._file, len(encoded).to_bytes(8) + crc32(encoded).to_bytes(4) + encoded, 0)
+
+
+def contradicts_sessions(table: Table, index: bytes, replies: list[bytes]) -> bool:
+    """True if the sessions have other replies to the calls of this log entry, which was the last one with calls.
+
+    Earlier replies prove nothing, since the class may have been edited long before the upgrade.
+    """
+    stored = []
+    for key, row in table.scan(b"s", b"t"):
+        session = msgspec.msgpack.decode(row, type=Session)
+        if session.replies and session.last_used[0].to_bytes(8) == index:
+            last = table.get(reply_key(int.from_bytes(key[1:]), next(reversed(session.replies))))
+            done = decode_reply(reply_and_user(last)[0]) if last else None
+            if isinstance(done, CallsDone) and done.payload:
+                stored.append(Counter(done.payload))
+    # A list that was made from a set has another order in each process. A retry may belong to an earlier entry.
+    return bool(stored and replies) and not any(Counter(each) in stored for each in replies)
 
 
 def _values(objects: Mapping[str, Any]) -> dict[str, Any]:

@@ -40,7 +40,15 @@ class AnnounceCode(Command, frozen=True, tag=63):
     stopped_runs: tuple[Unsigned, ...] = ()  # Earlier runs that have stopped cleanly,
     stopped_at: Unsigned = 0  # and the position up to which they have executed the journal.
     objection: str = ""  # The reason why this code can't store the objects, or can't load them.
-    needs_state: bool = False  # True if it can't execute its long journal, and wants a checkpoint instead.
+    needs_state: bool = False  # True if it can't execute its journal, and wants a checkpoint instead.
+    is_unstorable: bool = False  # True if it has executed the journal, and can't store the objects.
+
+
+class AnnounceMethods(Command, frozen=True, tag=69):
+    """Record the methods that a member has, with the numbers of their parameters: see `database.object_methods`."""
+
+    member: Unsigned
+    methods: dict[str, Unsigned]
 
 
 class OfferObjects(Command, frozen=True, tag=64):
@@ -61,7 +69,7 @@ class AdoptObjects(Command, frozen=True, tag=65):
 
 
 class SaveObjects(Command, frozen=True, tag=66):
-    """Let the members with the active code write a checkpoint."""
+    """Let the members that execute calls write a checkpoint."""
 
 
 class AskObjects(Command, frozen=True, tag=67):

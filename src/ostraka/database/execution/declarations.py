@@ -739,6 +739,15 @@ declare(
     affects=Affects.NOTHING,
 )
 declare(
+    c.AnnounceMethods,
+    reply=c.Done,
+    feature=None,  # A held upgrade needs it, too. Its handler then replies as older members do.
+    handler=objects.announce_methods,
+    rules=rules.UPKEEP,
+    pbft=byzantine.from_anybody,  # Its handler checks the submitter, for the same reason.
+    affects=Affects.NOTHING,
+)
+declare(
     c.OfferObjects,
     reply=c.Done,
     feature=Feature.OBJECT_DEPLOYS,
@@ -759,10 +768,10 @@ declare(
 declare(
     c.SaveObjects,
     reply=c.Done,
-    feature=Feature.OBJECT_DEPLOYS,
+    feature=Feature.COMMON_METHODS,
     handler=objects.save,
     rules=rules.UPKEEP,
-    pbft=byzantine.refused,
+    pbft=byzantine.from_anybody,  # Enough calls cause a checkpoint, too.
     affects=Affects.NOTHING,
 )
 declare(

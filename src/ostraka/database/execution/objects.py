@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ostraka.database import commands, error_messages, object_code
+from ostraka.database import commands, error_messages, object_code, object_methods
 from ostraka.database.access.users import Caller
-from ostraka.database.call_journal import OBJECT_ROWS, SAVE
+from ostraka.database.call_journal import CHECKSUM, OBJECT_ROWS, SAVE
 from ostraka.database.commands import Reply
 from ostraka.database.execution.context import Context
 from ostraka.database.features import Feature
@@ -17,12 +17,38 @@ def call(context: Context, command: commands.Calls) -> Reply:
     # It was on its way during the upgrade, or the objects come from the backup of an upgraded cluster.
     if context.supports(Feature.OBJECT_DEPLOYS) or object_code.active_code(context.table) is not None:
         return error_messages.CODE_CHANGES
+    if context.byzantine:
+        return _call_with_pbft(context, command.payload)
+    return commands.CallsDone(_application(context).execute(command.payload))
+
+
+def _call_with_pbft(context: Context, calls: bytes) -> Reply:
+    """A faulty member may have sent these calls, so all correct ones must execute them, or none."""
+    if calls == SAVE or context.application is None:
+        return error_messages.UNKNOWN_COMMAND
+    members, liars = object_methods.certified(context.table), context.consent.max_faulty()
+    doubtful = frozenset() if object_methods.are_same(members) else object_methods.signatures_in(calls)
+    if any(object_methods.is_missing(members, each, liars) for each in doubtful):
+        return error_messages.UNKNOWN_COMMAND
     try:
-        return commands.CallsDone(_application(context).execute(command.payload))
-    except NewerFormat:
-        if context.byzantine:  # A faulty member or client may have sent it, so it must not stop the others.
-            return error_messages.UNKNOWN_COMMAND
-        raise
+        return commands.CallsDone(context.application.execute(calls))
+    except object_methods.UnknownMethods as error:
+        members = object_methods.announced(context.table)
+        if error.signatures and all(object_methods.owners(members, each) > liars for each in error.signatures):
+            raise  # Correct members execute them. A refusal would change this member's certified state for ever.
+        return error_messages.UNKNOWN_COMMAND
+
+
+def announce_methods(context: Context, command: commands.AnnounceMethods) -> Reply:
+    is_early = not context.supports(Feature.COMMON_METHODS)
+    reply: Reply = commands.Done()
+    if context.byzantine and not (context.submitter and context.submitter == command.member):
+        reply = error_messages.NOT_THE_MEMBER_ITSELF
+    elif len(commands.encode(command)) > object_methods.MAX_ANNOUNCEMENT_BYTES:
+        reply = error_messages.RECORD_TOO_LARGE
+    else:
+        object_methods.announce(context.tracked, command, is_early)
+    return error_messages.UNKNOWN_COMMAND if is_early else reply
 
 
 def _application(context: Context) -> Application:
@@ -55,6 +81,8 @@ def add_calls(context: Context, command: commands.CallObjects) -> Reply:
 
 
 def announce(context: Context, command: commands.AnnounceCode) -> Reply:
+    if command.is_unstorable and object_code.share_journal(context.table) and context.application is not None:
+        context.application.load()
     object_code.announce(context.tracked, command)
     code = object_code.majority_code(context.table)
     if code and object_code.active_code(context.table) is None and any(context.table.scan(*OBJECT_ROWS)):
@@ -81,7 +109,11 @@ def adopt(context: Context, command: commands.AdoptObjects) -> Reply:
 
 
 def save(context: Context, command: commands.SaveObjects) -> Reply:
-    if context.application is not None and object_code.active_code(context.table) is not None:
+    if context.byzantine:
+        has_objects = context.table.get(CHECKSUM) is not None
+    else:
+        has_objects = object_code.active_code(context.table) is not None
+    if context.application is not None and has_objects:
         context.application.execute(SAVE)
     return context.notify(command)
 

@@ -1,0 +1,111 @@
+"""The methods that each member's replicated objects have.
+
+With PBFT, before command version 15, and without a common code, every member executes every call. So members announce
+their methods, and a call is refused while a member lacks its method.
+
+Design:   docs/decisions/0076-deploys-without-an-active-code.md.
+Evidence: tests/embed/test_deploys.py.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from ostraka.database.call_journal import EXACT
+from ostraka.database.commands import AnnounceMethods, encode
+from ostraka.database.digest import TrackedTable
+from ostraka.database.object_code import member_ids
+from ostraka.errors import NewerFormat
+from ostraka.model.machine import Table
+
+MAX_ANNOUNCEMENT_BYTES: Final = 1 << 20  # Enough for 20,000 methods.
+_ROW: Final = b"zom"
+_EARLY_ROW: Final = b"\0methods"  # Older members lack it, so comparisons and digests must leave it out.
+
+Signature = tuple[str, int]
+"""The key of a method, and the number of its parameters."""
+
+
+class UnknownMethods(NewerFormat):
+    """This program can't decode some calls. `signatures`: those of them that it lacks."""
+
+    signatures: frozenset[Signature] = frozenset()
+
+
+class Methods(msgspec.Struct, array_like=True):
+    """The methods of one member, each with the number of its parameters."""
+
+    present: dict[str, int]
+    lasting: dict[str, int]  # Those that it has had ever since all members last had the same ones.
+
+
+class _Call(msgspec.Struct, array_like=True):
+    key: str
+    arguments: list[msgspec.Raw]
+
+
+_decode: Final = msgspec.msgpack.Decoder(dict[int, Methods]).decode
+_decode_calls: Final = msgspec.msgpack.Decoder(list[_Call]).decode
+
+
+def announced(table: Table) -> dict[int, Methods]:
+    """The last announcement of each member. Removed members stay until the next announcement."""
+    return _listed(table, _EARLY_ROW) | certified(table)
+
+
+def certified(table: Table) -> dict[int, Methods]:
+    """The announcements that are the same in each member's table."""
+    return _listed(table, _ROW)
+
+
+def _listed(table: Table, key: bytes) -> dict[int, Methods]:
+    row = table.get(key)
+    return {} if row is None else _decode(row)
+
+
+def announce(tracked: TrackedTable, command: AnnounceMethods, is_early: bool) -> None:
+    """`is_early`: other members may not know this command."""
+    table = tracked.table
+    members = member_ids(table)
+    earlier = _listed(table, _EARLY_ROW if is_early else _ROW)
+    found = {member: each for member, each in earlier.items() if member in members}
+    before = found[command.member].lasting if command.member in found else command.methods
+    lasting = {key: count for key, count in command.methods.items() if before.get(key) == count}
+    found[command.member] = Methods(command.methods, lasting)
+    if are_same(found):
+        for methods in found.values():
+            methods.lasting = methods.present
+    if is_early:
+        table.put(_EARLY_ROW, encode(found))
+    else:
+        tracked.put(_ROW, encode(found))
+        if early := _listed(table, _EARLY_ROW):  # Each one counts until its member announces again.
+            table.put(
+                _EARLY_ROW, encode({each: early[each] for each in early if each in members and each not in found})
+            )
+
+
+def are_same(members: dict[int, Methods]) -> bool:
+    lists = [each.present for each in members.values()]
+    return all(each == lists[0] for each in lists)
+
+
+def owners(members: dict[int, Methods], signature: Signature) -> int:
+    """The number of members that have a method."""
+    return len([each for each in members.values() if each.present.get(signature[0]) == signature[1]])
+
+
+def is_missing(members: dict[int, Methods], signature: Signature, liars: int) -> bool:
+    """True if calls of a method must be refused. Liars can delay a new method, but can't withdraw an old one."""
+    witnesses = [each for each in members.values() if each.lasting.get(signature[0]) != signature[1]]
+    return len(witnesses) > liars and owners(members, signature) < len(members)
+
+
+def signatures_in(calls: bytes) -> frozenset[Signature]:
+    """The methods in a list of calls; none if it is malformed."""
+    try:
+        return frozenset([(each.key, len(each.arguments)) for each in _decode_calls(calls.removeprefix(EXACT))])
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return frozenset()

@@ -289,6 +289,10 @@ class AsyncWatch(Generic[Item]):
         except TimeoutError:
             endpoint.report_failure(loop.time())
             raise NotExecuted(f"{endpoint.name}: the watch was not created in time") from None
+        except OstrakaError as error:
+            if is_retryable(error):
+                self._calls.report_refused_stream(token)
+            raise
         finally:
             if self._stream is not stream or not stream.created:
                 self._stream = None

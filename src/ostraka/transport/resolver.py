@@ -23,11 +23,16 @@ _lookups: Final[dict[tuple[int, str], Future[list[str]]]] = {}  # By process and
 
 
 async def connect_tcp(
-    make: Callable[[], Protocol], host: str, port: int, **tls: Any
+    make: Callable[[], Protocol], host: str, port: int, *, rotation: int = 0, **tls: Any
 ) -> tuple[asyncio.Transport, Protocol]:
-    """Connect to the first address of a host that accepts. Raises OSError, or UnicodeError for an invalid name."""
+    """Connect to the first address of a host that accepts. Raises OSError, or UnicodeError for an invalid name.
+
+    `rotation`: the number of addresses that move from the start of the list to its end.
+    """
     errors: list[OSError] = []
-    for address in [host] if ip_address(host) else await asyncio.wrap_future(_shared_lookup(host)):
+    addresses = [host] if ip_address(host) else await asyncio.wrap_future(_shared_lookup(host))
+    first = rotation % len(addresses)
+    for address in addresses[first:] + addresses[:first]:
         try:
             return await asyncio.get_running_loop().create_connection(make, address, port, **tls)
         except (ssl.SSLError, ConnectionResetError):  # The server was reached.

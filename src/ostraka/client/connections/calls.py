@@ -235,7 +235,7 @@ class Calls:
             began = loop.time()
             # A late renewal still counts, so its lease sends another one beside it.
             may_give_up = may_repeat and len(self.endpoints.each) > 1 and path != KEEP_ALIVE
-            watched = self._races.begin(endpoint, path, token, may_give_up and failed is None, began)
+            watched = self._races.begin(endpoint, path, token, self._may_move(path, may_repeat, failed), began)
             seconds = attempt_timeout(deadline - began, may_give_up)
             attempt = self._attempt(watched, request, body, seconds, [*metadata, *token])
             outcome = await (self._routed(attempt, endpoint, token) if key else attempt)
@@ -264,6 +264,10 @@ class Calls:
             if outcome.answered or len(self.endpoints.each) == 1:
                 await asyncio.sleep(pause * random.uniform(0.5, 1.0))
                 pause = min(2 * pause, MAX_RETRY_PAUSE)
+
+    def _may_move(self, path: str, may_repeat: bool, failed: Endpoint | None) -> bool:
+        """True if a race may move an attempt. Only the first one moves, or a slow upload would never end."""
+        return may_repeat and failed is None and (path != KEEP_ALIVE or self.endpoints.sole is not None)
 
     async def _attempt(
         self, watched: Attempt, request: Any, body: bytes, seconds: float, metadata: Metadata
@@ -340,6 +344,10 @@ class Calls:
         self._races.guard_streams(endpoint)
         return endpoint
 
+    def report_refused_stream(self, token: Metadata) -> None:
+        """Record that a stream could not begin, for a reason that another server may not have."""
+        self._races.suspect_sole(token)
+
     async def call(self, path: str, request: Any, timeout: Seconds | None = None, metadata: Metadata = ()) -> Any:
         """As `unary`, but `writes` follows from the path: all methods but `READS` count as writes."""
         return await self.unary(path, request, timeout, writes=path not in READS, metadata=metadata)
@@ -371,6 +379,7 @@ class Calls:
     async def close(self) -> None:
         """Cancel background tasks, and close all connections."""
         forks.reset_if_forked()
+        self._races.is_stopped = True
         for task in self._background:
             task.cancel()
         if self._background:

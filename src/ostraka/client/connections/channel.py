@@ -50,6 +50,7 @@ class Channel(asyncio.Protocol):
         self._silent_since = loop.time()  # The same, or the time of the first call after a period without calls.
         self._awaits_answer = False  # True from a call or a ping until the next bytes.
         self._probe: asyncio.Future[None] | None = None
+        self._probe_call: ClientCall | None = None
         self._ping_sent: float | None = None  # The time of a ping that is not answered yet.
         self._ping_timer: asyncio.TimerHandle | None = None
         self._deadline_timer: asyncio.TimerHandle | None = None
@@ -118,31 +119,36 @@ class Channel(asyncio.Protocol):
         """
         if self._probe is None or self._probe.done():
             self._probe = probe = self._loop.create_future()
-            self.http2.unary(HEALTH_CHECK, b"", lambda outcome: probe.set_result(None), now())
+            self._probe_call = self.http2.unary(HEALTH_CHECK, b"", lambda outcome: probe.set_result(None), now())
             self._start_timers()
         return self._probe
+
+    def cancel_probe(self) -> None:
+        if self._probe_call is not None:
+            self._probe_call.cancel()
+
+    def abandon(self) -> None:
+        """End a connection without users' calls at once. After a cancelled dial, uvloop would not report its end."""
+        transport, self._transport = self._transport, None
+        if transport is not None:
+            transport.abort()
+        self.connection_lost(None)
 
     def drain(self) -> None:
         """Accept no new calls, and close the connection after the last pending one."""
         self.http2.shutdown()
         self._flush()
 
-    async def close(self, reason: str, is_open: bool = True) -> None:
-        """End all calls and the connection. This takes at most `CLOSE_TIMEOUT`, even if the server does not read.
-
-        `is_open`: False after a failed or cancelled dial. The loop has closed its transport, uvloop without notice.
-        """
+    async def close(self, reason: str) -> None:
+        """End all calls and the connection. This takes at most `CLOSE_TIMEOUT`, even if the server does not read."""
         transport = self._transport
-        if not is_open:
-            self._transport = None
         self.http2.close(reason=reason)
         self._flush()
         if transport is not None:
             await asyncio.wait([self.gone], timeout=CLOSE_TIMEOUT)
             if not self.gone.done():
                 transport.abort()
-                if is_open:
-                    await self.gone
+                await self.gone
 
     # Methods that the event loop calls.
 

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Container, Iterable, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Callable, Container, Coroutine, Iterable, Sequence
+from itertools import count, takewhile
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ostraka.client.connections import forks
-from ostraka.client.connections.tls import Tls, tls_fault
+from ostraka.client.connections.tls import Tls, TlsFault, tls_fault
 from ostraka.errors import TlsError, Unavailable
 from ostraka.transport.resolver import connect_tcp
+from ostraka.transport.staggered import ATTEMPT_DELAY, first_connection
 
 if TYPE_CHECKING:
     from ostraka.client.connections.channel import Channel, Metadata
@@ -24,6 +26,9 @@ CONNECT_TIMEOUT: Final = 3.0  # Seconds to wait for a connection.
 FIRST_RETRY_PAUSE: Final = 0.02  # Seconds before the next attempt to connect. Doubled after each failure.
 MAX_RETRY_PAUSE: Final = 1.0  # Maximum seconds between two attempts to connect.
 UNIX: Final = "unix://"
+
+Check = Callable[["Channel"], Coroutine[Any, Any, bool]]
+"""Tests a connection, and returns True if it is good."""
 
 
 class Address(NamedTuple):
@@ -90,6 +95,8 @@ class Endpoint:
         self.kept_up_at = float("-inf")
         self._pause = 0.0  # Seconds from the last lost race to the next one. 0: it has kept up in its last race.
         self._failures = 0
+        self._was_unreachable = False  # True if the last attempt to connect has failed.
+        self._rotation = 0  # See `connect_tcp`.
         self._streams: list[ClientCall] = []  # Some may have ended.
         self._open_count = 0  # Their number after the last ended ones were removed.
         self._draining: set[Channel] = set()  # Former connections with pending calls.
@@ -99,47 +106,93 @@ class Endpoint:
         """True if a call can be sent at once."""
         return self.channel is not None and self.channel.usable
 
-    def connect(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Start to connect, unless an attempt is in progress."""
+    def connect(self, loop: asyncio.AbstractEventLoop, is_sole: bool = False) -> None:
+        """Start to connect, unless an attempt is in progress. `is_sole`: see `Endpoints.sole`."""
         if self.connecting is None:
-            self.connecting = loop.create_task(self._connect(loop))
+            self.connecting = loop.create_task(self._connect(loop, is_sole))
 
-    async def _connect(self, loop: asyncio.AbstractEventLoop) -> None:
+    async def _connect(self, loop: asyncio.AbstractEventLoop, is_sole: bool) -> None:
         # Imported here, so that `import ostraka.client` does not load HTTP/2.
-        from ostraka.client.connections.channel import Channel, reason_of
+        from ostraka.client.connections.channel import reason_of
 
         if self.channel is not None:
             self._retire(self.channel)
             self.channel = None
-        address, tls = self.address, self._tls
-        channel = Channel(loop, address.authority, tls is not None)
-        connected = False
         try:
-            async with asyncio.timeout(CONNECT_TIMEOUT):
-                context = None if tls is None else tls.context()
-                name = None if tls is None else tls.server_name or address.server_name
-                if address.host.startswith(UNIX):
-                    await loop.create_unix_connection(lambda: channel, address.path, ssl=context, server_hostname=name)
-                else:
-                    await connect_tcp(lambda: channel, address.host, address.port, ssl=context, server_hostname=name)
-                connected = True
-                # A suspended process or another program may accept connections without answering.
-                await asyncio.shield(channel.ready)
+            # After a restart, all clients come at once. Further handshakes would only delay each other.
+            if is_sole and not self._was_unreachable:
+                self.channel = await self.race_connections()
+            else:
+                async with asyncio.timeout(CONNECT_TIMEOUT):
+                    self.channel = await self._open(self._rotation)
         except (OSError, UnicodeError) as error:  # UnicodeError: an invalid host name.
-            await channel.close("the server did not answer", is_open=connected)
-            fault = tls_fault(error, in_handshake=tls is not None and not connected)
-            self.failure = reason_of(fault or error) if isinstance(error, OSError) else str(error)
-            self.tls_failed = fault is not None
-        except asyncio.CancelledError:
-            await channel.close("the client is closed", is_open=connected)
-            raise
+            self.failure = reason_of(error) if isinstance(error, OSError) else str(error)
+            self.tls_failed = isinstance(error, TlsFault)
+            self._rotation += isinstance(error, TimeoutError)
         else:
-            self.channel = channel
             self.report_success()
         finally:
             self.connecting = None
+            self._was_unreachable = self.channel is None
             if self.channel is None:
                 self._delay_connection(loop.time())
+
+    async def race_connections(self, check: Check | None = None, delay: float = ATTEMPT_DELAY) -> Channel:
+        """A new connection that has passed the check. Raises OSError, UnicodeError.
+
+        While attempts get no answer, further ones start. Each begins with another of the host's addresses.
+        """
+        has_failed = False
+
+        async def attempt(rotation: int) -> Channel:
+            nonlocal has_failed
+            try:
+                channel = await self._open(rotation, check)
+            except Exception:
+                has_failed = True
+                raise
+            self._rotation = rotation
+            return channel
+
+        self._rotation += self.channel is not None
+        attempts = map(attempt, takewhile(lambda _: not has_failed, count(self._rotation)))
+        async with asyncio.timeout(CONNECT_TIMEOUT):
+            return await first_connection(attempts, lambda channel: channel.abandon(), delay)
+
+    async def _open(self, rotation: int, check: Check | None = None) -> Channel:
+        """A new connection on which the server has answered. Raises OSError, UnicodeError."""
+        from ostraka.client.connections.channel import Channel
+
+        loop, address, tls = asyncio.get_running_loop(), self.address, self._tls
+        channel = Channel(loop, address.authority, tls is not None)
+        connected = False
+        try:
+            options: dict[str, Any] = {}
+            if tls is not None:
+                options = {"ssl": tls.context(), "server_hostname": tls.server_name or address.server_name}
+            if address.host.startswith(UNIX):
+                await loop.create_unix_connection(lambda: channel, address.path, **options)
+            else:
+                await connect_tcp(lambda: channel, address.host, address.port, rotation=rotation, **options)
+            connected = True
+            # A suspended process or another program may accept connections without answering.
+            await asyncio.wait([channel.ready])
+            channel.ready.result()
+            if check is not None and not await check(channel):
+                raise ConnectionError("the server can't serve")
+        except BaseException as error:
+            channel.abandon()
+            if fault := tls_fault(error, in_handshake=tls is not None and not connected):
+                raise fault from None
+            raise
+        return channel
+
+    def adopt(self, channel: Channel) -> None:
+        """Use this connection for new calls. The former one stays open for the replies to its calls."""
+        if self.channel is not None:
+            self.channel.cancel_probe()
+            self._retire(self.channel)
+        self.channel = channel
 
     def stream(self, path: str, caller: Caller, metadata: Metadata = ()) -> ClientCall:
         """Open a streaming call. The server ends it when it knows no leader, as no events would come then."""
@@ -229,6 +282,11 @@ class Endpoints:
     def _after_fork(self) -> None:
         self.each, self._removed = [self._create(each.address) for each in self.each], []
 
+    @property
+    def sole(self) -> Endpoint | None:
+        """The only endpoint, if its address may lead to several servers: see `spares`."""
+        return self.each[0] if len(self.each) == 1 and self.each[0].address.port else None
+
     def _complete(self, address: Address) -> Address:
         return address if address.tls is not None else address._replace(tls=self._default_tls)
 
@@ -258,7 +316,7 @@ class Endpoints:
             now = loop.time()
             for endpoint in self.each:
                 if not endpoint.connected and endpoint.retry_at <= now:
-                    endpoint.connect(loop)
+                    endpoint.connect(loop, endpoint is self.sole)
             probes = {} if heard_since is None else self._probe(heard_since)
             found = self._pick(avoid, probes, preferred)
             if found is not None:

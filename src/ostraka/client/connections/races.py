@@ -3,7 +3,7 @@
 Users' calls differ too much to compare endpoints by them. So a slow or failed call only starts a *race*: the same probe
 goes to its endpoint and to two others. Endpoints that are much slower than the fastest one lose, and get no calls until
 they keep up in a later race. If all are equally slow, none loses. A client whose calls are fast sends no probes,
-except on a connection with watches that is silent for seconds.
+except on a connection with watches that is silent for seconds. A sole endpoint races against `spares`.
 
 Evidence: tests/client/test_races.py. Reasons: docs/decisions/0062-timeouts-follow-progress.md.
 """
@@ -20,10 +20,11 @@ from ostraka.api import etcd
 from ostraka.api.services import SICK
 from ostraka.client.connections.endpoints import Endpoint, Endpoints
 from ostraka.client.connections.outcomes import error_of, is_retryable
+from ostraka.client.connections.spares import Spares, answers
 from ostraka.transport.http2.errors import Status
 
 if TYPE_CHECKING:
-    from ostraka.client.connections.channel import Metadata
+    from ostraka.client.connections.channel import Channel, Metadata
     from ostraka.transport.http2.client import ClientCall
 
 MEMBER_LIST: Final = "/etcdserverpb.Cluster/MemberList"
@@ -37,9 +38,10 @@ SLOW_RACE_INTERVAL: Final = 4.0  # Seconds between two races if calls were only 
 MAX_PAUSE: Final = 30.0  # Maximum seconds until an avoided endpoint is probed again.
 RACE_TIMEOUT: Final = 5.0  # Seconds for a race without a winner.
 MAX_STREAM_SILENCE: Final = 1.5  # Seconds without data after which a connection with watches is probed.
+MAX_UNSERVED: Final = 1.0  # Seconds without a successful call after which a sole endpoint must show that it serves.
 RIVALS: Final = 2  # The number of endpoints in use that take part in a race.
 
-_SILENT: Final = "other endpoints answer, and this one does not"
+_SILENT: Final = "other servers answer, and this one does not"
 
 
 def slow_after(usual: float) -> float:
@@ -73,6 +75,7 @@ class Races:
 
     def __init__(self, endpoints: Endpoints, start: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]) -> None:
         """`start` runs a task until the client is closed."""
+        self.is_stopped = False  # True from the start of the client's close.
         self._endpoints: Final = endpoints
         self._start: Final = start
         self._usual: Final[dict[str, float]] = {}  # The usual seconds of each method at a fast endpoint.
@@ -83,16 +86,31 @@ class Races:
         self._race: asyncio.Task[None] | None = None
         self._raced_at = float("-inf")
         self._guards: Final[dict[Endpoint, asyncio.Task[None]]] = {}
+        self._spares: Final = Spares(self._move_calls)
+        self._unserved_since = float("inf")  # The start of the first call after the last successful one.
 
     def begin(self, endpoint: Endpoint, path: str, token: Metadata, may_move: bool, now: float) -> Attempt:
         """Watch an attempt until `end`."""
         attempt = Attempt(endpoint, path, now, now + slow_after(self._usual.get(path, 0.0)) + STALL, may_move)
         self._token = token
-        if len(self._endpoints.each) > 1:
-            self._pending[attempt] = None
-            if self._timer is None:
-                self._timer = asyncio.get_running_loop().call_later(CHECK_INTERVAL, self._check)
+        self._pending[attempt] = None
+        if path and now < self._unserved_since:
+            self._unserved_since = now
+        self._check_soon()
         return attempt
+
+    def suspect_sole(self, token: Metadata) -> None:
+        """Treat a refused stream as a failed call, if the next attempt would use the same connection."""
+        if (sole := self._endpoints.sole) is not None:
+            now = asyncio.get_running_loop().time()
+            self._token = token
+            self._unserved_since = min(self._unserved_since, now)
+            sole.avoid(now)
+            self._check_soon()
+
+    def _check_soon(self) -> None:
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(CHECK_INTERVAL, self._check)
 
     def end(self, attempt: Attempt, succeeded: bool, now: float) -> None:
         """Learn from the duration of an attempt."""
@@ -101,6 +119,8 @@ class Races:
         usual = self._usual.get(attempt.path, took if succeeded else 0.0)
         if succeeded:  # The usual time rises slowly, so it stays that of the fast endpoints even if most are slow.
             self._usual[attempt.path] = min(took, usual + (took - usual) / 8)
+            if attempt.path:
+                self._unserved_since = float("inf")
         excess = took - slow_after(usual)
         if excess > 0 and endpoint.kept_up_at < attempt.began:  # Otherwise the call was slow, and not its endpoint.
             self._slow = endpoint
@@ -109,7 +129,7 @@ class Races:
 
     def guard_streams(self, endpoint: Endpoint) -> None:
         """Watch the streams of this endpoint, which is about to get one."""
-        if len(self._endpoints.each) > 1 and (endpoint not in self._guards or self._guards[endpoint].done()):
+        if endpoint not in self._guards or self._guards[endpoint].done():
             self._guards[endpoint] = self._start(self._guard(endpoint))
 
     async def _guard(self, endpoint: Endpoint) -> None:
@@ -136,11 +156,25 @@ class Races:
             if attempt.stalled_at <= now:
                 attempt.stalled_at = now + max(now - attempt.began, MIN_RACE_INTERVAL)  # It may wait for a lock.
                 attempt.endpoint.avoid(now)
-        if now < self._raced_at + MIN_RACE_INTERVAL or self._endpoints.closed:
+        if now < self._raced_at + MIN_RACE_INTERVAL or self.is_stopped:
             return
-        if (self._race is None or self._race.done()) and len(runners := self._runners(now)) > 1:
+        if self._race is not None and not self._race.done():
+            return
+        if (sole := self._endpoints.sole) is not None and sole.is_avoided:
+            self._raced_at = now
+            self._race = self._start(self._run_alone(sole))
+        elif len(runners := self._runners(now)) > 1:
             self._raced_at, self._slow = now, None
             self._race = self._start(self._run(runners))
+
+    async def _run_alone(self, endpoint: Endpoint) -> None:
+        """Replace the connection of a sole endpoint if its server is silent, or can't serve while another one can."""
+        loop = asyncio.get_running_loop()
+        is_good = await self._spares.challenge(endpoint, answers)
+        if is_good and loop.time() >= self._unserved_since + MAX_UNSERVED:
+            is_good = await self._spares.challenge(endpoint, self._serves)
+        if is_good:
+            endpoint.keep_up(loop.time())
 
     def _runners(self, now: float) -> list[Endpoint]:
         """The endpoints for the next race; none if no race is due."""
@@ -195,14 +229,18 @@ class Races:
         if channel.http2.closed:
             return
         round_trips[endpoint] = loop.time() - began
+        if await self._serves(channel):
+            totals[endpoint] = loop.time() - began
+
+    async def _serves(self, channel: Channel) -> bool:
+        """True if the server answers a linearizable read."""
         request = etcd.MemberListRequest(linearizable=True).SerializeToString()
         token = [each for each in self._token if each[0] == "token"]
         outcome = await channel.unary(MEMBER_LIST, request, None, token)
         if SICK in outcome.trailers:
-            return  # A node that runs only part of the time is fast now and then.
+            return False  # A node that runs only part of the time is fast now and then.
         # A refusal that any endpoint would send, such as that of an old token, counts as an answer.
-        if outcome.status == Status.OK or not is_retryable(error_of(endpoint.name, outcome, writes=False)):
-            totals[endpoint] = loop.time() - began
+        return outcome.status == Status.OK or not is_retryable(error_of("", outcome, writes=False))
 
     def _move_calls(self, endpoint: Endpoint) -> None:
         """Give up the streams and repeatable calls of a race's loser, unless their replies may be arriving."""

@@ -16,9 +16,14 @@ from ostraka.transport.tls_acceptor import SHUTDOWN_TIMEOUT
 from ostraka.transport.urls import UNIX, endpoint, server_name
 
 
-async def dial(url: str, credentials: Credentials, make: Callable[[], Protocol]) -> tuple[asyncio.Transport, Protocol]:
-    """Connect to the member at this URL. The caller must still ask `Credentials.find_objection`. Raises OSError."""
-    return await _connect(url, credentials.client_context() if uses_tls(url) else None, make)
+async def dial(
+    url: str, credentials: Credentials, make: Callable[[], Protocol], ip: str = ""
+) -> tuple[asyncio.Transport, Protocol]:
+    """Connect to the member at this URL. The caller must still ask `Credentials.find_objection`. Raises OSError.
+
+    `ip`: the address to use for the URL's host. The certificate must still have the URL's name.
+    """
+    return await _connect(url, credentials.client_context() if uses_tls(url) else None, make, ip)
 
 
 async def show_certificate(url: str, credentials: Credentials, timeout: float) -> None:
@@ -33,7 +38,7 @@ async def show_certificate(url: str, credentials: Credentials, timeout: float) -
 
 
 async def _connect(
-    url: str, context: ssl.SSLContext | None, make: Callable[[], Protocol]
+    url: str, context: ssl.SSLContext | None, make: Callable[[], Protocol], ip: str = ""
 ) -> tuple[asyncio.Transport, Protocol]:
     loop = asyncio.get_running_loop()
     host, port = endpoint(url)
@@ -42,7 +47,7 @@ async def _connect(
         tls = {"ssl": context, "server_hostname": server_name(url), "ssl_shutdown_timeout": SHUTDOWN_TIMEOUT}
     if host.startswith(UNIX):
         return await loop.create_unix_connection(make, host.removeprefix(UNIX), **tls)
-    return await connect_tcp(make, host, port, **tls)
+    return await connect_tcp(make, ip or host, port, **tls)
 
 
 def is_refusal(error: Exception) -> bool:

@@ -10,10 +10,13 @@ from typing import Final
 
 import msgspec
 
+from ostraka.model.ids import NodeId
 from ostraka.transport import wire
 from ostraka.transport.dialing import dial
+from ostraka.transport.staggered import first_connection
 from ostraka.transport.tls import Credentials
 from ostraka.transport.tls_acceptor import explain
+from ostraka.transport.urls import endpoint, ip_address
 from ostraka.transport.wire import Hello, Roster
 
 ANSWER_TIMEOUT: Final = 6.0  # Seconds until the answer. The asked member may have to wait for a leader.
@@ -41,33 +44,32 @@ async def lacks_data(url: str, hello: Hello, credentials: Credentials) -> bool:
     return False
 
 
-async def open_for_client(
-    url: str, hello: wire.ClientHello, credentials: Credentials, protocol: asyncio.Protocol
-) -> asyncio.Transport:
-    """Open a connection on which the node at this URL serves a client. Raises OSError with the reason."""
-    async with _greeted(url, hello, credentials) as (_, _, transport):
-        if transport.is_closing():
-            raise ConnectionAbortedError("it has closed the connection")
-        transport.set_protocol(protocol)  # No input is lost, since the client speaks first.
-        return transport
+async def call_node(node: NodeId, url: str, link_ip: str, hello: Hello, credentials: Credentials) -> asyncio.Transport:
+    """A connection on which this node has accepted the hello. No link comes up. Raises OSError with the reason.
 
+    `link_ip`: the node's address on its link, if it has one. It is tried second, since it may be that of a proxy. But
+    after a node has moved, caches may lead its name to the former address, which another node may have got.
+    """
 
-async def probe(url: str, hello: Hello, credentials: Credentials) -> Hello:
-    """The hello of the node at this URL. No link comes up, since the hello is not confirmed. Raises OSError."""
-    async with _greeted(url, hello, credentials) as (answer, _, transport):
-        transport.close()
-        return answer
+    async def attempt(ip: str) -> asyncio.Transport:
+        async with _greeted(url, hello, credentials, ip) as (answer, _, transport):
+            if answer.member != node:
+                raise ConnectionRefusedError(f"node {answer.member:x} has answered at its peer URL")
+            return transport
+
+    ips = ["", link_ip] if link_ip and not ip_address(endpoint(url)[0]) else [""]
+    return await first_connection(map(attempt, ips), lambda transport: transport.abort())
 
 
 @asynccontextmanager
 async def _greeted(
-    url: str, hello: Hello, credentials: Credentials
+    url: str, hello: Hello, credentials: Credentials, ip: str = ""
 ) -> AsyncIterator[tuple[Hello, asyncio.StreamReader, asyncio.Transport]]:
     """A connection whose peer has accepted this hello, with its answer. An error closes it, and becomes an OSError."""
     reader = asyncio.StreamReader()
     try:
         async with asyncio.timeout(ANSWER_TIMEOUT):
-            transport, _ = await dial(url, credentials, lambda: asyncio.StreamReaderProtocol(reader))
+            transport, _ = await dial(url, credentials, lambda: asyncio.StreamReaderProtocol(reader), ip)
             try:
                 if reason := credentials.find_objection(transport):
                     raise ConnectionRefusedError(reason)

@@ -49,7 +49,7 @@ class KeyProof:
         return self._keys.has_signed(self._peer, self._statement, self._signature) is True
 
     def may_be_probe(self, hello: Hello) -> bool:
-        """True for the first hello of `join_query.probe`, which has no signature, and leads to no link."""
+        """True for the first hello of `TcpNetwork.peer_answers`, which has no signature, and leads to no link."""
         return not self._own_nonce and not self._signature and hello.newest >= VERSION
 
     def refusal(self) -> str:

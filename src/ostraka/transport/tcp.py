@@ -23,7 +23,7 @@ import msgspec
 from ostraka.model.ids import Index, NodeId
 from ostraka.transport import wire
 from ostraka.transport.dialing import dial, is_refusal, show_certificate
-from ostraka.transport.join_query import open_for_client, probe
+from ostraka.transport.join_query import call_node
 from ostraka.transport.network import Channel, Gate, PeerKeys, Receiver, Refusals, TrustedRefusals
 from ostraka.transport.peer_connection import MAX_UNIDENTIFIED, PEER_TIMEOUT, PeerConnection
 from ostraka.transport.peer_network import TellRoster, TunnelOpened
@@ -179,27 +179,33 @@ class TcpNetwork:
         self, node: NodeId, user: str, address: str, protocol: asyncio.Protocol
     ) -> asyncio.Transport:
         """Open a connection on which this node serves a client: see `wire.ClientHello`. Raises OSError."""
-        url = self._url_of(node, self._links.get((node, Channel.CONSENSUS)))
         fields = msgspec.structs.asdict(self.hello)
         fields.update(channel=wire.FOR_CLIENT, user=user, address=address)
-        return await open_for_client(url, wire.ClientHello(**fields), self.credentials, protocol)
+        transport = await self._call_beside(
+            node, self._links.get((node, Channel.CONSENSUS)), wire.ClientHello(**fields)
+        )
+        if transport.is_closing():
+            raise ConnectionAbortedError("it has closed the connection")
+        transport.set_protocol(protocol)  # No input is lost, since the client speaks first.
+        return transport
 
     async def peer_answers(self, link: PeerConnection) -> bool:
         """True if the peer of this link answers on a new connection."""
         try:
-            answer = await probe(self._url_of(link.peer, link), self.hello, self.credentials)
+            transport = await self._call_beside(link.peer, link, self.hello)
         except OSError:
             return False
-        return answer.member == link.peer
+        transport.close()
+        return True
 
-    def _url_of(self, node: NodeId, link: PeerConnection | None) -> str:
-        """The URL for a further connection to a node, beside this link. Raises OSError."""
+    async def _call_beside(self, node: NodeId, link: PeerConnection | None, hello: Hello) -> asyncio.Transport:
+        """Open a further connection to a node, beside this link. Raises OSError."""
         url = self.members.get(node)
         if not url:
             raise ConnectionRefusedError("its address is not known yet")
         url = url if link is not None and not link.has_tls else self._upgraded(url)
         self._check_scheme(url)
-        return url
+        return await call_node(node, url, "" if link is None else link.peer_ip, hello, self.credentials)
 
     def round_trip_times(self) -> dict[NodeId, float]:
         links = [link for (_, channel), link in sorted(self._links.items()) if channel == Channel.CONSENSUS]
@@ -278,7 +284,7 @@ class TcpNetwork:
                     self._distrusted(member, url)
                     await show_certificate(self._upgraded(url), self.credentials, PEER_TIMEOUT)
             except (OSError, TimeoutError, UnicodeError) as error:  # UnicodeError: an invalid host name.
-                self.log_problem(self.members[member], f"cannot reach the member: {error or 'no answer'}")
+                self.log_problem(self.members[member], f"cannot reach the member: {str(error) or 'no answer'}")
                 if is_refusal(error):
                     wait = min(wait, RESTART_RETRY_DELAY)
             await asyncio.sleep(wait)

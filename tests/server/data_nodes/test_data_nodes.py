@@ -22,7 +22,7 @@ from ostraka.server.process.server import Server
 from ostraka.server.rpc import commands
 from ostraka.server.services.cluster import joining
 from ostraka.transport import wire
-from ostraka.transport.join_query import open_for_client
+from ostraka.transport.join_query import call_node
 from ostraka.transport.tls import Credentials
 from tests.certificates import Authority
 from tests.server.forwarded_calls import call, prepare
@@ -157,7 +157,7 @@ async def test_only_a_known_node_may_speak_for_a_client(tmp_path):
             hello = wire.ClientHello(wire.MAGIC, 1, 1, joined.cluster, node, disk, "raft", wire.FOR_CLIENT, "", 99)
             with pytest.raises(ConnectionRefusedError, match=reason):
                 url = member.config.listen_peer_urls[0]
-                await open_for_client(url, hello, Credentials(config.peer_tls), asyncio.Protocol())
+                await call_node(0, url, "", hello, Credentials(config.peer_tls))
 
 
 @in_loop

@@ -324,6 +324,23 @@ def test_an_interrupted_save_is_no_backup_and_is_repeated(old, new, kind, reques
     assert new.run(f"backup restore {place} {ROOT}") == 0 and new.content() == old.saved
 
 
+def test_an_archived_manifest_hides_no_other_backup(s3, saver, monkeypatch, capsys):
+    from botocore.client import BaseClient, ClientError
+
+    def call(client, operation, arguments, original=BaseClient._make_api_call):  # MinIO has no archive.
+        if operation == "GetObject" and "T01" in arguments["Key"]:
+            raise ClientError({"Error": {"Code": "InvalidObjectState"}}, operation)
+        return original(client, operation, arguments)
+
+    saver.save(1, 2)
+    for path in saver.place.glob("*.json"):
+        location_of(s3).create(path.name, path.read_bytes())
+    monkeypatch.setattr(BaseClient, "_make_api_call", call)
+    assert main(["backup", "list", s3, "-o", "json"]) == 0
+    shown = capsys.readouterr()
+    assert "T020000Z" in shown.out and "T010000Z" in shown.err and "retrieve" in shown.err
+
+
 def test_errors_of_s3_name_their_cause(s3, monkeypatch, capsys):
     assert main(["backup", "verify", "s3://missing"]) == 1 and "create the bucket" in capsys.readouterr().err
     monkeypatch.setenv("AWS_MAX_ATTEMPTS", "1")

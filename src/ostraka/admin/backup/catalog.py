@@ -14,7 +14,7 @@ from typing import Final
 from ostraka.admin.backup.verifying import Contents, read_contents
 from ostraka.admin.reporter import LOG, Reporter
 from ostraka.backup.whole.locations import Location, location_of
-from ostraka.backup.whole.manifest import MANIFEST, Manifest, Part, read_manifest, size_and_digest
+from ostraka.backup.whole.manifest import MANIFEST, Manifest, Part, read_manifests, size_and_digest
 from ostraka.backup.whole.series import INCOMPLETE, WHOLE, time_of
 from ostraka.errors import Corruption, Refused, StorageError
 from ostraka.model.printed_ids import UNSIGNED_IDS, read_id
@@ -102,18 +102,13 @@ class Catalog:
         self._text: Final = text.removesuffix(named) or "."
         place = location_of(self._text)
         names = sorted([name for name in place.names() if names_manifest(name) and named in ("", name)])
-        self.backups: Final[list[Backup]] = []
+        found, unreadable = read_manifests(place, names)
+        self.backups: Final[list[Backup]] = [
+            Backup(f"{self._text.rstrip('/')}/{name}", place, found[name]) for name in found
+        ]
         """The readable backups, the oldest first."""
-        self.unreadable: Final[dict[str, StorageError]] = {}
-        """The manifests that are damaged or of a newer release, by their names."""
-        for name in names:
-            try:
-                self.backups.append(Backup(f"{self._text.rstrip('/')}/{name}", place, read_manifest(place, name)))
-            except StorageError as error:
-                self.unreadable[name] = error
-            except OSError:
-                if name in place.names():  # Otherwise a member has just deleted an old backup.
-                    raise
+        self.unreadable: Final[dict[str, StorageError]] = unreadable
+        """The manifests that are damaged, archived, inaccessible or of a newer release, by their names."""
         self.backups.sort(key=lambda each: each.began)
         self._wanted: Final = named or MANIFEST
         self._is_series: Final = not named and any(name != MANIFEST for name in names)
@@ -153,7 +148,7 @@ class Catalog:
                 f"{self._text} has backups of several clusters, such as {chosen._name} and {rival._name}: see "
                 f"`ostraka backup list`, and give {option}the path of a manifest"
             )
-        self._require_readable(chosen.began, min(latest, (before or latest).astimezone()))
+        self._require_readable(chosen, min(latest, (before or latest).astimezone()), reporter)
         if self._is_series or not prefers_manual:  # The chosen one may be much older than the time that was given.
             reporter.say(
                 f"using {Path(chosen.path).name}, which has ended at {chosen._shown_end()}; for another backup, give "
@@ -179,11 +174,15 @@ class Catalog:
             "give --from-cluster ID"
         )
 
-    def _require_readable(self, start: datetime, end: datetime) -> None:
-        """Refuse if a manifest from this period is unreadable: it might be the right one."""
+    def _require_readable(self, chosen: Backup, end: datetime, reporter: Reporter) -> None:
+        """Refuse if an unreadable manifest from before this time might be a better choice."""
+        is_last_resort = chosen.is_empty or chosen.began > end  # Then an older one is better, too.
+        start = "" if is_last_resort else _stamp(chosen.began)
         for name, error in self.unreadable.items():
-            if name == MANIFEST or _stamp(start) < time_of(name.removesuffix(WHOLE)) <= _stamp(end):
+            if name == MANIFEST or start < time_of(name.removesuffix(WHOLE)) <= _stamp(end):
                 raise error
+        if self.unreadable:
+            reporter.warn(f"{len(self.unreadable)} other manifests can't be read: see `ostraka backup list`")
 
     def _report_newer(self, chosen: Backup, own: list[Backup], reporter: Reporter) -> None:
         if chosen._name == MANIFEST and own[-1] is not chosen:

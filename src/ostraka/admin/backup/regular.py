@@ -116,6 +116,8 @@ def save_regular(job: BackupJob) -> str:
     try:
         series = Series(location)
         series.delete_old(name, manifest, job.keep)
+        if series.unreadable:
+            notes.append(f"{len(series.unreadable)} backups stay, since their manifests can't be read")
         if record.shares_disk:
             save.yield_to_data(job.location)
     except OSError as error:
@@ -142,8 +144,7 @@ def restore_lost(job: BackupJob) -> str:
     assert job.flags is not None, "members give their flags"
     warnings = _Warnings()
     catalog, lost = Catalog(job.location), lost_backups(job.location, job.flags)
-    if lost.may_be_more and not catalog.unreadable:  # Only then `choose` can't tell if the newest one is left out.
-        raise NotExecuted(f"a manifest in {job.location} could not be read")
+    catalog.unreadable.update(lost.unreadable)  # A manifest may fail in only one of the two readings.
     catalog.backups[:] = [each for each in catalog.backups if Path(each.path).name in lost.manifests]
     chosen = catalog.choose(reporter=warnings)
     chosen.verify(reporter=warnings)

@@ -35,6 +35,10 @@ _ADVICE: Final = {  # Advice by an error's class or code. For uploads, boto3 has
 }
 
 
+class Archived(OSError):
+    """A file is in a storage class from which it must be retrieved before it can be read."""
+
+
 class Location(Protocol):
     """A folder of files, each of which appears whole or not at all. All methods raise OSError."""
 
@@ -116,7 +120,8 @@ class S3Prefix:
             yield
         except self._errors as error:
             advice = next((f": {text}" for sign, text in _ADVICE.items() if re.search(sign, repr(error))), "")
-            raise OSError(f"s3://{self._bucket}/{self._prefix}: {str(error).rstrip('.')}{advice}") from error
+            kind = Archived if "(InvalidObjectState)" in str(error) else OSError
+            raise kind(f"s3://{self._bucket}/{self._prefix}: {str(error).rstrip('.')}{advice}") from error
 
     def names(self) -> list[str]:
         with self._as_os_errors():

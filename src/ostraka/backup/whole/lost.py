@@ -7,7 +7,7 @@ from typing import NamedTuple
 from msgspec import UNSET
 
 from ostraka.backup.whole.locations import location_of
-from ostraka.backup.whole.manifest import Manifest, read_manifest
+from ostraka.backup.whole.manifest import Manifest, read_manifests
 from ostraka.backup.whole.schedule import ClusterFlags
 from ostraka.backup.whole.series import INCOMPLETE, WHOLE
 from ostraka.errors import StorageError
@@ -17,22 +17,20 @@ class LostBackups(NamedTuple):
     """The regular backups with data that a cluster has saved."""
 
     manifests: dict[str, Manifest]  # By the names of their files, the oldest first.
-    may_be_more: bool  # True if a manifest can't be read.
+    unreadable: dict[str, StorageError]  # These manifests may be the cluster's, too.
 
 
 def lost_backups(text: str, flags: ClusterFlags) -> LostBackups:
     """Search a location for the backups of a cluster with these flags. Raises ConfigurationError, OSError."""
-    location, found, may_be_more = location_of(text), {}, False
-    for name in [each for each in location.names() if each.endswith((WHOLE, INCOMPLETE))]:
-        try:
-            found[name] = read_manifest(location, name)
-        except (StorageError, OSError):  # Another cluster may just have deleted an old backup.
-            may_be_more = may_be_more or name in location.names()
+    location = location_of(text)
+    found, unreadable = read_manifests(
+        location, [each for each in location.names() if each.endswith((WHOLE, INCOMPLETE))]
+    )
     # The id depends on the first members, so a cluster that has grown is known only by its token and its addresses.
     ids = {flags.cluster, *[each.origin.cluster for each in found.values() if each.origin and _has_flags(each, flags)]}
     own = [(name, each) for name, each in found.items() if each.origin and each.origin.cluster in ids]
     own.sort(key=lambda pair: pair[1].began)
-    return LostBackups({name: each for name, each in own if not each.is_empty}, may_be_more)
+    return LostBackups({name: each for name, each in own if not each.is_empty}, unreadable)
 
 
 def _has_flags(manifest: Manifest, flags: ClusterFlags) -> bool:

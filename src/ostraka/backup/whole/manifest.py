@@ -12,8 +12,8 @@ import msgspec
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from ostraka.backup.whole.locations import Location
-from ostraka.errors import Corruption, NewerFormat
+from ostraka.backup.whole.locations import Archived, Location
+from ostraka.errors import Corruption, NewerFormat, StorageError
 from ostraka.text import decode_text
 
 FORMAT: Final = 1
@@ -130,6 +130,22 @@ def read_manifest(location: Location, name: str) -> Manifest:
     if manifest != manifest.sealed():
         raise Corruption(f"{name} was changed or damaged: its SHA-256 is wrong; use another backup")
     return manifest
+
+
+def read_manifests(location: Location, names: list[str]) -> tuple[dict[str, Manifest], dict[str, StorageError]]:
+    """The readable manifests, and the errors of the others. Raises OSError if the whole location fails."""
+    found: dict[str, Manifest] = {}
+    errors: dict[str, StorageError] = {}
+    for name in names:
+        try:
+            found[name] = read_manifest(location, name)
+        except StorageError as error:
+            errors[name] = error
+        except OSError as error:
+            if isinstance(error, Archived) or name in location.names():  # Otherwise a member has just deleted it.
+                errors[name] = StorageError(f"{name}: {error}; or give the path of another manifest")
+                errors[name].__cause__ = error
+    return found, errors
 
 
 def size_and_digest(path: Path) -> tuple[int, str]:

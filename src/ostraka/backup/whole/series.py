@@ -22,7 +22,7 @@ from datetime import datetime
 from typing import Final
 from urllib.parse import quote
 
-from ostraka.backup.whole.locations import Location
+from ostraka.backup.whole.locations import Archived, Location
 from ostraka.backup.whole.manifest import Manifest, Part, read_manifest
 from ostraka.errors import StorageError
 
@@ -53,6 +53,7 @@ class Series:
     def __init__(self, location: Location) -> None:
         self._location: Final = location
         self.files: Final[dict[str, list[str]]] = {}  # By the name of their backup.
+        self.unreadable: Final[set[str]] = set()  # The backups whose manifests were read in vain.
         for match in filter(None, map(_FILE.fullmatch, location.names())):
             self.files.setdefault(match[1] + match[2], []).append(match[0])
 
@@ -60,16 +61,18 @@ class Series:
         """The backups with such a file, the oldest first."""
         return sorted([each for each, files in self.files.items() if each + suffix in files], key=time_of)
 
-    def _manifest(self, backup: str) -> Manifest | None:
+    def _manifest(self, backup: str, ignored: type[OSError] = OSError) -> Manifest | None:
         for name in {backup + WHOLE, backup + INCOMPLETE}.intersection(self.files.get(backup, ())):
-            with suppress(StorageError):
+            with suppress(StorageError, ignored):
                 return read_manifest(self._location, name)
+            self.unreadable.add(backup)
         return None
 
     def ancestors(self, recorded: list[str], heard: Iterable[str]) -> list[str]:
         """The backups of this cluster's past: those of a record, those of other members, and their earlier ones."""
         known = {*recorded, *heard}
-        for manifest in map(self._manifest, known.difference(recorded)):
+        for backup in known.difference(recorded):
+            manifest = self._manifest(backup, Archived)  # A passing error must not cut the line of descent for good.
             known.update((manifest and manifest.earlier) or ())
         return sorted(known.intersection([*self._having(WHOLE), *self._having(INCOMPLETE)]))
 
@@ -86,15 +89,19 @@ class Series:
             self._location.delete(backup + UNFINISHED)
 
     def delete_old(self, name: str, new: Manifest, keep: int) -> None:
-        """Keep this many whole backups among a new one and its ancestors. Incomplete ones never replace those."""
+        """Keep this many whole backups among a new one and its ancestors. Incomplete ones never replace those.
+
+        A backup with an unreadable manifest stays, and does not count.
+        """
         # A later date shows that a clock is wrong, or was. The wrong one may be the present one.
-        own = {each for each in (*(new.earlier or ()), name) if time_of(each) <= time_of(name)}
+        past = {each for each in (*(new.earlier or ()), name) if time_of(each) <= time_of(name)}
+        own = {each: manifest for each in past if (manifest := self._manifest(each)) is not None}
         whole, incomplete = [[each for each in self._having(kind) if each in own] for kind in (WHOLE, INCOMPLETE)]
         oldest = time_of(whole[-keep]) if len(whole) >= keep else ""
         outdated = [each for each in incomplete if time_of(each) < oldest or each in incomplete[:-keep]]
         for backup in whole[:-keep] + outdated:
-            if backup != name and (old := self._manifest(backup)) is not None:
-                self._delete(backup, _replaced_parts(old, new))
+            if backup != name:
+                self._delete(backup, _replaced_parts(own[backup], new))
 
     def size_of(self, own: Iterable[str]) -> int:
         """The bytes of these backups."""

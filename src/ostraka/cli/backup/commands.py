@@ -11,6 +11,7 @@ from rich.filesize import decimal
 
 from ostraka.admin import Backup, Catalog, restore_backup, save_backup
 from ostraka.api import etcd
+from ostraka.backup.whole.locations import Archived
 from ostraka.cli.backup import progress
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import open_client
@@ -56,8 +57,8 @@ def list_backups(arguments: Sequence[str]) -> int:
     rows = [(each._shown_end(), each.cluster, each.size, _state(each), each.path) for each in catalog.backups]
     print_as(options.output or "table", [], columns, rows, [dict(zip(columns, row, strict=True)) for row in rows])
     for name, error in catalog.unreadable.items():
-        TERMINAL.warn(f"{name} can't be read: {error}")
-    return NOT_DONE if catalog.unreadable else DONE
+        TERMINAL.warn(f"{name} can't be read: {error.__cause__ or error}")
+    return DONE if all(isinstance(each.__cause__, Archived) for each in catalog.unreadable.values()) else NOT_DONE
 
 
 def verify(arguments: Sequence[str]) -> int:

@@ -35,7 +35,7 @@ def search(config: ServerConfig) -> LostCluster:
 
     found = lost_backups(str(config.backups.directory), flags_of(config))
     if not found.manifests:
-        return LostCluster(UNKNOWN_TIME if found.may_be_more else 0)
+        return LostCluster(UNKNOWN_TIME if found.unreadable else 0)
     *_, newest = found.manifests.values()
     voters = newest.members.peer_urls if newest.members else []  # Releases before 0.6.0 have saved none.
     founders = {*map(endpoint, config.peer_addresses().values())}

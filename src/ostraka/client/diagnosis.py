@@ -136,10 +136,10 @@ def _of_cluster(client: Client, endpoints: Sequence[str], access: Access) -> Ite
     members: Sequence[Any] = ()
     with contextlib.suppress(OstrakaError):
         members = client.call("/etcdserverpb.Cluster/MemberList", etcd.MemberListRequest(linearizable=False)).members
-    nodes = _ask_nodes(client, members, access)
+    nodes = ask_nodes(client, members, access)
     if not all(each.health.has_leader and all(each.health.links.values()) for each in nodes if each.health):
         time.sleep(SETTLING_TIME + 1)  # Nodes report once a second.
-        nodes = _ask_nodes(client, members, access)
+        nodes = ask_nodes(client, members, access)
     yield from find(nodes)
     with contextlib.suppress(OstrakaError):  # Earlier releases list the problems of placement only here, without kinds.
         listed = client.call("/ostraka.v1.Nodes/List", etcd.NodeListRequest()).findings
@@ -147,7 +147,8 @@ def _of_cluster(client: Client, endpoints: Sequence[str], access: Access) -> Ite
     yield from _clones(endpoints, access) if len(members) == 1 else _closed_ports(members, access.timeout)
 
 
-def _ask_nodes(client: Client, members: Sequence[Any], access: Access) -> list[NodeStatus]:
+def ask_nodes(client: Client, members: Sequence[Any], access: Access) -> list[NodeStatus]:
+    """All nodes. Those that the client's member does not hear are asked directly. Raises OstrakaError."""
     try:
         nodes = list_nodes(client)
     except NotSupported:  # etcd, or an early release.

@@ -3,6 +3,8 @@
 It listens on 127.0.0.1, and serves only paths that begin with a random secret. So other users of the machine and other
 web pages can't use it. A cookie would not do, since browsers send it to all ports of a host. The browser gets no token.
 
+A token needs a majority. So findings, events and charts are read in gRPC, where the certificate is enough.
+
 Evidence: tests/dashboard/test_certificate_login.py.
 """
 
@@ -13,6 +15,7 @@ import secrets
 import sys
 import tempfile
 import threading
+import time
 import webbrowser
 from collections.abc import Sequence
 from contextlib import closing, suppress
@@ -22,17 +25,28 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from ostraka.api import etcd
+from ostraka.api.findings import find
+from ostraka.api.monitoring import CALLERS, EVENTS, LOADS, SAMPLES
 from ostraka.cli.connection import http_context, open_client
 from ostraka.cli.printing import print_result
 from ostraka.cli.request import DONE, NOT_DONE, call_when_ready, command_parser, integer, print_error
 from ostraka.client import Client
-from ostraka.errors import ConfigurationError, OstrakaError, Refused, Unauthenticated
+from ostraka.client.diagnosis import Access, ask_nodes
+from ostraka.errors import ConfigurationError, OstrakaError, Refused, Unavailable
 from ostraka.transport.urls import endpoint
 
 PLACEHOLDER: Final = "certificate"  # The page sends this in place of a token: see `gateway.js`.
 MAX_REQUEST_BYTES: Final = 64 << 20
 READ_TIMEOUT: Final = 60.0  # Seconds. The stream of events is never silent for so long.
+BRIEF_TIMEOUT: Final = 2.0  # Maximum seconds for a step that has an alternative.
+CHOICE_LIFETIME: Final = 2.0  # Seconds after which the endpoint must show again that it answers.
+_FINDINGS: Final = "/ui/findings"
+_MONITORING: Final = {
+    f"/v3/monitoring/{path.rpartition('/')[2].lower()}": path for path in (EVENTS, SAMPLES, LOADS, CALLERS)
+}
 _REQUEST_HEADERS: Final = ("accept", "authorization", "content-type", "grpc-", "ostraka-")
 _HOP_HEADERS: Final = ("connection", "keep-alive", "transfer-encoding")
 
@@ -46,7 +60,11 @@ def dashboard(arguments: Sequence[str]) -> int:
     parser.add_argument("--no-browser", action="store_true", help="only print the URL")
     options = parser.parse_args(arguments)
     try:
-        with open_client(options) as client, Proxy(options, client) as proxy, tempfile.TemporaryDirectory() as private:
+        with (
+            closing(Upstream(options)) as cluster,
+            Proxy(options.port, cluster) as proxy,
+            tempfile.TemporaryDirectory() as private,
+        ):
             warning = "Keep this URL secret, since it has your rights. Ctrl-C ends it."
             print(warning, file=sys.stderr if options.output else sys.stdout)
             print_result(options.output, proxy.url, url=proxy.url)
@@ -65,47 +83,108 @@ def dashboard(arguments: Sequence[str]) -> int:
     return DONE
 
 
-class Proxy(ThreadingHTTPServer):
-    """Passes the browser's requests to the first endpoint that accepts a connection."""
+class Upstream:
+    """The cluster behind the proxy. One endpoint gets all requests while it answers, so that the page has one view."""
 
-    def __init__(self, options: argparse.Namespace, client: Client) -> None:
-        """Log in at the cluster. Raises OstrakaError, OSError."""
-        self._options: Final = options
-        self._client: Final = client
-        self._tls: Final = http_context(options)
-        self.secret: Final = secrets.token_urlsafe(24)
+    def __init__(self, options: argparse.Namespace) -> None:
+        """Raises ConfigurationError."""
         self.token = ""
-        call_when_ready(client, "/etcdserverpb.Auth/AuthStatus", etcd.AuthStatusRequest(), options.timeout)
-        with suppress(Refused, Unauthenticated):  # Without root's certificate, the page asks for a password.
-            self.log_in()
-        super().__init__(("127.0.0.1", options.port), _Request)
-        self.url: Final = (
-            f"http://127.0.0.1:{self.server_port}/{self.secret}/ui/{f'?{PLACEHOLDER}' if self.token else ''}"
-        )
+        self._timeout: Final[float] = options.timeout
+        self._brief_timeout: Final = min(self._timeout, BRIEF_TIMEOUT)
+        self._tls: Final = http_context(options)
+        self._client: Final = open_client(options)
+        self._clients: Final[dict[str, Client]] = {url: open_client(options, [url]) for url in options.endpoints}
+        self._chosen: str = options.endpoints[0]
+        self._chosen_until = 0.0
 
-    def log_in(self) -> None:
-        self.token = self._client.call("/etcdserverpb.Auth/Authenticate", etcd.AuthenticateRequest()).token
+    def close(self) -> None:
+        for client in (self._client, *self._clients.values()):
+            client.close()
+
+    def is_administrator(self) -> bool:
+        """True if the page needs no password. Raises OstrakaError if no node answers, or accepts the client."""
+        try:
+            self._client.call("/etcdserverpb.Auth/AuthStatus", etcd.AuthStatusRequest(), self._brief_timeout)
+            self.log_in(self._brief_timeout)
+        except Refused:
+            raise
+        except OstrakaError:  # There may be no majority.
+            return self._may_read_events()
+        return bool(self.token)
+
+    def _may_read_events(self) -> bool:
+        try:
+            call_when_ready(self._client, EVENTS, etcd.MonitoringRequest(), self._timeout)
+        except Unavailable:
+            raise
+        except OstrakaError:
+            return False
+        return True
+
+    def log_in(self, timeout: float | None = None) -> None:
+        """Get a new token, if users are enabled, and the certificate is root's. Raises OstrakaError."""
+        with suppress(Refused):
+            self.token = self._client.call("/etcdserverpb.Auth/Authenticate", etcd.AuthenticateRequest(), timeout).token
+
+    def monitor(self, path: str) -> object:
+        """The answer for `_FINDINGS`, or for a path in `_MONITORING`. Raises OSError, OstrakaError."""
+        client = self._clients[self._choose()]
+        if path == _FINDINGS:
+            return find(ask_nodes(client, (), Access(lambda: self._tls, self._brief_timeout / 2)))
+        return {"json": client.call(_MONITORING[path], etcd.MonitoringRequest()).json}
 
     def connect(self) -> HTTPConnection:
-        """Connect to the first endpoint that accepts. Raises OSError."""
-        errors = []
-        for url in self._options.endpoints:
-            host, port = endpoint(url if "://" in url else f"http://{url}")
-            if url.startswith("https://"):
-                connection: HTTPConnection = HTTPSConnection(
-                    host, port, timeout=self._options.timeout, context=self._tls
-                )
-            else:
-                connection = HTTPConnection(host, port, timeout=self._options.timeout)
-            try:
-                connection.connect()
-            except OSError as error:
-                connection.close()
-                errors.append(f"{url}: {error}")
-            else:
-                connection.sock.settimeout(READ_TIMEOUT)
-                return connection
-        raise ConnectionError("; ".join(errors))
+        """Connect to the chosen endpoint, or else to another one. Raises OSError."""
+        if time.monotonic() < self._chosen_until:
+            with suppress(OSError):
+                return self._connect(self._chosen, self._brief_timeout, READ_TIMEOUT)
+            self._chosen_until = 0.0
+        return self._connect(self._choose(), self._timeout, READ_TIMEOUT)
+
+    def _choose(self) -> str:
+        """An endpoint that has just answered. A suspended process would still accept connections. Raises OSError."""
+        if time.monotonic() < self._chosen_until:
+            return self._chosen
+        errors = {}
+        for timeout in (self._brief_timeout, self._timeout):
+            for url in dict.fromkeys([self._chosen, *self._clients]):
+                try:
+                    with closing(self._connect(url, timeout, timeout)) as connection:
+                        connection.request("GET", "/livez")
+                        connection.getresponse().close()
+                except (OSError, HTTPException) as error:
+                    errors[url] = f"{url}: {error}"
+                else:
+                    self._chosen = url
+                    self._chosen_until = time.monotonic() + CHOICE_LIFETIME
+                    return url
+        raise ConnectionError("; ".join(errors.values()))
+
+    def _connect(self, url: str, timeout: float, read_timeout: float) -> HTTPConnection:
+        host, port = endpoint(url if "://" in url else f"http://{url}")
+        if url.startswith("https://"):
+            connection: HTTPConnection = HTTPSConnection(host, port, timeout=timeout, context=self._tls)
+        else:
+            connection = HTTPConnection(host, port, timeout=timeout)
+        try:
+            connection.connect()
+        except OSError:
+            connection.close()
+            raise
+        connection.sock.settimeout(read_timeout)
+        return connection
+
+
+class Proxy(ThreadingHTTPServer):
+    """Passes the browser's requests to the cluster."""
+
+    def __init__(self, port: int, upstream: Upstream) -> None:
+        """Log in at the cluster. Raises OstrakaError, OSError."""
+        self.upstream: Final = upstream
+        self.secret: Final = secrets.token_urlsafe(24)
+        query = f"?{PLACEHOLDER}" if upstream.is_administrator() else ""
+        super().__init__(("127.0.0.1", port), _Request)
+        self.url: Final = f"http://127.0.0.1:{self.server_port}/{self.secret}/ui/{query}"
 
 
 class _Request(BaseHTTPRequestHandler):
@@ -124,7 +203,7 @@ class _Request(BaseHTTPRequestHandler):
                 self._pass_on(f"/{path}", self.rfile.read(int(length)))
             except (OSError, HTTPException, OstrakaError) as error:
                 with suppress(OSError):
-                    self.send_error(HTTPStatus.BAD_GATEWAY, explain=str(error))
+                    self._send_json(HTTPStatus.BAD_GATEWAY, {"message": str(error)})
 
     def do_POST(self) -> None:
         self.do_GET()
@@ -133,17 +212,30 @@ class _Request(BaseHTTPRequestHandler):
         headers = {
             name.lower(): text for name, text in self.headers.items() if name.lower().startswith(_REQUEST_HEADERS)
         }
+        upstream = self.server.upstream
         if uses_certificate := headers.get("authorization") == PLACEHOLDER:
-            headers["authorization"] = self.server.token
-        with closing(self.server.connect()) as connection:
+            if path == _FINDINGS or path in _MONITORING:
+                self._send_json(HTTPStatus.OK, upstream.monitor(path))
+                return
+            del headers["authorization"]
+            if upstream.token:
+                headers["authorization"] = upstream.token
+        with closing(upstream.connect()) as connection:
             connection.request(self.command, path, body or None, headers)
             with connection.getresponse() as reply:
                 # An expired token gives one of these statuses, and nothing is executed.
                 if is_repeated or not uses_certificate or reply.status not in (400, 401):
                     self._answer(reply)
                     return
-        self.server.log_in()
+        upstream.log_in()
         self._pass_on(path, body, is_repeated=True)
+
+    def _send_json(self, status: HTTPStatus, content: object) -> None:
+        self.send_response_only(status)
+        self.send_header("content-type", "application/json")
+        self.send_header("cache-control", "no-store")
+        self.end_headers()
+        self.wfile.write(msgspec.json.encode(content))
 
     def _answer(self, reply: HTTPResponse) -> None:
         with suppress(OSError, HTTPException):  # One side has left. It is too late for an error page.

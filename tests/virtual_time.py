@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from ostraka.client import lease
-from ostraka.client.bft import gateway, trusted_members
+from ostraka.client.bft import gateway, maintenance, trusted_members
 from ostraka.client.connections import calls, channel
 from ostraka.model.ids import SECOND
 from ostraka.transport import resolver
@@ -74,7 +74,7 @@ def run(test: Coroutine[Any, Any, None]) -> None:
     """Run a test in a virtual loop, whose time is also that of all clients."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner, pytest.MonkeyPatch.context() as patch:
         loop = runner.get_loop()
-        for module in (calls, channel, trusted_members, gateway):
+        for module in (calls, channel, trusted_members, gateway, maintenance):
             patch.setattr(module, "now", lambda: int(loop.time() * SECOND))
         patch.setattr(lease, "clock", loop.time)
         patch.setattr(resolver, "_shared_lookup", _finished_lookup)

@@ -157,6 +157,7 @@ def check_maintenance(consortium):
         client.compact(client.put("k", "v").revision)
         assert "Finished defragmenting" in etcdctl(endpoint, "defrag")
         etcdctl(endpoint, "endpoint", "health")
+        assert endpoint in etcdctl(endpoint, "endpoint", "status", "--write-out=table")
     with consortium.gateway_of(consortium.bob) as endpoint, Client([endpoint], timeout=DURING_FAULTS) as client:
         assert len(client.members()) == 4
         with pytest.raises(PermissionDenied):

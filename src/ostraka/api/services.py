@@ -83,6 +83,10 @@ DATA_NODE: Final = "ostraka-data-node"
 
 # Kubernetes' cache needs 3.5.13, kubeadm 3.5.24, etcd's client 3.7 needs 3.6, and an upgrade to etcd 3.7 needs 3.6.11.
 SERVER_VERSION: Final = "3.6.11"
+CLUSTER_VERSION: Final = "3.6.0"
+STORAGE_VERSION: Final = CLUSTER_VERSION  # They are the same, since there are no downgrades.
+VERSIONS: Final = {"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION, "storage": STORAGE_VERSION}
+"""The content of the page /version."""
 
 BUILD: Final = "ostraka-build"
 """The metadata at the end of a status reply that names the member's build: `compiled` or `uncompiled`."""

@@ -17,6 +17,7 @@ from ostraka.api import etcd
 from ostraka.api.packing import CANCELED, pack_watch_id
 from ostraka.api.services import METHODS
 from ostraka.client.bft.maintenance import Maintenance
+from ostraka.client.bft.probes import ProbeConnection
 from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.client.bft.quorum_watches import QuorumWatch
 from ostraka.client.bft.recipes import Recipes, parsed
@@ -32,9 +33,11 @@ from ostraka.errors import NotExecuted, OstrakaError, Unauthenticated
 from ostraka.model.ids import SECOND
 from ostraka.model.signing import ATTESTED_BY
 from ostraka.translation.watches import refused_watch, watch_error
+from ostraka.transport.http2 import PREFACE
 from ostraka.transport.http2.client import Outcome
 from ostraka.transport.http2.errors import Status
-from ostraka.transport.http2.server import Router, ServerCall, ServerConnection
+from ostraka.transport.http2.server import Route, Router, ServerCall, ServerConnection
+from ostraka.transport.http2_bridge import Http2Bridge
 from ostraka.transport.tls import Credentials
 from ostraka.transport.tls_acceptor import TlsAcceptor
 
@@ -88,17 +91,20 @@ class Gateway:
         self._check_deadlines(loop)
         self._maintenance.url = f"{'https' if credentials else 'http'}://{f'[{host}]' if ':' in host else host}:{port}"
         if credentials is None:
-            return await loop.create_server(lambda: _Connection(self, self.router), host, port)
+            return await loop.create_server(lambda: _NewConnection(self), host, port)
         sock = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
         sock.setblocking(False)
         return TlsAcceptor(
             loop,
             sock,
             credentials,
-            lambda: _Connection(self, self.router),
+            lambda: _NewConnection(self),
             lambda: _Connection(self, without_tls or Router()),
             lambda caller, problem: log.warning("%s: %s", caller, problem),
         )
+
+    def new_probe(self) -> ProbeConnection:
+        return ProbeConnection(self._calls)
 
     def _check_deadlines(self, loop: asyncio.AbstractEventLoop) -> None:
         """End the expired calls, now and periodically."""
@@ -344,8 +350,27 @@ class _WatchCaller:
             self._watches.created()
 
 
+class _NewConnection(asyncio.Protocol):
+    """A connection before its first bytes, which show the version of HTTP."""
+
+    def __init__(self, gateway: Gateway) -> None:
+        self._gateway: Final = gateway
+        self._transport: asyncio.BaseTransport
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = transport
+
+    def data_received(self, data: bytes) -> None:
+        gateway = self._gateway
+        is_http2 = PREFACE.startswith(data[: len(PREFACE)])
+        protocol = _Connection(gateway, gateway.router) if is_http2 else gateway.new_probe()
+        self._transport.set_protocol(protocol)
+        protocol.connection_made(self._transport)
+        protocol.data_received(data)
+
+
 class _Connection(asyncio.Protocol):
-    """The TCP connection of a client."""
+    """The HTTP/2 connection of a client."""
 
     def __init__(self, gateway: Gateway, router: Router) -> None:
         self._gateway: Final = gateway
@@ -358,6 +383,11 @@ class _Connection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         self._http2 = ServerConnection(self._router, self._write_soon, now())
         self._gateway.connections.add(self._http2)
+        if self._router is self._gateway.router:  # Otherwise the caller lacks TLS.
+            self._http2.plain_route = Route(None, self._begin_probe)
+
+    def _begin_probe(self, call: ServerCall) -> Http2Bridge:
+        return Http2Bridge(call, self._gateway.new_probe(), self._transport)
 
     def data_received(self, data: bytes) -> None:
         self._http2.feed(data, now())

@@ -1,6 +1,7 @@
 """The gateway's handlers for health, status, the member list, alarms and defragmentation.
 
-They describe the cluster as a whole, from one read that f + 1 members confirm. So they have no sizes of files.
+They describe the cluster as a whole, from one read that f + 1 members confirm. Sizes differ between members, so
+the status has the medians of their claims.
 
 Evidence: tests/process/test_pbft_founding.py.
 """
@@ -9,11 +10,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
+from statistics import median_low
 from typing import Any, Final
 
+from google.protobuf.message import DecodeError
+
 from ostraka.api import etcd
-from ostraka.api.services import SERVER_VERSION
+from ostraka.api.services import SERVER_VERSION, STORAGE_VERSION
 from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.client.bft.recipes import parsed, refusal_of
 from ostraka.client.bft.trusted_members import call_member
@@ -28,6 +33,8 @@ from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members
 from ostraka.transport.http2.server import Router, ServerCall
 
+STATUS: Final = "/etcdserverpb.Maintenance/Status"
+SIZES_TIMEOUT: Final = 1.0  # Seconds for which the status waits for a silent member.
 DEFRAGMENT: Final = "/etcdserverpb.Maintenance/Defragment"
 DEFRAGMENT_TIMEOUT: Final = 3600.0  # Seconds, for a call without a deadline.
 
@@ -45,7 +52,7 @@ class Maintenance:
     def register(self, router: Router) -> None:
         handlers: dict[str, Handler] = {
             "/grpc.health.v1.Health/Check": self._health,
-            "/etcdserverpb.Maintenance/Status": self._status,
+            STATUS: self._status,
             "/etcdserverpb.Cluster/MemberList": self._members,
             "/etcdserverpb.Maintenance/Alarm": self._alarm,
             DEFRAGMENT: self._defragment,
@@ -83,10 +90,15 @@ class Maintenance:
         return bytes(kind(status=kind.SERVING).SerializeToString())
 
     async def _status(self, ask: etcd.StatusRequest, timeout: float) -> bytes:
-        found = await self._describe(timeout)
+        found, sizes = await asyncio.gather(self._describe(timeout), self._sizes(min(timeout / 2, SIZES_TIMEOUT)))
         voters = Members(tuple([each.id for each in found.members if not each.learner]))
         response = etcd.StatusResponse(
             version=SERVER_VERSION,
+            storageVersion=STORAGE_VERSION,
+            dbSize=max(median_low(each.dbSize for each in sizes), 1),  # etcdctl divides by it.
+            dbSizeInUse=median_low(each.dbSizeInUse for each in sizes),
+            dbSizeQuota=median_low(each.dbSizeQuota for each in sizes),
+            downgradeInfo=etcd.DowngradeInfo(),
             leader=Configuration(0, 0, voters).primary(found.view),
             raftIndex=found.index,
             raftAppliedIndex=found.index,
@@ -94,6 +106,18 @@ class Maintenance:
             errors=[f"memberID:{member} alarm:{AlarmKind(kind).name} " for kind, member in found.alarms],
         )
         return self._packed(found.revision, response)
+
+    async def _sizes(self, timeout: float) -> list[etcd.StatusResponse]:
+        """The members' own statuses; one with zeros if they are so few that faulty members could choose a median."""
+        calls, found = self._calls, []
+        asked = [
+            call_member(each, STATUS, b"", timeout, calls.sign_call(STATUS, b"", ())) for each in calls.endpoints.each
+        ]
+        for outcome in await asyncio.gather(*asked):
+            if not outcome.status:
+                with suppress(DecodeError):
+                    found.append(etcd.StatusResponse.FromString(outcome.body))
+        return found if len(found) > 2 * calls.faulty else [etcd.StatusResponse()]
 
     async def _members(self, ask: etcd.MemberListRequest, timeout: float) -> bytes:
         """List the members, each with the gateway's URL. With their own URLs, a client would believe a single one."""

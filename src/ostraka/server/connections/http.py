@@ -21,13 +21,12 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
-from ostraka.api.services import KEYSPACE, KEYSPACE_PORT
+from ostraka.api.services import KEYSPACE, KEYSPACE_PORT, VERSIONS
 from ostraka.server.connections.browsers import BrowserRules
 from ostraka.server.connections.eviction import IDLE_SECONDS, ConnectionTable, Use
 from ostraka.server.connections.gateway import JsonGateway, send_error
 from ostraka.server.connections.probe_metrics import ProbeMetrics
 from ostraka.server.connections.probes import Probes
-from ostraka.server.process.version import CLUSTER_VERSION, SERVER_VERSION, STORAGE_VERSION
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.options import port_refusal
 from ostraka.transport.http2.client import Outcome
@@ -86,8 +85,7 @@ class HttpPages:
         return PlainTextResponse(text, status, {"x-content-type-options": "nosniff"})
 
     async def version(self, request: Request) -> Response:
-        versions = {"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION, "storage": STORAGE_VERSION}
-        return JSONResponse(versions)
+        return JSONResponse(VERSIONS)
 
     async def metrics(self, request: Request) -> Response:
         try:

@@ -653,7 +653,7 @@ class GrpcProtocol(asyncio.Protocol):
             self.connection.close(ErrorCode.INADEQUATE_SECURITY, reason)
 
     def _serve_plain(self, call: ServerCall) -> Receiver:
-        from ostraka.server.connections.http2_bridge import Http2Bridge  # A late import saves memory with only gRPC.
+        from ostraka.transport.http2_bridge import Http2Bridge  # A late import saves memory with only gRPC.
 
         return Http2Bridge(call, self._make_plain(), self.transport)
 

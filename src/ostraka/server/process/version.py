@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from ostraka import is_compiled
+from ostraka.api.services import CLUSTER_VERSION as CLUSTER_VERSION
 from ostraka.api.services import SERVER_VERSION as SERVER_VERSION
+from ostraka.api.services import STORAGE_VERSION as STORAGE_VERSION
 
-CLUSTER_VERSION: Final = "3.6.0"
 PREVIOUS_VERSION: Final = "3.5.0"  # The only target that `etcdctl downgrade` accepts.
-STORAGE_VERSION: Final = CLUSTER_VERSION  # They are the same, since there are no downgrades.
 
 BUILD_NAME: Final = "compiled" if is_compiled() else "uncompiled"

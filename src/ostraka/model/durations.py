@@ -1,4 +1,4 @@
-"""Durations as people write them, in Go's notation: `1h5m`, `1.5s` or `100ms`."""
+"""Durations as people write them, in Go's notation: `1h5m`, `1.5s` or `100ms`. We add days: `30d`."""
 
 from __future__ import annotations
 
@@ -8,14 +8,22 @@ from typing import Final
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
 
 MAX_LENGTH: Final = 60  # Maximum length of the text, in characters.
-_UNITS: Final = {"ns": 1, "us": 1_000, "ms": MILLISECOND, "s": SECOND, "m": 60 * SECOND, "h": 3600 * SECOND}
+_UNITS: Final = {
+    "ns": 1,
+    "us": 1_000,
+    "ms": MILLISECOND,
+    "s": SECOND,
+    "m": 60 * SECOND,
+    "h": 3600 * SECOND,
+    "d": 86_400 * SECOND,
+}
 
 
 def parse_duration(text: str) -> Duration:
     """Parse a duration. Raises ValueError with the expected form."""
     if text == "0":
         return 0
-    parts = re.findall(r"(\d+\.?\d*)(ns|us|ms|s|m|h)", text, re.ASCII)
+    parts = re.findall(r"(\d+\.?\d*)(ns|us|ms|s|m|h|d)", text, re.ASCII)
     if not parts or "".join(map("".join, parts)) != text or len(text) > MAX_LENGTH:
         raise ValueError("give a number with its unit, such as 10m or 500ms")
     return sum(int(float(count) * _UNITS[unit]) for count, unit in parts)

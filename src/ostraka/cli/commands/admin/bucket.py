@@ -71,7 +71,7 @@ def _add_settings(parser: argparse.ArgumentParser, replicas: str, quorums: str) 
         ("strict", "if a replica can't be reached, no other member accepts writes for it"),
     ):
         parser.add_argument(f"--{name}", action=argparse.BooleanOptionalAction, help=text)
-    text = "keys expire this long after their last write, such as 30m; 0: never"
+    text = "keys expire this long after their last write, such as 30m or 7d; 0: never"
     parser.add_argument("--ttl", dest="ttl_ms", type=_milliseconds, metavar="DURATION", help=text)
 
 
@@ -118,7 +118,10 @@ def ring(arguments: Sequence[str]) -> int:
         change.add_argument(f"--{name}", type=_member, metavar="ID", help=text)
     parser.add_argument("--domain", default="", help="with --join: its failure domain, such as a rack")
     parser.add_argument("--yes", action="store_true", help="in a terminal, drop a last copy without asking")
+    parser.add_argument("--keep-last-copy", action="store_true", help="refuse a drop that would lose keys; for scripts")
     options = parser.parse_args(arguments)
+    if options.keep_last_copy and not options.drop:
+        parser.error("--keep-last-copy needs --drop")
     if options.domain and not options.join:
         parser.error("--domain needs --join")
     for action in ("join", "leave", "drop"):
@@ -150,6 +153,8 @@ def _confirm_drop(options: argparse.Namespace) -> None:
             f"{', '.join(names)}. A drop loses those keys.",
             file=sys.stderr,
         )
+        if options.keep_last_copy:
+            raise Refused("nothing was dropped: start the member again, or drop it without --keep-last-copy")
         if not (options.yes or is_confirmed("If it can still run, --leave keeps them. Drop it, and lose them?")):
             raise Refused("nothing was dropped")
 

@@ -12,7 +12,8 @@ from ostraka.buckets.operations import Add, ChangeMap, ChangeSet, Delete
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change, Get, Scan, Session
 from ostraka.buckets.serving import pruning
-from ostraka.errors import TooFewReplicas
+from ostraka.buckets.values import types
+from ostraka.errors import Refused, TooFewReplicas
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import SECOND
 
@@ -181,8 +182,72 @@ def test_a_counter_that_begins_again_keeps_its_start_when_marks_are_pruned():
     assert read(cluster)[b"0", COUNTER] == 1
 
 
-def test_rows_keep_few_dependencies_of_a_long_session():
-    cluster = ready(5, replace(bucket(COUNTER, 2, 2, 2), available=True))
+@pytest.mark.parametrize("is_cut_off", [False, True])
+@pytest.mark.parametrize("removes", [False, True])
+def test_an_older_disk_brings_back_no_count_whose_mark_was_pruned(is_cut_off, removes):
+    """Member 3 goes back to before the removal of a counter, and changes that counter, which has begun again."""
+    cluster = ready(3, bucket(ValueType.MAP, 1, 1, 1))
+    for member in (1, 3):
+        change(cluster, member, ChangeMap(((b"0", COUNTER, Add(100)),)))
+    disk = prune_the_first_marks(cluster, ValueType.MAP)
+    change(cluster, 1, ChangeMap(((b"0", COUNTER, Add(5)),)))
+    cluster.run(1)
+    cluster.members[3].restart(disk)
+    if is_cut_off:
+        cluster.divide([1, 2], [3])
+    if removes:
+        change(cluster, 3, ChangeMap((), ((b"0", COUNTER),)))
+    change(cluster, 3, ChangeMap(((b"0", COUNTER, Add(1)),)))
+    cluster.heal()
+    cluster.run(5)
+    assert are_equal(cluster) and len(read(cluster)) == 11
+    assert read(cluster)[b"0", COUNTER] == (1 if removes and not is_cut_off else 6)
+
+
+def test_an_older_disk_brings_back_no_element_whose_mark_was_pruned():
+    cluster = ready(3, bucket(ValueType.REMOVE_WINS_SET, 1, 1, 1))
+    change(cluster, 3, ChangeSet((b"0",)))
+    cluster.members[3].restart(prune_the_first_marks(cluster, ValueType.REMOVE_WINS_SET))
+    cluster.divide([1, 2], [3])
+    assert change(cluster, 3, X).value == (b"0", b"x")
+    cluster.heal()
+    cluster.run(5)
+    assert are_equal(cluster) and b"0" not in read(cluster) and b"x" in read(cluster)
+
+
+def prune_the_first_marks(cluster, kind):
+    """Slide the window until nothing is left of the part "0". Returns a copy of member 3's disk from before."""
+    cluster.run(3)
+    disk = cluster.members[3].copy_disk()
+    for step in range(1, 50):
+        slide(cluster, [1], [step], kind)
+        cluster.run(0.1)
+    assert not list(cluster.members[1].replica.data.row(1, b"key").cell.below((b"0",)))
+    return disk
+
+
+def test_stand_ins_do_not_use_up_the_parts_of_a_value(monkeypatch):
+    monkeypatch.setattr(types, "MAX_ENTRIES", 2)
+    cluster = ready(4, replace(bucket(ValueType.MAP, 2, 2, 2), available=True))
+    home = owners(cluster, b"key")
+    (stand_in,) = set(cluster.members) - set(home)
+    sizes = []
+    for _ in range(4):
+        cluster.divide(home, [stand_in])
+        for _ in range(3):
+            change(cluster, stand_in, ChangeMap(((b"a", COUNTER, Add(1)),)))
+        cluster.heal()
+        cluster.run(4)
+        sizes.append(sum(map(len, rows(cluster, home[0]).values())))
+    assert sizes[-1] - sizes[-2] <= 60, "one actor for each partition of the network, not for each write"
+    both = ChangeMap(((b"a", COUNTER, Add(1)), (b"b", COUNTER, Add(1))))
+    assert change(cluster, home[0], both).value == {(b"a", COUNTER): 13, (b"b", COUNTER): 1}
+    assert isinstance(cluster.ask(home[0], Change(1, b"key", ChangeMap(((b"c", COUNTER, Add(1)),)))), Refused)
+
+
+@pytest.mark.parametrize("available", [False, True])
+def test_rows_keep_few_dependencies_of_a_long_session(available):
+    cluster = ready(5, replace(bucket(COUNTER, 2, 2, 2), available=available))
     session = Session()
     for number in range(200):
         session = change(cluster, 1, Add(1), b"%d" % number, session=session).session
@@ -194,7 +259,8 @@ def test_rows_keep_few_dependencies_of_a_long_session():
 
 
 def test_a_dependency_stays_while_an_owner_lacks_it():
-    cluster = ready(3, replace(bucket(COUNTER, 1, 1, 1), available=True))
+    cluster = ready(3, bucket(COUNTER, 1, 1, 1))
+    cluster.run(5)  # Owners give receipts once they have compared their data.
     cluster.is_lost = lambda each: isinstance(each, Store | Compare) or (isinstance(each, Write) and each.key != b"key")
     session = Session()
     for key in [*(b"%d" % each for each in range(20)), b"key"]:
@@ -205,22 +271,44 @@ def test_a_dependency_stays_while_an_owner_lacks_it():
     assert reader.value == 1 and isinstance(cluster.ask(3, Get(1, b"0", session=reader.session)), TooFewReplicas)
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-@pytest.mark.parametrize("through", [1, 2])
-def test_a_session_misses_no_inherited_write_on_an_older_disk(through, is_older):
-    """It inherits through the same bucket, or through one that prunes. With its present disk, the member serves it."""
-    strict = bucket(COUNTER, 1, 1, 1)
-    cluster = ready(3, strict, replace(strict, number=2, available=True))
-    disk, session = cluster.members[3].copy_disk(), Session()
+def inherit_pruned_writes(cluster, through=1, prefix=b""):
+    """A session that has read one key of the bucket `through`, whose writer had changed 20 keys of bucket 1."""
+    cluster.run(4)
+    session = Session()
     for number in range(20):
-        session = change(cluster, 1, Add(1), b"%d" % number, session=session).session
+        session = change(cluster, 1, Add(1), prefix + b"%d" % number, session=session).session
         cluster.run(0.2)
     cluster.ask(1, Change(through, b"key", Add(1), session=session))
-    inherited = cluster.ask(1, Get(through, b"key", session=Session())).session
+    return cluster.ask(1, Get(through, b"key", session=Session())).session
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+@pytest.mark.parametrize("through", [1, 2])
+@pytest.mark.parametrize("available", [False, True])
+def test_a_session_misses_no_inherited_write_on_an_older_disk(available, through, is_older):
+    """It inherits through the same bucket, or through another one. With its present disk, the member serves it."""
+    first = replace(bucket(COUNTER, 1, 1, 1), available=available)
+    cluster = ready(3, first, replace(first, number=2))
+    disk = cluster.members[3].copy_disk()
+    inherited = inherit_pruned_writes(cluster, through)
+    assert (1, partition_of(b"0")) not in [each[:2] for each in inherited.seen]
     cluster.members[3].restart(disk if is_older else None)
     cluster.divide([1, 2], [3])
     found = cluster.ask(3, Get(1, b"0", session=inherited))
     assert isinstance(found, TooFewReplicas) if is_older else found.value == 1
+    cluster.heal()
+    cluster.run(1.1)
+    assert cluster.ask(3, Get(1, b"0", session=inherited)).value == 1
+
+
+def test_an_older_disk_gives_no_receipt_before_it_has_caught_up():
+    cluster = ready(3, bucket(COUNTER, 1, 1, 1))
+    disk = cluster.members[3].copy_disk()
+    inherited = inherit_pruned_writes(cluster)
+    cluster.lose(Store, Compare)
+    cluster.members[3].restart(disk)
+    inherit_pruned_writes(cluster, prefix=b"later")
+    assert isinstance(cluster.ask(3, Get(1, b"0", session=inherited)), TooFewReplicas)
 
 
 def test_nothing_is_pruned_or_batched_before_all_members_are_upgraded():

@@ -327,6 +327,7 @@ class ClocksRead(Message, frozen=True, tag=29):
 
     number: Count
     clocks: tuple[Context, ...]
+    receipts: dict[Count, Count]  # By bucket. A clock counts only with a receipt: see `serving.receipts`.
 
 
 class Bundle(Message, frozen=True, tag=30):

@@ -75,6 +75,7 @@ class BucketReplica:
         self.durable_hints: Final = DurableHints(self.data.store)
         self.first_unhinted: Final[dict[tuple[Count, int], Instant]] = {}  # See `polls.find_unhinted`.
         self.stable: Final[dict[tuple[Count, int], Context]] = {}  # Writes that all owners have: see `pruning`.
+        self.receipts: Final[dict[Count, Context]] = {}  # By bucket: the owners' receipts for these writes.
         self.asks_clocks = False  # True while it asks the owners for more of these.
         self.stable_marks: Final[dict[tuple[Count, bytes], Context]] = {}  # The same for keys with many marks.
         self.own_messages: Final[deque[Message]] = deque()  # Messages to itself, for the end of the turn.

@@ -13,10 +13,13 @@ from typing import Final
 
 from ostraka.buckets.causality import Context, includes, joined
 from ostraka.buckets.messages import Row
+from ostraka.buckets.placement import PARTITIONS
 from ostraka.buckets.requests import Session
 from ostraka.model.ids import Count
 
 NOTHING_SEEN: Final = Session()
+RECEIPTS: Final = PARTITIONS
+"""The context under this number belongs to no partition. It has a number for each owner: see `serving.receipts`."""
 
 _Contexts = dict[tuple[Count, int], Context]
 

@@ -14,11 +14,12 @@ from ostraka.buckets.background.repair import compare
 from ostraka.buckets.causality import Context, includes, joined
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Session
-from ostraka.buckets.sessions import contexts_of, seen_itself
+from ostraka.buckets.serving.receipts import honours_receipt
+from ostraka.buckets.sessions import RECEIPTS, contexts_of, seen_itself
 from ostraka.buckets.tasks import Task
 from ostraka.errors import OstrakaError, Refused, TooFewReplicas
 from ostraka.model.buckets import Bucket
-from ostraka.model.ids import MILLISECOND, SECOND, Instant
+from ostraka.model.ids import MILLISECOND, SECOND, Count, Instant
 
 MAX_PARTITIONS = 1000
 """The maximum number of partitions that a session has used. Requests of larger sessions are refused."""
@@ -38,17 +39,28 @@ def when_caught_up(replica: BucketReplica, bucket: Bucket, partition: int, sessi
         then(Refused(f"{text}; begin a new session"))
         return
     needed, own, seen = contexts.get(place, {}), seen_itself(contexts, *place), replica.knowledge(*place).seen
-    if includes(seen, needed) or (includes(seen, own) and includes(joined(seen, replica.lost.get(place, {})), needed)):
+    receipt = contexts.get((bucket.number, RECEIPTS), {}).get(replica.id, 0)
+    has_writes = includes(seen, needed) or (
+        includes(seen, own) and includes(joined(seen, replica.lost.get(place, {})), needed)
+    )
+    if has_writes and honours_receipt(replica, bucket, partition, receipt):
         then(None)
     else:
-        replica.tasks.begin(_CatchingUp(replica, bucket, partition, needed, own, then), replica.now)
+        replica.tasks.begin(_CatchingUp(replica, bucket, partition, needed, own, receipt, then), replica.now)
 
 
 class _CatchingUp(Task):
     """Waits until the replica has certain writes, or knows that they are lost."""
 
     def __init__(
-        self, replica: BucketReplica, bucket: Bucket, partition: int, needed: Context, own: Context, then: Then
+        self,
+        replica: BucketReplica,
+        bucket: Bucket,
+        partition: int,
+        needed: Context,
+        own: Context,
+        receipt: Count,
+        then: Then,
     ) -> None:
         """`own`: the part of `needed` that is not inherited."""
         self._replica: Final = replica
@@ -56,6 +68,7 @@ class _CatchingUp(Task):
         self._partition: Final = partition
         self._needed: Final = needed
         self._own: Final = own
+        self._receipt: Final = receipt
         self._then: Final = then
         self._began: Final[Instant] = replica.now
         self._is_unhinted = False  # True if no missing write can be in a durable hint.
@@ -73,7 +86,7 @@ class _CatchingUp(Task):
         # While the ring changes, a later owner may have writes that the earlier ones lack.
         is_settled = self._is_unhinted and not replica.is_ring_changing()
         has_all = is_settled and replica.handover.has_all(bucket, partition, self._unhinted_at)
-        if includes(known.seen, self._needed):
+        if includes(known.seen, self._needed) and honours_receipt(replica, bucket, partition, self._receipt):
             pass
         elif has_all and includes(known.newest(), self._own):
             replica.lost[bucket.number, partition] = self._needed

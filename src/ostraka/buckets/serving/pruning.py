@@ -1,7 +1,6 @@
 """Pruning of a row's metadata once it is *stable*: all owners have the writes that it is about.
 
-- Dependencies (`Row.after`) make a reader's session wait for writes. No owner needs to wait for a stable one,
-  unless it starts from an older copy of its disk. Only buckets with sloppy quorums accept that stale read.
+- Dependencies (`Row.after`) make a reader's session wait for writes. The owners' `receipts` replace the stable ones.
 - Marks of removals defeat or correct concurrent writes. Once a mark is stable, no further one can be concurrent.
 
 Coordinators ask the owners in the background, and use the answers for later writes. So no write waits for this.
@@ -20,7 +19,9 @@ from ostraka.buckets.messages import AskClocks, ClocksRead, ReadDone
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Session
+from ostraka.buckets.serving.receipts import issue_receipt
 from ostraka.buckets.serving.surveys import survey
+from ostraka.buckets.sessions import RECEIPTS, join
 from ostraka.buckets.values import Cell, Delta
 from ostraka.buckets.values.marks import count_marks, needless_marks
 from ostraka.model.buckets import Bucket
@@ -32,24 +33,25 @@ MAX_MARKED_KEYS: Final = 10_000  # Keys whose stable marks are remembered until 
 
 
 def unstable_part(replica: BucketReplica, after: Session) -> Session:
-    """The dependencies without those that are known to be stable."""
+    """The dependencies, with receipts in the place of those that are known to be stable."""
     if len(after.seen) <= MAX_DEPENDENCIES:
         return after
     rest = []
+    pruned: set[Count] = set()  # Buckets.
     for bucket, partition, context in after.seen:
-        stable = replica.stable.get((bucket, partition), {}) if _may_prune(replica, bucket) else {}
+        if bucket in replica.data.deleted:
+            continue
+        stable = replica.stable.get((bucket, partition), {})
         unstable = {actor: last for actor, last in context.items() if last > stable.get(actor, 0)}
-        if unstable and bucket not in replica.data.deleted:
+        if unstable:
             rest.append((bucket, partition, unstable))
-    prunable = [(bucket, partition) for bucket, partition, _ in rest if _may_prune(replica, bucket)]
+        if unstable != context:
+            pruned.add(bucket)
+    prunable = [(bucket, part) for bucket, part, _ in rest if bucket in replica.buckets and part != RECEIPTS]
     if 2 * len(prunable) >= MAX_DEPENDENCIES and replica.is_upgraded and not replica.asks_clocks:
         _ask_clocks(replica, prunable)
-    return Session(tuple(rest))
-
-
-def _may_prune(replica: BucketReplica, bucket: Count) -> bool:
-    """True if rows, in whichever bucket, may omit the stable writes of this one."""
-    return bucket in replica.buckets and replica.buckets[bucket].available
+    receipts = [(bucket, RECEIPTS, replica.receipts.get(bucket, {})) for bucket in sorted(pruned)]
+    return join(Session(tuple(rest)), Session(tuple(receipts)))
 
 
 def _ask_clocks(replica: BucketReplica, partitions: list[tuple[Count, int]]) -> None:
@@ -60,8 +62,12 @@ def _ask_clocks(replica: BucketReplica, partitions: list[tuple[Count, int]]) -> 
     def note(answers: Answers) -> None:
         replica.asks_clocks = False
         for index, place in enumerate(asked):
-            stable = common([answers[node].clocks[index] if node in answers else {} for node in owners[place]])
-            replica.stable[place] = joined(replica.stable.get(place, {}), stable)
+            bucket = place[0]
+            receipts = {node: answers[node].receipts.get(bucket, 0) if node in answers else 0 for node in owners[place]}
+            if all(receipts.values()):
+                stable = common([answers[node].clocks[index] for node in owners[place]])
+                replica.stable[place] = joined(replica.stable.get(place, {}), stable)
+                replica.receipts[bucket] = joined(replica.receipts.get(bucket, {}), receipts)
 
     replica.asks_clocks = True
     nodes = {node for each in asked for node in owners[each]}
@@ -70,7 +76,10 @@ def _ask_clocks(replica: BucketReplica, partitions: list[tuple[Count, int]]) -> 
 
 def on_ask_clocks(replica: BucketReplica, sender: NodeId, message: AskClocks) -> None:
     known = [replica.knowledge(bucket, partition) for bucket, partition in message.partitions]
-    replica.send(sender, ClocksRead(message.number, tuple([dict(each.seen) if each.whole else {} for each in known])))
+    clocks = tuple([dict(each.seen) if each.whole else {} for each in known])
+    buckets = sorted({bucket for bucket, _ in message.partitions if bucket in replica.buckets})
+    receipts = {each: issue_receipt(replica, replica.buckets[each]) for each in buckets}
+    replica.send(sender, ClocksRead(message.number, clocks, receipts))
 
 
 def without_stable_marks(replica: BucketReplica, bucket: Bucket, key: bytes, cell: Cell, delta: Delta) -> Delta:

@@ -17,6 +17,7 @@ the exact bytes.
 | `k`, bucket, partition | `Knowledge` |
 | `m` | the last epoch in which the replica has refused durable hints |
 | `n` | `Numbers`, which each record contains |
+| `o`, bucket | the last receipt that the replica has given |
 | `p`, number | the requests that one turn has remembered, each as its place and `Remembered` |
 | `q`, `r` | the same before 0.6.0: the place of each request by its number, and `Remembered` by its place |
 | `x`, bucket | empty: the bucket was deleted |
@@ -45,6 +46,7 @@ HINT: Final = b"h"
 DURABLE_HINT: Final = b"i"
 HINT_CLOCK: Final = b"j"
 HINTS_REFUSED: Final = b"m"
+RECEIPT: Final = b"o"
 DELETED: Final = b"x"
 _NUMBERS: Final = b"n"
 MAX_KEY_BYTES: Final = 1 << 10

@@ -80,11 +80,15 @@ def change(
 
 
 def _has_too_many_parts(write: Write) -> bool:
-    """True if a write lets its value grow over the limit. Marks don't count, since no client could remove them."""
-    before = [entry for entry in write.cell.entries if entry[2] is not None]
-    kept = [entry for entry in before if entry[:2] not in write.removed]
-    added = [content for content in write.added.values() if content is not None]
-    return len(kept) + len(added) > max(len(before), write.factor * MAX_ENTRIES)
+    """True if a write lets its value grow over the limit.
+
+    Only what a client can remove counts: no marks, and a counter once, however many actors have added to it.
+    """
+    entries = [entry for entry in write.cell.entries if entry[2] is not None]
+    before = {entry[0] for entry in entries}
+    kept = {entry[0] for entry in entries if entry[:2] not in write.removed}
+    added = {place for place, content in write.added.items() if content is not None}
+    return len(kept | added) > max(len(before), write.factor * MAX_ENTRIES)
 
 
 def value(value_type: ValueType, cell: Cell) -> Value:

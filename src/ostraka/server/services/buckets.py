@@ -20,6 +20,7 @@ from ostraka.buckets.causality import Seen
 from ostraka.buckets.placement import PARTITIONS, Placement
 from ostraka.buckets.requests import BucketRequest, Change, Changed, Found, Get, Scan, Scanned, Session
 from ostraka.buckets.ring_changes import drop, join, leave
+from ostraka.buckets.sessions import RECEIPTS
 from ostraka.database.access.users import Caller
 from ostraka.database.cluster.buckets import candidates, not_found, quorum_error
 from ostraka.database.commands import (
@@ -377,7 +378,7 @@ class Buckets:
         session: Session | None = self._sessions.unpack(ask.session, 0, key)
         if session is None:
             return Session() if ask.begin_session else None
-        if not all(number < 1 << 32 and -PARTITIONS <= part < PARTITIONS for number, part, _ in session.seen):
+        if not all(number < 1 << 32 and ~RECEIPTS <= part <= RECEIPTS for number, part, _ in session.seen):
             raise Refused("this session was changed: leave it empty to begin again; nothing was done")
         # Without users, all clients have the same rights. So none of them gains anything from an invented session.
         needs_check = key and self.member.access.enabled and not self._sessions.is_signed(ask.session)

@@ -120,8 +120,6 @@ def ring(arguments: Sequence[str]) -> int:
     parser.add_argument("--yes", action="store_true", help="in a terminal, drop a last copy without asking")
     parser.add_argument("--keep-last-copy", action="store_true", help="refuse a drop that would lose keys; for scripts")
     options = parser.parse_args(arguments)
-    if options.keep_last_copy and not options.drop:
-        parser.error("--keep-last-copy needs --drop")
     if options.domain and not options.join:
         parser.error("--domain needs --join")
     for action in ("join", "leave", "drop"):

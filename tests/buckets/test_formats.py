@@ -23,7 +23,7 @@ encode = msgspec.msgpack.encode
 
 def test_the_placement_of_keys_is_stable():
     """Otherwise, members of different versions would look for a key at different owners."""
-    assert (position_of(b"key"), partition_of(b"key")) == (14878992315609337077, 51)
+    assert (int.from_bytes(position_of(b"key"), "big"), partition_of(b"key")) == (14878992315609337077, 51)
     assert preference([RingMember(each) for each in range(1, 6)], 7) == [3, 5, 2, 1, 4]
 
 

@@ -13,7 +13,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ostraka.buckets.causality import Seen, seen
+from ostraka.buckets.causality import Seen
+from ostraka.buckets.contexts import seen
 from ostraka.buckets.operations import Add, Assign, ChangeMap, ChangeSet, Delete, SetFlag, Transfer
 from ostraka.buckets.values import Cell, applied, change, merge, value
 from ostraka.buckets.values.bounded_counters import rights

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ostraka.buckets.messages import Forward, Write, Written
+from ostraka.buckets.messages import Forward, Read, Write, Written
 from ostraka.buckets.operations import Add, Assign, ChangeSet, Delete
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change, Changed, Get
@@ -559,3 +559,29 @@ def test_a_retry_succeeds_after_its_key_was_removed_from_all_owners():
     cluster.run(15)
     assert cluster.members[2].replica.data.row(1, b"key") is None
     assert isinstance(cluster.ask(2, writing.repeated(deletion, 15 * SECOND)), Changed)
+
+
+def reads_by_receiver(cluster, monkeypatch):
+    """A list that gets the receiver of each further `Read`."""
+    receivers, send = [], cluster.send
+
+    def observed(sender, receiver, data):
+        if isinstance(decode(data), Read):
+            receivers.append(receiver)
+        send(sender, receiver, data)
+
+    monkeypatch.setattr(cluster, "send", observed)
+    return receivers
+
+
+def test_frequent_reads_ask_only_r_owners_until_one_is_silent(monkeypatch):
+    cluster = ready(3, bucket(SET, 2, 2, 2))
+    cluster.ask(1, add(b"x"))
+    asked = reads_by_receiver(cluster, monkeypatch)
+    for _ in range(4):
+        cluster.ask(1, Get(1, b"key"))
+    quickest = asked[-1]
+    assert asked == [2, 3, quickest, quickest, quickest]
+    cluster.divide([1], [quickest], noticed=False)
+    assert cluster.ask(1, Get(1, b"key"), seconds=0.05).value == (b"x",)
+    assert cluster.ask(1, Get(1, b"key"), seconds=0.021).value == (b"x",), "only one read waits for the silent owner"

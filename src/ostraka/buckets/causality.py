@@ -10,7 +10,6 @@ the member has forgotten, and other replicas would delete the forgotten writes.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
 from typing import Annotated, Final
 
 import msgspec
@@ -46,28 +45,4 @@ class Seen(msgspec.Struct, frozen=True, array_like=True):
     earlier: Annotated[tuple[Dot, ...], msgspec.Meta(max_length=MAX_EARLIER_WRITES)] = ()
 
     def contains(self, dot: Dot) -> bool:
-        return dot == self.own or seen(self.context, dot) or dot in self.earlier
-
-
-def seen(context: Mapping[Actor, Count], dot: Dot) -> bool:
-    """True if the context contains this write."""
-    return dot[1] <= context.get(dot[0], 0)
-
-
-def includes(newer: Mapping[Actor, Count], older: Mapping[Actor, Count]) -> bool:
-    """True if `newer` contains all writes in `older`."""
-    return newer == older or all(number <= newer.get(actor, 0) for actor, number in older.items())
-
-
-def common(contexts: Sequence[Context]) -> Context:
-    """The largest context that all of these contain."""
-    return {actor: min([each.get(actor, 0) for each in contexts]) for actor in contexts[0]}
-
-
-def joined(first: Mapping[Actor, Count], second: Mapping[Actor, Count]) -> Context:
-    """The smallest context that contains both."""
-    both = {**first}
-    for actor, number in second.items():
-        if number >= both.get(actor, 0):
-            both[actor] = number
-    return dict(sorted(both.items()))
+        return dot == self.own or dot[1] <= self.context.get(dot[0], 0) or dot in self.earlier

@@ -10,7 +10,8 @@ from ostraka.buckets import messages
 from ostraka.buckets.background import handoff, hints, polls, repair, tombstones
 from ostraka.buckets.background.handover import adopt_ring, continue_deletions, on_configure, on_data_lost
 from ostraka.buckets.background.upkeep import TreeBuilding, Upkeep
-from ostraka.buckets.causality import Actor, includes
+from ostraka.buckets.causality import Actor
+from ostraka.buckets.contexts import includes
 from ostraka.buckets.placement import PARTITIONS
 from ostraka.buckets.records import AnyRecord
 from ostraka.buckets.replica import BucketReplica
@@ -172,15 +173,15 @@ class BucketEngine(BucketReplica):
 
     def _receive(self, sender: NodeId, message: Message) -> None:
         """Handle a request, or pass an answer to its task. Requests are only handled if both have the same ring."""
-        if isinstance(message, messages.Bundle):
+        if type(message) is messages.Bundle:  # Faster than `isinstance`, which asks the metaclass.
             for each in message.messages:
                 self._receive(sender, each)
             return
-        if isinstance(message, messages.NewerRing):
+        if type(message) is messages.NewerRing:
             adopt_ring(self, message.ring, message.buckets)
-        elif isinstance(message, messages.Beat):
+        elif type(message) is messages.Beat:
             self._on_beat(sender, message)
-        elif isinstance(message, messages.Forward):
+        elif type(message) is messages.Forward:
             coordination.on_forward(self, sender, message)
             return
         elif (handler := REQUESTS.get(type(message))) is not None:

@@ -24,15 +24,25 @@ PARTITIONS: Final = 1 << PARTITION_BITS
 """The number of partitions of each bucket. It can never change, because sessions and replicas store partitions."""
 
 
-def position_of(key: bytes) -> int:
-    """The place of a key in its bucket: a 64-bit hash."""
-    return int.from_bytes(blake2b(key, digest_size=8).digest(), "big")
+_EMPTY_HASH: Final = blake2b(digest_size=8)  # A copy is faster than a new one.
+
+
+def short_hash(data: bytes) -> bytes:
+    """A hash of 64 bits."""
+    state = _EMPTY_HASH.copy()
+    state.update(data)
+    return state.digest()
 
 
 @lru_cache(maxsize=16)  # Each request needs it several times.
+def position_of(key: bytes) -> bytes:
+    """The place of a key in its bucket."""
+    return short_hash(key)
+
+
 def partition_of(key: bytes) -> int:
     """The partition of a key, from 0."""
-    return position_of(key) >> (64 - PARTITION_BITS)
+    return position_of(key)[0] >> (8 - PARTITION_BITS)
 
 
 @dataclass
@@ -80,7 +90,7 @@ def preference(members: Iterable[RingMember], partition: int) -> list[NodeId]:
 
 
 def _weight(partition: int, member: NodeId) -> bytes:
-    return blake2b(b"%d %d" % (partition, member), digest_size=8).digest()
+    return short_hash(b"%d %d" % (partition, member))
 
 
 @lru_cache(maxsize=32)

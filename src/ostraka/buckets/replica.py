@@ -115,6 +115,7 @@ class BucketReplica:
         self.placement = Placement(ring)
         self._layouts.clear()
         self._shared.clear()
+        self.peers.quickest.clear()
         self.durable_hints.delivered.clear()
 
     def is_in_ring(self, node: NodeId) -> bool:
@@ -212,7 +213,7 @@ class BucketReplica:
 
         Otherwise, a crash could lose a write that a client has seen, and the next write would get the same number.
         """
-        if self.data.is_saved(bucket, key):
+        if self._pending_save() <= self._saved or self.data.is_saved(bucket, key):
             then()
         else:
             self.when_saved(then)

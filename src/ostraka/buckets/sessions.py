@@ -11,7 +11,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from ostraka.buckets.causality import Context, includes, joined
+from ostraka.buckets.causality import Context
+from ostraka.buckets.contexts import includes, joined
 from ostraka.buckets.messages import Row
 from ostraka.buckets.placement import PARTITIONS
 from ostraka.buckets.requests import Session

@@ -178,27 +178,28 @@ class BucketDriver(Driver):
             self._host.apply_costs.share(self._host.clock.now() - began)
         self.deadline = self.replica.deadline
         for effect in wanted:
-            match effect:
-                case effects.Save():
-                    self._host.log.save(self, effect)
-                    self.unflushed_bytes += sum(map(_size, effect.records))
-                case effects.Send():
-                    self._host.log.send(self, effect)
-                case _:
-                    self._later_effects.append(effect)
+            if type(effect) is effects.Save:  # Faster than `match`.
+                self._host.log.save(self, effect)
+                self.unflushed_bytes += sum(map(_size, effect.records))
+            elif type(effect) is effects.Send:
+                self._host.log.send(self, effect)
+            else:
+                self._later_effects.append(effect)
         self._host.flusher.commit_later(self)
 
     def finish_turn(self) -> None:
         rest, self._later_effects = self._later_effects, []
         for effect in rest:
-            match effect:
-                case Answer(token, reply):
-                    answered = self._answers.pop(token)
-                    answered(*((None, reply) if isinstance(reply, OstrakaError) else (reply, None)))
-                case effects.Discarded():
-                    self._host.metrics.messages_discarded += 1
-                case _:
-                    raise AssertionError(f"not an effect of a bucket replica: {effect}")
+            if isinstance(effect, Answer):  # Faster than `match`.
+                answered = self._answers.pop(effect.token)
+                reply = effect.reply
+                if isinstance(reply, OstrakaError):
+                    answered(None, reply)
+                else:
+                    answered(reply, None)
+            else:
+                assert isinstance(effect, effects.Discarded), f"not an effect of a bucket replica: {effect}"
+                self._host.metrics.messages_discarded += 1
 
     def end(self, failure: StorageError) -> None:
         self.unsent.clear()

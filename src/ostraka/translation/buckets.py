@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.api import etcd
+from ostraka.api.packing import varint
 from ostraka.buckets.operations import Add, AnyOperation, Assign, ChangeMap, ChangeSet, Delete, SetFlag
 from ostraka.errors import Refused
 from ostraka.model.buckets import Bucket, ValueType
@@ -17,6 +18,7 @@ from ostraka.model.ids import MILLISECOND
 COUNTERS: Final = (ValueType.COUNTER, ValueType.GROW_ONLY_COUNTER, ValueType.BOUNDED_COUNTER)
 FLAGS: Final = (ValueType.ENABLE_WINS_FLAG, ValueType.DISABLE_WINS_FLAG)
 SETS: Final = (ValueType.ADD_WINS_SET, ValueType.REMOVE_WINS_SET)
+REGISTERS: Final = (ValueType.MULTI_VALUE_REGISTER, ValueType.LAST_WRITER_WINS_REGISTER)
 
 _VERSION: Final = 1  # The version of the tokens that clients keep.
 _SIGNED_VERSION: Final = 2  # The version of those that end with a signature.
@@ -78,6 +80,21 @@ def value_message(kind: ValueType, value: Any) -> Any:
         ]
         return etcd.BucketValue(type=kind, fields=fields)
     return etcd.BucketValue(type=kind, siblings=[value] if isinstance(value, bytes) else value)
+
+
+def pack_found(kind: ValueType, value: Any, context: bytes, session: bytes) -> bytes:
+    """Pack a `BucketGetResponse` or `BucketChangeResponse` without its header, in the way of `api.packing`."""
+    tokens = _field(3, context) + _field(4, session)
+    if value is None:
+        return tokens
+    if kind not in REGISTERS:
+        return _field(2, value_message(kind, value).SerializeToString()) + tokens
+    siblings = [_field(5, each) for each in ([value] if isinstance(value, bytes) else value)]
+    return _field(2, _field(1, kind.encode()) + b"".join(siblings)) + tokens
+
+
+def _field(number: int, content: bytes) -> bytes:
+    return b"".join((varint(number << 3 | 2), varint(len(content)), content))
 
 
 def bucket_message(bucket: Bucket) -> Any:

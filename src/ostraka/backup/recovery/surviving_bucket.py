@@ -12,7 +12,7 @@ from typing import Any, Final
 from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.backup.recovery.survivors import Survivor
-from ostraka.buckets.causality import includes
+from ostraka.buckets.contexts import includes
 from ostraka.buckets.expiry import is_expired
 from ostraka.buckets.messages import Row
 from ostraka.buckets.placement import PARTITIONS, Placement

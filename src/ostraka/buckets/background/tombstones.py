@@ -15,7 +15,7 @@ from typing import Final
 
 from ostraka.buckets.background.handover import delete_bucket
 from ostraka.buckets.background.polls import Answers, find_unhinted, poll
-from ostraka.buckets.causality import includes, joined
+from ostraka.buckets.contexts import includes, joined
 from ostraka.buckets.messages import AskDeleted, Deleted, Purge
 from ostraka.buckets.placement import PARTITIONS, partition_of
 from ostraka.buckets.replica import BucketReplica

@@ -11,7 +11,8 @@ from typing import Final
 
 from ostraka.buckets.background.polls import find_unhinted
 from ostraka.buckets.background.repair import compare
-from ostraka.buckets.causality import Context, includes, joined
+from ostraka.buckets.causality import Context
+from ostraka.buckets.contexts import includes, joined
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Session
 from ostraka.buckets.serving.receipts import honours_receipt

@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from ostraka.buckets.causality import Seen, includes, joined
+from ostraka.buckets.causality import Seen
+from ostraka.buckets.contexts import includes, joined
 from ostraka.buckets.messages import ReadDone
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica

@@ -6,7 +6,8 @@ from typing import Final
 
 import msgspec
 
-from ostraka.buckets.causality import MAX_EARLIER_WRITES, NUMBER_INTERVAL, Actor, Context, Dot, Seen, joined
+from ostraka.buckets.causality import MAX_EARLIER_WRITES, NUMBER_INTERVAL, Actor, Context, Dot, Seen
+from ostraka.buckets.contexts import joined
 from ostraka.buckets.messages import Origin, Row
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica
@@ -53,13 +54,14 @@ def change_own_row(replica: BucketReplica, bucket: Bucket, request: Change, wall
     assert row is not None, f"write {count} of {actor} does not follow from its own state"
     # A removal may let the row grow a little, by its context and its session.
     stored = StoredDelta(bucket.number, request.key, delta, after)
-    if not data.write(stored, row, 2 * RESTORE_FACTOR if delta.only_removes() else factor):
+    if not data.write(stored, row, factor) and not (
+        delta.only_removes() and data.write(stored, row, 2 * RESTORE_FACTOR)
+    ):
         raise Refused(TOO_LARGE)
     still_needed = unstable_part(replica, row.after)
     # A large row is not worth sending for the few bytes of its dependencies.
-    needs_row = bool(deferred) or len(row.after.seen) - len(still_needed.seen) > MAX_DEPENDENCIES + len(
-        row.cell.entries
-    )
+    needless = len(row.after.seen) - len(still_needed.seen)
+    needs_row = bool(deferred) or needless > MAX_DEPENDENCIES + len(row.cell.entries)
     if needs_row:
         row = new_row(row.cell, still_needed, [*row.deferred, *deferred])
         data.put(bucket.number, request.key, row)

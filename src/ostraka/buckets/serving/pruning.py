@@ -14,7 +14,8 @@ from typing import Final
 import msgspec
 
 from ostraka.buckets.background.polls import Answers, find_unhinted, poll
-from ostraka.buckets.causality import Context, common, joined
+from ostraka.buckets.causality import Context
+from ostraka.buckets.contexts import common, joined
 from ostraka.buckets.messages import AskClocks, ClocksRead, ReadDone
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica

@@ -14,11 +14,15 @@ from ostraka.buckets.tasks import Task, resend_pause
 from ostraka.errors import OstrakaError, TooFewReplicas
 from ostraka.model.buckets import Bucket
 from ostraka.model.events import Message
-from ostraka.model.ids import SECOND, Instant, NodeId
+from ostraka.model.ids import MILLISECOND, SECOND, Instant, NodeId
 
 READ_TIMEOUT: Final = 2 * SECOND
 SLOPPY_TIMEOUT: Final = 1 * SECOND
 """The time after which a request with a sloppy quorum goes on without the members that are silent."""
+RACE_INTERVAL: Final = 200 * MILLISECOND
+"""A read that asks all owners finds the quickest R. For this time, further reads ask only those."""
+HEDGE_DELAY: Final = 25 * MILLISECOND
+"""The time after which such a read asks the other owners, too."""
 
 Reply = Callable[[BucketReply | OstrakaError], None]
 
@@ -39,8 +43,9 @@ class QuorumRead(Task):
         self._reply: Final = reply
         self._waits = waits
         self._is_finished = False
+        self._began: Final[Instant] = replica.now
         self._deadline: Final[Instant] = replica.now + (SLOPPY_TIMEOUT if bucket.available else READ_TIMEOUT)
-        self._sent = 0  # The number of times that the question was sent.
+        self._sent = 0  # The number of times that all owners were asked.
         self._whole: Final[set[NodeId]] = set()  # The owners that have answered with all data of the partition.
         self._partial: Final[set[NodeId]] = set()  # The owners that have answered, but still lack a part of the data.
 
@@ -64,10 +69,22 @@ class QuorumRead(Task):
             self._reply(self._too_few(len(reachable)))
             return
         self.read_own()
-        if not self._is_finished:
+        if self._is_finished:
+            return
+        quickest = self._quickest(owners, reachable)
+        if quickest is None:
             self._sent = 1
-            replica.tasks.begin(self, replica.now + resend_pause(self._sent))
-            self._ask()
+        replica.tasks.begin(self, replica.now + (resend_pause(self._sent) if quickest is None else HEDGE_DELAY))
+        self._ask(quickest)
+
+    def _quickest(self, owners: Owners, reachable: set[NodeId]) -> set[NodeId] | None:
+        """The R owners that have just answered first; None: all must be asked."""
+        race = self._replica.peers.quickest.get(owners.everyone)
+        if race is None or self._waits or owners.before:
+            return None
+        nodes, time = race
+        is_recent = self._replica.now < time + RACE_INTERVAL
+        return nodes if is_recent and len(nodes) == self._count and nodes <= reachable else None
 
     def on_due(self) -> None:
         """Ask the owners that have not answered."""
@@ -80,6 +97,7 @@ class QuorumRead(Task):
             else:
                 self._reply(self._too_few(len(self._whole)))
             return
+        replica.peers.quickest.pop(self._owners().everyone, None)
         self._ask()
         self._sent += 1
         replica.tasks.wake(self, min(replica.now + resend_pause(self._sent), self._deadline))
@@ -92,6 +110,9 @@ class QuorumRead(Task):
         """Count the answer of an owner. `whole`: it has the partition's data."""
         (self._whole if whole else self._partial).add(node)
         if self.is_complete():
+            # Where even the quickest owners need longer than `HEDGE_DELAY`, each read would ask twice.
+            if self._sent and self._replica.now < self._began + HEDGE_DELAY:
+                self._replica.peers.quickest[self._owners().everyone] = self._whole, self._began
             self._is_finished = True
             self._replica.tasks.end(self)
             self.finish()
@@ -99,10 +120,10 @@ class QuorumRead(Task):
     def has_answered(self, node: NodeId) -> bool:
         return node in self._whole or node in self._partial
 
-    def _ask(self) -> None:
+    def _ask(self, only: set[NodeId] | None = None) -> None:
         question = self.question()
         for owner in self._owners().everyone:
-            if not self.has_answered(owner):
+            if not self.has_answered(owner) and (only is None or owner in only):
                 self._replica.send(owner, question)
 
     def _owners(self) -> Owners:

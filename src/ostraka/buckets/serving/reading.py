@@ -58,7 +58,10 @@ class _Reading(QuorumRead):
     def finish(self) -> None:
         """Answer the client, and repair the owners that lack something."""
         self._repair()
-        self._replica.when_readable(self._bucket.number, self._request.key, lambda: self._reply(self._found()))
+        self._replica.when_readable(self._bucket.number, self._request.key, self._answer)
+
+    def _answer(self) -> None:
+        self._reply(self._found())
 
     def _repair(self) -> None:
         """Send the merged row to those that have another one. (DeCandia et al., §5, "read repair")"""

@@ -10,7 +10,8 @@ from collections.abc import Iterable
 from functools import reduce
 from typing import Final
 
-from ostraka.buckets.causality import Seen, joined
+from ostraka.buckets.causality import Seen
+from ostraka.buckets.contexts import joined
 from ostraka.buckets.messages import ReadRows, Row, RowsRead
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Scan, Scanned, Session

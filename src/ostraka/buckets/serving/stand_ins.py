@@ -14,7 +14,8 @@ from functools import partial
 from typing import Final
 
 from ostraka.buckets.background.polls import Answers, poll
-from ostraka.buckets.causality import NUMBER_INTERVAL, Dot, Seen, seen
+from ostraka.buckets.causality import NUMBER_INTERVAL, Dot, Seen
+from ostraka.buckets.contexts import seen
 from ostraka.buckets.messages import KeepHint, ReadDone, ReadHint, Row
 from ostraka.buckets.operations import Delete
 from ostraka.buckets.placement import partition_of

@@ -29,7 +29,6 @@ from ostraka.buckets.sessions import after_seeing, dependencies
 from ostraka.buckets.state.clocks import Knowledge
 from ostraka.buckets.state.data import changed_by
 from ostraka.buckets.state.formats import StoredDelta
-from ostraka.buckets.state.peers import MAX_SKEW
 from ostraka.buckets.state.request_ids import place_of
 from ostraka.buckets.tasks import Task, resend_pause
 from ostraka.buckets.values import Cell, Delta, value
@@ -143,7 +142,7 @@ def _suits_earlier_readers(bucket: Bucket, request: Change, owners: Owners, node
 
 def clock_refusal(replica: BucketReplica, bucket: Bucket) -> OstrakaError | None:
     """The refusal of a change if this member's clock would decide wrongly about the last write."""
-    if bucket.type == ValueType.LAST_WRITER_WINS_REGISTER and abs(skew := replica.peers.skew(replica.now)) > MAX_SKEW:
+    if bucket.type == ValueType.LAST_WRITER_WINS_REGISTER and (skew := replica.peers.skew(replica.now)):
         return Refused(
             f"this member's clock differs by {skew / SECOND:.0f} s from those of the others, and this bucket keeps the "
             "latest write; nothing was written; correct the clock, or ask another member"

@@ -11,7 +11,8 @@ from typing import Final
 
 import msgspec
 
-from ostraka.buckets.causality import Actor, Context, Dot, joined, seen
+from ostraka.buckets.causality import Actor, Context, Dot
+from ostraka.buckets.contexts import joined, seen
 from ostraka.model.ids import Count
 
 MAX_WRITES_AFTER_GAPS: Final = 1000

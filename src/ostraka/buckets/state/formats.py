@@ -32,7 +32,7 @@ class StoredDelta(msgspec.Struct, frozen=True, array_like=True):
     after: Session
 
 
-class Remembered(msgspec.Struct, frozen=True, array_like=True):
+class Remembered(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """A request that a replica remembers."""
 
     dot: Dot | None  # Its write; None: the request was refused, or its write was dropped with its partition.

@@ -12,15 +12,15 @@ partition has a root node.
 
 from __future__ import annotations
 
-from hashlib import blake2b
 from itertools import islice
 from typing import Final
 
-from ostraka.buckets.placement import PARTITION_BITS, PARTITIONS
+from ostraka.buckets.placement import PARTITION_BITS, PARTITIONS, short_hash
 from ostraka.buckets.state.store import MAX_KEY_BYTES, Store, span
 from ostraka.model.ids import Count
 
 CHILD_BITS: Final = 2
+assert 8 % CHILD_BITS == PARTITION_BITS % CHILD_BITS == 0, "the bits of a child must be in one byte"
 MAX_LEAF_ROWS: Final = 16
 MAX_RECENT_CHANGES: Final = 50_000
 """The number of changes after which `RecentChanges` forgets those that it had before them."""
@@ -52,7 +52,7 @@ def rows_of(bucket: Count, node: TreeNode) -> tuple[bytes, bytes]:
 
 def digest(place: bytes, value: bytes) -> int:
     """The 64-bit digest of a row."""
-    return int.from_bytes(blake2b(len(place).to_bytes(4, "big") + place + value, digest_size=8).digest(), "big")
+    return int.from_bytes(short_hash(len(place).to_bytes(4, "big") + place + value), "big")
 
 
 class RecentChanges:
@@ -80,6 +80,22 @@ class RecentChanges:
         return self._places.get(difference) or self._earlier.get(difference)
 
 
+class _Totals:
+    """The digest and the number of the rows below a node."""
+
+    __slots__ = ("children", "rows", "sum")
+
+    def __init__(self) -> None:
+        self.sum = 0  # Only the last 64 bits count.
+        self.rows = 0
+        self.children: list[_Totals] | None = None  # None: the node is a leaf.
+
+
+def _child_of(place: bytes, bits: int) -> int:
+    """The index of the child that has this row, below a node that covers the first `bits` of its position."""
+    return place[5 + bits // 8] >> (8 - CHILD_BITS - bits % 8) & ((1 << CHILD_BITS) - 1)
+
+
 class Tree:
     """The Merkle trees of one bucket's partitions. They are in memory, and rebuilt in steps after a start."""
 
@@ -87,9 +103,7 @@ class Tree:
         self.bucket: Final = bucket
         self._store: Final = store
         self._changes: Final = changes
-        self._sums: Final[dict[TreeNode, int]] = {}
-        self._counts: Final[dict[TreeNode, int]] = {}
-        self._divided: Final[set[TreeNode]] = set()
+        self._nodes: Final = {root_of(each): _Totals() for each in range(PARTITIONS)}
         # The tree has all rows before this place. None: it has all rows.
         self._built: bytes | None = None if is_empty else span(bucket, 0, 0)[0]
 
@@ -121,53 +135,54 @@ class Tree:
         """The digest of a node; 0: it has no rows."""
         if self.is_below_leaf(node):
             return sum(digest(*row) for row in self._store.scan(*rows_of(self.bucket, node))) & _MASK
-        return self._sums.get(node, 0)
+        return self._nodes[node].sum & _MASK
 
     def sums_below(self, node: TreeNode) -> list[int]:
         """The digests of a node's children."""
-        if node in self._divided:
-            return [self._sums[each] for each in children(node)]
-        return [total for total, _ in self._children(node, *rows_of(self.bucket, node))]
+        known = None if self.is_below_leaf(node) else self._nodes[node].children
+        return [each.sum & _MASK for each in known or self._children(node, *rows_of(self.bucket, node))]
 
     def count(self, node: TreeNode) -> int:
         """The number of rows below a node. Below a leaf, it is the leaf's number."""
         while self.is_below_leaf(node):
             node >>= CHILD_BITS
-        return self._counts.get(node, 0)
+        return self._nodes[node].rows
 
     def is_below_leaf(self, node: TreeNode) -> bool:
         """True if a node belongs to a leaf, so that it has few rows, and no digest in memory."""
-        parent = node >> CHILD_BITS
-        return parent >= PARTITIONS and parent not in self._divided
+        return node >= PARTITIONS and node not in self._nodes
 
-    def _children(self, node: TreeNode, start: bytes, stop: bytes) -> list[tuple[int, int]]:
-        """For each child of a node, the digest and the number of its rows in this part of the table."""
-        sums, counts = [0] * (1 << CHILD_BITS), [0] * (1 << CHILD_BITS)
-        shift = 64 - (node.bit_length() - 1 + CHILD_BITS)
+    def _children(self, node: TreeNode, start: bytes, stop: bytes) -> list[_Totals]:
+        """The totals of each child of a node, for the rows in this part of the table."""
+        found = [_Totals() for _ in children(node)]
         for place, value in self._store.scan(start, stop):
-            child = int.from_bytes(place[5:13], "big") >> shift & ((1 << CHILD_BITS) - 1)
-            sums[child] += digest(place, value)
-            counts[child] += 1
-        return [(total & _MASK, rows) for total, rows in zip(sums, counts, strict=True)]
+            child = found[_child_of(place, node.bit_length() - 1)]
+            child.sum += digest(place, value)
+            child.rows += 1
+        return found
 
     def _add(self, place: bytes, change: int, rows: int) -> None:
-        position = int.from_bytes(place[5:13], "big")
         bits = PARTITION_BITS
+        node = root_of(place[5] >> (8 - bits))
+        totals = self._nodes[node]
         while True:
-            node = 1 << bits | position >> (64 - bits)
-            self._sums[node] = (self._sums.get(node, 0) + change) & _MASK
-            self._counts[node] = self._counts.get(node, 0) + rows
-            if node not in self._divided:
-                if self._counts[node] > MAX_LEAF_ROWS and bits + CHILD_BITS <= 64:
-                    self._divide(node)
-                return
+            totals.sum += change
+            totals.rows += rows
+            below = totals.children
+            if below is None:
+                break
+            child = _child_of(place, bits)
+            totals = below[child]
+            node = node << CHILD_BITS | child
             bits += CHILD_BITS
+        if totals.rows > MAX_LEAF_ROWS and bits + CHILD_BITS <= 64:
+            self._divide(node)
 
     def _divide(self, node: TreeNode) -> None:
         """Compute the children of a leaf that has become too large."""
-        self._divided.add(node)
         start, stop = rows_of(self.bucket, node)
         if self._built is not None:
             stop = min(stop, self._built)
-        for child, found in zip(children(node), self._children(node, start, stop), strict=True):
-            self._sums[child], self._counts[child] = found
+        found = self._children(node, start, stop)
+        self._nodes[node].children = found
+        self._nodes.update(zip(children(node), found, strict=True))

@@ -33,6 +33,8 @@ class Peers:
         self.lives: Final[dict[NodeId, Count]] = {}  # The last `Beat.life` of each peer.
         self.windows: Final = defaultdict[NodeId, Window](Window)  # The time that rows take to or from each peer.
         self._forwards: Final[dict[tuple[NodeId, Count], None]] = {}  # The last forwarded requests.
+        # For each set of owners: those that have answered first, and when all were asked. See `quorum_reads`.
+        self.quickest: Final[dict[tuple[NodeId, ...], tuple[set[NodeId], Instant]]] = {}
         self._skews: Final[dict[NodeId, Duration]] = {}
         self._offset: Duration | None = None  # The time of day minus the monotonic clock.
 
@@ -89,8 +91,7 @@ class Peers:
 
     def agreed_time(self, now: Instant) -> int:
         """This member's time of day, or that of most others if the two differ by more than `MAX_SKEW`."""
-        skew = self.skew(now)
-        return self.time_of_day(now) - (skew if abs(skew) > MAX_SKEW else 0)
+        return self.time_of_day(now) - self.skew(now)
 
     def compare_clock(self, node: NodeId, wall_clock: int, now: Instant) -> None:
         """Note the time of day in a message from a peer."""
@@ -98,6 +99,9 @@ class Peers:
             self._skews[node] = wall_clock - self.time_of_day(now)
 
     def skew(self, now: Instant) -> Duration:
-        """The difference between this member's clock and the median clock of all reachable members."""
-        skews = sorted([0, *(skew for node, skew in self._skews.items() if self.is_reachable(node, now))])
-        return -min(skews[len(skews) // 2], skews[(len(skews) - 1) // 2], key=abs)
+        """The difference between this clock and the median of all reachable members; 0 up to `MAX_SKEW`."""
+        if all(-MAX_SKEW <= each <= MAX_SKEW for each in self._skews.values()):
+            return 0
+        skews = sorted([0, *[skew for node, skew in self._skews.items() if self.is_reachable(node, now)]])
+        median: Duration = min(skews[len(skews) // 2], skews[(len(skews) - 1) // 2], key=abs)
+        return -median if abs(median) > MAX_SKEW else 0

@@ -60,7 +60,7 @@ _decode_numbers: Final = msgspec.msgpack.Decoder(Numbers).decode
 @lru_cache(maxsize=16)  # Each request needs it several times.
 def row_key(bucket: Count, key: bytes) -> bytes:
     """The place of a key's row in the table."""
-    return ROW + bucket.to_bytes(4, "big") + position_of(key).to_bytes(8, "big") + key
+    return ROW + bucket.to_bytes(4, "big") + position_of(key) + key
 
 
 def key_in(row: bytes) -> bytes:

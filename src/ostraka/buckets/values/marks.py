@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from ostraka.buckets.causality import Context, Dot, seen
+from ostraka.buckets.causality import Context, Dot
+from ostraka.buckets.contexts import seen
 from ostraka.buckets.values.cells import Cell, Entry, Place
 
 

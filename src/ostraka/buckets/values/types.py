@@ -24,7 +24,8 @@ from ostraka.buckets.operations import (
     Transfer,
 )
 from ostraka.buckets.values import bounded_counters, counters, flags, registers, sets
-from ostraka.buckets.values.cells import Cell, Delta, Entry, Place, exists
+from ostraka.buckets.values.cells import Cell, Delta, Entry, Place
+from ostraka.buckets.values.merging import exists
 from ostraka.buckets.values.write import Write
 from ostraka.errors import Refused
 from ostraka.model.buckets import ValueType

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from typing import Final
 
 from ostraka.buckets.causality import Dot, Seen
@@ -12,17 +11,17 @@ RESTORE_FACTOR: Final = 4
 """The factor by which a restored value may exceed the limits. Merges of concurrent changes exceed them, too."""
 
 
-@dataclass
 class Write:
     """One write of a coordinator."""
 
-    cell: Cell  # The coordinator's state before the write.
-    dot: Dot
-    seen: Seen | None  # The versions that the client has seen; None: it has not read the key.
-    time: int  # The coordinator's hybrid clock.
-    factor: int = 1  # It multiplies the limits of the value.
-    added: dict[Place, Content] = field(default_factory=dict)
-    removed: set[tuple[Place, Dot]] = field(default_factory=set)
+    def __init__(self, cell: Cell, dot: Dot, seen: Seen | None, time: int, factor: int = 1) -> None:
+        self.cell: Final = cell  # The coordinator's state before the write.
+        self.dot: Final = dot
+        self.seen: Final = seen  # The versions that the client has seen; None: it has not read the key.
+        self.time: Final = time  # The coordinator's hybrid clock.
+        self.factor: Final = factor  # It multiplies the limits of the value.
+        self.added: Final[dict[Place, Content]] = {}
+        self.removed: Final[set[tuple[Place, Dot]]] = set()
 
     def add(self, place: Place, content: Content) -> None:
         self.added[place] = content

@@ -53,7 +53,7 @@ from ostraka.server.rpc.commands import read_index_for_root, wait_for_feature
 from ostraka.server.rpc.member import Member, ServedBy
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, CallTimedOut, Pause, Propose, ReadIndex, Result, Steps, Wait
-from ostraka.translation.buckets import Tokens, bucket_message, operation_of, type_named, value_message
+from ostraka.translation.buckets import Tokens, bucket_message, operation_of, pack_found, type_named, value_message
 from ostraka.translation.refusals import TOO_LARGE, Refusal
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.server import ServerCall
@@ -236,7 +236,7 @@ class Buckets:
     def _serve_values(self, make: MakeRequest, pack: PackReply, rpc: Rpc, ask: ValuesRequest) -> Steps[Result]:
         """Pass a request about the values of one bucket to the replica."""
         member, most = self.member, self.member.max_request_bytes
-        if refused := Feature.BUCKETS.engine_refusal(member.group.byzantine):
+        if member.group.byzantine and (refused := Feature.BUCKETS.engine_refusal(byzantine=True)):
             return refused
         if self._announced.is_outdated:
             yield from self._update_permissions()
@@ -396,13 +396,8 @@ class Buckets:
         return b"" if session is None else self._sessions.pack(session, 0, self._session_key())
 
     def _found(self, bucket: Bucket, reply: Found | Changed) -> bytes:
-        # Both responses have the same fields.
-        response = etcd.BucketGetResponse(
-            value=value_message(bucket.type, reply.value),
-            context=self._contexts.pack(reply.seen, bucket.number),
-            session=self._session_token(reply.session),
-        )
-        return bytes(response.SerializeToString())
+        context = self._contexts.pack(reply.seen, bucket.number)
+        return pack_found(bucket.type, reply.value, context, self._session_token(reply.session))
 
     def _scanned(self, bucket: Bucket, reply: Scanned) -> bytes:
         pairs = [

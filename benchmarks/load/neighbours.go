@@ -26,6 +26,8 @@ const (
 	carefulTimeout  = 5 * time.Second
 	carefulTTL      = 5 // Seconds.
 	carelessTimeout = 2 * time.Second
+
+	carelessRequests = 2000 // The number of different ones.
 )
 
 type carefulReport struct {
@@ -99,8 +101,12 @@ func careful(endpoints []string, work workload) (result carefulReport, err error
 	return result, nil
 }
 
-// undecoded drops replies, so that the careless program leaves the CPU to the servers.
+// undecoded sends prepared bytes and drops replies, so that the careless program leaves the CPU to the servers.
 type undecoded struct{ encoding.CodecV2 }
+
+func (undecoded) Marshal(request any) (mem.BufferSlice, error) {
+	return mem.BufferSlice{mem.SliceBuffer(request.([]byte))}, nil
+}
 
 func (undecoded) Unmarshal(mem.BufferSlice, any) error { return nil }
 
@@ -143,13 +149,24 @@ func careless(endpoints []string, name string, rate float64, work workload) (car
 		return carelessReport{}, err
 	}
 	options := []grpc.CallOption{grpc.ForceCodecV2(undecoded{encoding.GetCodecV2("proto")}), grpc.MaxCallRecvMsgSize(1 << 30)}
+	var method string
+	requests := make([][]byte, carelessRequests)
+	for n := range requests {
+		var request any
+		method, request = carelessRequest(name, work)
+		encoded, err := encoding.GetCodecV2("proto").Marshal(request)
+		if err != nil {
+			return carelessReport{}, err
+		}
+		requests[n] = encoded.Materialize()
+	}
 	var sent, completed atomic.Int64
 	var mutex sync.Mutex
 	failures := map[string]int{}
 	send := func(n int) {
 		ctx, cancel := context.WithTimeout(work.context(), carelessTimeout)
 		defer cancel()
-		method, request := carelessRequest(name, work)
+		request := requests[rand.IntN(len(requests))]
 		sent.Add(1)
 		err := clients[n%len(clients)].ActiveConnection().Invoke(ctx, "/etcdserverpb.KV/"+method, request, nil, options...)
 		if err == nil {

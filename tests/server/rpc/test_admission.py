@@ -223,3 +223,24 @@ def test_scanning_writes_that_fit_are_not_refused_beside_a_light_caller(world, b
         assert successes(puts) >= len(puts) - 4
     world.run(3 * SECOND // 2)
     assert successes(calls[may_fail:]) == len(calls) - may_fail
+
+
+def test_a_flood_of_cheap_writes_gets_larger_batches_only_after_it_has_waited(world):
+    """Each round of consensus has a fixed cost, so a small window alone would complete a part of these calls."""
+    caller, bystander, batches = world.connect("a"), world.connect("b"), []
+    ask = etcd.TxnRequest(success=[{"request_put": SET}, {"request_range": {"key": b"k999", "range_end": b"l"}}])
+    for _ in range(10):
+        world.send(caller, TXN, ask)
+        world.run(MILLISECOND)
+    flow = caller.server.flows.last
+    flow.charge(5 * SCAN_TIME, world.clock.time)
+    world.send(bystander, RANGE, GET)
+    calls = [world.send(caller, TXN, ask, SECOND) for _ in range(700)]
+    for _ in range(SECOND // SCAN_TIME):
+        batches.append(len(world.engine.proposed))
+        world.engine.decide()
+        for _ in range(SCAN_TIME // MILLISECOND):
+            world.clock.pass_time(MILLISECOND)
+        flow.charge(SCAN_TIME, world.clock.time)
+    caller.deliver()
+    assert successes(calls) == len(calls) and batches[0] <= 10 and 50 < max(batches) < 200

@@ -11,6 +11,7 @@ from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
 from ostraka.node.scheduling.accounts import LIGHT_LOAD, Load
 
 CHEAP_WRITE_TIME: Final[Duration] = MILLISECOND // 8
+BUSY_LOAD: Final[Duration] = 3 * LIGHT_LOAD  # An eighth of the time.
 LONG_REST_FACTOR: Final = 4
 """A bystander waits while the leader applies a write, and again while its own member does. After a rest of this
 multiple of the write's time, most of its calls meet neither."""
@@ -35,7 +36,7 @@ class ApplyCosts:
 
     def is_busy(self, now: Instant) -> bool:
         """True if applying takes over an eighth of the time. The rest of a write's work takes several times as long."""
-        return self._load.at(now) > 3 * LIGHT_LOAD
+        return self._load.at(now) > BUSY_LOAD
 
     def note_entry(self, took: Duration, requests: int, now: Instant) -> None:
         self._load.value = self._load.at(now) + took

@@ -77,7 +77,7 @@ class Gate:
     def admitted(self, applicant: Applicant, now: Instant) -> None:
         """Called before an applicant gets its seat."""
 
-    def finished(self, since: Instant) -> None:
+    def finished(self, account: Account, since: Instant) -> None:
         """Called when a call has got its answer on a seat that it had since this time."""
 
     def advanced(self) -> None:
@@ -129,7 +129,9 @@ class Gate:
         if not self.used_by[account]:
             del self.used_by[account]
         if not call.cancelled:
-            self.finished(since)
+            self.finished(account, since)
+        elif call.deadline is not None and account.waiting:
+            self.count_losses(account, 2)  # It has counted as admitted. It may have waited in its client before.
         if self.queue.size:
             self._admit_soon()
             if not is_light:

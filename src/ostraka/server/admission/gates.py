@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from ostraka.model.engine import Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
-from ostraka.node.scheduling.accounts import CAP_BURST, Flow
-from ostraka.node.scheduling.apply_costs import CHEAP_WRITE_TIME, LONG_REST_FACTOR
+from ostraka.node.scheduling.accounts import CAP_BURST, Account, Flow
+from ostraka.node.scheduling.apply_costs import BUSY_LOAD, CHEAP_WRITE_TIME, LONG_REST_FACTOR
 from ostraka.node.scheduling.scheduler import BYSTANDER_MEMORY, CHEAP_CALL_TIME, LONG_TURN_TIME, MAX_STREAK
 from ostraka.server.admission.gate import CHECK_INTERVAL, Applicant, Gate
 from ostraka.server.rpc.backpressure import has_unread_reply
@@ -34,6 +34,8 @@ UNKNOWN_WRITE_TIME: Final[Duration] = MILLISECOND // 2  # The least estimate for
 MAX_SCAN_REQUEST_BYTES: Final = 2 << 10  # A costly write up to this size scans a range, instead of bringing data.
 ESTIMATE_LIFETIME: Final[Duration] = SECOND
 MAX_REST: Final[Duration] = SECOND  # A write may seem long because the whole process stood still.
+WINDOW_GROWTH_DIVISOR: Final = 16  # A window grows by this part of the time for which its next write has waited.
+MAX_WINDOW_GROWTH: Final[Duration] = 32 * MILLISECOND
 MAX_WRITE_BACKLOG: Final[Duration] = 200 * MILLISECOND  # The estimated time of all costly writes in progress.
 
 
@@ -129,7 +131,8 @@ class CostlyWrites(Gate):
         flow, now = rpc.flow, self.host.clock.now()
         rpc.may_be_costly = True
         flow.write_bytes, flow.write_arrived = rpc.size, now
-        if _estimate(flow, now) < CHEAP_WRITE_TIME and not (flow.has_input or flow.waiting):
+        is_flood = flow.has_input or flow.waiting or (self._is_busy(flow.account, now) and self._has_bystander(now))
+        if _estimate(flow, now) < CHEAP_WRITE_TIME and not is_flood:
             return True
         applicant = Applicant(rpc.call, flow, begin, rpc.refuse_for_shortage)
         applicant.request_bytes = rpc.size
@@ -152,11 +155,10 @@ class CostlyWrites(Gate):
         is_guess = not measured or now - measured > ESTIMATE_LIFETIME
         if costs.backlogs or (is_guess and own > estimate):
             return False
-        has_bystander = self.host.scheduler.has_bystander(now) or now - costs.foreign_write_at < BYSTANDER_MEMORY
-        if not has_bystander or (applicant.is_light and flow.account.is_light(now)):
+        is_light = applicant.is_light and flow.account.is_light(now)
+        if is_light or not self._has_bystander(now):
             return self._free_at <= now + LONG_TURN_TIME
-        # Other members admit writes, too. More than a round trip's work would only wait, in front of the bystander.
-        if own > max(self._round_trip // 2, estimate, MILLISECOND) and costs.is_busy(now):
+        if own and own + estimate > self._window(applicant, now) and self._is_busy(flow.account, now):
             return False
         rest = costs.costly_time // 4
         if _is_long_scan(applicant, estimate) and self.queue.size > 0 and now - self.crowded_since > SECOND:
@@ -164,15 +166,33 @@ class CostlyWrites(Gate):
             rest = LONG_REST_FACTOR * costs.costly_burst if self.is_overloaded(flow.account) else 0
         return max(self._free_at, costs.costly_ended + min(rest, MAX_REST)) <= now
 
-    def finished(self, since: Instant) -> None:
+    def _window(self, applicant: Applicant, now: Instant) -> Duration:
+        """The estimated time of the writes that a caller may have in progress beside a bystander.
+
+        More than a round trip's work waits in front of the bystander, but gives larger and so cheaper batches. So the
+        window grows with the queue, before calls fail. If most of them fail anyway, it grows less.
+        """
+        waited = now - applicant.arrived if applicant.arrived else 0
+        most = MAX_WINDOW_GROWTH // (4 if self.is_overloaded(applicant.flow.account) else 1)
+        return max(self._round_trip // 2, MILLISECOND) + min(waited // WINDOW_GROWTH_DIVISOR, most)
+
+    def _has_bystander(self, now: Instant) -> bool:
+        return self.host.scheduler.has_bystander(now) or now - self.host.apply_costs.foreign_write_at < BYSTANDER_MEMORY
+
+    def _is_busy(self, account: Account, now: Instant) -> bool:
+        """False if the writes in progress mostly wait for something else, such as a lock or a distant member."""
+        return self.host.apply_costs.is_busy(now) or account.load.at(now) > BUSY_LOAD
+
+    def finished(self, account: Account, since: Instant) -> None:
         now = self.host.clock.now()
         if not self._round_trip or now - since < self._round_trip:
             self._round_trip = now - since
-        elif not self.host.apply_costs.is_busy(now):
+        elif not (self.used or self._is_busy(account, now)):
             self._round_trip += min(now - since - self._round_trip, self._round_trip) // 8
 
     def admitted(self, applicant: Applicant, now: Instant) -> None:
-        applicant.size = estimate = _estimate(applicant.flow, now)
+        estimate = _estimate(applicant.flow, now)
+        applicant.size = max(estimate, CHEAP_WRITE_TIME)  # The estimate lacks the time for parsing and answering.
         self._free_at = max(self._free_at, now - CHECK_INTERVAL) + estimate
         if _is_long_scan(applicant, estimate):
             # The calls that a rest has displaced don't count. Otherwise, rests would keep their caller overloaded.

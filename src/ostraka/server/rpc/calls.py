@@ -238,8 +238,9 @@ def refuse(call: Call, tally: Tally, refusal: Refusal, detail: str = "", error: 
 
 def _as_trailer(text: str) -> str:
     """A text that may quote a client, in printable ASCII with Python's escapes."""
-    escaped = "".join([each if " " <= each <= "~" else ascii(each)[1:-1] for each in text[:MAX_DETAIL_LENGTH]])
-    return escaped[:MAX_DETAIL_LENGTH].strip()
+    if not (text.isascii() and text.isprintable()):
+        text = "".join([each if " " <= each <= "~" else ascii(each)[1:-1] for each in text[:MAX_DETAIL_LENGTH]])
+    return text[:MAX_DETAIL_LENGTH].strip()
 
 
 def abort_all(calls: list[ServerCall], error: Exception) -> None:

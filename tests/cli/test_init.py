@@ -7,6 +7,7 @@ import pytest
 
 from ostraka.cli.__main__ import main
 from ostraka.cli.init.certificates import read_certificate
+from ostraka.cli.init.settings_file import SettingsFile
 from ostraka.cli.request import command_parser
 from ostraka.cli.serve.command import configure
 from ostraka.client import AsyncClient
@@ -123,6 +124,58 @@ def test_a_moved_node_has_its_new_address_everywhere():
     assert not warnings and config.initial_cluster["n3"] == config.initial_advertise_peer_urls == ("https://db4:2480",)
     assert AsyncClient(config=ADMIN).endpoints[::2] == ["https://db1.example:2379", "https://db4:2479"]
     assert main(["init", "--move", "admin", "--to", "db4"]) == 2
+
+
+EDITED = """# Rack 7, für Zürich: https://10.0.0.1:2379
+advertise-client-urls: {}
+"listen-client-urls" : https://HOST:2379,http://127.0.0.1:2381  # For probes.
+initial-advertise-peer-urls: &peer https://HOST:2380
+listen-peer-urls: *peer
+initial-cluster: 'n1=https://HOST:2380,n2=https://10.0.0.1:23800'
+"""
+
+
+@pytest.mark.parametrize(("encoding", "newline"), [("utf-8", "\n"), ("utf-8-sig", "\r\n")])
+@pytest.mark.parametrize(
+    "urls",
+    [
+        '"https://HOST:2379"  # Quoted.',
+        "https://localhost:2379,https://HOST:2379,https://HOST:4001",
+        "[https://db.example:2379, 'https://HOST:2379']",
+        "\n  # The first.\n  - https://HOST:2379\n  - unix://socket",
+        ">-  # Folded.\n  https://HOST:2379\n",
+    ],
+)
+def test_a_move_changes_only_the_address(urls, encoding, newline, capsys):
+    def files(host):
+        texts = {"cluster/n1/ostraka.yaml": EDITED.format(urls), ADMIN: f"endpoints: {urls}\n"}
+        return {
+            Path(at): text.replace("HOST", host).replace("\n", newline).encode(encoding) for at, text in texts.items()
+        }
+
+    for path, content in files("10.0.0.1").items():
+        path.write_bytes(content)
+    assert main(["init", "--move", "n1", "--to", "10.0.0.7"]) == 0
+    assert files("10.0.0.7").items() <= contents().items()
+    assert "keeps http://127.0.0.1:2381" in capsys.readouterr().out
+    assert main(["init", "--move", "n1", "--to", "[fd00::7]:3000"]) == 0
+    assert "https://[fd00::7]:3000" in defaults(ADMIN)["endpoints"].split(",")
+
+
+@pytest.mark.parametrize(
+    ("urls", "error"), [("https://HOST:2379", "alias"), ("[", "invalid YAML"), ("https://HOST", "no https://")]
+)
+def test_a_refused_move_changes_nothing(urls, error, capsys):
+    Path("cluster/n1/ostraka.yaml").write_bytes(EDITED.format(urls).replace("HOST", "10.0.0.1").encode())
+    before = contents()
+    assert main(["init", "--move", "n1", "--to", "db7"]) == 2 and contents() == before
+    assert error in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("old", "new"), [("'a:1,gone:1'", "'a:1,b:1'"), ("[a:1, own:1]", "[a:1, own:1,b:1]")])
+def test_a_new_member_is_added_to_edited_endpoints(old, new):
+    Path(ADMIN).write_text(f"endpoints: {old} # Ours.")
+    assert SettingsFile(Path(ADMIN)).with_items("endpoints", ["a:1", "b:1"]) == f"endpoints: {new} # Ours.".encode()
 
 
 @pytest.mark.parametrize("wrong", ["0.0.0.0", "https://db1", "db1:65535", "db1:0", "a,b", "bü", "[1:2]", ""])

@@ -215,6 +215,8 @@ def undo(manual):
 
 
 def change_keys(manual):
+    manual.run("init: init --rotate-key", ("shop", "ann"))
+    manual.run("init: init --finish-rotation", ("shop", "ann"))
     manual.run("init: init --replace-key", ("shop", "ann"))
     manual.run("init: init --revoke", ("shop", "ann"))
 

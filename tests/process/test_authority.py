@@ -2,9 +2,11 @@
 
 import io
 import shutil
+import ssl
 import time
 from contextlib import closing
 from datetime import timedelta
+from http.client import HTTPSConnection
 from pathlib import Path
 
 import pytest
@@ -92,6 +94,63 @@ def test_a_leaked_key_never_works_again(nodes):
     init(f"{address()} --dir other")  # The revocations of one CA don't affect the keys of another one.
     nodes.start("other/n1")
     assert run("backup restore later", "other") == 0 and is_served("other/n1", "admin")
+
+
+def https(node, user):
+    context = ssl.create_default_context(cafile="cluster/admin/ca.crt")
+    context.load_cert_chain(f"cluster/{user}/client.crt", f"cluster/{user}/client.key")
+    return closing(HTTPSConnection(url_of(node).removeprefix("https://"), context=context))
+
+
+def put_status(connection, token):
+    connection.request("POST", "/v3/kv/put", '{"key": "YQ=="}', {"authorization": token})
+    with connection.getresponse() as reply:
+        reply.read()
+        return reply.status
+
+
+def token_of_root(node):
+    with client_at(node, timeout=WHILE_STARTING) as client:
+        return client.call("/etcdserverpb.Auth/Authenticate", etcd.AuthenticateRequest()).token
+
+
+def test_a_rotation_has_an_overlap_and_ends_the_old_key_with_its_tokens(nodes, capsys):
+    nodes.start(N1)
+    init(f"--add-data-node {address()}")
+    nodes.start(D1)
+    init("--add-user shop --prefix /shop/")
+    assert main(["init", "--finish-rotation=shop"]) == main(["init", "--rotate-key=shpo"]) == 2
+    shutil.copytree("cluster", "old")
+    init("--rotate-key shop")
+    init("--renew")
+    assert all(is_served(node, user) for node in (N1, D1) for user in ("shop", "old/shop"))
+    assert main(["init", "--finish-rotation=shop", "--dir=old"]) == 2  # That folder lacks the new key.
+    with client_at(D1, "old/shop", timeout=WHILE_STARTING) as old:
+        until(lambda: old.get("/shop/a") or doctor_says("shop still uses an old key", N1, capsys), "the finding")
+    for _ in range(2):
+        init("--finish-rotation shop")
+    until(lambda: is_revoked(N1, "old/shop") and is_revoked(D1, "old/shop"), "the old key is refused")
+    assert is_served(N1, "shop") and is_served(D1, "shop")
+    init("--rotate-key shop")
+    init("--revoke shop --dir old")  # It learns of the rotation from the cluster, even in the same second.
+    assert is_revoked(N1, "shop")
+
+    token = token_of_root(D1)
+    with https(N1, "admin") as kept_open:
+        init("--rotate-key root")
+        assert put_status(kept_open, token) == 200
+        init("--finish-rotation root")
+        with pytest.raises(OSError):
+            put_status(kept_open, token_of_root(N1))
+    with https(D1, "admin") as connection:
+        assert put_status(connection, token) == 401
+    nodes.kill(N1)
+    nodes.start(N1)
+    with https(N1, "admin") as connection:
+        assert [put_status(connection, each) for each in (token_of_root(N1), token)] == [200, 401]
+
+    shutil.copy(f"{N1}/server.crt", D1)
+    until(lambda: doctor_says("belongs to the private key", N1, capsys), "the wrong certificate is a finding")
 
 
 def restore_by_snapshot(nodes):

@@ -94,6 +94,7 @@ class Feature(Enum):
 
     KEYSPACE_SETTINGS = VERSION_15, "calls that change any setting of a keyspace", "they have no sharded keyspaces"
     MANY_TOKENS = VERSION_15, "more than 1,000 tokens of a user"
+    KEY_ROTATION = VERSION_15, "rotations of keys, and tokens that end with a revoked key"
     CAPS = VERSION_15, "caps on callers", "one faulty member could slow any caller"
     MOVES_BY_KEY = VERSION_15, "moves that read only their range"
     INDEXED_COUNTS = VERSION_15, "counts within transactions that need not read their keys"

@@ -19,12 +19,17 @@ class Reloading(Generic[Value]):
 
     def __init__(self, subject: str, files: Sequence[Path], load: Callable[[], Value]) -> None:
         """`subject` names the content in the log. `load` and this method raise ConfigurationError."""
-        self._subject: Final = subject
+        self.subject: Final = subject
         self._files: Final = files
         self._load: Final = load
         self._stamps = list(map(_stamp, files))
         self._value = load()
         self._problem = ""  # The reason why the last attempt to reload has failed.
+
+    def error(self) -> str:
+        """The reason why the present files are not in use; "" if they are."""
+        self.current()
+        return self._problem
 
     def current(self) -> Value:
         """The value. It is reloaded first if a file has changed."""
@@ -38,9 +43,9 @@ class Reloading(Generic[Value]):
             self._stamps = [] if isinstance(error.__cause__, OSError) else stamps
             if str(error) != self._problem:
                 self._problem = str(error)
-                log.error("the changed files can't be used, so the previous %s stay in use: %s", self._subject, error)
+                log.error("the changed files can't be used, so the previous %s stay in use: %s", self.subject, error)
         else:
-            log.info("renewed %s are in use: %s", self._subject, ", ".join(map(str, self._files)))
+            log.info("renewed %s are in use: %s", self.subject, ", ".join(map(str, self._files)))
         return self._value
 
 

@@ -200,6 +200,7 @@ class ClientCertificate(msgspec.Struct, frozen=True):
     generation: int  # See `database.access.revocations`.
     begin: float  # Seconds since 1970.
     end: float
+    minimum: int = 0  # The user's keys below this generation were revoked when this one was issued.
 
 
 class Credentials:
@@ -209,6 +210,7 @@ class Credentials:
         """Raises ConfigurationError if a file can't be used."""
         self.config: Final = config
         self._loaded: Final[dict[str, Any]] = {}  # The certificates of the last attempt to load, by their flags.
+        self._in_use: dict[str, Any] = {}  # Those of the last attempt that has succeeded.
         self._validity: dict[str, tuple[float, float]] = {}
         self._contexts: Final = Reloading("certificates", config.files, self._make_contexts)
         # The lists are reloaded on their own: a broken renewal of a certificate must not delay a revocation.
@@ -218,9 +220,21 @@ class Credentials:
         self._server: _ServerContext | None = None
         self._unverifying: ssl.SSLContext | None = None
 
+    def certificates(self) -> ssl.SSLContext | None:
+        """A context with the server's certificates, if it has any. Each renewal makes a new one."""
+        return self._contexts.current()[0]
+
+    def in_use(self, flag: str) -> bytes:
+        """The loaded certificates of a flag such as `cert-file`, in DER format."""
+        return b"".join(each.data for each in self._in_use[self.config.flag(flag)])
+
+    def load_errors(self) -> dict[str, str]:
+        """The reasons why changed files are not in use, by the kind of file."""
+        return {each.subject: error for each in (self._contexts, self._revoked) if (error := each.error())}
+
     def server_context(self) -> ssl.SSLContext:
         """The context for the next connection to this port."""
-        certificates, _ = self._contexts.current()
+        certificates = self.certificates()
         assert certificates is not None, "a port with TLS has a certificate"
         if self._server is None or self._server.session_stats()["number"]:
             self._server = _ServerContext(ssl.PROTOCOL_TLS_SERVER)
@@ -295,7 +309,9 @@ class Credentials:
             return None
         issuer, qualifier = _attribute(found, "commonName", "issuer"), _attribute(found, "generationQualifier")
         begin, end = (ssl.cert_time_to_seconds(found[name]) for name in ("notBefore", "notAfter"))
-        return ClientCertificate(common_name(found), issuer, int(qualifier) if qualifier.isdecimal() else 0, begin, end)
+        generation, named = int(qualifier) if qualifier.isdecimal() else 0, _attribute(found, "dnQualifier")
+        minimum = min(int(named), generation) if named.isdecimal() else generation
+        return ClientCertificate(common_name(found), issuer, generation, begin, end, minimum)
 
     def _make_contexts(self) -> tuple[ssl.SSLContext | None, ssl.SSLContext | None]:
         """The contexts for incoming and outgoing connections. None: there are no files for it."""
@@ -307,6 +323,7 @@ class Credentials:
             from ostraka.transport.certificate_flaws import find_validity
 
             self._validity = find_validity(self._loaded, config.flag("trusted-ca-file"))
+        self._in_use = dict(self._loaded)
         return server, client
 
     def _read_revoked(self) -> frozenset[tuple[str, int]]:

@@ -48,16 +48,16 @@ def reaches(url: str, listening: str) -> bool:
     (host, port), (bound, listen_port) = endpoint(url), endpoint(listening)
     if not port:
         return host == bound
-    return port == listen_port and (_is_loopback(host) or not _is_loopback(bound))
+    return port == listen_port and (is_loopback(host) or not is_loopback(bound))
 
 
 def listen_url(url: str) -> str:
     """A URL at which a member can listen if others call it at this one. A name may not stand for its own address."""
     host, port = endpoint(url)
-    return url if not port or _is_loopback(host) or ip_address(host) else f"{urlsplit(url).scheme}://0.0.0.0:{port}"
+    return url if not port or is_loopback(host) or ip_address(host) else f"{urlsplit(url).scheme}://0.0.0.0:{port}"
 
 
-def _is_loopback(host: str) -> bool:
+def is_loopback(host: str) -> bool:
     address = ip_address(host)
     return host == "localhost" if address is None else address.is_loopback
 

@@ -9,6 +9,7 @@ from ostraka.api.services import METHODS
 from ostraka.client.connections.login import NEED_ROOT
 from ostraka.database.access.tokens import token_digest
 from ostraka.database.commands import (
+    ClusterVersion,
     Failure,
     ForServer,
     ReadStatus,
@@ -18,6 +19,7 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.database.commands import Put as PutCommand
+from ostraka.database.features import Feature
 from ostraka.errors import NotLeader
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Request
@@ -41,6 +43,7 @@ INVALID = (Status.UNAUTHENTICATED, "etcdserver: invalid auth token")
 
 
 NEW_PASSWORD = etcd.AuthUserChangePasswordRequest(name="ann", password="new")
+REVOCATION = etcd.AuthRoleAddRequest(name="revoked-keys:ann@1=2000000000")
 EMPTY_REQUESTS_SUCCEED = {"/etcdserverpb.KV/Txn"}  # It reads and writes nothing.
 
 
@@ -259,7 +262,37 @@ def test_a_watch_ends_with_the_password_of_its_user(either):
     assert other.heard[-1].events and certified.heard[-1].events
 
 
-def test_waiting_for_a_lock_or_a_leader_ends_with_the_password(world):
+def test_a_revocation_leaves_the_tokens_while_older_members_would(world):
+    root = enable(world)
+    old = log_in(world, "ann")
+    administer(world, "RoleAdd", root, name=REVOCATION.name)
+    assert world.member.access.state.token(old)
+
+
+def test_tokens_and_their_watches_end_with_a_revoked_key(either):
+    world = either
+    root = enable(world)
+    world.group.propose(Request(encode(ClusterVersion(Feature.KEY_ROTATION.version))), lambda reply, error: None)
+    world.settle()
+    old = log_in(world, "ann")
+    ended, other = watch(world, old, b"a"), watch(world, root, b"a")
+    world.server.client_name = "ann"
+    with_valid_key = watch(world, old, b"a")
+    world.settle()
+    administer(world, "RoleAdd", root, name="revoked-keys:ann@1.newest=2000000000")
+    world.decided(PUT, etcd.PutRequest(key=b"b"), token=old)
+    administer(world, "RoleAdd", root, name=REVOCATION.name)
+    assert refused(world, PUT, etcd.PutRequest(key=b"a"), token=old) == INVALID
+    new = log_in(world, "ann")
+    administer(world, "RoleAdd", root, name="revoked-keys:ann@1=1999999999")  # It revokes no further key.
+    world.decided(PUT, etcd.PutRequest(key=b"a"), token=new)
+    world.settle()
+    assert "invalid auth token" in ended.heard[-1].cancel_reason and not any(each.events for each in ended.heard)
+    assert other.heard[-1].events and with_valid_key.heard[-1].events
+
+
+@pytest.mark.parametrize("method", ["UserChangePassword", "RoleAdd"])
+def test_waiting_for_a_lock_or_a_leader_ends_with_the_password_or_a_key(world, method):
     root = enable(world)
     ann, lock = log_in(world, "ann"), "/v3lockpb.Lock/Lock"
     world.call(lock, METHODS[lock].request(name=b"a"), token=root)
@@ -268,7 +301,7 @@ def test_waiting_for_a_lock_or_a_leader_ends_with_the_password(world):
     observing = world.stream(observe, METHODS[observe].request(name=b"a"), token=ann)
     world.settle()
     assert not waiting and observing.outcome is None
-    world.call("/etcdserverpb.Auth/UserChangePassword", NEW_PASSWORD, token=root)
+    world.call(f"/etcdserverpb.Auth/{method}", REVOCATION if method == "RoleAdd" else NEW_PASSWORD, token=root)
     world.settle()
     assert waiting[0].message == observing.outcome.message == "etcdserver: invalid auth token"
 

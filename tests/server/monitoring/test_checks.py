@@ -4,9 +4,11 @@ import asyncio
 import json
 import re
 import time
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
+from cryptography import x509
 
 from ostraka.api.findings import KINDS, find
 from ostraka.api.monitoring import Load
@@ -23,6 +25,7 @@ from ostraka.server.monitoring.status import node_statuses
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.process.systemd import SystemdNotifier
+from ostraka.transport.renewals import Renewals
 from ostraka.transport.tls import Credentials, TlsConfig
 from tests.certificates import DAY, Authority
 from tests.server.machines import Machines, keyspace_on, until
@@ -77,7 +80,7 @@ def test_certificates_count_while_they_are_in_use(tmp_path):
     unused, _ = Authority(tmp_path, "other").issue("unused", lifetime=-DAY)
     authority.ca_file.write_bytes(unused.read_bytes() + authority.ca_file.read_bytes())
     config = TlsConfig(is_peer=True, cert_file=cert, key_file=key, trusted_ca_file=authority.ca_file)
-    node = Checked(credentials=[Credentials(config)])
+    node = Checked(ports=[Renewals(Credentials(config), [])])
     assert re.fullmatch("a certificate of --peer-cert-file expires on .*", node.found())
     authority.issue("n", ["n"], 90 * DAY)
     key.write_text("broken")
@@ -85,6 +88,53 @@ def test_certificates_count_while_they_are_in_use(tmp_path):
     authority.issue("n", ["n"], 90 * DAY)
     assert not node.found() and node.host.metrics.certificate_ends["--peer-cert-file"] > node.time + 80 * 86_400
     assert "--peer-trusted-ca-file has expired" in node.found(after=2 * 86_400)
+
+
+ONLY_CLIENT = [x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.CLIENT_AUTH])]
+ONLY_SERVER = [x509.ExtendedKeyUsage([x509.ExtendedKeyUsageOID.SERVER_AUTH])]
+
+
+@pytest.mark.parametrize("version", ["TLS1.2", "TLS1.3"])
+@pytest.mark.parametrize("is_peer", [False, True])
+def test_a_renewal_that_cannot_be_used_is_reported_until_it_is_corrected(tmp_path, is_peer, version):
+    authority, other = Authority(tmp_path), Authority(tmp_path, "other")
+    cert, key = authority.issue("n", ["n", "10.0.0.1"])
+    crl, revoked = authority.revoke(), tmp_path / "revoked-keys"
+    revoked.touch()
+    files = {"cert_file": cert, "key_file": key, "trusted_ca_file": authority.ca_file, "crl_file": crl}
+    credentials = Credentials(TlsConfig(is_peer=is_peer, max_version=version, **files))
+    node = Checked(ports=[Renewals(credentials, ["https://never-valid:1", "https://n:1", "https://10.0.0.1:1"])])
+    good = {path: path.read_bytes() for path in tmp_path.iterdir()}
+    issue = partial(authority.issue, "n", ["n", "10.0.0.1"])
+    for expected, renew in [
+        ("belongs to the private key", lambda: issue() and key.write_bytes(good[key])),
+        ("no valid certificate", lambda: cert.write_bytes(good[cert][:200])),
+        ("can't be read", key.unlink),
+        ("previous revocation lists", lambda: crl.write_text("broken")),
+        ("has expired", lambda: issue(-DAY / 24)),
+        ("issuer certificate", lambda: other.issue("n", ["n", "10.0.0.1"])),
+        ("issuer certificate", lambda: authority.ca_file.write_bytes(good[other.ca_file])),
+        ("not valid for '10.0.0.1'", lambda: authority.issue("n", ["n"])),
+        ("purpose", lambda: issue(extensions=ONLY_CLIENT)),
+        ("purpose", lambda: issue(extensions=ONLY_SERVER)) if is_peer else ("damaged", lambda: revoked.write_text("x")),
+    ]:
+        renew()
+        assert expected in node.found() and expected in node.found()
+        for path, content in good.items():
+            path.write_bytes(content)
+        issue()
+        assert not node.found()
+
+
+def test_a_server_may_have_another_ca_than_its_clients(tmp_path):
+    public, clients = Authority(tmp_path), Authority(tmp_path, "clients")
+    cert, key = public.issue("n", ["n"])
+    credentials = Credentials(TlsConfig(cert_file=cert, key_file=key, trusted_ca_file=clients.ca_file))
+    node = Checked(ports=[Renewals(credentials, ["https://n:1"])])
+    public.issue("n", ["n"])
+    assert not node.found()
+    public.issue("n", ["m"])
+    assert "not valid for 'n'" in node.found()
 
 
 def test_an_overdue_backup(tmp_path):

@@ -79,11 +79,15 @@ class Authority(NamedTuple):
         *usages: x509.ObjectIdentifier,
         hosts: Sequence[str] = (),
         generation: int = 0,
+        minimum: int | None = None,
     ) -> Files:
-        """A new key, and its certificate with this CommonName. `generation`: see `database.access.revocations`."""
+        """A new key, and its certificate with this CommonName.
+
+        `generation` and `minimum`, which by default are equal: see `database.access.revocations`.
+        """
         key = _new_key()
         draft = (
-            _draft(_subject(name, generation), self.certificate.subject, key.public_key(), days)
+            _draft(_subject(name, generation, minimum), self.certificate.subject, key.public_key(), days)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key()), critical=False)
         )
@@ -115,6 +119,11 @@ def read_certificate(path: Path) -> x509.Certificate:
     return first.fields
 
 
+def generation_of(certificate: x509.Certificate) -> int:
+    found = certificate.subject.get_attributes_for_oid(NameOID.GENERATION_QUALIFIER)
+    return int(found[-1].value) if found and str(found[-1].value).isdecimal() else 0
+
+
 def as_pem(certificate: x509.Certificate) -> bytes:
     return certificate.public_bytes(Encoding.PEM)
 
@@ -123,8 +132,10 @@ def _new_key() -> ec.EllipticCurvePrivateKey:
     return ec.generate_private_key(ec.SECP256R1())
 
 
-def _subject(name: str, generation: int = 0) -> x509.Name:
+def _subject(name: str, generation: int = 0, minimum: int | None = None) -> x509.Name:
     further = [x509.NameAttribute(NameOID.GENERATION_QUALIFIER, str(generation))] if generation else []
+    if minimum not in (None, generation):
+        further.append(x509.NameAttribute(NameOID.DN_QUALIFIER, str(minimum)))
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name), *further])
 
 

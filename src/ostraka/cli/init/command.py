@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.cli.init import kubernetes, users
+from ostraka.cli.init import kubernetes, moving, users
 from ostraka.cli.init.certificates import AUTHORITY_DAYS
 from ostraka.cli.init.cluster import connect, endpoints_of, members_of
 from ostraka.cli.init.folders import (
@@ -26,6 +26,7 @@ from ostraka.cli.init.folders import (
     write_file,
     write_folder,
 )
+from ostraka.cli.init.settings_file import SettingsFile
 from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import shell_word
 from ostraka.cli.request import (
@@ -38,7 +39,6 @@ from ostraka.cli.request import (
 from ostraka.client import Client
 from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.model.paths import CONFIG_DIR, s3_place
-from ostraka.text import decode_text
 from ostraka.transport.urls import endpoint, ip_address
 
 CLIENT_PORT: Final = 2379
@@ -78,7 +78,11 @@ def _change(options: argparse.Namespace, issuer: Issuer) -> None:
     if options.renew:
         _renew(options, issuer)
     elif options.move:
-        _move(options, issuer)
+        moving.move(issuer, options.dir, options.move, options.to)
+    elif options.rotate_key:
+        users.rotate(issuer, options.dir, options.rotate_key)
+    elif options.finish_rotation:
+        users.finish_rotation(issuer, options.dir, options.finish_rotation)
     elif options.add_user:
         users.add(issuer, options.dir, options.add_user, options.prefix or (), options.keyspace)
     elif options.revoke or options.replace_key:
@@ -110,7 +114,9 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     task.add_argument("--add-member", type=_address, metavar="HOST", help="add a member to the running cluster")
     task.add_argument("--add-data-node", type=_address, metavar="HOST", help="write the folder of a data node")
     task.add_argument("--add-user", type=_user, metavar="NAME", help="add a user and a role for an application")
-    task.add_argument("--replace-key", type=_name, metavar="NAME", help="give a user a new key, and revoke the others")
+    task.add_argument("--rotate-key", type=_name, metavar="NAME", help="give a user a new key; the old ones still work")
+    task.add_argument("--finish-rotation", type=_name, metavar="NAME", help="revoke the keys from before --rotate-key")
+    task.add_argument("--replace-key", type=_name, metavar="NAME", help="for a leaked key: do both steps at once")
     task.add_argument("--revoke", type=_user, metavar="NAME", help="revoke all keys of a user")
     task.add_argument("--move", type=_name, metavar="NODE", help="change a node's files for the address in --to")
     task.add_argument("--renew", action="store_true", help="renew the certificates in all folders; the keys stay")
@@ -213,11 +219,8 @@ def _add_member(options: argparse.Namespace, issuer: Issuer, client: Client) -> 
         for url in each.peerURLs
     ]
     write_folder(options.dir / name, issuer.member(name, address, peers, "existing"))
-    path, line = (
-        options.dir / ADMIN / CLIENT_FILE,
-        f"endpoints: {','.join([*endpoints_of(members), address.client_url])}",
-    )
-    write_file(path, re.sub(r"(?m)^endpoints: https:.*", line, decode_text(path.read_bytes())).encode())
+    admin = SettingsFile(options.dir / ADMIN / CLIENT_FILE)
+    write_file(admin.path, admin.with_items("endpoints", [*endpoints_of(members), address.client_url]))
     _print_start(options.dir / name, address)
 
 
@@ -228,18 +231,6 @@ def _add_data_node(options: argparse.Namespace, issuer: Issuer, client: Client) 
     write_folder(options.dir / name, issuer.data_node(name, address, endpoints))
     _print_start(options.dir / name, address)
     print(f"Its first start must be within {JOIN_DAYS} days.")
-
-
-def _move(options: argparse.Namespace, issuer: Issuer) -> None:
-    name, path = options.move, options.dir / ADMIN / CLIENT_FILE
-    old, new, files = issuer.moved(options.dir / name, options.to)
-    write_file(path, re.sub(rf"{re.escape(old.client_url)}\b", new.client_url, decode_text(path.read_bytes())).encode())
-    for file, content in files.items():
-        write_file(options.dir / name / file, content)
-    print("Tell the cluster:")
-    print(f"  ostraka node update {name} --peer-urls {shell_word(new.peer_url)}")
-    print(f"Then stop {name}, and move its folder and data to {new.host}. Copy these files into it, and start it:")
-    print(f"  {' '.join(shell_word(str(options.dir / name / file)) for file in files)}")
 
 
 def _renew(options: argparse.Namespace, issuer: Issuer) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import secrets
 import tempfile
 from collections.abc import Iterable, Mapping
@@ -87,6 +86,11 @@ class Issuer(NamedTuple):
         """The name of a user in `revoked`."""
         return revocations.owner(user, self.clients.name)
 
+    def generation(self, user: str) -> int:
+        """The generation of a user's newest keys. During a rotation, it is above the minimum."""
+        owner = self.owner(user)
+        return max(self.revoked.get(owner, 0), self.revoked.get(revocations.newest(owner), 0))
+
     def knowing(self, records: Iterable[str]) -> Self:
         """An issuer that also knows these revocations."""
         return self._replace(revoked=revocations.merged(self.revoked, records))
@@ -122,7 +126,8 @@ class Issuer(NamedTuple):
 
     def login(self, stem: str, name: str, days: int) -> Files:
         """A new key of a user, and its certificate."""
-        return self.clients.issue(stem, name, days, CLIENT, generation=self.revoked.get(self.owner(name), 0))
+        minimum = self.revoked.get(self.owner(name), 0)
+        return self.clients.issue(stem, name, days, CLIENT, generation=self.generation(name), minimum=minimum)
 
     def member(self, name: str, address: Address, peers: Iterable[tuple[str, str]], state: str) -> Files:
         """The files of a member. `peers`: name and peer URL of all members."""
@@ -169,24 +174,15 @@ class Issuer(NamedTuple):
             **self.peers.issue("peer", name, self.days, SERVER, CLIENT, hosts=hosts),
         }
 
-    def moved(self, folder: Path, given: Address) -> tuple[Address, Address, Files]:
-        """A node's old and new address, and its changed files. The certificates are valid at both addresses."""
-        text = _read_text(folder / NODE_FILE)
-        advertised = re.search(r"(?m)^advertise-client-urls: (https://[^\s,]+)\s*$", text)
-        if advertised is None:
-            raise ConfigurationError(f"{folder} has no {NODE_FILE} with one client URL: give a node's name, as n2")
-        old = Address(*endpoint(advertised[1]))
-        new = Address(given.host, given.port or old.port)
-        text = re.sub(rf"={re.escape(old.peer_url)}\b", f"={new.peer_url}", text)  # In `initial-cluster`.
-        for setting, url in _urls(new).items():
-            text = re.sub(rf"(?m)^{setting}: .*", f"{setting}: {url}", text)
+    def certificates_with(self, folder: Path, host: str) -> Files:
+        """A node's certificates, valid also for this host. Raises ConfigurationError."""
         files = {}
         for name, authority in (("server.crt", self.clients), ("peer.crt", self.peers)):
             try:
-                files[name] = authority.renew(read_certificate(folder / name), self.days, new.host)
+                files[name] = authority.renew(read_certificate(folder / name), self.days, host)
             except (ValueError, InvalidSignature):
                 raise ConfigurationError(f"{folder / name} is not from this cluster's CA: check --dir") from None
-        return old, new, files | {NODE_FILE: text.encode()}
+        return files
 
     def renewed(self, directory: Path) -> dict[Path, bytes]:
         """New contents for the certificates in all folders. Raises ConfigurationError."""

@@ -1,4 +1,4 @@
-"""The users of applications: issuing and revoking their keys. (docs/decisions/0065)"""
+"""The users of applications: issuing, rotating and revoking their keys. (docs/decisions/0065)"""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE, MIRROR_STATUS
+from ostraka.cli.init.certificates import generation_of, read_certificate
 from ostraka.cli.init.cluster import connect, endpoints_of, members_of
 from ostraka.cli.init.folders import ADMIN, CLIENT_FILE, Issuer, require_new, write_file, write_folder
 from ostraka.cli.printing import shell_word
@@ -80,28 +81,83 @@ def _grant(client: Client, name: str, prefixes: Sequence[str], keyspace: str) ->
     client.call(f"{_AUTH}UserGrantRole", etcd.AuthUserGrantRoleRequest(user=name, role=name))
 
 
+def rotate(issuer: Issuer, directory: Path, name: str) -> None:
+    """Give a user a new key. The others work until `finish_rotation`."""
+    if not _has_folder(directory, name):
+        require_new(directory / name)
+    with connect(directory) as client:
+        issuer = with_revocations(issuer, directory, client)
+        if not Feature.KEY_ROTATION.is_in(_status(client).command_version):  # An older node would revoke the others.
+            raise NotExecuted(
+                "a rotation needs an upgraded cluster: upgrade it, or use --replace-key; nothing was done"
+            )
+        if name not in _users(client):
+            raise ConfigurationError(f"there is no user {name}: check the name; nothing was done")
+        issuer = _next_generation(issuer, directory, name, revokes=False)
+        _publish(client, issuer, name)
+        _write_key(issuer, directory, name, list(client.endpoints))
+    print(
+        "The old keys still work, and `ostraka doctor` names the nodes at which they are in use. To revoke them, run:"
+    )
+    print(f"  ostraka init --finish-rotation {name} --dir {shell_word(str(directory))}")
+
+
+def finish_rotation(issuer: Issuer, directory: Path, name: str) -> None:
+    """Revoke the keys of a user that are older than the last rotation."""
+    with connect(directory) as client:
+        issuer, _ = _ask_if_running(issuer, directory, client)
+    owner, path = issuer.owner(name), _folder(directory, name) / "client.crt"
+    generation = issuer.revoked.get(revocations.newest(owner))
+    if generation is None:
+        raise ConfigurationError(f"no key of {name} was rotated: first run --rotate-key {name}; nothing was done")
+    if not path.exists() or generation_of(read_certificate(path)) < issuer.generation(name):
+        raise ConfigurationError(
+            f"{path} is not the newest certificate of {name}, so no working key might be left: copy the newest folder "
+            f"there, or repeat --rotate-key {name}; nothing was done"
+        )
+    _enforce(issuer.knowing([f"{owner}={generation}"]).merged_with(directory), directory, name)
+
+
 def revoke(issuer: Issuer, directory: Path, name: str, replaces: bool) -> None:
     """Revoke all keys of a user, first in the administrator's folder. `replaces`: also give it a new key."""
-    folder = directory / (ADMIN if name == ROOT else name)
-    has_folder = name != ADMIN and (folder / CLIENT_FILE).exists()
+    has_folder = _has_folder(directory, name)
     if replaces and not has_folder:
-        require_new(folder)
+        require_new(directory / name)
     with connect(directory) as client:
         endpoints = list(client.endpoints)
         issuer, known = _ask_if_running(issuer, directory, client)
     if not (has_folder or issuer.owner(name) in issuer.revoked or name in (known or ())):
         raise ConfigurationError(f"no user {name} is known: check the name, or start the cluster; nothing was done")
     issuer = _next_generation(issuer, directory, name)
-    if replaces and has_folder:
+    if replaces:
+        _write_key(issuer, directory, name, endpoints)
+    _enforce(issuer, directory, name)
+
+
+def _folder(directory: Path, name: str) -> Path:
+    return directory / (ADMIN if name == ROOT else name)
+
+
+def _has_folder(directory: Path, name: str) -> bool:
+    return name != ADMIN and (_folder(directory, name) / CLIENT_FILE).exists()
+
+
+def _write_key(issuer: Issuer, directory: Path, name: str, endpoints: Sequence[str]) -> None:
+    folder = _folder(directory, name)
+    if _has_folder(directory, name):
         for file, content in issuer.login("client", name, issuer.days).items():
             write_file(folder / file, content)
-    elif replaces:
+    else:
         write_folder(folder, issuer.user(name, endpoints))
-    if replaces:
-        print(f"{folder} has the new key of {name}: give it to the application, and restart that.")
+    print(f"{folder} has the new key of {name}: give it to the application, and restart that.")
+
+
+def _enforce(issuer: Issuer, directory: Path, name: str) -> None:
+    """Give the cluster a revocation that the folders have already."""
     try:
         with connect(directory) as client:  # With root's new key, if it has one.
-            if not Feature.REVOKED_KEYS.is_in(_status(client).command_version):
+            version = _status(client).command_version
+            if not Feature.REVOKED_KEYS.is_in(version):
                 raise NotExecuted(_NOT_UPGRADED)
             _publish(client, issuer, name)
     except OstrakaError as error:
@@ -110,6 +166,10 @@ def revoke(issuer: Issuer, directory: Path, name: str, replaces: bool) -> None:
             f"them, so repeat the command: {error}"
         ) from error
     print(f"The old keys of {name} are revoked.")
+    if not Feature.KEY_ROTATION.is_in(version):
+        print(
+            f"Their tokens still work, since the cluster is not upgraded: end them with `ostraka user passwd {name}`."
+        )
 
 
 def with_revocations(issuer: Issuer, directory: Path, client: Client) -> Issuer:
@@ -142,16 +202,17 @@ def _ask_if_running(issuer: Issuer, directory: Path, client: Client) -> tuple[Is
         return issuer, None
 
 
-def _next_generation(issuer: Issuer, directory: Path, name: str) -> Issuer:
+def _next_generation(issuer: Issuer, directory: Path, name: str, revokes: bool = True) -> Issuer:
     # The generation is the time, so it also exceeds those that an old copy of the administrator's folder lacks.
-    owner = issuer.owner(name)
-    generation = max(int(time.time()), issuer.revoked.get(owner, revocations.FIRST_GENERATION) + 1)
-    return issuer.knowing([f"{owner}={generation}"]).merged_with(directory)
+    generation = max(int(time.time()), issuer.generation(name) + 1, revocations.FIRST_GENERATION)
+    record = issuer.owner(name) if revokes else revocations.newest(issuer.owner(name))
+    return issuer.knowing([f"{record}={generation}"]).merged_with(directory)
 
 
 def _publish(client: Client, issuer: Issuer, *names: str) -> None:
-    """Let the cluster refuse the revoked keys of these users."""
-    known = {owner: issuer.revoked.get(owner, 0) for owner in map(issuer.owner, names)}
+    """Let the cluster refuse the revoked keys of these users, and record their rotations."""
+    owners = list(map(issuer.owner, names))
+    known = {each: issuer.revoked.get(each, 0) for each in (*owners, *map(revocations.newest, owners))}
     for role in revocations.missing_roles(known, _roles(client)):
         try:
             client.call(f"{_AUTH}RoleAdd", etcd.AuthRoleAddRequest(name=role))

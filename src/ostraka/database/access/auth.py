@@ -23,6 +23,7 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.database import error_messages, txn
+from ostraka.database.access import revocations
 from ostraka.database.access.permissions import KeyRanges
 from ostraka.database.access.tokens import Tokens
 from ostraka.database.access.users import NOBODY, Caller, Role, Token, User, stored_key
@@ -96,6 +97,7 @@ class AuthState:
         self._roles = {role.name: role for role in (_decode_role(row) for _, row in table.scan(b"ur", b"us"))}
         self._granted: dict[tuple[str, PermissionKind, str], KeyRanges] = {}  # The cache of `_keys_of`.
         self._names: dict[bytes, str] = {}  # The cache of `caller_with`.
+        self._marks: dict[str, int] | None = None  # The cache of `revocation_marks`.
         self.tokens = Tokens(table)
 
     @property
@@ -129,6 +131,13 @@ class AuthState:
         self._names = self._names or {user.password: user.name for user in self.users()}
         name = self._names.get(stored_key(key))
         return NOBODY if name is None else Caller(name, self.revision)
+
+    def revocation_marks(self) -> dict[str, int]:
+        """The result of `revocations.marks` for the present roles."""
+        marks = self._marks
+        if marks is None:
+            marks = self._marks = revocations.marks(self._roles)
+        return marks
 
     def token(self, text: str) -> Token | None:
         """The token with this text, if it is valid."""
@@ -294,6 +303,12 @@ class AuthState:
         user = self._users.get(name)
         if user is not None and user.no_password:
             self._store_user(msgspec.structs.replace(user, no_password=False))
+
+    def end_revoked_tokens(self, before: dict[str, int]) -> None:
+        """Remove all tokens of the users who have lost a key since these `revocation_marks`."""
+        for user, mark in sorted(self.revocation_marks().items()):
+            if mark > before.get(user, 0):
+                self.tokens.end_all_of(user)
 
     def forget_keyspace(self, keyspace: str) -> None:
         """Remove all permissions for a keyspace that was deleted. A later one of this name begins without any."""
@@ -467,6 +482,7 @@ class AuthState:
 
     def _save_state(self) -> None:
         self._names = {}
+        self._marks = None
         self._table.put(_STATE_KEY, _encode((self.enabled, self.revision)))
 
 

@@ -4,7 +4,10 @@ Minimums only grow, and each holder merges those that it meets. The holders are:
 
 - the cluster, its mirrors and its backups, in the names of empty roles;
 - the folders of nodes and of the administrator, in a file: see `transport.revoked_keys`;
-- a key, whose generation was the minimum when it was issued.
+- a key, which names the minimum at the time when it was issued.
+
+A rotation issues a key above the minimum, and raises the minimum later. The holders record that generation in the same
+way, under the name `newest(owner)`.
 
 Design:   docs/decisions/0065-the-authority-outlives-a-cluster.md.
 Evidence: tests/process/test_authority.py.
@@ -23,11 +26,27 @@ Minimums = Mapping[str, int]
 FIRST_GENERATION: Final = 10**9  # Generations are times, so other CAs' use of the same attribute has no effect.
 RECORD: Final = re.compile(r"([\w.@-]+)=([1-9][0-9]{9,17})")
 _ROLE_PREFIX: Final = "revoked-keys:"
+_NEWEST: Final = ".newest"
 
 
 def owner(user: str, issuer: str) -> str:
     """A user of the CA with this CommonName. Revocations don't affect the keys of another CA."""
     return f"{user}@{sha256(issuer.encode(errors='replace')).hexdigest()[:8]}"
+
+
+def newest(key_owner: str) -> str:
+    """The name of the record with the generation of an owner's last rotation. It revokes nothing."""
+    return key_owner + _NEWEST
+
+
+def marks(roles: Iterable[str]) -> dict[str, int]:
+    """For each user with revoked keys, a number that rises with each revocation in these roles, of any CA."""
+    found: dict[str, int] = {}
+    for name, minimum in merged({}, in_roles(roles)).items():
+        if not name.endswith(_NEWEST):
+            user = name.rpartition("@")[0]
+            found[user] = found.get(user, 0) + minimum
+    return found
 
 
 def merged(known: Minimums, records: Iterable[str]) -> dict[str, int]:

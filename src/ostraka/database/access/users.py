@@ -22,6 +22,7 @@ class Caller(msgspec.Struct, frozen=True, array_like=True, gc=False):
     user: str = ""
     revision: int = 0
     password: bytes | None = None  # In a long call with a token: the hash of the password when the call began.
+    revocation_mark: int | None = None  # Likewise, see `revocations.marks`. None: revocations don't end the call.
 
 
 NOBODY: Final = Caller()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from ostraka.database import commands
+from ostraka.database.access import revocations
 from ostraka.database.access.users import Caller
 from ostraka.database.cluster import caps, keyspaces
 from ostraka.database.commands import AuthCommand, ClientCommand, Done, Failure, ForServer, ForUser, Reply
@@ -32,7 +33,12 @@ def execute_for(caller: Caller, context: Context, command: ClientCommand) -> Rep
 def change_auth(context: Context, command: AuthCommand) -> Reply:
     if isinstance(command, commands.UserChangePassword) and context.state.knows(Feature.LATE_PASSWORDS):
         context.auth.allow_password(command.name)
-    return context.auth.execute(command) or _auth_changed(context, command)
+    revokes = isinstance(command, commands.RoleAdd) and bool(revocations.in_roles([command.name]))
+    before = context.auth.revocation_marks() if revokes and context.state.knows(Feature.KEY_ROTATION) else None
+    refused = context.auth.execute(command)
+    if before is not None:
+        context.auth.end_revoked_tokens(before)
+    return refused or _auth_changed(context, command)
 
 
 def _auth_changed(context: Context, command: AuthCommand) -> Reply:

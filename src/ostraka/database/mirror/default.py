@@ -98,7 +98,10 @@ class DefaultMirror(MirrorSteps):
             return
         theirs, ours = (action.revision, action.enabled), (auth.revision, auth.enabled)
         if theirs > ours or (theirs == ours and action.roles and database.knows(Feature.RESTORED_USERS)):
+            before = auth.revocation_marks()
             auth.restore(action.users, action.roles, action.enabled, action.revision)
+            if database.knows(Feature.KEY_ROTATION):
+                auth.end_revoked_tokens(before)
 
     def _has_objects(self) -> bool:
         return any(self._table.table.scan(*OBJECT_ROWS))

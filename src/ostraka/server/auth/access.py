@@ -92,12 +92,17 @@ class AccessControl:
         return compare_digest((token_of(head) or "").encode(errors="replace"), self.backup_token.encode())
 
     def is_revoked(self, certificate: ClientCertificate) -> bool:
-        """True if a client's key is revoked. A key of a newer generation revokes the older ones."""
+        """True if a client's key is revoked. This node also learns the minimum that the key names."""
         owner = revocations.owner(certificate.user, certificate.issuer)
         minimum = self.revoked.get(owner, 0)
-        if certificate.generation > minimum and self.merge_revocations([f"{owner}={certificate.generation}"]):
+        if certificate.minimum > minimum and self.merge_revocations([f"{owner}={certificate.minimum}"]):
             self._host.clock.call_soon(self._changed)
         return certificate.generation < minimum
+
+    def is_superseded(self, certificate: ClientCertificate) -> bool:
+        """True if the end of a rotation revokes this key."""
+        owner = revocations.owner(certificate.user, certificate.issuer)
+        return certificate.generation < self.revoked.get(revocations.newest(owner), 0)
 
     def merge_revocations(self, records: Iterable[str] = ()) -> bool:
         """Take over these revocations, and those in the roles. Returns True if one of them is new."""
@@ -129,7 +134,7 @@ class AccessControl:
         """The caller of a long call: a watch, or the wait for a lock.
 
         `read_refusal_now` checks its permissions repeatedly, and does not compare the auth revision. A call with a
-        token ends when the password of its user changes.
+        token ends when the password of its user changes, or a key of its user is revoked.
         """
         caller = self._identify(head, client_name)
         if not self.enabled:  # It may be enabled while the call lasts.
@@ -139,7 +144,11 @@ class AccessControl:
         if not caller.revision:
             return refusal_of(error_messages.USER_EMPTY)
         user = self.state.user(caller.user)
-        return caller if user is None or token_of(head) is None else Caller(user.name, caller.revision, user.password)
+        if user is None or token_of(head) is None:
+            return caller
+        # A connection with the user's own key is closed if that key is revoked. Otherwise its calls outlast a rotation.
+        mark = None if client_name == user.name else self.state.revocation_marks().get(user.name, 0)
+        return Caller(user.name, caller.revision, user.password, mark)
 
     def present(self, caller: Caller) -> Caller:
         """The same user, with the current auth revision."""
@@ -168,6 +177,9 @@ class AccessControl:
         """As `read_refusal`, for a caller that was identified before. `keyspace`: see `database.access.auth`."""
         user = self.state.user(caller.user) if self.enabled and caller.password is not None else None
         if user is not None and user.password != caller.password:
+            return INVALID_TOKEN
+        mark = caller.revocation_mark
+        if user is not None and mark is not None and mark < self.state.revocation_marks().get(user.name, 0):
             return INVALID_TOKEN
         return _refusal(self.state.read_error(self.present(caller), key, range_end, keyspace))
 

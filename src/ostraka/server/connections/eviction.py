@@ -13,6 +13,8 @@ from enum import IntEnum, auto
 from itertools import islice
 from typing import Final, Protocol
 
+from ostraka.transport.tls import ClientCertificate
+
 IDLE_SECONDS: Final = 10  # A connection is idle after this time without a call.
 SAMPLE_SIZE: Final = 16  # Connections of one list that a choice compares. The next choice takes the next ones.
 MAX_SWAPS_PER_TICK: Final = 10
@@ -44,6 +46,7 @@ class ConnectionTable:
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
+        self.certificates: Final[dict[Evictable, ClientCertificate]] = {}  # The accepted certificates of clients.
         self._addresses: Final = OrderedDict[Evictable, str]()
         self._by_address: Final[dict[str, OrderedDict[Evictable, str]]] = {}
         self._swaps = 0
@@ -55,11 +58,14 @@ class ConnectionTable:
         """The number of connections of each address."""
         return {address: len(own) for address, own in self._by_address.items()}
 
-    def add(self, connection: Evictable, address: str) -> None:
+    def add(self, connection: Evictable, address: str, certificate: ClientCertificate | None = None) -> None:
+        if certificate is not None:
+            self.certificates[connection] = certificate
         self._addresses[connection] = address
         self._by_address.setdefault(address, OrderedDict())[connection] = address
 
     def remove(self, connection: Evictable) -> None:
+        self.certificates.pop(connection, None)
         address = self._addresses.pop(connection, None)
         if address is not None:
             del self._by_address[address][connection]

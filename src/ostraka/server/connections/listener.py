@@ -354,13 +354,18 @@ class Listener:
         return f"this key of the user {client.user} was revoked: use the newest folder from `ostraka init`"
 
     def client_certificates(self) -> set[ClientCertificate]:
-        """The certificates of the connected gRPC clients."""
-        return {each.certificate for each in self.grpc if each.certificate is not None}
+        """The certificates of the connected clients."""
+        return set(self.table.certificates.values())
 
     def _disconnect_revoked(self) -> None:
         """Close the connections of revoked keys. Their calls lose the user at once, also those that are repeated."""
-        for protocol in list(self.grpc):
-            protocol.close_if_revoked()
+        for protocol, certificate in list(self.table.certificates.items()):
+            reason = self.revocation_of(certificate)
+            if reason and isinstance(protocol, GrpcProtocol):
+                protocol.connection.client_name = ""
+                protocol.connection.close(ErrorCode.INADEQUATE_SECURITY, reason)
+            elif reason:
+                protocol.abort()
 
     def write_later(self, protocol: GrpcProtocol) -> None:
         """Write the connection's output at the end of this turn of the loop."""
@@ -442,6 +447,7 @@ class ProtocolDetector(asyncio.Protocol):
         self._forwarded: Final = forwarded
         self._transport: asyncio.Transport
         self._address = ""
+        self._certificate: ClientCertificate | None = None  # None also if it is refused.
         self.is_early = False  # True for a gRPC connection while this member isn't ready.
         self._first_request: FirstRequest | None = None  # Reads the input while `is_early`.
         self._data = b""
@@ -466,9 +472,10 @@ class ProtocolDetector(asyncio.Protocol):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         self._listener.undecided[self] = 0
-        self._listener.table.add(self, self._address)
         if self._has_tls:
             self._refusal = self._listener.find_objection(transport)
+            self._certificate = None if self._refusal else self._listener.client_of(transport)
+        self._listener.table.add(self, self._address, self._certificate)
         if self._refusal:
             self._listener.log_problem(address_text(transport.get_extra_info("peername")), self._refusal)
 
@@ -507,9 +514,6 @@ class ProtocolDetector(asyncio.Protocol):
         member = self._listener.member
         if self._only is Only.HTTP:
             self._switch_to(self._grpc(RefusingRouter(Only.HTTP.value, NotExecuted)))
-            return
-        if self._has_tls and (revoked := self._listener.revocation_of(self._listener.client_of(self._transport))):
-            self._refuse(revoked)  # It was revoked while the connection waited.
             return
         if self._monitoring or member.ready:
             self._switch_to(self._grpc())
@@ -581,7 +585,7 @@ class ProtocolDetector(asyncio.Protocol):
     def _switch_to(self, protocol: asyncio.Protocol) -> None:
         del self._listener.undecided[self]
         self._listener.table.remove(self)
-        self._listener.table.add(cast(Evictable, protocol), self._address)
+        self._listener.table.add(cast(Evictable, protocol), self._address, self._certificate)
         self._transport.set_protocol(protocol)
         protocol.connection_made(self._transport)
         if self._forwarded is not None and isinstance(protocol, GrpcProtocol):  # Never use the node's own certificate.
@@ -619,7 +623,6 @@ class GrpcProtocol(asyncio.Protocol):
         self._traffic: Final = listener.traffic
         self.transport: asyncio.Transport
         self.connection: ServerConnection
-        self.certificate: ClientCertificate | None = None
         self._congested = False  # True while the socket's write buffer is full, because the client doesn't read.
         self._input = b""
         self._processed = 0  # Bytes of `_input` that are processed.
@@ -638,7 +641,7 @@ class GrpcProtocol(asyncio.Protocol):
         self.connection.on_large_message = self._wait_for_decompression
         self.connection.on_large_request = listener.large_requests.handle
         self.connection.plain_route = Route(None, self._serve_plain)
-        self.certificate = certificate = listener.client_of(transport)
+        certificate = listener.client_of(transport)
         self.connection.client_name = "" if certificate is None else certificate.user
         self.connection.delays_ping_acks = True  # `Listener._tick` sends the acknowledgements.
 
@@ -646,11 +649,6 @@ class GrpcProtocol(asyncio.Protocol):
     def flow(self) -> Flow:
         """The flow that pays for the input."""
         return flows_of(self.connection, self._listener.member.host.accounts).last
-
-    def close_if_revoked(self) -> None:
-        if reason := self._listener.revocation_of(self.certificate):
-            self.connection.client_name = ""
-            self.connection.close(ErrorCode.INADEQUATE_SECURITY, reason)
 
     def _serve_plain(self, call: ServerCall) -> Receiver:
         from ostraka.transport.http2_bridge import Http2Bridge  # A late import saves memory with only gRPC.

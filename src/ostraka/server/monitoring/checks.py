@@ -51,8 +51,8 @@ class Checks:
 
     def run(self, time: float) -> None:
         """Run all checks. `time`: seconds since 1970."""
-        found = dict([*self._space(), *self._certificates(time), *self._backup(time), *self._mirrors(time)])
-        found.update(self._buckets())
+        found = dict([*self._space(), *self._renewals(), *self._certificates(time), *self._rotations()])
+        found.update([*self._backup(time), *self._mirrors(time), *self._buckets()])
         for key in self._found | found:
             self._member.host.report(key, found.get(key))
         self._found = found
@@ -84,7 +84,8 @@ class Checks:
         return room <= needed * (SPACE_RECOVERY if key in self._found else 1)
 
     def _certificates(self, time: float) -> Problems:
-        for flag, (end, begin) in [each for port in self._vitals.credentials for each in port.validity().items()]:
+        periods = [each for port in self._vitals.ports for each in port.credentials.validity().items()]
+        for flag, (end, begin) in periods:
             self._member.host.metrics.certificate_ends[flag] = end
             if _ends_soon(begin, end, time):
                 what = f"a certificate of {flag} {'expires' if time < end else 'has expired'} on {_date(end)}"
@@ -95,6 +96,24 @@ class Checks:
             what = f"a certificate of the user {user} {'expires' if time < end else 'has expired'} on {_date(end)}"
             advice = "renew it, as with `ostraka init --renew`, and restart the application"
             yield f"certificate user {user}", Problem(what, advice)
+
+    def _renewals(self) -> Problems:
+        for port in self._vitals.ports:
+            flag = port.credentials.config.flag("cert-file")
+            for subject, error in port.load_errors().items():
+                what = f"a changed file can't be used, so the previous {subject} stay in use: {error}"
+                advice = "correct the file now, since the node can't start with it; that needs no restart"
+                yield f"certificate {flag} {subject}", Problem(what, advice)
+            if reason := port.refusal():
+                what = f"the renewed certificate of {flag} is in use, but fails the check of its hosts and CA: {reason}"
+                advice = "issue a valid one from the trusted CA; if all callers accept this one, restart the node"
+                yield f"certificate {flag} refused", Problem(what, advice)
+
+    def _rotations(self) -> Problems:
+        users = {each.user for each in self._vitals.clients() if self._member.access.is_superseded(each)}
+        for user in sorted(users)[:MAX_NAMED_CLIENTS]:
+            advice = f"restart it with the new key, and only then run `ostraka init --finish-rotation {user}`"
+            yield f"certificate old {user}", Problem(f"a client of the user {user} still uses an old key", advice)
 
     def _backup(self, time: float) -> Problems:
         member, last = self._member, self._member.host.metrics.last_backup

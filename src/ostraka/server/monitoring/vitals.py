@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from ostraka.transport.tls import ClientCertificate, Credentials
+from ostraka.transport.renewals import Renewals
+from ostraka.transport.tls import ClientCertificate
 
 
 @dataclass
@@ -15,7 +16,7 @@ class Vitals:
     cpu_seconds: Callable[[], float] = lambda: 0.0
     memory: Callable[[], int | None] = lambda: None  # Resident bytes.
     volume: int = 0  # Bytes of its smallest volume.
-    credentials: Sequence[Credentials] = ()
+    ports: Sequence[Renewals] = ()  # The TLS files of each port.
     clients: Callable[[], Iterable[ClientCertificate]] = tuple  # The connected clients' certificates.
     connections: Callable[[], Mapping[tuple[str, str], int]] = dict  # By the kind and name of their callers.
     max_connections: int = 0

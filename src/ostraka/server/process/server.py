@@ -43,6 +43,7 @@ from ostraka.server.rpc.member import Member
 from ostraka.storage.table.rocks_library import require_rocksdict
 from ostraka.transport import wire
 from ostraka.transport.http2.server import Router
+from ostraka.transport.renewals import Renewals
 from ostraka.transport.tcp import TcpNetwork
 
 if TYPE_CHECKING:
@@ -109,7 +110,11 @@ class Server:
         self.ports = ports = Ports(config, has_processes, self._closers)
         self._client_credentials = bootstrap.load_client_credentials(config)
         credentials = bootstrap.load_credentials(config, config.peer_tls, config.initial_advertise_peer_urls)
-        platform.vitals.credentials = [*filter(None, (self._client_credentials, credentials))]
+        secured = (
+            (self._client_credentials, config.advertise_client_urls),
+            (credentials, config.initial_advertise_peer_urls),
+        )
+        platform.vitals.ports = [Renewals(each, urls) for each, urls in secured if each is not None]
         identity, birth = bootstrap.load_or_create_identity(config, platform.disk, platform.secrets, joined, keys)
         store = platform.open_store(identity, birth)
         self._network = network = TcpNetwork(

@@ -170,7 +170,7 @@ class Auth:
         while not token:  # After each change of users or roles, the user may have another password.
             state, name = self.member.access.state, rpc.call.client_name
             revision = state.revision
-            # A token outlasts a revoked key. Only an administrator gets one, since it could set a password anyway.
+            # A token outlasts an expired key. Only an administrator gets one, since it could set a password anyway.
             if ask.name or ask.password or not state.enabled or state.root_error(Caller(name, revision)):
                 name = ask.name
                 yield from self._check_password(name, ask.password, rpc.call.client_address)

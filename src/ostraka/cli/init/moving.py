@@ -1,0 +1,97 @@
+"""`ostraka init --move`: a node's new address in its settings, its certificates and the administrator's endpoints."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from ostraka.cli.init.folders import ADMIN, CLIENT_FILE, NODE_FILE, Address, Issuer, write_file
+from ostraka.cli.init.settings_file import SettingsFile
+from ostraka.cli.printing import shell_word
+from ostraka.errors import ConfigurationError
+from ostraka.server.connections.sockets import ALL_ADDRESSES
+from ostraka.transport.urls import endpoint, is_loopback, is_valid, listen_url
+
+CLIENT_URLS: Final = "advertise-client-urls"
+PEER_URLS: Final = "initial-advertise-peer-urls"
+_OTHER_URLS: Final = "listen-client-http-urls", "listen-metrics-urls", "listen-keyspace-urls"
+
+Replacements = dict[str, str]
+
+
+def move(issuer: Issuer, directory: Path, name: str, given: Address) -> None:
+    """Rewrite the files, and print the next steps. Raises ConfigurationError, OSError."""
+    folder = directory / name
+    if not (folder / NODE_FILE).is_file():
+        raise ConfigurationError(f"{folder} has no {NODE_FILE}: give a node's name, as n2")
+    node, admin = SettingsFile(folder / NODE_FILE), SettingsFile(directory / ADMIN / CLIENT_FILE)
+    old_peer = _main_address(node, PEER_URLS)
+    old = _main_address(node, CLIENT_URLS, old_peer.host)
+    new = Address(given.host, given.port or old.port)
+    changes = _changes(node, CLIENT_URLS, "listen-client-urls", old, new)
+    changes |= _changes(node, PEER_URLS, "listen-peer-urls", old_peer, Address(new.host, new.port + 1))
+    changes["initial-cluster"] = _references(node.items("initial-cluster"), changes[PEER_URLS])
+    files = issuer.certificates_with(folder, new.host) | {NODE_FILE: node.edited(changes)}
+    # The node's settings are written last: a repeated command reads the old address from them.
+    write_file(admin.path, admin.edited({"endpoints": _references(admin.items("endpoints"), changes[CLIENT_URLS])}))
+    for file, content in files.items():
+        write_file(folder / file, content)
+    for setting in (CLIENT_URLS, "listen-client-urls", PEER_URLS, "listen-peer-urls", *_OTHER_URLS):
+        if kept := [url for url in node.items(setting) if url not in changes.get(setting, ())]:
+            print(f"{setting} keeps {', '.join(kept)}: check that this fits the new address.")
+    peer_urls = ",".join(changes[PEER_URLS].get(url, url) for url in node.items(PEER_URLS))
+    print("Tell the cluster:")
+    print(f"  ostraka node update {name} --peer-urls {shell_word(peer_urls)}")
+    print(f"Then stop {name}, and move its folder and data to {new.host}. Copy these files into it, and start it:")
+    print(f"  {' '.join(shell_word(str(folder / file)) for file in files)}")
+
+
+def _address(url: str) -> Address | None:
+    """The address of a URL with TLS. Others never move, since that could open them to a wider network."""
+    url = url if "://" in url else f"https://{url}"
+    return Address(*endpoint(url)) if url.lower().startswith("https://") and is_valid(url) else None
+
+
+def _addresses(urls: Sequence[str]) -> dict[str, Address]:
+    return {url: address for url in urls if (address := _address(url))}
+
+
+def _main_address(node: SettingsFile, setting: str, host: str = "") -> Address:
+    """The setting's first address at this host, or else the first one that other machines can reach."""
+    found = _addresses(node.items(setting)).values()
+    if not found:
+        raise ConfigurationError(f"{node.path} has no https://HOST:PORT in {setting}: add the node's present URL")
+    return min(found, key=lambda each: (each.host != host, is_loopback(each.host)))
+
+
+def _changes(node: SettingsFile, advertise: str, listen: str, old: Address, new: Address) -> dict[str, Replacements]:
+    """The changes of the two settings of one port. Further URLs at the old host keep their ports."""
+
+    def moved(setting: str) -> Replacements:
+        return {
+            url: (new if each == old else Address(new.host, each.port)).client_url
+            for url, each in _addresses(node.items(setting)).items()
+            if each == old or (each.host == old.host and not is_loopback(old.host))
+        }
+
+    listening = {url: listen_url(replacement) for url, replacement in moved(listen).items()}
+    bound = _addresses(node.items(listen))
+    if bound and old not in bound.values():  # The node listens at all addresses, or at the IP address of its name.
+        url = min(bound, key=lambda each: (bound[each].port != old.port, is_loopback(bound[each].host)))
+        # Further names may lead to any address of the machine.
+        is_open_on_purpose = url != listen_url(old.client_url) or len(node.items(advertise)) > 1
+        host = bound[url].host if bound[url].host in ALL_ADDRESSES and is_open_on_purpose else new.host
+        listening[url] = listen_url(Address(host, new.port).client_url)
+    return {advertise: moved(advertise), listen: listening}
+
+
+def _references(items: Sequence[str], urls: Replacements) -> Replacements:
+    """The replacements of items of the form URL or NAME=URL, in any spelling of the moved URLs."""
+    moved = {_address(url): replacement for url, replacement in urls.items()}
+    found = {}
+    for item in items:
+        name, sign, url = item.rpartition("=")
+        if replacement := moved.get(_address(url.strip())):
+            found[item] = name + sign + replacement
+    return found

@@ -1,5 +1,6 @@
-"""A restore and a new mirror have every setting of a keyspace."""
+"""A restore and a mirror have every setting of a keyspace."""
 
+import asyncio
 import json
 import shutil
 import time
@@ -15,6 +16,8 @@ from ostraka.client import Client
 from ostraka.client.access import calls_of, wait_for
 from ostraka.harness.cluster import Cluster
 from ostraka.mirror.clusters import Source, Target
+from ostraka.mirror.copier import Copier
+from ostraka.mirror.switch import Switchover
 from ostraka.model.placement import OPTIONAL_SETTINGS
 from tests.timeouts import WHILE_STARTING
 
@@ -84,6 +87,44 @@ def test_a_restore_and_a_mirror_have_all_settings(source, target):
         mirror = Target(calls_of(new)).in_keyspace("mirrored")
         assert wait_for(new, mirror.create(Source(calls_of(old)).in_keyspace("orders"))) == []
     assert target.settings_of("mirrored") == (REPLICAS, EXAMPLES)
+
+
+def test_a_standby_follows_each_change_and_keeps_its_own_settings(target, tmp_path, monkeypatch):
+    monkeypatch.setattr("ostraka.mirror.copier.POLL_INTERVAL", 0.2)
+
+    def configure(settings):
+        for setting, value in settings.items():
+            request = etcd.KeyspaceConfigureRequest(name="orders", setting=setting, value=json.dumps(value))
+            source.call("Keyspaces/Configure", request)
+
+    async def follow_changes(copier):
+        follower, mirror = asyncio.create_task(copier.follow()), copier.target.in_keyspace("orders")
+
+        async def noted(replicas):
+            while not await mirror.exists() or f'"replicas": {replicas}' not in mirror.status.source_settings:
+                assert not follower.done(), follower.result()
+                await asyncio.sleep(0.1)
+
+        try:
+            await noted(1)
+            await asyncio.to_thread(configure, EXAMPLES)
+            await asyncio.to_thread(source.ostraka, "keyspace", "update", "orders", "--replicas", REPLICAS)
+            await noted(REPLICAS)
+        finally:
+            follower.cancel()
+            await asyncio.gather(follower, return_exceptions=True)
+
+    with Site(tmp_path / "source") as source:
+        source.start_with_zone()
+        source.ostraka("keyspace", "create", "orders", "--sharded", "--groups", 1, "--replicas", 1)
+        with source.client() as old, target.client() as new:
+            first, second = (Copier(Source(calls_of(old)), Target(calls_of(new)), print) for _ in range(2))
+            wait_for(new, follow_changes(first))
+            assert target.settings_of("orders") == (REPLICAS, EXAMPLES)
+            target.ostraka("keyspace", "update", "orders", "--replicas", 3)
+            configure({name: field.default for name, field in OPTIONAL_SETTINGS.items()})  # While no copier runs.
+            wait_for(new, Switchover(second, WHILE_STARTING).run())
+    assert target.settings_of("orders") == (3, {})
 
 
 def test_a_restore_names_a_setting_that_its_cluster_does_not_know(source, target, tmp_path, capsys):

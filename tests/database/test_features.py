@@ -16,13 +16,13 @@ MANUAL = Path(__file__).parents[2] / "docs/operate/upgrades.md"
 def manual_list():
     lines = []
     for version, features in groupby(sorted(Feature, key=lambda each: each.version), key=lambda each: each.version):
-        titles = [each.title + (" (not with PBFT)" if each.why_not_pbft else "") for each in features]
-        lines.append(f"| {version} | {'; '.join(titles)} |\n")
+        lines.append(f"\n### Version {version}\n\n")
+        lines += [f"- {each.title}{' (not with PBFT)' if each.why_not_pbft else ''}\n" for each in features]
     return "".join(lines)
 
 
 def test_the_manual_lists_each_feature_with_its_version():
-    assert manual_list() in MANUAL.read_text(), f"put these rows into {MANUAL}:\n{manual_list()}"
+    assert MANUAL.read_text().endswith(manual_list()), f"put these lines at the end of {MANUAL}:\n{manual_list()}"
 
 
 def test_no_other_module_names_a_command_version():

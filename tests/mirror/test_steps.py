@@ -11,6 +11,8 @@ import pytest
 from ostraka.api import etcd
 from ostraka.database import commands as c
 from ostraka.database import error_messages, mvcc
+from ostraka.database.access.tokens import token_digest
+from ostraka.database.access.users import ReadAuth, Role, User
 from ostraka.database.call_journal import OBJECT_ROWS
 from ostraka.database.machine import Database
 from ostraka.database.mirror import actions as a
@@ -48,6 +50,17 @@ def test_a_fence_stops_keys_and_expiry_but_not_users_or_renewals(caller):
         source.do(c.LeaseExpire((7,)))
         assert source.read(**ALL).count == count
         source.begin(a.Fence(2, False))
+
+
+def test_a_copied_revocation_ends_the_tokens_of_its_user(mirror):
+    users = [User("ann"), User("bob")]
+    assert mirror.step(a.SetUsers(users, [], True, 8)) == c.Done()
+    for user in users:
+        mirror.ask(ReadAuth()).tokens.create(token_digest(user.name), user.name, 1, 300, mirror.now)
+    revocation = a.SetUsers(users, [Role("revoked-keys:ann@1=2000000000")], True, 9)
+    assert mirror.do(c.ForServer(c.MirrorStep(1, mirror.number, c.encode(revocation)))) == c.Done()
+    auth = mirror.ask(ReadAuth())
+    assert auth.token("bob.1") and not auth.token("ann.1")
 
 
 def test_other_writes_are_refused_until_the_switch(mirror):

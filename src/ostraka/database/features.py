@@ -93,6 +93,7 @@ class Feature(Enum):
     LOGGED_CONSENT = VERSION_14, "PBFT's listed consents, and its gateway's status and alarms", Pbft.ONLY
 
     KEYSPACE_SETTINGS = VERSION_15, "calls that change any setting of a keyspace", "they have no sharded keyspaces"
+    MIRROR_SETTINGS = VERSION_15, "mirrors' records of copied settings"
     MANY_TOKENS = VERSION_15, "more than 1,000 tokens of a user"
     KEY_ROTATION = VERSION_15, "rotations of keys, and tokens that end with a revoked key"
     CAPS = VERSION_15, "caps on callers", "one faulty member could slow any caller"

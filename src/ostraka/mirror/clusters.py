@@ -153,6 +153,14 @@ class Source(Side):
             self._is_etcd = True
             return {}
 
+    async def settings(self) -> dict[str, Any] | None:
+        """The settings of the sharded keyspace that can change. None: it is no such keyspace, or was deleted."""
+        if self.keyspace:
+            for each in (await self.read(f"{_KEYSPACES}/List", etcd.KeyspaceListRequest())).keyspaces:
+                if each.id == self.status.keyspace_id:
+                    return ({"replicas": each.replicas} if each.replicas else {}) | settings_of(each)
+        return None
+
     async def has_fences(self) -> bool:
         """True if a switch can stop one keyspace. False: there are no others, so it can stop the cluster."""
         await self.keyspaces()
@@ -329,36 +337,44 @@ class Target(Side):
         return await self.copy_settings(self.keyspace, settings)
 
     async def copy_settings(self, keyspace: str, settings: dict[str, Any]) -> list[str]:
-        """Give a new keyspace the result of `settings_of`. Returns a warning for each that this cluster can't have."""
-        lost = []
-        for setting, value in settings.items():
-            if setting == "leader_zones":  # Another cluster may have only some of them.
-                if lacking := await self._copy_leader_zones(keyspace, value):
-                    lost.append(f"the leader zones that this cluster lacks: {', '.join(lacking)}")
-            elif reason := await self._configure(keyspace, setting, value):
-                lost.append(f"its setting {setting} = {json.dumps(value)}: {reason}")
-        return [f"the keyspace {keyspace} loses {each}" for each in lost]
+        """Give a keyspace these settings. Returns a warning for each that this cluster can't have."""
+        return [line for each in settings.items() for line in (await self.copy_setting(keyspace, *each))[1]]
 
-    async def _configure(self, keyspace: str, setting: str, value: object) -> str:
+    async def copy_setting(self, keyspace: str, setting: str, value: Any) -> tuple[bool, list[str]]:
+        """Copy as much of a setting as fits this cluster. Returns False if the change was refused, and the warnings."""
+        loses, warnings = f"the keyspace {keyspace} loses", []
+        if setting == "leader_zones" and (lacking := await self._lacking_zones(value)):
+            warnings.append(f"{loses} the leader zones that this cluster lacks: {', '.join(lacking)}")
+            value = [zone for zone in value if zone not in lacking]
+            if not value:  # A mirror in another site keeps its own.
+                return True, warnings
+        if reason := await self._configure(keyspace, setting, value):
+            warnings.append(f"{loses} its setting {setting} = {json.dumps(value)}: {reason}")
+        return not reason, warnings
+
+    async def _configure(self, keyspace: str, setting: str, value: Any) -> str:
         """Change a setting. Returns the reason if this cluster refuses it, or else ""."""
-        if not Feature.KEYSPACE_SETTINGS.is_in(self.status.command_version):
+        request: Any
+        if setting == "replicas":
+            method, request = "SetReplicas", etcd.KeyspaceSetReplicasRequest(name=keyspace, replicas=value)
+        elif setting == "leader_zones" and Feature.LEADER_ZONES.is_in(self.status.command_version):
+            method, request = "SetLeaderZones", etcd.KeyspaceSetLeaderZonesRequest(name=keyspace, zones=value)
+        elif Feature.KEYSPACE_SETTINGS.is_in(self.status.command_version):
+            method = "Configure"
+            request = etcd.KeyspaceConfigureRequest(name=keyspace, setting=setting, value=json.dumps(value))
+        else:
             return "this cluster is not upgraded"
-        request = etcd.KeyspaceConfigureRequest(name=keyspace, setting=setting, value=json.dumps(value))
         try:
-            await self.calls.unary(f"{_KEYSPACES}/Configure", request, repeatable=True)
+            await self.calls.unary(f"{_KEYSPACES}/{method}", request, repeatable=True)
         except Refused as error:
             return str(error)
         return ""
 
-    async def _copy_leader_zones(self, keyspace: str, zones: list[str]) -> list[str]:
-        """Give a new keyspace those of these leader zones that this cluster has. Returns the others."""
+    async def _lacking_zones(self, zones: list[str]) -> list[str]:
         if not zones or not Feature.LEADER_ZONES.is_in(self.status.command_version):
             return zones
         listed = await self.read("/ostraka.v1.Nodes/List", etcd.NodeListRequest(linearizable=True))
-        if found := [zone for zone in zones if any(each.zone == zone for each in listed.nodes)]:
-            request = etcd.KeyspaceSetLeaderZonesRequest(name=keyspace, zones=found)
-            await self.calls.unary(f"{_KEYSPACES}/SetLeaderZones", request, repeatable=True)
-        return [zone for zone in zones if zone not in found]
+        return [zone for zone in zones if not any(each.zone == zone for each in listed.nodes)]
 
     async def standby_keyspaces(self) -> tuple[list[Target], dict[str, OstrakaError]]:
         """The sharded mirrors that belong to this mirror of a cluster, and the errors of keyspaces that may do so."""

@@ -39,6 +39,7 @@ from ostraka.errors import Compacted, Conflict, NoSpace, NotExecuted, NotSupport
 from ostraka.mirror import snapshots
 from ostraka.mirror.clusters import FIRST_KEY, Source, Target
 from ostraka.mirror.deletions import send_changes
+from ostraka.mirror.settings import SettingsCopier
 
 POLL_INTERVAL = 1.0  # Seconds between two reports of the lag, and at least between two reads of leases and users.
 POLL_PAUSE_FACTOR: Final = 4  # After a slow poll, the pause is this multiple of its duration.
@@ -67,6 +68,7 @@ class Copier:
         self.source: Final = source
         self.target: Final = target
         self.report: Final = report
+        self.settings: Final = SettingsCopier(source, target, report)
         self.epoch = 0  # The last epoch that this copier has claimed.
         self.changed_keys: set[bytes] | None = None  # Collects the keys of copied changes, unless it is None.
         self.copied_keyspaces: set[int] = set()  # The source's ids of the sharded keyspaces that have a copier.
@@ -114,8 +116,7 @@ class Copier:
             self._uses_fence = await source.has_fences()
             await self._check_users()
         if not exists:
-            for warning in await target.create(source):
-                self.report(warning)
+            await self.settings.create_keyspace()
         return True
 
     async def _check_users(self) -> None:
@@ -304,6 +305,7 @@ class Copier:
     async def _copy(self, work: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         source, target = self.source, self.target
         loads = await self._needs_snapshot()
+        await self.settings.copy_changes()  # Before the load, which may take hours.
         # The watch begins before the load. Otherwise a source that compacts during each load would never be reached.
         after = await source.read_revision() if loads else target.revision
         with closing(await source.watch(after)) as stream:
@@ -322,6 +324,7 @@ class Copier:
             polls = (
                 self.copy_leases,
                 self.copy_users,
+                self.settings.copy_changes,
                 self._copy_compaction,
                 self._clear_old_alarms,
                 self._request_progress,

@@ -91,6 +91,7 @@ class Switchover:
         for compare in (Comparison.of_all, Comparison.of_recent):
             for each in claimed:
                 await _named(each, compare(comparisons[each]))
+                await _named(each, each.settings.copy_changes())
         try:
             async with asyncio.timeout(self._max_pause):
                 if stops_cluster:

@@ -193,6 +193,12 @@ class WithDeletions(Action, frozen=True, tag=13):
     ranges: Annotated[list[tuple[bytes, bytes, LeaseId]], msgspec.Meta(max_length=MAX_DELETED_RANGES)]
 
 
+class NoteSettings(Action, frozen=True, tag=16):
+    """Store the settings of a sharded source as they were last copied, in JSON. Since version 15."""
+
+    settings: str
+
+
 class LoadObjects(Action, frozen=True, tag=20):
     """Store all rows of a backup's replicated objects. It is one action, since a member can't start with a part."""
 
@@ -221,6 +227,7 @@ decode_action: Final[Callable[[bytes], Action]] = msgspec.msgpack.Decoder(
     | FailOver
     | ReportNotCopied
     | WithDeletions
+    | NoteSettings
     | LoadObjects
     | Restored
 ).decode

@@ -245,7 +245,7 @@ class MirrorSteps(ABC):
 
 def adds_data(action: Action | None) -> bool:
     """False for the actions that a mirror still executes under an alarm."""
-    return not isinstance(action, actions.CompactHistory | actions.ReportLag)
+    return not isinstance(action, actions.CompactHistory | actions.ReportLag | actions.NoteSettings)
 
 
 def is_in_order(pairs: list[KeyValue], revision: int) -> bool:

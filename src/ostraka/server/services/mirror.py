@@ -132,6 +132,7 @@ def _pack_sharded(rpc: Rpc, progress: MirrorProgress, last_key: bytes) -> bytes:
         keyspace=rpc.keyspace.name,
         keyspace_id=rpc.sharded.keyspace.number,
         source_keyspace=progress.source_keyspace,
+        source_settings=progress.source_settings,
         fences=progress.fences,
         **_fields(progress.state, last_key),
     )

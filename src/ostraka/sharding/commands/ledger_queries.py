@@ -79,6 +79,7 @@ class MirrorProgress(msgspec.Struct, frozen=True):
     compact_revision: Timestamp
     must_compact: bool  # True if some groups may not have this compaction yet.
     loaded: Timestamp  # The revision at the end of the last load. Earlier ones may lack keys.
+    source_settings: str = ""
 
 
 class ReadMirrorProgress(msgspec.Struct, Query[MirrorProgress], frozen=True, gc=False):

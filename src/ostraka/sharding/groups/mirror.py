@@ -1,6 +1,7 @@
 """A sharded keyspace as a mirror or a fenced source: the part of its ledger. `mirroring` has the coordinator's part.
 
-The row `pk` holds a `_Source`. The other rows `p` are those of `database.mirror.steps`.
+The row `pk` holds a `_Source`, and `pc` the last `NoteSettings`. The other rows `p` are those of
+`database.mirror.steps`.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ TOO_HIGH: Final = Failure(
     Code.OUT_OF_RANGE, f"ostraka: a sharded keyspace can't copy revisions above {MAX_RAISED_CLOCK}; nothing was done"
 )
 _SOURCE: Final = b"pk"
+_SETTINGS: Final = b"pc"
 
 
 class _Source(msgspec.Struct, array_like=True):
@@ -44,6 +46,7 @@ class LedgerMirror(steps.MirrorSteps):
         self._registry: Final = registry
         row = table.get(_SOURCE)
         self._source: Final = _Source() if row is None else msgspec.msgpack.decode(row, type=_Source)
+        self._settings = (table.get(_SETTINGS) or b"").decode()
         if is_mirror and self.state.phase is Phase.NONE:
             self.state.phase = Phase.LOADING
 
@@ -62,7 +65,7 @@ class LedgerMirror(steps.MirrorSteps):
         state, fences, source = copy(self.state), [*self.fences], self._source
         must_compact = source.copied_compaction < source.compacted and self.state.phase is not Phase.LOADING
         return MirrorProgress(
-            state, self.revision, fences, source.keyspace, source.compacted, must_compact, source.loaded
+            state, self.revision, fences, source.keyspace, source.compacted, must_compact, source.loaded, self._settings
         )
 
     def step(self, step: MirrorStep, now: ClusterTime) -> Reply:
@@ -116,6 +119,9 @@ class LedgerMirror(steps.MirrorSteps):
             return TOO_HIGH
         if isinstance(action, actions.Load) and not action.pairs:
             self.state.phase = Phase.LOADING
+        elif isinstance(action, actions.NoteSettings):
+            self._settings = action.settings
+            self._table.put(_SETTINGS, action.settings.encode())
         elif isinstance(action, actions.SetLeases):
             for lease, ttl in action.ttls:
                 if lease:

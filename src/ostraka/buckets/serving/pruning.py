@@ -28,7 +28,7 @@ from ostraka.buckets.values.marks import count_marks, needless_marks
 from ostraka.model.buckets import Bucket
 from ostraka.model.ids import Count, NodeId
 
-MAX_DEPENDENCIES: Final = 6  # Up to this number of partitions, dependencies are not worth a question.
+MAX_DEPENDENCIES = 6  # Up to this number of partitions, dependencies are not worth a question.
 MAX_MARKS = 200  # The same for the marks of one value.
 MAX_MARKED_KEYS: Final = 10_000  # Keys whose stable marks are remembered until their next write.
 

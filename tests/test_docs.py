@@ -51,6 +51,13 @@ def test_functions_named_in_the_architecture_and_the_lessons_exist() -> None:
     assert not missing
 
 
+def test_every_page_is_in_the_menu_of_the_site() -> None:
+    docs = ROOT / "docs"
+    pages = {page.relative_to(docs).with_suffix("").as_posix() for page in docs.glob("*/**/*.md")}
+    listed = (docs / "index.md").read_text().split()
+    assert not [page for page in pages if page not in listed and not page.startswith("decisions/")]
+
+
 def test_every_decision_is_listed() -> None:
     index = (ROOT / "docs/decisions/README.md").read_text()
     missing = [page.name for page in (ROOT / "docs/decisions").glob("0*.md") if page.name not in index]

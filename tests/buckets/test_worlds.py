@@ -12,7 +12,9 @@ from collections import Counter
 
 import pytest
 
-from .worlds import World
+from ostraka.buckets.serving import pruning
+
+from .worlds import ALL_FAULTS, World
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "50")) // 10
 MUST_SEE = ("crash", "partition", "ring change", "Change: Changed", "Get: Found")
@@ -30,3 +32,15 @@ def test_random_faults(available):
             raise
         counts += world.cluster.counts
     assert all(counts[what] for what in MUST_SEE), f"too little happened: {counts}"
+
+
+def test_random_faults_while_all_dependencies_are_pruned(monkeypatch):
+    """Crashes are rarer here, since an owner gives no receipts for some seconds after its start."""
+    monkeypatch.setattr(pruning, "MAX_DEPENDENCIES", 0)
+    has_pruned = False
+    for seed in range(SEEDS):
+        print("seed", seed)
+        world = World(seed, ALL_FAULTS._replace(crash=0.01, older_disk=0.05))
+        world.run()
+        has_pruned |= any(each.replica.receipts for each in world.cluster.members.values())
+    assert has_pruned

@@ -11,7 +11,7 @@ import pytest
 from ostraka.client import AsyncClient
 from ostraka.client.lease import KEEP_ALIVE
 from ostraka.client.watch import WATCH
-from ostraka.errors import OutcomeUnknown
+from ostraka.errors import OstrakaError, OutcomeUnknown
 from ostraka.transport import resolver
 from tests.client.distant import Watching
 from tests.client.scripted import NO_LEADER, Connection
@@ -133,3 +133,15 @@ async def test_a_sole_server_that_pauses_keeps_its_calls_and_gets_few_connection
             asyncio.get_running_loop().call_later(1.1, first.speak)
             await client.get("k")
         assert first.connections == [connection] and len(first.calls) == 11 and len(chosen) <= 4
+
+
+@pytest.mark.parametrize(("outage", "most"), [("refuses", 15), ("waits", 35)])
+async def test_a_cluster_without_a_leader_gets_few_connections(outage, most):
+    async with balanced(misses=1000) as (client, first, _, chosen):
+        await client.get("k")
+        first.range = first.probe = NO_LEADER if outage == "refuses" else lambda call, message: None
+        end = clock() + 50
+        while clock() < end:
+            with pytest.raises(OstrakaError):
+                await client.get("k")
+        assert len(chosen) <= most

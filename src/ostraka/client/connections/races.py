@@ -39,6 +39,8 @@ MAX_PAUSE: Final = 30.0  # Maximum seconds until an avoided endpoint is probed a
 RACE_TIMEOUT: Final = 5.0  # Seconds for a race without a winner.
 MAX_STREAM_SILENCE: Final = 1.5  # Seconds without data after which a connection with watches is probed.
 MAX_UNSERVED: Final = 1.0  # Seconds without a successful call after which a sole endpoint must show that it serves.
+FIRST_SEARCH_PAUSE: Final = 0.125  # Seconds between two searches for a server that does. Doubles each time.
+MAX_SEARCH_PAUSE: Final = 10.0
 RIVALS: Final = 2  # The number of endpoints in use that take part in a race.
 
 _SILENT: Final = "other servers answer, and this one does not"
@@ -88,6 +90,8 @@ class Races:
         self._guards: Final[dict[Endpoint, asyncio.Task[None]]] = {}
         self._spares: Final = Spares(self._move_calls)
         self._unserved_since = float("inf")  # The start of the first call after the last successful one.
+        self._search_at = 0.0
+        self._search_pause = FIRST_SEARCH_PAUSE
 
     def begin(self, endpoint: Endpoint, path: str, token: Metadata, may_move: bool, now: float) -> Attempt:
         """Watch an attempt until `end`."""
@@ -170,11 +174,17 @@ class Races:
     async def _run_alone(self, endpoint: Endpoint) -> None:
         """Replace the connection of a sole endpoint if its server is silent, or can't serve while another one can."""
         loop = asyncio.get_running_loop()
-        is_good = await self._spares.challenge(endpoint, answers)
-        if is_good and loop.time() >= self._unserved_since + MAX_UNSERVED:
-            is_good = await self._spares.challenge(endpoint, self._serves)
-        if is_good:
-            endpoint.keep_up(loop.time())
+        if not await self._spares.challenge(endpoint, answers):
+            return
+        if loop.time() >= self._unserved_since + MAX_UNSERVED:
+            if loop.time() < self._search_at:  # Without a leader, all clients search in vain, and delay the election.
+                return
+            if not await self._spares.challenge(endpoint, self._serves):
+                self._search_at = loop.time() + self._search_pause
+                self._search_pause = min(2 * self._search_pause, MAX_SEARCH_PAUSE)
+                return
+        self._search_at, self._search_pause = 0.0, FIRST_SEARCH_PAUSE
+        endpoint.keep_up(loop.time())
 
     def _runners(self, now: float) -> list[Endpoint]:
         """The endpoints for the next race; none if no race is due."""

@@ -58,7 +58,9 @@ class Spares:
         """Replace a connection by the first spare that passes the check."""
         try:
             spare = await endpoint.race_connections(check, delay)
-        except (OSError, UnicodeError):
+        except (OSError, UnicodeError) as error:
+            if isinstance(error, TimeoutError):  # The spares were no better.
+                self._false_alarm_at = asyncio.get_running_loop().time()
             return
         try:
             await asyncio.sleep(HEAD_START)

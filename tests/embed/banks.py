@@ -33,6 +33,17 @@ class Bank:
 
 UNSTORABLE = SOURCE.replace("return credit", "self.lock = object(); return credit")
 
+NOTES = """
+import dataclasses
+@dataclasses.dataclass
+class Note:
+    number: int = 0
+class Bank:
+    notes: {kind}
+    def __init__(self): self.notes = []
+    def add(self, value, padding=b""): self.notes.append(Note(value)); return self.notes[0].number
+"""
+
 _CREDIT = "credit = net(amount)"
 EDITS = {
     "method": {_CREDIT: f"{_CREDIT} - 1"},

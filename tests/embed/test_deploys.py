@@ -419,3 +419,16 @@ def test_with_pbft_a_member_stops_rather_than_skip_a_call_that_the_others_have_e
     service.edits[4] = "new method"
     service.wait_for_calls()
     service.compare_rows()
+
+
+def test_a_stop_from_before_the_first_active_code_is_never_handed_over():
+    service = Service(version=VERSION_14)
+    service.deploy("new method", 1)
+    service.wait_for_calls()  # The saved state of member 1 lacks these calls.
+    for node in service.nodes:
+        service.members[node].version = VERSION_15
+        service.crash(node)
+    queues = service.queues.values()
+    assert service.run_until(lambda: sum(each.application.has_one_code for each in queues) == 3, 30 * SECOND)
+    service.deploy("new method", 2, 3)
+    service.check()

@@ -16,7 +16,7 @@ from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
 from ostraka.model.ids import SECOND
 from ostraka.server.assembly import platform
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
-from tests.embed.banks import EDITS, UNSTORABLE, bank, load, source
+from tests.embed.banks import EDITS, NOTES, UNSTORABLE, bank, load, source
 
 
 @pytest.fixture
@@ -262,16 +262,7 @@ def test_a_renamed_class_is_refused_and_a_removed_one_is_kept(tmp_path):
 @pytest.mark.parametrize("case", ["raft", "held"])
 @pytest.mark.parametrize(("kind", "name"), [("list[Note]", "number"), ("list", "number"), ("list", "notes")])
 def test_a_renamed_field_or_attribute_never_reads_its_default(started, case, options, kind, name):
-    old = f"""
-import dataclasses
-@dataclasses.dataclass
-class Note:
-    number: int = 0
-class Bank:
-    notes: {kind}
-    def __init__(self): self.notes = []
-    def add(self, value, padding=b""): self.notes.append(Note(value)); return self.notes[0].number
-"""
+    old = NOTES.format(kind=kind)
 
     async def run():
         async with started(load(old)) as it:
@@ -280,6 +271,40 @@ class Bank:
             await started(load(old.replace(name, "other"))).__aenter__()
         async with started(load(old)) as it:
             assert await it.add(1) == 7
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("case", ["pbft"])
+def test_a_renamed_field_is_also_refused_after_a_crash(started, options):
+    old = NOTES.format(kind="list[Note]")
+
+    async def run():
+        for crashes in (False, True):
+            async with started(load(old), crashes, **options) as it:
+                await it.add(7, bytes(objects.CHECKPOINT_BYTES))
+        with pytest.raises(ConfigurationError, match="other in place of the stored number"):
+            await started(load(old.replace("number", "other")), **options).__aenter__()
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("case", ["held", "pbft"])
+def test_a_field_that_was_replaced_under_an_earlier_release_does_not_prevent_the_upgrade(
+    started, options, tmp_path, monkeypatch, caplog
+):
+    old = NOTES.format(kind="list[Note]").replace("number: int = 0", "number: int = 0; colour: str = ''")
+
+    async def run():
+        with monkeypatch.context() as earlier:  # As in 0.5.0, whose checkpoint may be older than many edits.
+            earlier.setattr(deploys.Deploys, "save_at_stop", lambda _: None)
+            async with started(load(old), **options) as it:
+                await it.add(7, bytes(objects.CHECKPOINT_BYTES))
+        (tmp_path / "calls").unlink()
+        for _ in range(2):
+            async with started(load(old.replace("colour", "owner")), **options) as it:
+                assert await it.add(1) == 7
+        assert "owner in place of the stored colour" in caplog.text
 
     asyncio.run(run())
 

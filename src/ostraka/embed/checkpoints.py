@@ -17,6 +17,8 @@ from ostraka.errors import ConfigurationError
 from ostraka.model.machine import Table
 
 _HEADER: Final = ""  # The header is stored like an object with this name.
+NO_POSITION: Final = -1
+"""The position of a stop without an active code. Later calls may be uncounted, so its state is never handed over."""
 
 log = logging.getLogger("ostraka.server")
 
@@ -61,8 +63,13 @@ class Checkpoint(msgspec.Struct):
         """The encoded size without the header, whose results differ between members."""
         return len(encode(self.snapshots)) if self.snapshots else 0
 
-    def snapshots_for(self, definitions: Sequence[Definition], code: str, byzantine: bool) -> list[Snapshot]:
-        """The state of each object for this code. Raises Renamed, and what the class's conversion raises."""
+    def snapshots_for(
+        self, definitions: Sequence[Definition], code: str, byzantine: bool, is_edited: bool
+    ) -> list[Snapshot]:
+        """The state of each object for this code. Raises Renamed, and what the class's conversion raises.
+
+        `is_edited`: this member is known to have run other code last.
+        """
         names = {each.name for each in definitions}
         if self.header is not None:
             removed = self.header.attributes.keys() - names
@@ -70,14 +77,14 @@ class Checkpoint(msgspec.Struct):
             refuse_renaming("this program", removed, names - self.snapshots.keys(), advice)
         for name in sorted(self.snapshots.keys() - names):
             log.warning('the object %s is kept unused; a renamed class needs replicate(…, name="%s")', name, name)
-        return [self._snapshot_for(each, code, byzantine) for each in definitions]
+        return [self._snapshot_for(each, code, byzantine, is_edited) for each in definitions]
 
-    def _snapshot_for(self, definition: Definition, code: str, byzantine: bool) -> Snapshot:
+    def _snapshot_for(self, definition: Definition, code: str, byzantine: bool, is_edited: bool) -> Snapshot:
         saved = self.snapshots.get(definition.name)
         if saved is None:
             return definition.initial
         if self.header is None:
-            return _of_unknown_code(definition, saved, byzantine)
+            return _of_unknown_code(definition, saved, byzantine, is_edited)
         return saved if self.header.code == code else _of_other_code(definition, saved, self.header)
 
 
@@ -98,16 +105,16 @@ def _of_other_code(definition: Definition, saved: Snapshot, header: Header) -> S
     return definition.snapshot(value)
 
 
-def _of_unknown_code(definition: Definition, saved: Snapshot, byzantine: bool) -> Snapshot:
+def _of_unknown_code(definition: Definition, saved: Snapshot, byzantine: bool, is_edited: bool) -> Snapshot:
     """The state with the fields that this code lacks, where possible. Earlier releases drop them, so this may, too."""
     if saved.version != definition.version:
         return saved
     try:
         value = definition.restore(saved, foreign=())
         return saved if byzantine else definition.snapshot(value)
-    except Renamed:
-        raise
     except (TypeError, ConfigurationError) as error:
+        if is_edited and isinstance(error, Renamed):  # Otherwise an earlier release may have accepted it long ago.
+            raise
         log.warning("the class of %s does not fit its stored state: %s", definition.name, error)
         return saved
 

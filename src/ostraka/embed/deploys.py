@@ -107,7 +107,7 @@ class Deploys:
         self._task.stop()
         active = object_code.active_code(self._group.table)
         runs = (*self.objects.stops.last().runs, self._run)[-MAX_STOPPED_RUNS:]
-        self.objects.save_at_stop(runs, 0 if active is None else active.position)
+        self.objects.save_at_stop(runs, checkpoints.NO_POSITION if active is None else active.position)
 
     def _observe(self, entry: Entry, outcome: Outcome) -> None:
         for notice in outcome.notices:
@@ -167,9 +167,10 @@ class Deploys:
 
     def _announcement(self, needs_state: bool = False) -> Wait:
         stop, member, code = self.objects.stops.last(), self._host.identity.member, self.objects.code
+        stopped_at = max(stop.position, 0)
         return self._proposal(
             AnnounceCode(
-                member, code, self._run, stop.runs, stop.position, self._objection, needs_state, self._is_unstorable
+                member, code, self._run, stop.runs, stopped_at, self._objection, needs_state, self._is_unstorable
             )
         )
 

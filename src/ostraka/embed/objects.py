@@ -254,9 +254,9 @@ class ReplicatedObjects:
         self._others = {name: each for name, each in checkpoint.snapshots.items() if name not in self.objects}
 
     def _objects_in(self, checkpoint: Checkpoint) -> dict[str, ReplicatedObject]:
-        states = zip(
-            self._definitions, checkpoint.snapshots_for(self._definitions, self.code, self._byzantine), strict=True
-        )
+        is_edited = self._witness is not None and self._witness.has_other_code
+        snapshots = checkpoint.snapshots_for(self._definitions, self.code, self._byzantine, is_edited)
+        states = zip(self._definitions, snapshots, strict=True)
         return {each.name: ReplicatedObject(each, saved) for each, saved in states}
 
     def _repeat(self, key: bytes, row: bytes) -> list[bytes]:

@@ -56,6 +56,10 @@ class Witness:
     def is_blank(self) -> bool:
         return not self._last.row
 
+    @property
+    def has_other_code(self) -> bool:
+        return not self.is_blank and self._last.code != self._code
+
     def check(self, row: bytes, checksum: int, objects: Mapping[str, Any]) -> None:
         """Raise ConfigurationError if another program had another outcome after this row."""
         last = self._last

@@ -19,7 +19,8 @@ COMPILED := build/compiled
 ETCD := build/etcd
 PEERS := build/peers
 
-.PHONY: version install demo test test-slow test-lowest test-newest lock release-check check check-python check-js check-go fix bench peers soak mutants etcd compiled test-compiled wheels test-wheels test-conda test-programs site pictures clean
+.PHONY: version install demo test test-slow test-lowest test-newest lock release-check check check-python check-js check-go fix bench peers soak mutants etcd compiled test-compiled
+.PHONY: check-tag check-workflows sdist wheels pure-wheel compiled-wheel chart image test-wheels test-conda test-programs site pictures clean
 
 install: $(STAMP)
 
@@ -169,15 +170,54 @@ $(COMPILED)/.installed: pyproject.toml $(LOCK) hatch_build.py $(shell find src -
 test-compiled: install compiled
 	$(COMPILED)/bin/pytest -n 4 --dist worksteal $(TESTS)
 
-version:
-	@sed -n 's/^__version__ = "\(.*\)"/\1/p' src/ostraka/__init__.py
+VERSION := $(shell sed -n 's/^__version__ = "\(.*\)"/\1/p' src/ostraka/__init__.py)
 
-# One wheel for any Python, and one with the compiled modules for $(PYTHON).
+version:
+	@echo $(VERSION)
+
+check-tag:
+	@[ "$$TAG" = v$(VERSION) ] || { echo "The tag is '$$TAG', but this source needs TAG=v$(VERSION)"; exit 1; }
+
+# The files of a release go to dist. .github/workflows/release.yaml calls these targets.
+PACKAGING := build/packaging
+SDIST := dist/ostraka-$(VERSION).tar.gz
+BUILD_WHEEL := $(LOCKED) $(PACKAGING)/bin/pip wheel --quiet --no-deps --no-cache-dir $(SDIST) --wheel-dir
+
+# The environment is always new, since it decides for which Python a wheel is compiled.
+sdist:
+	$(PYTHON) -m venv --clear $(PACKAGING)
+	$(LOCKED) $(PACKAGING)/bin/python -m pip install --quiet --upgrade pip
+	$(LOCKED) $(PACKAGING)/bin/pip install --quiet --group packaging
+	$(PACKAGING)/bin/hatchling build --target sdist
+
+# Both wheels are built from the source package, which shows that it is complete.
 wheels:
-	rm -rf dist
-	$(LOCKED) $(PYTHON) -m pip wheel --quiet --no-deps --wheel-dir dist .
-	HATCH_BUILD_HOOK_ENABLE_CUSTOM=true $(LOCKED) $(PYTHON) -m pip wheel --quiet --no-deps --wheel-dir dist .
-	@ls dist
+	rm -f dist/*.whl
+	$(MAKE) pure-wheel compiled-wheel
+
+pure-wheel: sdist
+	$(BUILD_WHEEL) dist
+
+# auditwheel tags the wheel with the oldest C library that has all its symbols.
+compiled-wheel: sdist
+	HATCH_BUILD_HOOK_ENABLE_CUSTOM=true $(BUILD_WHEEL) $(PACKAGING)/wheel
+ifeq ($(shell uname),Linux)
+	$(PACKAGING)/bin/auditwheel repair --patcher none --wheel-dir $(PACKAGING)/wheel $(PACKAGING)/wheel/*.whl
+	rm $(PACKAGING)/wheel/*-linux_*.whl
+endif
+	$(LOCKED) $(PACKAGING)/bin/pip install --quiet $(PACKAGING)/wheel/*.whl
+	$(PACKAGING)/bin/ostraka simulate --seeds 3
+	cp $(PACKAGING)/wheel/*.whl dist
+
+chart: install
+	PATH="$(BIN):$$PATH" helm package deploy/helm/ostraka --destination dist/chart
+
+# An archive for `docker load`. Buildah needs no daemon.
+IMAGE := dist/ostraka-image-$(VERSION).tar
+
+image:
+	mkdir -p dist && rm -f $(IMAGE)
+	buildah build $(OPTIONS) --file deploy/Containerfile --tag docker-archive:$(IMAGE):ostraka:$(VERSION) .
 
 # Tests of all layers on each installed wheel, or others: TESTS=tests
 WHEEL_TESTS := tests/test_compiled.py tests/storage tests/node tests/embed tests/client/test_guide.py \
@@ -209,6 +249,10 @@ test-programs: install
 	$(CONDA) create --yes --quiet --prefix $(CURDIR)/build/programs --channel conda-forge minio-server zsh fish
 	$(LOCKED) $(BIN)/python -m pip install --quiet --editable ".[s3]"
 	PATH="$$PATH:$(CURDIR)/build/programs/bin" $(BIN)/pytest tests/backup/test_whole.py tests/cli/test_completion.py
+
+check-workflows:
+	$(CONDA) create --yes --quiet --prefix $(CURDIR)/build/actionlint --channel conda-forge actionlint
+	build/actionlint/bin/actionlint
 
 # The docs as a site for the browser.
 site: install

@@ -15,7 +15,6 @@ from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 from hatchling.metadata.plugin.interface import MetadataHookInterface
-from packaging.tags import sys_tags
 
 NOT_NEEDED = ("checkers", "client", "embed", "judges", "workloads")
 """Packages that no compiled module uses. Without them, mypyc reads the types in two thirds of the time."""
@@ -103,6 +102,3 @@ class Compiled(BuildHookInterface):
         }
         build_data["force_include"].update(found)
         build_data.update(pure_python=False, infer_tag=True)
-        # The libraries need only libc, so they run wherever it is at least as new as here. (PEP 600)
-        if portable := next((tag for tag in sys_tags() if tag.platform.startswith(("manylinux", "musllinux"))), None):
-            build_data["tag"] = str(portable)

@@ -11,6 +11,7 @@ from ostraka.database import commands as c
 from ostraka.errors import OstrakaError
 from ostraka.harness.cluster import free_ports
 from ostraka.server.process import bootstrap
+from ostraka.server.process.discovery import discover
 from ostraka.server.process.server import Server, hello_of
 from ostraka.transport.keys import make_keys
 from tests.preloaded import run
@@ -54,7 +55,9 @@ class Machine:
         own += [f"--{kind}-client-urls={self.url}" for kind in ("listen", "advertise")]
         own += [f"--{kind}-peer-urls={self.peer}" for kind in ("listen", "initial-advertise")]
         config, joined = await prepare([*own, *self.flags])
-        if bootstrap.must_join(config) and not joined:
+        if config.asks_before_start and bootstrap.is_new(config):
+            joined = await discover(config, hello_of(config))
+        elif bootstrap.must_join(config) and not joined:
             joined = await bootstrap.join(config, hello_of(config))
         self.server = Server(asyncio.get_running_loop(), config, joined)
         self.id = self.server.member.id

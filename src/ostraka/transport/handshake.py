@@ -32,6 +32,7 @@ def handle_hello(link: PeerConnection, frame: bytes) -> bool:
             hello = wire.decode_newcomer_hello(frame)
         else:
             hello = wire.decode_peer_hello(frame)
+            link.network.on_peer_hello(hello)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return refuse(link, "this is not an Ostraka peer port")
     if hello.channel == wire.NEWCOMER and not link.is_caller:
@@ -98,7 +99,8 @@ def _own_hello(link: PeerConnection, objection: Objection = Objection.NONE) -> H
     hello, gate = link.network.hello, link.network.gate
     if gate is None:
         return hello
-    return wire.PeerHello(**msgspec.structs.asdict(hello), greeting=gate.greeting(), objection=objection)
+    fields = msgspec.structs.asdict(hello)
+    return wire.PeerHello(**fields, greeting=gate.greeting(), objection=objection, member_url=link.network.member_url)
 
 
 def _pass_to_listener(link: PeerConnection, hello: wire.ClientHello) -> bool:

@@ -76,6 +76,8 @@ class TcpNetwork:
         # Returns the server for a client of another node; None if there is none now.
         self.serve_client: Callable[[wire.ClientHello], asyncio.Protocol | None] = lambda hello: None
         self.on_newcomer: Callable[[wire.NewcomerHello], None] = lambda hello: None
+        self.member_url = ""  # See `PeerHello.member_url`.
+        self.on_peer_hello: Callable[[wire.PeerHello], None] = lambda hello: None  # Before it is accepted or refused.
         self.tell_roster: TellRoster = lambda tell: tell(None)
         self.has_data: Callable[[], bool] = lambda: True
         self.has_registered_disk: Callable[[], bool] = lambda: False

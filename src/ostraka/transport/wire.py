@@ -87,6 +87,7 @@ class PeerHello(Hello, frozen=True):
     objection: Objection = Objection.NONE  # With a refusal.
     nonce: bytes = b""  # Only with PBFT, like the signature: see `key_proof`.
     signature: bytes = b""
+    member_url: str = ""  # The sender's peer URL, for a receiver that has lost its data. A data node sends none.
 
 
 class NewcomerHello(PeerHello, frozen=True):

@@ -8,12 +8,14 @@ import msgspec
 import pytest
 
 from ostraka.harness.cluster import free_ports
-from ostraka.server.process import bootstrap
+from ostraka.server.process import bootstrap, discovery
 from ostraka.server.process.discovery import discover
 from ostraka.server.process.server import hello_of
-from ostraka.transport import wire
+from ostraka.transport import tcp, wire
+from tests.server.machines import Machines, add_member, until
 from tests.server.ports import TEST_TIMEOUT, in_loop
 from tests.server.running import Run, configuration
+from tests.timeouts import WHILE_STARTING
 
 
 def members(directory, count):
@@ -33,10 +35,12 @@ def members(directory, count):
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
     monkeypatch.setattr(bootstrap, "JOIN_RETRY_INTERVAL", 0.01)
+    monkeypatch.setattr(discovery, "CALL_WAIT", 0)
+    monkeypatch.setattr(tcp, "CONNECT_BACK_DELAY", 0.2)
 
 
 @in_loop
-async def test_a_single_member_founds_at_once(tmp_path):
+async def test_a_single_member_founds_if_nobody_calls(tmp_path):
     [config] = members(tmp_path, 1)
     assert await discover(config, hello_of(config)) is None
 
@@ -71,3 +75,40 @@ async def test_a_late_founder_keeps_its_place_in_the_running_cluster(tmp_path):
     async with Run(first) as run, Run(second), asyncio.timeout(TEST_TIMEOUT):
         await run.published()
         assert await discover(late, hello_of(late)) is None
+
+
+@pytest.mark.parametrize("has_majority", [True, False])
+@in_loop
+async def test_an_empty_founder_joins_the_members_that_call_it(tmp_path, monkeypatch, caplog, has_majority):
+    async with Machines(tmp_path, "--auto-join") as machines:
+        [founder], second, third = await machines.found(1), machines.new("b"), machines.new("c")
+        for each in (second, third):
+            await add_member(founder, each)
+        await until(lambda: all(len(each.server.group.meta.members.voters) == 3 for each in (second, third)))
+        await founder.kill()
+        if not has_majority:
+            await third.kill()
+        monkeypatch.setattr(discovery, "CALL_WAIT", WHILE_STARTING)
+        caplog.clear()
+        founder.directory = tmp_path / "empty"
+        starting = asyncio.create_task(founder.start())
+        if not has_majority:
+            await until(lambda: "it founds the cluster once all members" in caplog.text)
+            await third.start()
+        await starting
+        assert await founder.has()
+
+
+@in_loop
+async def test_the_calls_of_a_data_node_do_not_keep_a_founder_waiting(tmp_path, monkeypatch, caplog):
+    async def await_call(inquiry):
+        await until(lambda: "connection refused: " in caplog.text)
+
+    async with Machines(tmp_path) as machines:
+        [founder] = await machines.found(1)
+        await machines.join("d", founder)
+        await founder.kill()
+        monkeypatch.setattr(discovery, "_await_caller", await_call)
+        caplog.clear()
+        config = msgspec.structs.replace(founder.server.config, data_dir=tmp_path / "empty")
+        assert await asyncio.wait_for(discover(config, hello_of(config)), WHILE_STARTING) is None

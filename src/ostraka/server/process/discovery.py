@@ -5,6 +5,8 @@ running cluster still waits for this founder. A member that does not answer may 
 enough. Otherwise it waits until the cluster has added it. Meanwhile it answers the same question of the others, and
 /livez, so that an orchestrator lets it wait. `auto_join` and `founding` complete this rule: see docs/decisions/0078.
 
+The flags may be older than the cluster. So a member that calls this one is asked like those of `--initial-cluster`.
+
 Evidence: tests/server/process/test_discovery.py, tests/deploy/test_deploy.py.
 """
 
@@ -29,11 +31,13 @@ from ostraka.server.process.bootstrap import JoinInfo
 from ostraka.server.process.config import ServerConfig
 from ostraka.transport import wire
 from ostraka.transport.join_query import lacks_data
-from ostraka.transport.tcp import TcpNetwork
+from ostraka.transport.tcp import CONNECT_BACK_DELAY, MAX_RETRY_DELAY, TcpNetwork
 from ostraka.transport.tls import uses_tls
-from ostraka.transport.urls import endpoint
+from ostraka.transport.urls import endpoint, is_valid
 
 PROBE_TIMEOUT: Final = 5.0  # Seconds in which a probe must send its request.
+CALL_WAIT = CONNECT_BACK_DELAY + MAX_RETRY_DELAY + 1  # Seconds in which a running member calls an absent one.
+MAX_ASKED_URLS: Final = 32  # Further callers are ignored.
 _HAS_APPLIED: Final = "members with --auto-join now add it, or log why they can't"
 
 IsEmpty = Callable[[str], Awaitable[bool]]
@@ -52,15 +56,41 @@ async def discover(config: ServerConfig, hello: wire.Hello) -> JoinInfo | None:
         network = TcpNetwork(asyncio.get_running_loop(), hello, [*{*peers.values()}], credentials=credentials)
         network.with_tls = [sock for url, sock in peers.items() if uses_tls(url)]
         network.also_plain = [sock for url, sock in peers.items() if not uses_tls(url)]
+        network.on_peer_hello = partial(_note_caller, config, inquiry)
         network.start_without_data()
         stack.callback(network.close)
         for sock in {*_listen(stack, [url for url in config.listen_metrics_urls if not uses_tls(url)]).values()}:
             stack.callback((await asyncio.start_server(_answer_probe, sock=sock)).close)
+        await _await_caller(inquiry)
         while isinstance(found := await _decide(config, inquiry, is_empty), str):
             if found != logged:
                 log.warning("this member has no data, and waits: %s", logged := found)
             await asyncio.sleep(bootstrap.JOIN_RETRY_INTERVAL)
         return found
+
+
+async def _await_caller(inquiry: bootstrap.Inquiry) -> None:
+    """A sole founder has nobody to ask, so only a call can show that its cluster has grown."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(CALL_WAIT):
+            while not inquiry.urls:
+                await asyncio.sleep(bootstrap.JOIN_RETRY_INTERVAL)
+
+
+def _note_caller(config: ServerConfig, inquiry: bootstrap.Inquiry, hello: wire.PeerHello) -> None:
+    """From now on, also ask a member that expects one of its cluster at this address."""
+    url = hello.member_url
+    if config.node_key is not None or not is_valid(url):  # With PBFT, the caller may lie.
+        return
+    # After a recovery, the cluster has another id than the flags give. With `--auto-join`, its members check the token.
+    may_be_ours = config.auto_join or hello.cluster == config.cluster_id
+    if may_be_ours and url not in inquiry.urls and len(inquiry.urls) < MAX_ASKED_URLS:
+        log.warning(
+            "the member at %s has called, so it counts as one of --initial-cluster; to found a new cluster instead, "
+            "stop that member, and restart this one",
+            url,
+        )
+        inquiry.urls.append(url)
 
 
 def _application(config: ServerConfig, hello: wire.Hello) -> wire.Hello:

@@ -122,6 +122,7 @@ class Server:
         )
         network.with_tls, network.also_plain = ports.with_tls, ports.plain
         network.upgrades_to_tls = config.peer_tls_upgrade
+        network.member_url = "" if config.is_data_node else config.initial_advertise_peer_urls[0]
         self._closers.append(network.close)
 
         self.node = node = ServerNode(config, identity, birth, clock, platform.disk, store, network, platform)

@@ -327,13 +327,15 @@ def upgrade(tmp_path: Path) -> Any:
 
 
 @pytest.mark.parametrize("change", ["backups.url=s3://b/p", "backups.secret=keys", "settings.max-txn-ops=9"])
-def test_a_change_reaches_the_members_first_whatever_rolling_says(upgrade: Any, change: str) -> None:
-    def held(installed: str, **status: int) -> list[int]:
-        found = upgrade(f"dataNodes=1,{installed}", f"dataNodes=1,rolling=dataNodes,{change}", **status)
+def test_a_change_reaches_the_members_first_unless_this_upgrade_chooses(upgrade: Any, change: str) -> None:
+    def held(installed: str, rolling: str = "dataNodes", **status: int) -> list[int]:
+        found = upgrade(f"dataNodes=1,{installed}", f"dataNodes=1,rolling={rolling},{change}", **status)
         sets = [found["StatefulSet", name]["spec"] for name in ("db", "db-data")]
         return [each["updateStrategy"]["rollingUpdate"]["partition"] for each in sets]
 
     assert held("") == held(change, ready=2) == [0, 1] and held(change) == [3, 0]
+    assert held("rolling=dataNodes") == held(change, "members") == [0, 1]
+    assert held("rolling=members") == held(change, "") == [3, 0]
 
 
 def test_an_upgrade_removes_nodes_first_and_refuses_what_would_not_start(upgrade: Any) -> None:

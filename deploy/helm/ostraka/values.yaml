@@ -18,8 +18,8 @@ replicaCount: 3
 
 # Number of data nodes, for sharded keyspaces and buckets.
 dataNodes: 0
-# Only for `helm template` with data nodes: the pods that restart, "members" or "dataNodes". Apply once with each.
-rolling: members
+# With data nodes: the pods that an upgrade restarts, "members" or "dataNodes". "": the members, unless they are up to date.
+rolling: ""
 # With passwords: a secret whose key `user` has NAME:PASSWORD with the role root, to add data nodes and remove nodes.
 joinSecret: ""
 # With data nodes: the field of a pod that names its zone.

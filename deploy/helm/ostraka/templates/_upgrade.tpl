@@ -10,18 +10,31 @@
 {{- dig "metadata" "annotations" "ostraka/size" (dig "spec" "replicas" 0 $set) $set }}
 {{- end }}
 
-{{- /* The StatefulSet whose pods this upgrade restarts: the members, unless they are up to date. */}}
+{{- /* Empty if this upgrade leaves the members' pods as they are. */}}
+{{- define "ostraka.changesMembers" -}}
+{{- $installed := include "ostraka.installed" . | fromJson | dig "metadata" "annotations" "ostraka/pods" "" }}
+{{- if ne $installed (include "ostraka.pod" . | sha256sum) }}true{{ end }}
+{{- end }}
+
+{{- /*
+The StatefulSet whose pods this upgrade restarts: the members, unless they are up to date.
+`rolling=dataNodes` overrides that only when it replaces `members`, since `--reuse-values` keeps it for later upgrades.
+*/}}
 {{- define "ostraka.rolling" -}}
 {{- $set := include "ostraka.installed" . | fromJson }}
-{{- if not (int .Values.dataNodes) -}}
+{{- $chosen := .Values.rolling | default "" }}
+{{- if or (not (int .Values.dataNodes)) (eq $chosen "members") -}}
 members
 {{- else if $set }}
-{{- $isSame := eq (dig "metadata" "annotations" "ostraka/pods" "" $set) (include "ostraka.pod" . | sha256sum) }}
+{{- $rolled := dig "spec" "updateStrategy" "rollingUpdate" "partition" 0 $set | empty | ternary "members" "dataNodes" }}
+{{- $chosenBefore := dig "metadata" "annotations" "ostraka/rolling" $rolled $set }}
+{{- $isSwitched := and (eq $chosenBefore "members") (eq $chosen "dataNodes") }}
+{{- $isSame := empty (include "ostraka.changesMembers" .) }}
 {{- $isSeen := eq (int $set.metadata.generation) (int $set.status.observedGeneration) }}
 {{- $isDone := eq (int $set.spec.replicas) (min $set.status.updatedReplicas $set.status.readyReplicas | int) }}
-{{- and $isSame $isSeen $isDone | ternary "dataNodes" "members" }}
+{{- and (or $isSame $isSwitched) $isSeen $isDone | ternary "dataNodes" "members" }}
 {{- else }}
-{{- .Values.rolling | default "members" }}
+{{- $chosen | default "members" }}
 {{- end }}
 {{- end }}
 

@@ -10,6 +10,7 @@ metadata:
     ostraka/chart: {{ .Chart.Name }}
     ostraka/init: {{ include "ostraka.initToken" . | quote }}
     ostraka/pods: {{ include "ostraka.pod" . | sha256sum | quote }}
+    ostraka/rolling: {{ .Values.rolling | default "" | quote }}
     ostraka/size: {{ include "ostraka.size" . | quote }}
 spec:
   serviceName: {{ include "ostraka.hosts" . }}

@@ -39,6 +39,7 @@ class Pod:
         self._source = sources[self.container["image"].rpartition(":")[2]]
         self._mounts = mounts | {each: each for each in (*PROGRAMS, self._source) if os.path.exists(each)}
         self._process, self._start_at, self._kill_at = None, 0, None
+        self._failed_probes = 0
         shell(f"""
             ip netns add {self._network}
             ip link add name {self._network} master pods up type veth peer name eth0 netns {self._network}
@@ -74,7 +75,14 @@ class Pod:
             words = self.container.get("command", image_command()[:1]) + self.container.get("args", [])
             with (self._directory / f"{self.name}.log").open("ab") as log:
                 self._process = self.launch(words, stdout=log, stderr=log)
-        self.is_ready = self._process is not None and self._probe()
+        if self._process is None:
+            self.is_ready = False
+        elif self._probe():
+            self.is_ready, self._failed_probes = True, 0
+        else:
+            # One failure must not count: while a stopping leader hands over, all members fail for some milliseconds.
+            self._failed_probes += 1
+            self.is_ready &= self._failed_probes < self.container["readinessProbe"]["failureThreshold"]
         return "Running"
 
     def _probe(self):

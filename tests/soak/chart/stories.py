@@ -35,11 +35,12 @@ class Load(threading.Thread):
                 try:
                     client.put(key, "")
                     self.acknowledged.append(key.encode())
-                except OstrakaError:
+                except OstrakaError as error:
+                    print(f"{datetime.now(UTC):%T.%f}: a put fails: {error!r}")
                     self._errors += 1
 
     def check(self, what, members, may_lose=()):
-        """Writes go on, all are there, and all members vote."""
+        """Writes go on, all are there, and all members vote. Returns the number of new errors."""
         before = len(self.acknowledged)
         self._cluster.until(lambda: len(self.acknowledged) > before + 10, f"writes go on after {what}")
         with Client(timeout=60, **self._login) as client:
@@ -48,9 +49,10 @@ class Load(threading.Thread):
         assert missing <= {*may_lose}, f"{what} has lost {sorted(missing)}"
         assert names == [f"db-{number}" for number in range(members)], names
         print(f"ok: {what}: {before} puts so far, {self._errors} new errors, {len(missing)} lost")
-        self._errors = 0
+        errors, self._errors = self._errors, 0
         for key in missing:
             self.acknowledged.remove(key)
+        return errors
 
     def stop(self):
         self._done.set()
@@ -71,7 +73,8 @@ def fill_keyspace(cluster):
 def scaling(cluster):
     load = install(cluster, "replicaCount=1,userId=1000650000,keyspacePorts.orders=2479")
     cluster.upgrade("replicaCount=3")
-    load.check("growth from 1 to 3", 3)
+    errors = load.check("growth from 1 to 3", 3)
+    assert not errors
     cluster.ostraka("keyspace create orders --sharded --groups 1")
     cluster.ostraka("put order kept --endpoints https://db.data.svc:2479")
     cluster.ostraka("keyspace update orders --replicas 1")
@@ -101,6 +104,9 @@ def data_nodes(cluster):
         cluster.upgrade("settings.max-txn-ops=200")
         pods = map(cluster.kubelet.named, ("db-0", "db-data-0"))
         assert ["--max-txn-ops=200" in each.container["args"] for each in pods] == expected
+    for rolling, has_restarted in (("members", False), ("members", False), ("dataNodes", True)):
+        cluster.upgrade(f"settings.max-txn-ops=300,rolling={rolling}")
+        assert ("--max-txn-ops=300" in cluster.kubelet.named("db-data-0").container["args"]) == has_restarted
     cluster.upgrade("dataNodes=0")
     assert "db-data-0" not in cluster.ostraka("nodes")
     cluster.upgrade("dataNodes=1", fails="left from a removed node")

@@ -12,6 +12,7 @@ from ostraka.cli.command_table import TOP_LEVEL, Group
 from ostraka.client import Client
 from ostraka.model.printed_ids import UNSIGNED_IDS, read_id
 from tests.conftest import CONSENSUS
+from tests.process.recorder import until
 
 WITHOUT_CLIENT = {
     *("init", "serve", "demo", "recover", "wal", "keys", "evidence", "check", "simulate", "lab", "completion"),
@@ -80,7 +81,9 @@ def test_commands_with_a_short_result_print_json(as_json, tmp_path):
 
 @not_with_pbft
 @pytest.mark.parametrize("spelling", ["d", "x", "#018X"])
-def test_the_ids_of_nodes_and_clusters_are_accepted(as_json, spelling, tmp_path):
+def test_the_ids_of_nodes_and_clusters_are_accepted(as_json, node, spelling, tmp_path, capsys):
+    until(lambda: main(["node", "drain", "n1", "--cancel", "--endpoints", node]) == 0, "the command version has risen")
+    capsys.readouterr()
     listed = as_json("members")
     [member] = listed["members"]
     text = format(int(member["ID"]), spelling)

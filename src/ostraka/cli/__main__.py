@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 from collections.abc import Callable, Sequence
@@ -22,7 +23,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         sys.stdin.reconfigure(encoding="utf-8", errors="surrogateescape")
     try:
         try:
-            return _run("ostraka", TOP_LEVEL, list(sys.argv[1:] if arguments is None else arguments))
+            if arguments is None:
+                return _run("ostraka", TOP_LEVEL, sys.argv[1:], _import_for_good)
+            return _run("ostraka", TOP_LEVEL, list(arguments), _import)
         finally:
             if sys.stdout is not None:
                 sys.stdout.flush()
@@ -39,7 +42,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 1
 
 
-def _run(path: str, group: Group, words: list[str]) -> int:
+def _run(path: str, group: Group, words: list[str], load: Callable[[str], Callable[..., int]]) -> int:
     """Run the command of this group that the first word names. `path`: the words before it."""
     if not words or words[0] in ("-h", "--help", "help"):
         print(group.usage(path), end="")
@@ -57,9 +60,9 @@ def _run(path: str, group: Group, words: list[str]) -> int:
         print(f"{path}: there is no command {name!r}; {_advice(path, group, name)}", file=sys.stderr)
         return 2
     if isinstance(command, Group):
-        return _run(f"{path} {name}", command, arguments)
-    function = _import(command.function)
-    return _import(group.runner)(f"{path} {name}", function, arguments) if group.runner else function(arguments)
+        return _run(f"{path} {name}", command, arguments, load)
+    function = load(command.function)
+    return load(group.runner)(f"{path} {name}", function, arguments) if group.runner else function(arguments)
 
 
 def _advice(path: str, group: Group, wrong: str) -> str:
@@ -78,6 +81,16 @@ def _import(function: str) -> Callable[..., int]:
     module, name = function.rsplit(".", 1)
     found: Callable[..., int] = getattr(import_module(f"ostraka.cli.{module}"), name)
     return found
+
+
+def _import_for_good(function: str) -> Callable[..., int]:
+    """`_import` in a process that only runs this command. The garbage collector need never search its modules."""
+    gc.disable()
+    try:
+        return _import(function)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 if __name__ == "__main__":

@@ -155,6 +155,8 @@ mutants: install
 # The same, with its hot modules as machine code: docs/decisions/0013. Nothing else needs a C compiler.
 compiled: $(COMPILED)/.installed
 
+COMPILED_TOOLS := --group dev
+
 $(COMPILED)/.installed: pyproject.toml $(LOCK) hatch_build.py $(shell find src -type f ! -name '*.pyc')
 	@command -v $${CC:-cc} > /dev/null || { echo "To compile, a C compiler is needed (on Debian: apt install gcc); all else works without"; exit 1; }
 	$(PYTHON) -m venv --clear $(COMPILED)
@@ -162,7 +164,7 @@ $(COMPILED)/.installed: pyproject.toml $(LOCK) hatch_build.py $(shell find src -
 	@# The compiler first uses only one core, so all else is installed at the same time.
 	@# The tools get their bytecode when they first run: most modules never do.
 	{ $(LOCKED) $(COMPILED)/bin/python -m pip install --quiet . \
-		&& $(LOCKED) $(COMPILED)/bin/python -m pip install --quiet --no-compile --group dev; } & HATCH_BUILD_HOOK_ENABLE_CUSTOM=true \
+		&& $(LOCKED) $(COMPILED)/bin/python -m pip install --quiet --no-compile $(COMPILED_TOOLS); } & HATCH_BUILD_HOOK_ENABLE_CUSTOM=true \
 		$(LOCKED) $(COMPILED)/bin/python -m pip wheel --quiet --no-deps --wheel-dir $(COMPILED)/wheel . && wait $$!
 	$(LOCKED) $(COMPILED)/bin/python -m pip install --quiet --force-reinstall --no-deps $(COMPILED)/wheel/*.whl
 	@touch $@

@@ -11,6 +11,7 @@ declared classes.
 from __future__ import annotations
 
 import gc
+import inspect
 import os
 import re
 import signal
@@ -26,10 +27,10 @@ import pytest
 
 import ostraka
 from ostraka.consensus.engines import ENGINES
-from ostraka.harness import cluster
 from ostraka.harness.cluster import Cluster
+from ostraka.testing import plugin
+from tests import preloaded
 from tests.global_state import keep_global_state
-from tests.preloaded import PreloadedProcess
 from tests.seeds import IS_SOAK
 
 for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):  # A shell ignores them for what runs in the background,
@@ -46,8 +47,7 @@ sys.dont_write_bytecode = False  # Otherwise pytest would compile all test modul
 
 gc.set_threshold(20_000, 5, 5)  # As in `ostraka simulate`. The default costs a tenth of a simulation's time.
 
-if sys.platform == "linux":
-    cluster.Popen = PreloadedProcess  # type: ignore[misc]
+preloaded.pytest_configure()
 
 CONSENSUS = os.environ.get("OSTRAKA_TEST_CONSENSUS", "raft")
 assert Cluster.__init__.__kwdefaults__ is not None
@@ -89,6 +89,9 @@ if ostraka.is_compiled():
 
 state_of_file = pytest.fixture(keep_global_state, name="state_of_file", autouse=True, scope="module")
 state_of_test = pytest.fixture(keep_global_state, name="state_of_test", autouse=True)
+
+# As a fixture of the session, the plugin's idle cluster would run beside all later tests.
+shared_cluster = pytest.fixture(inspect.unwrap(plugin._ostraka_session), name="_ostraka_session", scope="module")
 
 
 @pytest.fixture

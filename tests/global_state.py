@@ -8,6 +8,7 @@ import os
 import signal
 import sys
 from contextlib import contextmanager
+from functools import cache
 from importlib import import_module
 from types import ModuleType
 
@@ -30,10 +31,16 @@ def _owners(candidates):
     for each in candidates:
         if isinstance(each, ModuleType) and each.__name__.partition(".")[0] == "ostraka":
             owners[each.__name__] = each
-            owners |= _owners([inner for inner in vars(each).values() if isinstance(inner, type)])
+            owners |= _classes(each, len(vars(each)))
         elif isinstance(each, type) and str(each.__module__).startswith("ostraka."):
             owners[f"{each.__module__}.{each.__name__}"] = each
     return owners
+
+
+@cache
+def _classes(module, size):
+    """The classes to check in a module. `size`: its number of attributes, so that new ones cause a new search."""
+    return _owners([each for each in vars(module).values() if isinstance(each, type)])
 
 
 @contextmanager

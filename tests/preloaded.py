@@ -29,8 +29,23 @@ MODULES = (
     "ostraka.server.connections.http",
     "ostraka.dashboard.application",
     "uvloop",
+    # A server loads these only if it needs them.
+    "ostraka.buckets.engine",
+    "ostraka.consensus.multipaxos",
+    "ostraka.consensus.pbft",
+    "ostraka.consensus.raft",
+    "ostraka.server.auth.signed_calls",
+    "ostraka.server.process.discovery",
+    "ostraka.transport.certificate_flaws",
+    "ostraka.transport.pem",
+    "encodings.idna",
+    "yaml",
 )
-CLIENT_MODULES = ("ostraka.cli.commands.admin.member", "ostraka.cli.commands.data.kv")
+CLIENT_MODULES = (
+    "ostraka.cli.commands.admin.snapshot",
+    "ostraka.cli.commands.admin.member",
+    "ostraka.cli.commands.data.kv",
+)
 """A second template also loads these, and runs all commands but `serve`: a server must work without them."""
 PREFIX = (sys.executable, "-P")  # The template runs only commands that begin like this.
 FIXED = ("PYTHON", "LD_")  # Variables with these prefixes have an effect only when Python starts.
@@ -103,6 +118,12 @@ class PreloadedProcess(subprocess.Popen):
         self._close_pipe_fds(*files)
 
 
+def pytest_configure():
+    """Let all clusters use forks. For tests outside of this repository, give pytest `-p tests.preloaded`."""
+    if sys.platform == "linux":
+        import_module("ostraka.harness.cluster").Popen = PreloadedProcess
+
+
 def run(command, timeout=60, **options):
     """Like `subprocess.run` with the output as text, for commands that begin with `PREFIX`."""
     given = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
@@ -115,9 +136,11 @@ def run_template(control: socket.socket, modules) -> None:
     """Fork this process for each request, until the connection is closed. A fork returns when its program ends."""
     has_succeeded = threading.Event()
     atexit.register(end_quickly, has_succeeded)  # The first handler runs last.
+    gc.disable()
     for module in modules:
         import_module(module)
     gc.freeze()
+    gc.enable()
     while True:
         request, files, _, _ = socket.recv_fds(control, MAX_REQUEST_BYTES, 3)
         if not request:

@@ -63,7 +63,7 @@ def test_the_tests_among_the_examples_and_in_the_manual_pass(release, tmp_path):
     examples = check_out(release, tmp_path, "examples") / "examples"
     for number, block in enumerate(BLOCK.findall(read(release, "docs/use/testing.md"))):
         (examples / f"test_manual_{number}.py").write_text(block)
-    options = ["-o", "pythonpath=examples", "--ostraka-seeds", "2", "--basetemp", "runs"]
+    options = ["-p", "tests.preloaded", "-o", "pythonpath=examples", "--ostraka-seeds", "2", "--basetemp", "runs"]
     done = python(tmp_path, "-m", "pytest", *options, *([] if IS_SOAK else ["-k", f"not ({LONG_TESTS})"]))
     assert done.returncode == 0, done.stdout + done.stderr
 

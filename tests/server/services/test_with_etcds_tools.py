@@ -118,7 +118,7 @@ BAD = [
 ]
 
 
-@pytest.mark.parametrize(("path", "request_"), BAD, ids=lambda value: str(value)[:40].strip())
+@pytest.mark.parametrize(("path", "request_"), BAD)
 def test_a_bad_request_gets_etcds_code_and_text(ours, theirs, path, request_):
     assert outcome(ours, path, request_) == outcome(theirs, path, request_)
 

@@ -432,3 +432,32 @@ def test_a_stop_from_before_the_first_active_code_is_never_handed_over():
     assert service.run_until(lambda: sum(each.application.has_one_code for each in queues) == 3, 30 * SECOND)
     service.deploy("new method", 2, 3)
     service.check()
+
+
+def deploy_with_a_snapshot(service, edit, node):
+    """The others go on until this member needs their state."""
+    generation = service.members[node].group.snapshots.generation
+    service.down = {node}
+    service.deploy(edit, node)
+    for _ in range(70):  # More than two of the longest intervals between checkpoints.
+        service.call(1, "pay", 10)
+    service.down = set()
+    service.boot(node)
+    service.check()
+    assert service.members[node].group.snapshots.generation > generation
+
+
+def test_with_pbft_a_removed_method_stops_no_member_that_needs_a_snapshot(monkeypatch):
+    monkeypatch.setattr(Service, "checkpoint_bytes", 1 << 20)
+    service = Service(engine="pbft", nodes=4)
+    assert service.call(4, "gift") == 1
+    service.run_for(SECOND)
+    deploy_with_a_snapshot(service, "removed method", 4)
+    service.compare_rows()
+
+
+def test_in_a_held_upgrade_of_pbft_a_snapshot_does_not_permit_a_new_method():
+    service = Service(**WITHOUT_ACTIVE_CODE["held pbft"])
+    deploy_with_a_snapshot(service, "new method", 4)
+    assert type(service.call(4, "bonus")) is NotSupported
+    service.compare_rows()

@@ -14,6 +14,8 @@ from ostraka.model.ids import Index
 
 OBJECT_ROWS: Final = b"\0w", b"\0x"
 """The rows with the state of all objects. Comparisons of members leave them out."""
+OWN_ROWS: Final = b"\0own/", b"\0own0"
+"""Rows about the objects that no digest covers. A member keeps them when it installs a certified snapshot."""
 CHECKSUM: Final = b"w"
 """Key of the checksum of all replies. It is outdated on a member that doesn't run the active code."""
 CHECKPOINT: Final = b"\0wc"

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from ostraka.database.call_journal import EXACT
+from ostraka.database.call_journal import EXACT, OWN_ROWS
 from ostraka.database.commands import AnnounceMethods, encode
 from ostraka.database.digest import TrackedTable
 from ostraka.database.object_code import member_ids
@@ -22,7 +22,7 @@ from ostraka.model.machine import Table
 
 MAX_ANNOUNCEMENT_BYTES: Final = 1 << 20  # Enough for 20,000 methods.
 _ROW: Final = b"zom"
-_EARLY_ROW: Final = b"\0methods"  # Older members lack it, so comparisons and digests must leave it out.
+_EARLY_ROW: Final = OWN_ROWS[0] + b"methods"  # Older members lack it, so comparisons and digests must leave it out.
 
 Signature = tuple[str, int]
 """The key of a method, and the number of its parameters."""

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from ostraka.database.call_journal import CHECKPOINT
+from ostraka.database.call_journal import CHECKPOINT, OWN_ROWS
 from ostraka.embed.definition import Definition, encode
 from ostraka.embed.fields import Renamed, refuse_renaming
 from ostraka.embed.results import Results
@@ -128,7 +128,8 @@ class StopRows:
 
     def __init__(self, table: Table, byzantine: bool) -> None:
         self._table: Final = table
-        self._key: Final = b"\0stop" if byzantine else b"\0ws"  # PBFT's backups must have only certified rows.
+        # PBFT's backups must have only certified rows.
+        self._key: Final = OWN_ROWS[0] + b"stop" if byzantine else b"\0ws"
 
     def last(self) -> Stop:
         row = self._table.get(self._key)

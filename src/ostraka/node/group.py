@@ -645,7 +645,8 @@ class Group(Driver):
         self.snapshots.hold(self.meta, pieces)
 
     def _fetch_snapshot(self, effect: effects.FetchSnapshot) -> None:
-        self.snapshots.fetch(effects.FetchSnapshot(effect.meta, self.ids.nodes_of(effect.sources)), self._make_machine)
+        wanted = effects.FetchSnapshot(effect.meta, self.ids.nodes_of(effect.sources))
+        self.snapshots.fetch(wanted, self.table, self._make_machine)
 
     def _install_snapshot(self, effect: effects.InstallSnapshot) -> None:
         self.snapshots.install(effect, self._use_state)

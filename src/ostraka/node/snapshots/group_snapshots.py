@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from ostraka.database.call_journal import OWN_ROWS
 from ostraka.database.rows.table import MvccTable
 from ostraka.model import effects, events
 from ostraka.model.ids import SECOND, Index, Instant, NodeId
-from ostraka.model.machine import Machine
+from ostraka.model.machine import Machine, TableView
 from ostraka.model.requests import SnapshotMeta
 from ostraka.node.driver import Driver
 from ostraka.node.flushing import Flusher
@@ -157,7 +158,9 @@ class GroupSnapshots:
 
     # A snapshot from another member.
 
-    def fetch(self, effect: effects.FetchSnapshot, make_machine: Callable[[Table], Machine]) -> None:
+    def fetch(
+        self, effect: effects.FetchSnapshot, present: TableView, make_machine: Callable[[Table], Machine]
+    ) -> None:
         """Pull a snapshot into the next generation, instead of any earlier one."""
         self.stop_pull()
         prefix = self._descriptor.next().prefix(self._group.id)
@@ -167,6 +170,9 @@ class GroupSnapshots:
         table = MvccTable(store, prefix, is_plain=True) if effect.meta.digest else store.table(prefix)
         self.guard.begin(effect.sources, store.live_size(self.prefix))
         wanted = self._host, self._group.id, effect, table
+        if effect.meta.digest:  # Before the pull, since that starts a machine on this table.
+            for key, row in list(present.scan(*OWN_ROWS)):
+                table.put(key, row)
         self._pull = CertifiedPull(*wanted, make_machine) if effect.meta.digest else SnapshotPull(*wanted)
         self._pull.room = None if self.guard.is_trial else self.guard.room()
         self._pulling = Task(self._host, partial(self._run_pull, self._pull, effect.sources)).start()

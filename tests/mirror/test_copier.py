@@ -88,6 +88,14 @@ async def test_keys_leases_users_and_watches_move_although_messages_are_lost(tmp
                 await site.client(site.mirror.endpoints, user, "one").get("k")
 
 
+async def test_a_copier_continues_after_a_key_that_is_too_long_for_a_request_to_the_mirror(tmp_path):
+    async with Site(tmp_path) as site:
+        for key in ("k" * 900_000, "next"):
+            await site.old.put(key, "")
+            await site.equal(follower := site.follow())
+            await stop(follower)
+
+
 async def test_a_copier_continues_after_a_compaction_but_not_with_another_source(tmp_path):
     async with Site(tmp_path) as site:
         for key in "abc":

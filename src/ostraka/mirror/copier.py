@@ -48,6 +48,7 @@ RETRY_POLLS = 10  # Polls after which a standby tries again to copy a keyspace t
 PROGRESS_INTERVAL: Final = 0.02  # Seconds between two requests for the progress of a watch that a switch waits for.
 STALL_TIMEOUT: Final = 60.0  # Seconds without a missing change, after which the watch is created again.
 COUNT_TIMEOUT: Final = 60.0  # Seconds in which a cluster must count all its keys.
+KEY_PREFIX_BYTES: Final = 64 << 10  # The part of a very long key that fits into a read at any mirror.
 MAX_LAG_SAMPLES: Final = 3600
 RESTORE_GAP: Final = DEFAULT_BUMP // 2  # A source that is this many revisions ahead was raised by a restore.
 EPOCH_BITS: Final = 32  # The low bits of the id of a fence or an alarm. The others name its mirror.
@@ -341,13 +342,20 @@ class Copier:
             raise snapshots.other_history()
         if target.status.phase == Phase.LOADING or await source.is_compacted(target.revision):
             return True
-        for query in ({"key": target.status.last_key or FIRST_KEY}, {"range_end": OPEN_END, "count_only": True}):
-            theirs, ours = [
-                await side.range(timeout=COUNT_TIMEOUT, revision=target.revision, **query) for side in (source, target)
-            ]
-            if (theirs.count, theirs.kvs) != (ours.count, ours.kvs):
-                raise snapshots.other_history()
+        key = target.status.last_key or FIRST_KEY
+        try:
+            await self._require_same(key=key)
+        except TooLarge:  # The mirror stores keys that are longer than its requests may be.
+            await self._require_same(key=key[:KEY_PREFIX_BYTES], range_end=OPEN_END, limit=1)
+        await self._require_same(range_end=OPEN_END, count_only=True)
         return False
+
+    async def _require_same(self, **query: Any) -> None:
+        """Raise Refused if the two sides answer a read at the mirror's revision differently."""
+        theirs = await self.source.range(timeout=COUNT_TIMEOUT, revision=self.target.revision, **query)
+        ours = await self.target.range(timeout=COUNT_TIMEOUT, revision=self.target.revision, **query)
+        if theirs.kvs != ours.kvs or ("count_only" in query and theirs.count != ours.count):
+            raise snapshots.other_history()
 
     async def _copy_changes(self, stream: ResponseStream) -> None:
         while True:

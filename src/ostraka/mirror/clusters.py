@@ -66,7 +66,7 @@ class Side:
 
     def in_keyspace(self, name: str) -> Self:
         """A sharded keyspace of the same cluster. It shares the connections."""
-        side = type(self)(Calls(self.calls.endpoints, self.calls.timeout, lambda: None, self.calls.login, name))
+        side = type(self)(self.calls.in_keyspace(name))
         side.cluster = self.cluster
         return side
 

@@ -376,6 +376,12 @@ class Calls:
         """True if the client was used, and is not closed."""
         return self._loop is not None and not self.endpoints.closed
 
+    def in_keyspace(self, name: str) -> Calls:
+        """Calls on another keyspace. They share the connections and their probes, so they need no `close`."""
+        other = Calls(self.endpoints, self.timeout, lambda: None, self.login, name)
+        other._races = self._races
+        return other
+
     async def close(self) -> None:
         """Cancel background tasks, and close all connections."""
         forks.reset_if_forked()

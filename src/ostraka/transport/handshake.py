@@ -99,8 +99,13 @@ def _own_hello(link: PeerConnection, objection: Objection = Objection.NONE) -> H
     hello, gate = link.network.hello, link.network.gate
     if gate is None:
         return hello
-    fields = msgspec.structs.asdict(hello)
-    return wire.PeerHello(**fields, greeting=gate.greeting(), objection=objection, member_url=link.network.member_url)
+    return wire.PeerHello(
+        **msgspec.structs.asdict(hello),
+        greeting=gate.greeting(),
+        objection=objection,
+        member_url=link.network.member_url,
+        called_url=link.network.members.get(link.peer) or "",
+    )
 
 
 def _pass_to_listener(link: PeerConnection, hello: wire.ClientHello) -> bool:

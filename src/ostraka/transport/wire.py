@@ -88,6 +88,7 @@ class PeerHello(Hello, frozen=True):
     nonce: bytes = b""  # Only with PBFT, like the signature: see `key_proof`.
     signature: bytes = b""
     member_url: str = ""  # The sender's peer URL, for a receiver that has lost its data. A data node sends none.
+    called_url: str = ""  # The peer URL that the sender has for the receiver. A stale name may lead to a stranger.
 
 
 class NewcomerHello(PeerHello, frozen=True):

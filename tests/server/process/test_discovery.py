@@ -9,9 +9,11 @@ import pytest
 
 from ostraka.harness.cluster import free_ports
 from ostraka.server.process import bootstrap, discovery
+from ostraka.server.process.config import BackupSettings
 from ostraka.server.process.discovery import discover
 from ostraka.server.process.server import hello_of
 from ostraka.transport import tcp, wire
+from ostraka.transport.tls import Credentials
 from tests.server.machines import Machines, add_member, until
 from tests.server.ports import TEST_TIMEOUT, in_loop
 from tests.server.running import Run, configuration
@@ -112,3 +114,40 @@ async def test_the_calls_of_a_data_node_do_not_keep_a_founder_waiting(tmp_path, 
         caplog.clear()
         config = msgspec.structs.replace(founder.server.config, data_dir=tmp_path / "empty")
         assert await asyncio.wait_for(discover(config, hello_of(config)), WHILE_STARTING) is None
+
+
+@pytest.mark.parametrize("own_host", ["127.0.0.1", "other.invalid"])
+@in_loop
+async def test_a_member_with_another_cluster_id_counts_only_if_it_calls_this_url(tmp_path, monkeypatch, own_host):
+    """A recovered cluster has another id. So has a stranger, whose member had this IP address before."""
+    note, asked = discovery._note_caller, []
+
+    def noted(config, inquiry, hello):
+        note(config, inquiry, hello)
+        asked.append(list(inquiry.urls))
+
+    monkeypatch.setattr(discovery, "_note_caller", noted)
+    monkeypatch.setattr(discovery, "CALL_WAIT", WHILE_STARTING)
+    caller, config = members(tmp_path, 2)
+    urls = (config.listen_peer_urls[0].replace("127.0.0.1", own_host),)
+    alone = {"initial_cluster": {config.name: urls}, "initial_advertise_peer_urls": urls, "auto_join": True}
+    config = msgspec.structs.replace(config, **alone)
+    waiting = asyncio.create_task(discover(config, hello_of(config)))
+    async with Run(caller):
+        await until(lambda: asked)
+        waiting.cancel()
+        await asyncio.wait([waiting])
+    assert bool(asked[0]) == (own_host == "127.0.0.1")
+
+
+@in_loop
+async def test_a_call_during_the_search_for_backups_counts(tmp_path, monkeypatch):
+    [config] = members(tmp_path, 1)
+    inquiry = bootstrap.Inquiry(config, hello_of(config), Credentials(config.peer_tls))
+
+    async def search(config, is_empty):
+        inquiry.urls.append("http://caller.invalid:1")
+
+    monkeypatch.setattr(discovery, "_look_for_backups", search)
+    config = msgspec.structs.replace(config, auto_restore=True, backups=BackupSettings(directory=tmp_path))
+    assert "has called" in await discovery._decide(config, inquiry, None)

@@ -82,8 +82,10 @@ def _note_caller(config: ServerConfig, inquiry: bootstrap.Inquiry, hello: wire.P
     url = hello.member_url
     if config.node_key is not None or not is_valid(url):  # With PBFT, the caller may lie.
         return
+    own = map(endpoint, config.initial_advertise_peer_urls)
+    is_meant = is_valid(hello.called_url) and endpoint(hello.called_url) in own
     # After a recovery, the cluster has another id than the flags give. With `--auto-join`, its members check the token.
-    may_be_ours = config.auto_join or hello.cluster == config.cluster_id
+    may_be_ours = (config.auto_join and is_meant) or hello.cluster == config.cluster_id
     if may_be_ours and url not in inquiry.urls and len(inquiry.urls) < MAX_ASKED_URLS:
         log.warning(
             "the member at %s has called, so it counts as one of --initial-cluster; to found a new cluster instead, "
@@ -115,7 +117,9 @@ async def _decide(config: ServerConfig, inquiry: bootstrap.Inquiry, is_empty: Is
         return "it joins once a majority of the members runs"
     elif any(inquiry.failures[url] != wire.NO_DATA for url in inquiry.urls):
         return "it founds the cluster once all members of --initial-cluster have started without data"
-    return await _look_for_backups(config, is_empty) if config.restores_backups else None
+    asked = len(inquiry.urls)
+    reason = await _look_for_backups(config, is_empty) if config.restores_backups else None
+    return reason if len(inquiry.urls) == asked else "it first asks the member that has called"
 
 
 async def _look_for_backups(config: ServerConfig, is_empty: IsEmpty) -> str | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 import socket
+import socketserver
 import subprocess
 import sys
 import threading
@@ -142,24 +143,23 @@ def test_no_request_is_sent_to_a_server_that_does_not_speak_http2(capsys):
 
 
 def test_on_a_hanging_server_a_write_has_an_unknown_outcome_and_a_read_fails(capsys):
-    with socket.create_server(("127.0.0.1", 0)) as sock:
-        accepted = []
+    class Hanging(socketserver.StreamRequestHandler):
+        def handle(self):
+            with contextlib.suppress(OSError):
+                self.wfile.write(frames.settings({}))
+                self.rfile.read()
 
-        def accept_two():
-            for _ in range(2):
-                accepted.append(sock.accept()[0])
-                accepted[-1].sendall(frames.settings({}))
-
-        threading.Thread(target=accept_two, daemon=True).start()
-        options = ["--endpoints", f"127.0.0.1:{sock.getsockname()[1]}", "--timeout", "2"]  # Enough to connect.
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Hanging) as server:
+        server.daemon_threads = True
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        options = ["--endpoints", f"127.0.0.1:{server.server_address[1]}", "--timeout", "2"]  # Enough to connect.
         try:
             assert main(["put", *options, "k", "v"]) == 3
             assert "it may have been executed or not" in capsys.readouterr().err
             assert main(["get", *options, "k"]) == 1
             assert "no answer in time" in capsys.readouterr().err
         finally:
-            for each in accepted:
-                each.close()
+            server.shutdown()
 
 
 @pytest.mark.parametrize("endpoints", ["localhost", "localhost:x", "localhost:99999"])

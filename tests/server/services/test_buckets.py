@@ -6,10 +6,11 @@ from functools import partial
 
 import pytest
 
-from ostraka import errors, is_compiled
+from ostraka import errors
 from ostraka.api import etcd
 from ostraka.buckets.causality import Seen
-from ostraka.buckets.requests import Announce, Answer, Ask, Changed, Found, Session
+from ostraka.buckets.requests import Announce, Ask, Changed, Found, Session
+from ostraka.buckets.sessions import RECEIPTS
 from ostraka.client.connections.outcomes import error_of
 from ostraka.database.commands import ClusterVersion, CreateBucket, InitialMembers, SetSessionKey, encode
 from ostraka.model.buckets import Bucket, ValueType
@@ -38,17 +39,15 @@ class BucketWorld(World):
         peers = tuple((node, (url,)) for node, url in URLS.items())
         self.execute(InitialMembers(peers), ClusterVersion(11))
         self.asked = []  # The requests to the replica, each with a function that answers it.
-        self._answers = []
+        call_soon = self.clock.call_soon
+        self.clock.call_soon = lambda callback: call_soon(partial(self._take_requests, callback))
 
     def create(self, name):
         self.execute(CreateBucket(name, CART.type, 2, 1, 1, 1, True, (ME, OTHER)), SetSessionKey(b"k" * 32))
 
     def open_replica(self):
-        if is_compiled():  # CI then runs this test on the source.
-            pytest.skip("the methods of a compiled engine can't be replaced")
         self.settle()
-        replica = self.node.buckets.driver.replica
-        replica.step, replica.has_seen = self._step, lambda session: session.seen[0][2][7] < 10
+        self.node.buckets.driver.replica.knowledge(1, 0).seen[7] = 9
 
     def deliver(self):
         super().deliver()
@@ -56,14 +55,16 @@ class BucketWorld(World):
             self.clock.run()
             super().deliver()
 
-    def _step(self, events, now):
-        self.asked += [(each.request, partial(self._answer, each.token)) for each in events if isinstance(each, Ask)]
-        answers, self._answers = self._answers, []
-        return answers
+    def _take_requests(self, then):
+        """Take the requests out of the replica's inbox before its turn. A compiled replica can't be replaced."""
+        if (driver := self.node.buckets.driver) is not None:
+            asks = [each for each in driver.inbox if isinstance(each, Ask)]
+            driver.inbox = [each for each in driver.inbox if not isinstance(each, Ask)]
+            self.asked += [(each.request, partial(self._answer, each.token)) for each in asks]
+        then()
 
     def _answer(self, token, reply, error):
-        self._answers.append(Answer(token, error or reply))
-        self.host.turns.schedule(self.node.buckets.driver)
+        self.node.buckets.driver._answers.pop(token)(reply, error)
         self.clock.run()
 
 
@@ -256,6 +257,7 @@ def test_a_client_can_not_invent_a_session(world):
     seen, tokens = Session(((1, 0, {7: 1 << 60}),)), Tokens(CLUSTER, "session", Session)
     old, signed, forged = (tokens.pack(seen, 0, key) for key in (b"", b"k" * 32, b"x" * 32))
     known = Session(((1, 0, {7: 9}),))
+    with_receipts = Session(((1, ~RECEIPTS, {}), (1, RECEIPTS, {ME: 5})))
     changed, foreign = signed[:-1] + b"?", Tokens(CLUSTER + 1, "session", Session).pack(seen, 0, b"k" * 32)
 
     def outcome(token, user):
@@ -266,6 +268,7 @@ def test_a_client_can_not_invent_a_session(world):
     assert outcome(old, "") == outcome(signed, "") == seen, "without users, older sessions continue"
     root = enable(world)
     assert outcome(signed, root) == seen
+    assert outcome(tokens.pack(with_receipts, 0, b"k" * 32), root) == with_receipts
     assert outcome(tokens.pack(known), root) == known, "older sessions continue if their writes exist"
     for token, reason in (
         (old, "is older than the upgrade of the cluster"),

@@ -94,3 +94,12 @@ def test_a_member_keeps_its_group_while_the_default_group_has_no_leader(removal)
     removal.deaf.update(removal.world.nodes)
     assert not removal.world.run_until(lambda: not removal.leads(), 4 * SECOND)
     assert not removal.member.group.leader and removal.member.host.groups[GROUP].engine.settings.priority
+
+
+def test_the_simulator_waits_for_the_end_of_a_removed_member_that_is_down(removal):
+    world = removal.world
+    removal.keep_sick(removal.others)
+    removal.remove()
+    world.crash(removal.node)
+    world.wait_until(world._removed_members_ended, "removed nodes have ended")
+    assert removal.node not in world.nodes

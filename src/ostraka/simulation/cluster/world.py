@@ -260,6 +260,8 @@ class World(Simulation):
         if self.member_churn.removed.intersection(self.nodes) != set(self.member_churn.unreachable()):
             return False
         for node in self.member_churn.unreachable():
+            if self.members[node].computer.process is None:  # It is about to start, and may learn of it then.
+                return False
             self.members[node].removed = True
             self.crash(node)
         return True

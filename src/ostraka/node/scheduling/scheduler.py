@@ -25,8 +25,7 @@ SHORT_TURN_TIME: Final[Duration] = MILLISECOND // 2  # The time of queued work i
 TIME_SLICE: Final[Duration] = MILLISECOND // 16  # The time for one source of input, before the next has its turn.
 ROWS_PER_TURN: Final = 250  # Reads end a turn after this many rows, since they gain nothing from longer turns.
 ROWS_PER_CALL: Final = 20  # The fixed cost of a read, in rows.
-PAGE_TIME: Final[Duration] = MILLISECOND  # In a sharded keyspace. There, each page has a high fixed cost.
-MIN_PAGE_ROWS: Final = 200
+MIN_PAGE_ROWS: Final = 100
 MAX_PAGE_ROWS: Final = 1000
 CONSENSUS_TURNS: Final = 2  # The turns of the loop in which a group takes a step, and its results are sent.
 CHEAP_CALL_TIME: Final[Duration] = 5 * MILLISECOND
@@ -53,7 +52,7 @@ class Scheduler:
         self._now: Final[Callable[[], Instant]] = clock.now
         self.peers: Final = Flow(accounts.of(NODE, "peers"))  # Pays for the reads of other nodes' clients.
         self.charged: Duration = 0  # The sum of all charges by `finish`.
-        self.page_rows = MAX_PAGE_ROWS // 2  # The rows of a sharded keyspace that can be read in `PAGE_TIME`.
+        self.page_rows = MAX_PAGE_ROWS // 2  # The rows of a sharded keyspace that can be read in a short turn.
         self._turns_to_skip = 0
         self._queue: Final[FairQueue[tuple[Flow, Callable[[], None]]]] = FairQueue()
         self._sources: Final[dict[InputSource, Flow]] = {}
@@ -95,7 +94,7 @@ class Scheduler:
 
     def note_full_page(self, took: Duration) -> None:
         """Adapt `page_rows`. A state machine has no clock, so it can't end a page in time by itself."""
-        change = self.page_rows // 8 * (1 if took < PAGE_TIME else -1)
+        change = self.page_rows // 8 * (1 if took < SHORT_TURN_TIME else -1)
         self.page_rows = min(max(self.page_rows + change, MIN_PAGE_ROWS), MAX_PAGE_ROWS)
 
     # Work that comes first.

@@ -38,7 +38,7 @@ class Methods(msgspec.Struct, array_like=True):
     """The methods of one member, each with the number of its parameters."""
 
     present: dict[str, int]
-    lasting: dict[str, int]  # Those that it has had ever since all members last had the same ones.
+    lasting: dict[str, int]  # The methods that it has had ever since all members last had the same ones.
 
 
 class _Call(msgspec.Struct, array_like=True):

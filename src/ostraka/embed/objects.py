@@ -212,7 +212,7 @@ class ReplicatedObjects:
         self._journal_keys: list[bytes] = []  # The keys of the journal's rows.
         self.journal_size = 0
         self._journal_checksum = 0  # Of the replies since the last checkpoint.
-        self._last_replies: list[bytes] = []  # Those to the last repeated row, if it has no envelopes.
+        self._last_replies: list[bytes] = []  # The replies to the last repeated row, if it has no envelopes.
         self.unsaved_requests = 0  # The number of envelopes in the journal.
         self._repeat_journal()
         self.refusal = ""  # The reason why this member proposes no more calls.

@@ -27,7 +27,7 @@ class SettingsCopier:
         self._target: Final = target
         self._report: Final = report
         self._copied: dict[str, Any] | None = None  # Stands in for the mirror's record while it has none.
-        self._warnings: list[str] = []  # Those of the last attempt.
+        self._warnings: list[str] = []  # The warnings of the last attempt.
         self._copying: Final = asyncio.Lock()  # So that an older value never replaces a newer one.
 
     async def create_keyspace(self) -> None:

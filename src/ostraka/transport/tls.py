@@ -210,7 +210,7 @@ class Credentials:
         """Raises ConfigurationError if a file can't be used."""
         self.config: Final = config
         self._loaded: Final[dict[str, Any]] = {}  # The certificates of the last attempt to load, by their flags.
-        self._in_use: dict[str, Any] = {}  # Those of the last attempt that has succeeded.
+        self._in_use: dict[str, Any] = {}  # The certificates of the last attempt that has succeeded.
         self._validity: dict[str, tuple[float, float]] = {}
         self._contexts: Final = Reloading("certificates", config.files, self._make_contexts)
         # The lists are reloaded on their own: a broken renewal of a certificate must not delay a revocation.

@@ -38,7 +38,11 @@ class _Claims:
         self._wide: Final[set[TxnId]] = set()  # The waiters with a range of more than one key.
 
     def add(self, waiter: TxnId, ranges: Sequence[KeyRange]) -> None:
-        self._ranges[waiter] = ranges
+        if self._ranges.get(waiter) == ranges:  # A renewal.
+            return
+        self.remove(waiter)
+        if ranges:
+            self._ranges[waiter] = ranges
         for keys in ranges:
             if is_one_key(keys):
                 self._by_key.setdefault(keys.start, set()).add(waiter)
@@ -47,18 +51,22 @@ class _Claims:
 
     def remove(self, waiter: TxnId) -> None:
         self._wide.discard(waiter)
-        for keys in self._ranges.pop(waiter):
-            if keys.start in self._by_key:
-                self._by_key[keys.start].discard(waiter)
-                if not self._by_key[keys.start]:
+        for keys in self._ranges.pop(waiter, ()):
+            if (waiters := self._by_key.get(keys.start)) is not None:
+                waiters.discard(waiter)
+                if not waiters:
                     del self._by_key[keys.start]
 
     def waiters_in(self, ranges: Sequence[KeyRange]) -> set[TxnId]:
         found: set[TxnId] = set()
+        if not self._ranges:
+            return found
         for keys in ranges:
-            candidates = self._wide if is_one_key(keys) else set(self._ranges)
-            found.update([each for each in candidates if overlaps_any(keys, self._ranges[each])])
-            found.update(self._by_key.get(keys.start, ()))
+            for each in self._wide if is_one_key(keys) else set(self._ranges):
+                if overlaps_any(keys, self._ranges[each]):
+                    found.add(each)
+            if (waiters := self._by_key.get(keys.start)) is not None:
+                found.update(waiters)
         return found
 
 
@@ -77,7 +85,6 @@ class WaitQueue:
 
     def add(self, place: Enqueue, now: ClusterTime) -> None:
         """Add a place, or renew it."""
-        self.remove(place.waiter)
         self._table.put(b"q" + encode_txn(place.waiter), encode((place, now)))
         self._index(place, now)
 

@@ -80,6 +80,7 @@ _STUB_END: Final = bytes([_STUB_BYTE]) * 9
 """No client can make a row end like this: its last 9 bytes include its lease's type, and MessagePack has no type C1."""
 _STUB_TRAILER_BYTES: Final = 4 + len(_STUB_END)
 _pack_header: Final = struct.Struct(">BQQI").pack
+_pack_counts: Final = struct.Struct(">BQ").pack  # Packs the numbers of levels and of changes.
 _pack_linked_header: Final = struct.Struct(">BQQIQI").pack  # Packs a header and its link of level 0.
 _unpack_header: Final = struct.Struct(">BQQI").unpack_from
 _unpack_revision: Final = struct.Struct(">9xQ").unpack_from
@@ -179,12 +180,12 @@ def next_header(previous: bytes | None, change_id: bytes) -> bytes:
     if previous[0] < 2 and previous[8] < _LINK_FACTOR:  # The frequent case: the number fits in the last byte.
         return _SHORT_HEADERS[previous[8]] + change_id + last
     number = int.from_bytes(previous[1:9], "big")
-    levels = [linked_change(previous, level) for level in range(previous[0])]
-    multiple, level = 1, 0
+    links, multiple = last, _LINK_FACTOR
     while number % multiple == 0:
-        levels[level : level + 1] = [last]
-        multiple, level = multiple * _LINK_FACTOR, level + 1
-    return bytes([len(levels)]) + (number + 1).to_bytes(8, "big") + change_id + b"".join(levels)
+        links += last
+        multiple *= _LINK_FACTOR
+    links += previous[_LINKS + len(links) : pair_offset(previous)]  # The higher levels keep their links.
+    return _pack_counts(len(links) // CHANGE_ID_BYTES, number + 1) + change_id + links
 
 
 def linked_change(row: bytes, level: int = 0) -> bytes:

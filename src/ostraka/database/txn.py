@@ -154,7 +154,7 @@ def is_too_deep(txn: Txn, left: int = MAX_TXN_DEPTH) -> bool:
     return any(
         left == 1 or is_too_deep(operation, left - 1)
         for operation in (*txn.success, *txn.failure)
-        if type(operation) is Txn
+        if type(operation) is _Txn
     )
 
 
@@ -203,6 +203,8 @@ class _WrittenKeys:
         self._ends: list[bytes] = []  # For each start, the highest end of the ranges up to it.
 
     def deletes(self, key: bytes) -> bool:
+        if not self.ranges:
+            return key in self.deleted
         # As in etcd, a range with the open end b"\0" is treated as if it had no keys.
         if len(self._starts) < len(self.ranges):
             ranges = sorted(self.ranges)
@@ -217,13 +219,13 @@ def _duplicate_key_error(operations: tuple[Operation | None, ...], written: _Wri
     As in etcd, one case is not found: a nested transaction that deletes a key after another nested one has put it.
     """
     for operation in operations:
-        if type(operation) is DeleteRange:
+        if type(operation) is _DeleteRange:
             if operation.range_end:
                 written.ranges.add((operation.key, operation.range_end))
             else:
                 written.deleted.add(operation.key)
     for operation in operations:
-        if type(operation) is Txn:
+        if type(operation) is _Txn:
             success, failure = _WrittenKeys(), _WrittenKeys()
             if refused := _duplicate_key_error(operation.success, success) or _duplicate_key_error(
                 operation.failure, failure
@@ -236,10 +238,11 @@ def _duplicate_key_error(operations: tuple[Operation | None, ...], written: _Wri
             written.deleted |= success.deleted | failure.deleted
             written.ranges |= success.ranges | failure.ranges
     for operation in operations:
-        if type(operation) is Put:
-            if operation.key in written.put or written.deletes(operation.key):
-                return _duplicate_key(operation.key)
-            written.put.add(operation.key)
+        if type(operation) is _Put:
+            key = operation.key
+            if key in written.put or written.deletes(key):
+                return _duplicate_key(key)
+            written.put.add(key)
     return None
 
 

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
+from ostraka.model.certificates import ClientCertificate
 from ostraka.model.ids import NodeId
 from ostraka.transport.network import Gate, Network, PeerKeys, Refusals
 from ostraka.transport.peer_traffic import PeerTraffic
@@ -49,6 +50,12 @@ class PeerNetwork(Network, Protocol):
         """True if all members are connected by TLS."""
 
     def open_tunnel(
-        self, node: NodeId, user: str, address: str, protocol: asyncio.Protocol, done: TunnelOpened
+        self,
+        node: NodeId,
+        user: str,
+        address: str,
+        certificate: ClientCertificate | None,
+        protocol: asyncio.Protocol,
+        done: TunnelOpened,
     ) -> Callable[[], object]:
         """Open a connection on which another node serves a client. Returns a function that cancels the attempt."""

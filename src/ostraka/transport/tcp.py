@@ -20,6 +20,7 @@ from typing import Final, cast
 
 import msgspec
 
+from ostraka.model.certificates import ClientCertificate
 from ostraka.model.ids import Index, NodeId
 from ostraka.transport import wire
 from ostraka.transport.dialing import dial, is_refusal, show_certificate
@@ -165,11 +166,17 @@ class TcpNetwork:
         return {link.peer for link in self._links.values() if link.channel == Channel.CONSENSUS and link.peer_redials}
 
     def open_tunnel(
-        self, node: NodeId, user: str, address: str, protocol: asyncio.Protocol, done: TunnelOpened
+        self,
+        node: NodeId,
+        user: str,
+        address: str,
+        certificate: ClientCertificate | None,
+        protocol: asyncio.Protocol,
+        done: TunnelOpened,
     ) -> Callable[[], object]:
         async def attempt() -> None:
             try:
-                transport = await self.open_for_client(node, user, address, protocol)
+                transport = await self.open_for_client(node, user, address, protocol, certificate)
             except OSError as error:
                 done(error)
             else:
@@ -178,11 +185,16 @@ class TcpNetwork:
         return self.loop.create_task(attempt()).cancel
 
     async def open_for_client(
-        self, node: NodeId, user: str, address: str, protocol: asyncio.Protocol
+        self,
+        node: NodeId,
+        user: str,
+        address: str,
+        protocol: asyncio.Protocol,
+        certificate: ClientCertificate | None = None,
     ) -> asyncio.Transport:
         """Open a connection on which this node serves a client: see `wire.ClientHello`. Raises OSError."""
         fields = msgspec.structs.asdict(self.hello)
-        fields.update(channel=wire.FOR_CLIENT, user=user, address=address)
+        fields.update(channel=wire.FOR_CLIENT, user=user, address=address, certificate=certificate)
         transport = await self._call_beside(
             node, self._links.get((node, Channel.CONSENSUS)), wire.ClientHello(**fields)
         )

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from ostraka.errors import ConfigurationError
+from ostraka.model.certificates import ClientCertificate
 from ostraka.transport.reloading import Reloading
 
 if TYPE_CHECKING:  # Not imported at run time, so that `ostraka serve --help` starts fast.
@@ -190,17 +191,6 @@ class _ServerContext(ssl.SSLContext):
         connection.outgoing, connection.send = outgoing, send_alert.get()
         connection.context = self.certificates
         return connection
-
-
-class ClientCertificate(msgspec.Struct, frozen=True):
-    """The facts in a client's verified certificate."""
-
-    user: str
-    issuer: str  # The CommonName of its CA.
-    generation: int  # See `database.access.revocations`.
-    begin: float  # Seconds since 1970.
-    end: float
-    minimum: int = 0  # The user's keys below this generation were revoked when this one was issued.
 
 
 class Credentials:

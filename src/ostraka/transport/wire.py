@@ -14,6 +14,7 @@ from typing import Annotated, Final
 
 import msgspec
 
+from ostraka.model.certificates import ClientCertificate
 from ostraka.model.engine import Settings
 from ostraka.model.events import Message
 from ostraka.model.ids import Duration, Epoch, GroupId, Index, NodeId, Token
@@ -107,6 +108,7 @@ class ClientHello(Hello, frozen=True):
 
     user: str = ""  # The CommonName in the client's verified certificate.
     address: str = ""
+    certificate: ClientCertificate | None = None  # The receiver may know a revocation before the sender. Since 0.6.0.
 
 
 class SignedRefusal(Hello, frozen=True):

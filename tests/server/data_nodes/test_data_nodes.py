@@ -9,6 +9,7 @@ import pytest
 
 from ostraka import errors
 from ostraka.api import etcd
+from ostraka.cli.init.folders import Issuer
 from ostraka.cli.serve.command import configure
 from ostraka.client import AsyncClient
 from ostraka.client.connections import calls
@@ -16,17 +17,21 @@ from ostraka.database import commands as c
 from ostraka.database.features import Feature
 from ostraka.harness.cluster import free_ports
 from ostraka.model.requests import Request
+from ostraka.node.tasks.steps import Wait
 from ostraka.server.data_nodes import forwarding
 from ostraka.server.process import bootstrap
 from ostraka.server.process.server import Server
 from ostraka.server.rpc import commands
+from ostraka.server.services import auth
 from ostraka.server.services.cluster import joining
 from ostraka.transport import wire
 from ostraka.transport.join_query import call_node
 from ostraka.transport.tls import Credentials
 from tests.certificates import Authority
+from tests.process.secured import ADMIN, address, init
 from tests.server.forwarded_calls import call, prepare
 from tests.server.forwarded_calls import patient_forwarding as patient_forwarding
+from tests.server.machines import until
 from tests.server.ports import TEST_TIMEOUT, in_loop
 from tests.timeouts import WHILE_STARTING
 
@@ -158,6 +163,36 @@ async def test_only_a_known_node_may_speak_for_a_client(tmp_path):
             with pytest.raises(ConnectionRefusedError, match=reason):
                 url = member.config.listen_peer_urls[0]
                 await call_node(0, url, "", hello, Credentials(config.peer_tls))
+
+
+@in_loop
+async def test_a_member_refuses_a_revoked_key_behind_a_data_node_that_lags(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    init(address())
+    login, owner = "/etcdserverpb.Auth/Authenticate", Issuer.read(tmp_path / "cluster/admin", 1).owner("root")
+    async with running(["--config-file=cluster/n1/ostraka.yaml", "--backup-dir="]) as member:
+        access = member.member.access
+        await until(lambda: access.enabled)
+        await asyncio.to_thread(init, f"--add-data-node {address()}")
+        async with (
+            running(["--config-file=cluster/d1/ostraka.yaml"]) as node,
+            AsyncClient(node.url, config=ADMIN, timeout=WHILE_STARTING) as client,
+        ):
+            monkeypatch.setattr(node.listener, "revocation_of", lambda certificate: "")
+            assert (await call(client, login)).token
+            # The member has a second login, but has not checked it yet, when the revocation is applied.
+            held = []
+            with monkeypatch.context() as patch:
+                patch.setattr(auth, "ReadIndex", lambda: Wait(held.append, has_timeout=False))
+                in_flight = asyncio.create_task(call(client, login))
+                await until(lambda: held)
+            revocation = access.for_server(c.RoleAdd(f"revoked-keys:{owner}=9000000000"))
+            member.group.propose(Request(c.encode(revocation)), lambda reply, error: held[0]())
+            with pytest.raises(errors.OutcomeUnknown):
+                await in_flight
+            for path, fields in ((login, {}), (PUT, {"key": b"k"})):
+                with pytest.raises(errors.OstrakaError, match="was revoked"):
+                    await call(client, path, **fields)
 
 
 @in_loop

@@ -47,9 +47,9 @@ from ostraka.transport.http2.headers import RequestHead
 from ostraka.transport.http2.server import ServerCall
 
 if TYPE_CHECKING:
+    from ostraka.model.certificates import ClientCertificate
     from ostraka.server.auth.jwt_tokens import JwtTokens
     from ostraka.server.auth.signed_calls import SignedCalls
-    from ostraka.transport.tls import ClientCertificate
 
 INVALID_TOKEN: Final[Refusal] = (Status.UNAUTHENTICATED, "etcdserver: invalid auth token")
 USERS_NOT_ENABLED: Final[Refusal] = (

@@ -13,7 +13,7 @@ from enum import IntEnum, auto
 from itertools import islice
 from typing import Final, Protocol
 
-from ostraka.transport.tls import ClientCertificate
+from ostraka.model.certificates import ClientCertificate
 
 IDLE_SECONDS: Final = 10  # A connection is idle after this time without a call.
 SAMPLE_SIZE: Final = 16  # Connections of one list that a choice compares. The next choice takes the next ones.

@@ -25,6 +25,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, cast
 
 from ostraka.errors import NotExecuted
+from ostraka.model.certificates import ClientCertificate
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
 from ostraka.node.scheduling.accounts import ADDRESS, USER, Flow
 from ostraka.server.connections.decompression import DecompressionQueue
@@ -45,7 +46,7 @@ from ostraka.transport.http2.connection import MAX_INCOMPLETE_BYTES
 from ostraka.transport.http2.errors import ErrorCode
 from ostraka.transport.http2.frames import PREFACE
 from ostraka.transport.http2.server import MAX_STREAMS, Receiver, Route, Router, ServerCall, ServerConnection
-from ostraka.transport.tls import ClientCertificate, Credentials
+from ostraka.transport.tls import Credentials
 from ostraka.transport.tls_acceptor import MAX_HANDSHAKES, TLS_HANDSHAKE, TlsAcceptor, address_text
 from ostraka.transport.wire import ClientHello
 
@@ -475,6 +476,9 @@ class ProtocolDetector(asyncio.Protocol):
         if self._has_tls:
             self._refusal = self._listener.find_objection(transport)
             self._certificate = None if self._refusal else self._listener.client_of(transport)
+        elif self._forwarded is not None:
+            self._refusal = self._listener.revocation_of(self._forwarded.certificate)
+            self._certificate = None if self._refusal else self._forwarded.certificate
         self._listener.table.add(self, self._address, self._certificate)
         if self._refusal:
             self._listener.log_problem(address_text(transport.get_extra_info("peername")), self._refusal)
@@ -590,6 +594,7 @@ class ProtocolDetector(asyncio.Protocol):
         protocol.connection_made(self._transport)
         if self._forwarded is not None and isinstance(protocol, GrpcProtocol):  # Never use the node's own certificate.
             protocol.connection.client_name = self._forwarded.user
+            protocol.connection.client_certificate = self._certificate
             protocol.connection.client_address = self._forwarded.address
         protocol.data_received(self._data)
 
@@ -641,7 +646,7 @@ class GrpcProtocol(asyncio.Protocol):
         self.connection.on_large_message = self._wait_for_decompression
         self.connection.on_large_request = listener.large_requests.handle
         self.connection.plain_route = Route(None, self._serve_plain)
-        certificate = listener.client_of(transport)
+        self.connection.client_certificate = certificate = listener.client_of(transport)
         self.connection.client_name = "" if certificate is None else certificate.user
         self.connection.delays_ping_acks = True  # `Listener._tick` sends the acknowledgements.
 

@@ -1,7 +1,7 @@
 """Forwarding: a data node passes the calls for the default keyspace and for the cluster to a member.
 
-Each client connection gets its own connection to the member's peer port, which names the client's address and the user
-of its certificate. The member serves it like any other client, so it checks permissions and applies its limits itself.
+Each client connection gets its own connection to the member's peer port, which names the client's address and
+certificate. The member serves it like any other client, so it checks revocations, permissions and limits itself.
 A call is never repeated here: only the client knows if that is safe.
 
 Evidence: tests/server/data_nodes/test_data_nodes.py.
@@ -129,7 +129,7 @@ class _Upstream(asyncio.Protocol):
         self.transport: asyncio.Transport | None = None  # None: no byte of a call has left this node.
         self.connection: Final = ClientConnection("member", self._write_later, self._heard)
         self._cancel_opening: Final = network.open_tunnel(
-            target, first.client_name, first.client_address, self, self._opened
+            target, first.client_name, first.client_address, first.server.client_certificate, self, self._opened
         )
         self._checks: Final = Task(member.host, self._check, every=CHECK_INTERVAL).start(CHECK_INTERVAL)
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from ostraka.model.certificates import ClientCertificate
 from ostraka.transport.renewals import Renewals
-from ostraka.transport.tls import ClientCertificate
 
 
 @dataclass

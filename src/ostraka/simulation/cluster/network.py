@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from ostraka.model.certificates import ClientCertificate
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Index, Instant, NodeId, roll
 from ostraka.simulation.cluster.computer import Computer, EventQueue, Process
 from ostraka.simulation.tools.trace import Arrived, Cut, Frame, Healed, Lost
@@ -416,7 +417,13 @@ class Endpoint:
         return False
 
     def open_tunnel(
-        self, node: NodeId, user: str, address: str, protocol: asyncio.Protocol, done: TunnelOpened
+        self,
+        node: NodeId,
+        user: str,
+        address: str,
+        certificate: ClientCertificate | None,
+        protocol: asyncio.Protocol,
+        done: TunnelOpened,
     ) -> Callable[[], object]:
         when = self._process.now() + self._network.faults.delay
         return self._process.call_at(when, lambda: done(self.dial_port(node, protocol))).cancel

@@ -15,6 +15,7 @@ from functools import partial
 from struct import Struct
 from typing import Any, Final, Protocol
 
+from ostraka.model.certificates import ClientCertificate
 from ostraka.model.ids import Instant
 from ostraka.transport.http2 import frames
 from ostraka.transport.http2.batches import BatchHandler, read_batch
@@ -468,6 +469,7 @@ class ServerConnection(Connection[ServerCall]):
         self.delays_ping_acks = False
         self.client_address = ""  # The client's IP address, without its port.
         self.client_name = ""  # The CommonName in the client's certificate, if the server requires and verifies one.
+        self.client_certificate: ClientCertificate | None = None  # For the node to which calls are forwarded.
         self.flows: Any = None  # For the owner, which keeps accounts of its callers.
         self.ping_acks = b""  # Delayed acknowledgements of pings.
         self.max_streams = MAX_STREAMS

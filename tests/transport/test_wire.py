@@ -30,6 +30,7 @@ class Ping(Message, frozen=True, tag=7):
         (wire.encode(AskChunk(1, 3, 40, 2, b"k", 4)), "98020103" + "2802c4016b04c0"),
         (wire.encode(Chunk(1, 3, None, b"\x90", 9, True)), "99030103c0c4019009c3c2c2"),
         (wire.encode(NoChunk(1, 3)), "9404010300"),
+        (wire.encode(wire.Departure(1, True)), "932101c3"),
         (wire.encode(wire.CheckDisk(1, 9)), "93060109"),
         (wire.encode(wire.DiskChecked(1, "no")), "930701a26e6f"),
         (wire.encode(wire.Roster((wire.RosterMember(3, "n", ("u",)),))), "9405919303a16e91a17590c400"),

@@ -24,9 +24,12 @@ CONNECTION_LOST: Final[Refusal] = (
 )
 LOG_RECOVERY: Final[Refusal] = (Status.UNAVAILABLE, f"ostraka: {Why.RECOVERING_LOG.value}")
 STALLED: Final[Refusal] = (Status.UNAVAILABLE, "there is no connection available")
-"""The refusal of a new call by a stalled node. Only after this text does etcd's client repeat a write elsewhere."""
+"""The refusal of a new call by a stalled node. etcd's client repeats a write elsewhere after only two texts."""
 SHORTAGE: Final = STALLED
 """The refusal of a call that has waited for admission in vain."""
+DEPARTING: Final[Refusal] = (Status.UNAVAILABLE, "there is no address available")
+"""The refusal of a new call by a member that is being removed. This is the other text."""
+DEPARTURE_REASON: Final = "this member is being removed; use another one"
 STALL_REASON: Final = "the disk of this node has stalled; use another node, and see `ostraka doctor`"
 ENDED_BY_STALL: Final[Refusal] = (Status.UNAVAILABLE, f"ostraka: {STALL_REASON}")
 TOO_MANY_REQUESTS: Final[Refusal] = (Status.RESOURCE_EXHAUSTED, "etcdserver: too many requests")

@@ -329,6 +329,13 @@ class AuthVersion(Frame, frozen=True, gc=False, tag=60):
     version: int
 
 
+class Departure(Frame, frozen=True, gc=False, tag=33):
+    """Asks a member to finish its clients' calls, since it is about to be removed. Releases before 0.6.0 drop it."""
+
+    group: GroupId  # The default group.
+    is_answer: bool  # True if the sender has finished them.
+
+
 AnyFrame = (
     ConsensusMessage
     | AuthVersion
@@ -343,6 +350,7 @@ AnyFrame = (
     | DiskChecked
     | AskCatalog
     | CatalogRows
+    | Departure
     | Probe
     | Report
     | Witnessed

@@ -2,13 +2,20 @@
 
 import asyncio
 
+import pytest
+
 from ostraka.api import etcd
+from ostraka.database.commands import MemberInfo, Publish
+from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members
+from ostraka.translation.refusals import DEPARTING
 from tests.node.small_cluster import Cluster
 from tests.server.forwarded_calls import call
 from tests.server.machines import Machines, until
-from tests.server.placed import Port
+from tests.server.placed import PUT, Port
 from tests.server.ports import in_loop
+
+REMOVE = "/etcdserverpb.Cluster/MemberRemove"
 
 
 @in_loop
@@ -33,6 +40,49 @@ async def test_a_removed_data_node_finishes_its_calls(tmp_path, monkeypatch):
         assert "was removed" in await node.ended()
         assert await member.has("last", keyspace="orders")
         await until(lambda: node.id not in member.server.host.network.members)
+
+
+def registered():
+    cluster = Cluster()
+    for number, node in cluster.nodes.items():
+        cluster.do(Publish(MemberInfo(number, f"n{number}", (), ()), node.host.identity.disk))
+    return cluster
+
+
+@pytest.mark.parametrize("leads", [False, True])
+@pytest.mark.parametrize("is_asked", [False, True])
+def test_each_put_at_a_departing_member_succeeds_or_can_be_repeated(leads, is_asked):
+    cluster = registered()
+    leader = cluster.leader(1).number
+    staying, follower = {1, 2, 3} - {leader}
+    leaving = leader if leads else follower
+    port, admin = Port(cluster, leaving, ""), Port(cluster, leaving if is_asked else staying, "")
+    puts, removal = [], admin.call(REMOVE, etcd.MemberRemoveRequest(ID=leaving))
+    while leaving in cluster.nodes[staying].default.meta.members.everyone():
+        puts.append(port.call(PUT, etcd.PutRequest(key=b"%d" % len(puts))))
+        port.deliver()
+        admin.deliver()
+        cluster.wait(0.0002)
+        assert not removal or not removal[0].status
+    port.until(lambda: all(puts))
+    assert {each.message for [each] in puts} == {"", DEPARTING[1]}
+    stored = Port(cluster, staying, "").ask("/etcdserverpb.KV/Range", key=b"0", range_end=b":")
+    assert stored.count == sum(not each.status for [each] in puts)
+
+
+def test_a_member_serves_again_if_its_removal_fails():
+    cluster = registered()
+    asked, leaving = {1, 2, 3} - {cluster.leader(1).number}
+    port, admin = Port(cluster, leaving, ""), Port(cluster, asked, "")
+    removal = admin.call(REMOVE, etcd.MemberRemoveRequest(ID=leaving))
+    while not port.member.is_departing:
+        assert not removal
+        cluster.loop.turn()
+        admin.deliver()
+    cluster.kill(asked)
+    assert port.ask(PUT, key=b"k") == DEPARTING[1]
+    cluster.wait(port.member.request_timeout / SECOND)
+    assert isinstance(port.ask(PUT, key=b"k"), etcd.PutResponse)
 
 
 def test_two_members_of_version_11_create_no_keyspace_that_a_removal_leaves_without_a_quorum():

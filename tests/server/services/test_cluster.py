@@ -71,6 +71,13 @@ def ends(world: World, path: str, request: object) -> object:
     return METHODS[path].response.FromString(outcome.body)
 
 
+def await_departure(world: World) -> None:
+    """Let a removal run until it is proposed. The other members don't answer its notice."""
+    world.engine.decide()
+    world.clock.pass_time(world.engine.settings.election_timeout)
+    world.engine.decide()
+
+
 def listed(world: World) -> list[tuple[int, str, bool]]:
     """Id, first peer URL and learner flag of each member."""
     reply = world.decided(LIST, etcd.MemberListRequest(linearizable=True))
@@ -246,7 +253,7 @@ def test_a_change_with_an_unknown_outcome_is_checked_and_retried(error):
     """The removal was committed, but the answer got lost. It is then recognized, and not repeated."""
     world = cluster_of(ME, OTHER)
     outcomes = world.call(REMOVE, etcd.MemberRemoveRequest(ID=OTHER))
-    world.engine.decide()
+    await_departure(world)
     [(target, done, _)] = world.engine.changes
     world.engine.changes.clear()
     if isinstance(error, OutcomeUnknown):
@@ -296,7 +303,7 @@ def test_a_change_stops_when_its_caller_times_out():
 def test_a_removed_member_can_only_confirm_its_own_removal(node, status):
     world = cluster_of(ME, OTHER, THIRD)
     outcomes = world.call(REMOVE, etcd.MemberRemoveRequest(ID=node))
-    world.engine.decide()
+    await_departure(world)
     [(_, done, _)] = world.engine.changes
     world.host.failed = Removed("gone")
     done(OutcomeUnknown("this node ended"))

@@ -22,7 +22,7 @@ from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.keyspaces.readiness import confirm_node, lag
 from ostraka.server.rpc.member import AWAITS_RESTORE, Member
 from ostraka.server.rpc.options import DEFAULT
-from ostraka.translation.refusals import NO_LEADER, STALL_REASON, TIMED_OUT
+from ostraka.translation.refusals import DEPARTURE_REASON, NO_LEADER, STALL_REASON, TIMED_OUT
 
 Check = Callable[[str], Awaitable[str]]
 """A function from the probe's keyspace, if it has one, to the reason of a failure, or ""."""
@@ -98,6 +98,8 @@ class Probes:
             return f"ANOTHER HISTORY: {self.member.host.suspension}"  # Monitors may match this name of 0.4.0.
         if self.member.host.health.is_stalled:
             return f"STALLED: {STALL_REASON}"
+        if self.member.is_departing:
+            return DEPARTURE_REASON
         if not group.log_damage:
             return self.member.unready or (AWAITS_RESTORE if self.member.is_founding else "")
         waits = "" if group.leader else ", and waits until the others have a leader"

@@ -31,6 +31,8 @@ from ostraka.server.rpc.flows import flows_of
 from ostraka.server.rpc.steps import CallRefused
 from ostraka.translation.refusals import (
     CONNECTION_LOST,
+    DEPARTING,
+    DEPARTURE_REASON,
     LEADER_CHANGED,
     LEADER_FAILED,
     LOG_RECOVERY,
@@ -229,6 +231,8 @@ def refuse(call: Call, tally: Tally, refusal: Refusal, detail: str = "", error: 
         error = error or NotExecuted.__name__
     elif refusal == STALLED and not error:
         detail, error = f"nothing was done: {STALL_REASON}", NotExecuted.__name__
+    elif refusal == DEPARTING:
+        detail, error = f"nothing was done: {DEPARTURE_REASON}", NotExecuted.__name__
     tally.handled[refusal[0]] += 1
     if isinstance(call, ServerCall):
         tally.failures.observe((tally.now() - call.started) * 1e-9)

@@ -24,6 +24,7 @@ from ostraka.server.rpc.internal_errors import InternalErrors
 from ostraka.server.rpc.steps import CallRefused
 from ostraka.server.rpc.write_fence import WriteFence
 from ostraka.translation.refusals import (
+    DEPARTING,
     LOG_RECOVERY,
     NO_LEADER,
     NOT_FOR_LEARNERS,
@@ -113,6 +114,7 @@ class Member:
         self._admitted: list[tuple[ServerCall, int]] = []  # Calls that count for the quota, with their sizes.
         self.on_quota_reached: Final[list[Callable[[int], None]]] = []  # Called with bytes that may not fit.
         self.is_founding = False  # True until `tasks.auto_restore` has ended.
+        self.is_departing = False  # True just before its removal: see `services.cluster.departure`.
         self.access: Final = AccessControl(host, group)
         self.id: Final = host.identity.member
         self.cluster_id: Final = host.identity.cluster
@@ -191,7 +193,12 @@ class Member:
         """True if `admission_refusal` refuses no call on the default keyspace now, as usual."""
         group, host = self.group, self.host
         return group.leader != 0 and not (
-            group.log_damage or self.is_learner or host.suspension or host.health.is_stalled or self.is_founding
+            group.log_damage
+            or self.is_learner
+            or host.suspension
+            or host.health.is_stalled
+            or self.is_founding
+            or self.is_departing
         )
 
     def suspension_refusal(self, head: RequestHead) -> Refusal | None:
@@ -210,6 +217,8 @@ class Member:
             return LOG_RECOVERY
         if self.host.health.is_stalled and not head.path.startswith(_SERVED_IF_STALLED):
             return STALLED
+        if self.is_departing and not head.path.startswith(_DIAGNOSTIC_SERVICES):
+            return DEPARTING
         if served_by is ServedBy.VOTERS and self.is_learner and not self.access.is_own_backup(head):
             return NOT_FOR_LEARNERS
         if requires_leader(head) and not self.served.named_by(head).has_leader():

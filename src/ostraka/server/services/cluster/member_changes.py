@@ -122,6 +122,7 @@ class MemberChange:
         self.node: Final = node
         self.refusal: Callable[[], Refusal | None] = lambda: None  # Returns the reason why the caller may not do this.
         self.obstacle: Callable[[], str] = lambda: ""  # Returns the reason why the change must wait, or "".
+        self.announce: Callable[[NodeId], Waits[None]] | None = None  # Runs once, after all checks have passed.
         self._attempted = False
         self._is_anonymous = False  # True if users were disabled when the caller was checked.
         self._has_consented = False
@@ -178,6 +179,9 @@ class MemberChange:
                     if not self._attempted and self.host.clock.now() >= began + HANDOVER_TIMEOUT:
                         return Status.FAILED_PRECONDITION, f"ostraka: {reason}"
                     yield Pause(retry)
+                elif (announce := self.announce) is not None:  # It takes time, so the checks are repeated.
+                    self.announce = None
+                    yield from announce(self.node)
                 elif refused := (yield from self._attempt(view, retry)):
                     return refused
             except OstrakaError as error:

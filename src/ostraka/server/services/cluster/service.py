@@ -17,6 +17,7 @@ from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallRefused, Result, Steps
+from ostraka.server.services.cluster.departure import Departures
 from ostraka.server.services.cluster.member_changes import (
     BAD_URLS,
     DataNodeUpdate,
@@ -49,6 +50,7 @@ class Cluster:
 
     def __init__(self, member: Member) -> None:
         self.member: Final = member
+        self._departures: Final = Departures(member)
 
     def register(self, methods: Methods) -> None:
         methods.unary(f"{_SERVICE}/MemberList", self.member_list)
@@ -111,6 +113,8 @@ class Cluster:
     def _remove(self, call: ServerCall, ask: etcd.MemberRemoveRequest) -> MemberChange:
         change = MemberRemove(self.member.host, self.member.group, ask.ID)
         change.obstacle = partial(self.member.buckets.removal_refusal, ask.ID)
+        if not self.member.group.byzantine:  # There, a single faulty member could silence all others.
+            change.announce = self._departures.prepare
         return change
 
     def _update(self, call: ServerCall, ask: etcd.MemberUpdateRequest) -> MemberChange:

@@ -43,6 +43,8 @@ def test_a_cluster_is_closed_grows_and_renews_its_certificates(nodes, capsys):
 
     assert main(["init", "--renew"]) == 0
     until(lambda: served_certificate(ports["n1"]) == Path("cluster/n1/server.crt").read_text(), "the new certificate")
+    Path("cluster/remote").mkdir()  # The folder of a member that runs elsewhere.
+    Path("cluster/remote/ostraka.yaml").write_text(Path("cluster/n1/ostraka.yaml").read_text())
     for name, option in (("d1", "--add-data-node"), ("n2", "--add-member")):
         assert main(["init", option, f"127.0.0.1:{ports['n1'] + 1}"]) == 2
         assert "too close to the node n1" in capsys.readouterr().err
@@ -52,5 +54,6 @@ def test_a_cluster_is_closed_grows_and_renews_its_certificates(nodes, capsys):
             shop.put(f"/shop/{name}", "1")
             with pytest.raises(PermissionDenied):
                 shop.put("/other", "1")
+    assert f":{ports['n2'] + 1}" in Path("cluster/remote/ostraka.yaml.members").read_text()
     with Client(config=ADMIN, timeout=DURING_FAULTS) as root:
         assert len(root.endpoints) == 2 and root.get("/shop/d1").value == b"1"

@@ -7,14 +7,15 @@ import asyncio
 import msgspec
 import pytest
 
+from ostraka.errors import ConfigurationError
 from ostraka.harness.cluster import free_ports
-from ostraka.server.process import bootstrap, discovery
+from ostraka.server.process import bootstrap, discovery, members_file
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.process.discovery import discover
 from ostraka.server.process.server import hello_of
 from ostraka.transport import tcp, wire
 from ostraka.transport.tls import Credentials
-from tests.server.machines import Machines, add_member, until
+from tests.server.machines import Machines, add_member, kill, start, until
 from tests.server.ports import TEST_TIMEOUT, in_loop
 from tests.server.running import Run, configuration
 from tests.timeouts import WHILE_STARTING
@@ -99,6 +100,36 @@ async def test_an_empty_founder_joins_the_members_that_call_it(tmp_path, monkeyp
             await third.start()
         await starting
         assert await founder.has()
+
+
+@in_loop
+async def test_an_empty_founder_waits_for_the_silent_members_that_it_has_recorded(tmp_path, caplog):
+    config_file, record = tmp_path / "ostraka.yaml", tmp_path / "ostraka.yaml.members"
+    config_file.write_text("auto-join: true")
+    async with Machines(tmp_path, f"--config-file={config_file}") as machines:
+        [founder], others = await machines.found(1), [machines.new(name) for name in "bc"]
+        for each in others:
+            each.flags = ["--auto-join"]
+            await add_member(founder, each)
+        await until(lambda: all(len(each.server.group.meta.members.voters) == 3 for each in others))
+        await until(lambda: len(members_file.read(record, founder.server.config.token)) == 3)
+        await kill(founder, *others)
+        caplog.clear()
+        founder.directory = tmp_path / "empty"
+        starting = asyncio.create_task(founder.start())
+        await until(lambda: "it founds the cluster once all members" in caplog.text or starting.done())
+        assert not starting.done() and str(record) in caplog.text
+        await start(*others)
+        await starting
+        assert await founder.has()
+    assert not members_file.read(record, "another token")
+
+
+@pytest.mark.parametrize("content", [b"", b"\xff", b"[]", b'{"token": "t", "peer_urls": ["?"]}'])
+def test_a_damaged_record_does_not_count_as_empty(tmp_path, content):
+    (tmp_path / "record").write_bytes(content)
+    with pytest.raises(ConfigurationError, match="copy it from another member"):
+        members_file.read(tmp_path / "record", "t")
 
 
 @in_loop

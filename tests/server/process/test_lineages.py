@@ -173,11 +173,24 @@ async def test_a_founder_that_starts_empty_beside_its_grown_cluster_serves_nothi
         await start_with(founder, "empty")
         await start(*others)
         await assert_refuses(founder)
+        await until(lambda: all("another lineage" in str(each.server.host.problems) for each in (founder, *others)))
         await founder.kill()
         await others[0].command("member", "remove", f"{founder.id:x}")
         founder.directory = tmp_path / "new"
         await add_member(others[0], founder)
         assert await founder.has()
+
+
+@in_loop
+async def test_an_empty_founder_and_a_member_without_a_majority_both_report_their_meeting(tmp_path):
+    async with Machines(tmp_path) as machines:
+        [founder], other = await machines.found(1), machines.new("b")
+        await add_member(founder, other)
+        await other.flush()
+        await kill(founder, other)
+        await start_with(founder, "empty")
+        await other.launch()
+        await until(lambda: all("another lineage" in str(each.server.host.problems) for each in (founder, other)))
 
 
 @in_loop

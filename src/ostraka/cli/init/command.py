@@ -39,6 +39,7 @@ from ostraka.cli.request import (
 from ostraka.client import Client
 from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.model.paths import CONFIG_DIR, s3_place
+from ostraka.server.process import members_file
 from ostraka.transport.urls import endpoint, ip_address
 
 CLIENT_PORT: Final = 2379
@@ -222,6 +223,18 @@ def _add_member(options: argparse.Namespace, issuer: Issuer, client: Client) -> 
     admin = SettingsFile(options.dir / ADMIN / CLIENT_FILE)
     write_file(admin.path, admin.with_items("endpoints", [*endpoints_of(members), address.client_url]))
     _print_start(options.dir / name, address)
+    _record_members(options.dir, members)
+
+
+def _record_members(directory: Path, members: Sequence[Any]) -> None:
+    """Tell the members' folders of the growth. One may later be copied to a machine that has lost its disk."""
+    urls = [url for each in members for url in each.peerURLs[:1]]
+    for config_file in directory.glob(f"[!.]*/{NODE_FILE}"):
+        try:
+            if token := SettingsFile(config_file).items("initial-cluster-token"):
+                members_file.write(members_file.beside(config_file), ",".join(token), urls)
+        except (ConfigurationError, OSError) as error:  # The member is added, so the command must not be repeated.
+            print(f"ostraka init: {config_file.parent} does not list the new member: {error}", file=sys.stderr)
 
 
 def _add_data_node(options: argparse.Namespace, issuer: Issuer, client: Client) -> None:

@@ -7,7 +7,9 @@ nothing is remembered. Evidence: tests/process/test_empty_nodes.py. Design: docs
 from __future__ import annotations
 
 import asyncio
+import logging
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from ostraka.buckets.ring_changes import drop
@@ -15,7 +17,9 @@ from ostraka.database.commands import ChangeRing
 from ostraka.errors import ConfigurationError
 from ostraka.model.ids import NodeId
 from ostraka.node.tasks.runner import spawn
-from ostraka.node.tasks.steps import Waits, proposal
+from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal
+from ostraka.server.assembly.platform import Platform
+from ostraka.server.process import members_file
 from ostraka.server.process.config import parse_urls
 from ostraka.server.process.identity import added_member_id
 from ostraka.server.rpc.member import Member
@@ -27,6 +31,27 @@ from ostraka.transport.tls import Credentials
 from ostraka.transport.urls import same_endpoints
 
 MAX_APPLICANTS: Final = 8  # Nodes that are called back at the same time. The others ask again.
+
+log = logging.getLogger("ostraka.server")
+
+
+def record_members(member: Member, config_file: Path, token: str, platform: Platform) -> Waits[None]:
+    """Keep `members_file` up to date, for a later start without data."""
+    path = members_file.beside(config_file)
+
+    def write(urls: list[str]) -> None:
+        try:
+            members_file.write(path, token, urls)
+        except OSError as error:  # A read-only configuration is common, as in the chart.
+            log.info("the members are not recorded in %s: %s; see docs/operate/empty-nodes.md", path, error.strerror)
+
+    recorded: list[str] = []
+    while True:
+        urls = [url for each in known_members(member) or () for url in each.peer_urls[:1]]
+        if urls and urls != recorded:
+            recorded = urls
+            yield Wait(partial(platform.run_in_thread, partial(write, urls)))
+        yield Pause(member.group.engine.settings.election_timeout)
 
 
 class AutoJoin:

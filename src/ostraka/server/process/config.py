@@ -80,6 +80,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     name: str = "default"
     data_dir: Path = Path("default.ostraka")
     unused_data_dir: Path | None = None  # The configured directory, if an earlier image has put the data elsewhere.
+    config_file: Path | None = None  # Its settings are in the other fields already.
     wal_dir: Path | None = None  # The directory of the write-ahead log. None: `data_dir`.
     listen_client_urls: tuple[str, ...] = ("http://localhost:2379",)
     listen_client_http_urls: tuple[str, ...] = ()  # URLs for HTTP. With them, `listen_client_urls` serve only gRPC.

@@ -5,7 +5,7 @@ running cluster still waits for this founder. A member that does not answer may 
 enough. Otherwise it waits until the cluster has added it. Meanwhile it answers the same question of the others, and
 /livez, so that an orchestrator lets it wait. `auto_join` and `founding` complete this rule: see docs/decisions/0078.
 
-The flags may be older than the cluster. So a member that calls this one is asked like those of `--initial-cluster`.
+The flags may be older than the cluster. So the members in `members_file`, and those that call this one, are asked, too.
 
 Evidence: tests/server/process/test_discovery.py, tests/deploy/test_deploy.py.
 """
@@ -26,7 +26,7 @@ from ostraka.errors import ConfigurationError, OstrakaError, WrongIdentity
 from ostraka.model.ids import NodeId
 from ostraka.server.connections.plain_http import read_get, text_response
 from ostraka.server.connections.sockets import bind
-from ostraka.server.process import bootstrap, founding
+from ostraka.server.process import bootstrap, founding, members_file
 from ostraka.server.process.bootstrap import JoinInfo
 from ostraka.server.process.config import ServerConfig
 from ostraka.transport import wire
@@ -50,6 +50,7 @@ async def discover(config: ServerConfig, hello: wire.Hello) -> JoinInfo | None:
     """Wait until this member can start. Returns the cluster to join; None: it is a founder. Raises OstrakaError."""
     credentials = bootstrap.load_credentials(config, config.peer_tls, config.initial_advertise_peer_urls)
     inquiry, logged = bootstrap.Inquiry(config, _application(config, hello), credentials), ""
+    _add_recorded_members(config, inquiry)
     is_empty = partial(lacks_data, hello=hello, credentials=credentials)
     with contextlib.ExitStack() as stack:
         peers = _listen(stack, config.listen_peer_urls)
@@ -67,6 +68,21 @@ async def discover(config: ServerConfig, hello: wire.Hello) -> JoinInfo | None:
                 log.warning("this member has no data, and waits: %s", logged := found)
             await asyncio.sleep(bootstrap.JOIN_RETRY_INTERVAL)
         return found
+
+
+def _add_recorded_members(config: ServerConfig, inquiry: bootstrap.Inquiry) -> None:
+    if not config.auto_join or config.config_file is None:
+        return
+    path = members_file.beside(config.config_file)
+    known = {*map(endpoint, [*inquiry.urls, *config.initial_advertise_peer_urls])}
+    if later := [url for url in members_file.read(path, config.token) if endpoint(url) not in known]:
+        log.warning(
+            "%s also names %s, which count as members of --initial-cluster; if they are gone for good, delete that "
+            "file, and restart this member",
+            path,
+            ", ".join(later),
+        )
+        inquiry.urls.extend(later)
 
 
 async def _await_caller(inquiry: bootstrap.Inquiry) -> None:

@@ -22,6 +22,7 @@ from ostraka.errors import (
 )
 from ostraka.model.ids import SECOND, NodeId
 from ostraka.node.host_core import Problem
+from ostraka.node.tasks.runner import spawn
 from ostraka.server.assembly.node import ServerNode
 from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.ports import Ports
@@ -29,7 +30,7 @@ from ostraka.server.connections.sockets import BACKLOG
 from ostraka.server.data_nodes.joining import JOINING_FILE
 from ostraka.server.process import bootstrap
 from ostraka.server.process.allocator import reuse_large_blocks
-from ostraka.server.process.auto_join import AutoJoin
+from ostraka.server.process.auto_join import AutoJoin, record_members
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.counters import Activity
 from ostraka.server.process.logs import ready_log
@@ -246,6 +247,8 @@ class Server:
     def _announce_ready(self) -> None:
         self.serves_clients.set()
         self.listener.serve_early_connections()
+        if self.config.auto_join and self.config.config_file is not None and not self.config.is_data_node:
+            spawn(self.host, record_members(self.member, self.config.config_file, self.config.token, self.platform))
         member, name = self.host.identity.member, self.config.name
         for url in self.config.listen_client_urls:
             ready_log.info("ready to serve client requests on %s (%s %x, %s)", url, self.node.kind, member, name)

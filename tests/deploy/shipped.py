@@ -33,3 +33,13 @@ def procedure(title: str) -> list[list[str]]:
     """The commands of the manual's paragraph with this title."""
     text = (ROOT / "docs/operate/deploying.md").read_text().partition(f"**{title}.**")[2].partition("\n**")[0]
     return [shlex.split(line) for line in text.splitlines() if line.startswith("    ")]
+
+
+def with_config_maps(container, find) -> list[str]:
+    """A container's arguments, with its variables from ConfigMaps expanded. `find` returns a ConfigMap by name."""
+    arguments = container.get("args", [])
+    for variable in container.get("env", ()):
+        if source := variable.get("valueFrom", {}).get("configMapKeyRef"):
+            value = find(source["name"])["data"][source["key"]]
+            arguments = [each.replace(f"$({variable['name']})", value) for each in arguments]
+    return arguments

@@ -28,7 +28,7 @@ from ostraka.cli.__main__ import main
 from ostraka.cli.serve.command import configure
 from ostraka.client import Client
 from tests.certificates import Authority
-from tests.deploy.shipped import image_command, image_instructions, image_variables, procedure
+from tests.deploy.shipped import image_command, image_instructions, image_variables, procedure, with_config_maps
 from tests.process.recorder import until
 from tests.timeouts import WHILE_STARTING
 
@@ -63,13 +63,16 @@ def rendered(*settings: str) -> list[Any]:
 
 def pods(*settings: str, of: str = "db") -> list[Container]:
     """The containers of one of the chart's StatefulSets."""
-    [found] = [each for each in rendered(*settings) if each["kind"] == "StatefulSet" and each["metadata"]["name"] == of]
+    objects = rendered(*settings)
+    [found] = [each for each in objects if each["kind"] == "StatefulSet" and each["metadata"]["name"] == of]
     [container] = found["spec"]["template"]["spec"]["containers"]
     names = [f"{found['metadata']['name']}-{number}" for number in range(found["spec"]["replicas"])]
     variables = {each["name"]: each["value"] for each in container["env"] if "value" in each}
     domain = f"{found['spec']['serviceName']}.data.svc"
+    maps = {each["metadata"]["name"]: each for each in objects if each["kind"] == "ConfigMap"}
+    arguments = with_config_maps(container, maps.get)
     return [
-        Container(f"{name}.{domain}", [each.replace("$(POD_NAME)", name) for each in container["args"]], variables)
+        Container(f"{name}.{domain}", [each.replace("$(POD_NAME)", name) for each in arguments], variables)
         for name in names
     ]
 
@@ -353,6 +356,11 @@ def test_an_upgrade_removes_nodes_first_and_refuses_what_would_not_start(upgrade
     [
         ("init.secret=files,backup.url=s3://b/p", '["backup"] are unknown'),
         ("init.secret=files,tls.enabled=true", '["tls.enabled"] are unknown'),
+        ("init.secret=files,settings.data-dir=/tmp/x", "must be below /data"),
+        ("init.secret=files,backups.url=bucket/x", "must be s3://"),
+        ("recover=db-3", "is no pod"),
+        ("keyspacePorts.a=2479,keyspacePorts.b=2479", "the same port"),
+        ("replicaCount=null", "replicaCount"),
         ("replicaCount=0", "replicaCount"),
         ("keyspacePorts.orders=2380", "keyspacePorts"),
         ("settings.require-users=true", "root logs in with a certificate"),
@@ -381,6 +389,21 @@ def test_a_parent_chart_chooses_names_user_and_ports(tmp_path: Path) -> None:
     text = subprocess.check_output([tool("helm"), "template", "shop", tmp_path], text=True)
     assert all(each["metadata"]["name"].startswith("shop-db") for each in yaml.safe_load_all(text))
     assert "runAsUser" not in text and text.count(" port: 2479") == 4 and "urls=orders=http://0.0.0.0:2479" in text
+    assert main(["init", "--kubernetes=default/shop-db", f"--dir={tmp_path / 'cluster'}"]) == 0
+    command = [tool("helm"), "template", "shop", tmp_path, "-f", tmp_path / "cluster/values.yaml"]
+    assert "would be open to all" in subprocess.run(command, capture_output=True, text=True, check=False).stderr
+
+
+def test_a_new_number_of_members_restarts_no_pod() -> None:
+    objects = [*rendered(), *rendered("--set", "replicaCount=1")]
+    three, one = [each["spec"]["template"] for each in objects if each["kind"] == "StatefulSet"]
+    assert three == one
+
+
+def test_null_unsets_a_setting_and_numbers_become_text(tmp_path: Path) -> None:
+    (tmp_path / "values").write_text("{settings: {max-txn-ops: null}, image: {tag: 20270101}, podAnnotations: {a: 1}}")
+    text = str(rendered("-f", str(tmp_path / "values")))
+    assert "max-txn-ops" not in text and "ostraka:20270101" in text and "'a': '1'" in text
 
 
 def test_pods_get_the_output_of_init_and_its_renewal(tmp_path: Path) -> None:

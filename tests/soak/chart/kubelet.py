@@ -15,7 +15,7 @@ from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
 from itertools import count
 
-from tests.deploy.shipped import ROOT, image_command, image_variables
+from tests.deploy.shipped import ROOT, image_command, image_variables, with_config_maps
 
 NETWORK = "198.51.100"  # Reserved for documentation.
 OBJECTS = "/api/v1/namespaces/data"
@@ -64,7 +64,7 @@ class Pod:
         command = "nsenter", f"--net=/run/netns/{self._network}", "unshare", "--mount", "sh", "-ec", script
         return subprocess.Popen(command, env=image_variables() | paths | own, **options)
 
-    def run(self):
+    def run(self, find_config_map):
         """Start the container if it is due, and probe it. Returns the pod's phase."""
         if self._process is not None and self._process.poll() is not None:
             if self.spec["restartPolicy"] == "Never":
@@ -72,7 +72,9 @@ class Pod:
                 return "Failed" if self._process.returncode else "Succeeded"
             self._process, self._start_at = None, time.monotonic() + RESTART_DELAY
         if self._process is None and time.monotonic() >= self._start_at:
-            words = self.container.get("command", image_command()[:1]) + self.container.get("args", [])
+            words = self.container.get("command", image_command()[:1]) + with_config_maps(
+                self.container, find_config_map
+            )
             with (self._directory / f"{self.name}.log").open("ab") as log:
                 self._process = self.launch(words, stdout=log, stderr=log)
         if self._process is None:
@@ -151,6 +153,9 @@ class Kubelet(threading.Thread):
     def _get(self, path):
         return self._session.get(f"{self._url}/{path}").json()
 
+    def _config_map(self, name):
+        return self._get(f"configmaps/{name}")
+
     def _follow(self, uid, described):
         name, pod = described["metadata"]["name"], self.pods.get(uid)
         url = f"{self._url}/pods/{name}"
@@ -162,7 +167,7 @@ class Kubelet(threading.Thread):
             if (mounts := self._mounts(uid, described["spec"])) is not None:
                 self._session.post(f"{url}/binding", json={"metadata": {"name": name}, "target": {"name": "machine"}})
                 self.pods[uid] = Pod(described, next(self._numbers), self._directory, mounts, self._sources)
-        elif (state := (pod.run(), pod.is_ready)) != pod.reported:
+        elif (state := (pod.run(self._config_map), pod.is_ready)) != pod.reported:
             now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
             ready = {"type": "Ready", "status": str(pod.is_ready), "lastTransitionTime": now}
             status = {"status": {"phase": state[0], "podIP": pod.address, "conditions": [ready]}}

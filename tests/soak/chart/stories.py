@@ -21,15 +21,16 @@ SHOP = {"config": "cluster/shop/client.yaml"}
 class Load(threading.Thread):
     """An application that puts new keys, and remembers the acknowledged ones."""
 
-    def __init__(self, cluster, **login):
+    def __init__(self, cluster, prefix="/shop/", **login):
         super().__init__(daemon=True)
         self.acknowledged, self._errors = [], 0
         self._cluster, self._login, self._done = cluster, login, threading.Event()
+        self._prefix = prefix
         self.start()
 
     def run(self):
         with Client(**self._login) as client:
-            for key in map("/shop/{}".format, count()):
+            for key in (f"{self._prefix}{number}" for number in count()):
                 if self._done.wait(0.1):
                     return
                 try:
@@ -78,8 +79,12 @@ def scaling(cluster):
     cluster.ostraka("keyspace create orders --sharded --groups 1")
     cluster.ostraka("put order kept --endpoints https://db.data.svc:2479")
     cluster.ostraka("keyspace update orders --replicas 1")
+    members = [f"https://db-{number}.db-members.data.svc:2379" for number in range(3)]
+    direct = Load(cluster, "/shop/direct/", endpoints=members, **SHOP)
     cluster.follow("Fewer members")
-    load.check("shrinking from 3 to 1", 1)
+    errors = load.check("shrinking from 3 to 1", 1) + direct.check("the removal of a client's member", 1)
+    assert not errors
+    direct.stop()
     assert "kept" in cluster.ostraka("get order --keyspace orders")
     load.stop()
 

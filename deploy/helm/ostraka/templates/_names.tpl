@@ -46,12 +46,3 @@ app.kubernetes.io/instance: {{ include "ostraka.instance" . }}
 {{- define "ostraka.domain" -}}
 {{ include "ostraka.hosts" . }}.{{ .Release.Namespace }}.svc
 {{- end }}
-
-{{- define "ostraka.initialCluster" -}}
-{{- $members := list }}
-{{- range $number := until (int .Values.replicaCount) }}
-{{- $pod := printf "%s-%d" (include "ostraka.name" $) $number }}
-{{- $members = append $members (printf "%s=%s://%s.%s:2380" $pod (include "ostraka.peerScheme" $) $pod (include "ostraka.domain" $)) }}
-{{- end }}
-{{- join "," $members }}
-{{- end }}

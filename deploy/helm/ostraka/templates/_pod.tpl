@@ -11,8 +11,10 @@ metadata:
     {{- include "ostraka.labels" . | nindent 4 }}
   annotations:
     ostraka/settings: {{ include "ostraka.initSettings" . | sha256sum | quote }}  # New certificates need no restart.
-    {{- with .Values.podAnnotations }}
-    {{- toYaml . | nindent 4 }}
+    {{- range $name, $value := .Values.podAnnotations }}
+    {{- if not (kindIs "invalid" $value) }}
+    {{ quote $name }}: {{ include "ostraka.text" $value | quote }}
+    {{- end }}
     {{- end }}
 spec:
   {{- $backups := empty .data | ternary (.Values.backups | default dict) dict }}
@@ -58,7 +60,7 @@ spec:
         - --join-{{ $option }}={{ $path }}
         {{- end }}
         {{- else }}
-        - --initial-cluster={{ include "ostraka.initialCluster" . }}
+        - --initial-cluster=$(MEMBERS)
         - --initial-cluster-state={{ .Values.initialClusterState }}
         {{- end }}
         {{- if include "ostraka.initSecret" . }}
@@ -91,8 +93,9 @@ spec:
         - {{ printf "--backup-dir=%s" ($backups.url | default "/mnt/backups") | quote }}
         {{- end }}
         {{- range $name, $value := .Values.settings }}
-        {{- /* Helm reads numbers as floats, and would write large ones as 4e+09. */}}
-        - {{ printf "--%s=%s" $name (kindIs "string" $value | ternary $value (toJson $value)) | quote }}
+        {{- if not (kindIs "invalid" $value) }}{{/* null unsets a value. */}}
+        - {{ printf "--%s=%s" $name (include "ostraka.text" $value) | quote }}
+        {{- end }}
         {{- end }}
       {{- with $backups.secret }}
       envFrom:
@@ -120,6 +123,11 @@ spec:
               key: user
         {{- end }}
         {{- if not .data }}
+        - name: MEMBERS
+          valueFrom:
+            configMapKeyRef:
+              name: {{ include "ostraka.hosts" . }}
+              key: {{ include "ostraka.peerScheme" . }}
         {{- /* As variables, since an earlier image would refuse the flags. */}}
         {{- $isAutomatic := and (ne .Values.initialClusterState "new") (ne (toString (.Values.settings).consensus) "pbft") }}
         - name: OSTRAKA_AUTO_JOIN

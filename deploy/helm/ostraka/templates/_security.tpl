@@ -18,12 +18,14 @@
 {{- if has (get (.Values.settings | default dict) "require-users" | toString | lower) (list "true" "t" "1") }}true{{ end }}
 {{- end }}
 
-{{- /* Refuses values with which no pod would start. */}}
+{{- /* Refuses values with which no pod would start, or the cluster would be open by mistake. */}}
 {{- define "ostraka.checkSecurity" -}}
 {{- $init := include "ostraka.initSecret" . }}
 {{- $own := printf "%s/%s" .Release.Namespace (include "ostraka.name" .) }}
 {{- if ne ((.Values.init).release | default $own) $own }}
 {{- fail (printf "the certificates are for %s: use that namespace and name, or run `ostraka init --kubernetes %s`" .Values.init.release $own) }}
+{{- else if and (.Values.global).ostrakaInit (not $init) }}
+{{- fail (printf "the values of `ostraka init` went to the parent chart, so this cluster would be open to all: put `init` below `%s`, or set %s.init.secret" .Chart.Name .Chart.Name) }}
 {{- else if and $init (or .Values.tls.clientSecret .Values.tls.peerSecret .Values.tls.rootSecret) }}
 {{- fail "init has all certificates: leave tls out" }}
 {{- else if and (or (include "ostraka.requiresUsers" .) .Values.tls.rootSecret) (not (or $init .Values.tls.clientSecret)) }}
@@ -102,7 +104,7 @@ securityContext:
 {{- end }}
 
 {{- define "ostraka.commonContainer" -}}
-image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+image: "{{ .Values.image.repository }}:{{ include "ostraka.text" (.Values.image.tag | default .Chart.AppVersion) }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 resources:
   {{- toYaml .Values.resources | nindent 2 }}

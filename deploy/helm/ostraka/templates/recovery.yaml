@@ -1,5 +1,5 @@
 {{- with .Values.recover }}
-{{- $pods := splitList " " . | compact -}}
+{{- $pods := splitList " " . | compact | uniq -}}
 # Has the volumes of the surviving nodes for `ostraka recover`, while all nodes are stopped.
 apiVersion: v1
 kind: Pod

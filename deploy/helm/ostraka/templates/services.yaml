@@ -1,6 +1,6 @@
 {{- define "ostraka.services" -}}
 # For clients.
-{{- with include "ostraka.unknownValues" . }}
+{{- with include "ostraka.warning" . }}
 # {{ . }}
 {{- end }}
 apiVersion: v1

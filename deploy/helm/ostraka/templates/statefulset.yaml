@@ -40,6 +40,7 @@ spec:
           requests:
             storage: {{ .Values.storage.size }}
 {{- end }}
+{{- include "ostraka.checkValues" . }}
 {{- include "ostraka.checkSecurity" . }}
 {{- include "ostraka.checkIdentity" . }}
 {{- include "ostraka.forAllNodes" (list "ostraka.statefulset" .) }}

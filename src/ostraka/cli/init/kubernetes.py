@@ -78,7 +78,10 @@ def update_values(directory: Path) -> None:
 
 
 def _values(release: str, files: Files) -> bytes:
-    values = {"init": {"release": release, "files": {name: decode_text(data) for name, data in files.items()}}}
+    values = {
+        "init": {"release": release, "files": {name: decode_text(data) for name, data in files.items()}},
+        "global": {"ostrakaInit": release},  # It reaches a subchart, which can then tell that it lacks `init`.
+    }
     return f"# `ostraka init` rewrites this file from the folder {PODS}.\n{yaml.safe_dump(values)}".encode()
 
 

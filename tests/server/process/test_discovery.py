@@ -126,10 +126,15 @@ async def test_an_empty_founder_waits_for_the_silent_members_that_it_has_recorde
 
 
 @pytest.mark.parametrize("content", [b"", b"\xff", b"[]", b'{"token": "t", "peer_urls": ["?"]}'])
-def test_a_damaged_record_does_not_count_as_empty(tmp_path, content):
-    (tmp_path / "record").write_bytes(content)
-    with pytest.raises(ConfigurationError, match="copy it from another member"):
-        members_file.read(tmp_path / "record", "t")
+@in_loop
+async def test_a_damaged_record_stops_a_founder_until_it_is_deleted(tmp_path, content):
+    config = msgspec.structs.replace(*members(tmp_path, 1), auto_join=True, config_file=tmp_path / "ostraka.yaml")
+    record = members_file.beside(config.config_file)
+    record.write_bytes(content)
+    with pytest.raises(ConfigurationError, match="or delete it"):
+        await discover(config, hello_of(config))
+    record.unlink()
+    assert await discover(config, hello_of(config)) is None
 
 
 @in_loop

@@ -32,6 +32,7 @@ class Bank:
 """
 
 UNSTORABLE = SOURCE.replace("return credit", "self.lock = object(); return credit")
+HIDDEN_FEE = SOURCE.replace("+ credit", "+ credit - 1")  # The results stay the same.
 
 NOTES = """
 import dataclasses

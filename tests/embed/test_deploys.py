@@ -14,10 +14,11 @@ from ostraka.database.commands import (
     Calls,
     CompareStates,
     ReadApplication,
+    ReportObjects,
     encode,
 )
 from ostraka.database.object_code import active_code
-from ostraka.embed import deploys, objects
+from ostraka.embed import comparison, deploys, objects
 from ostraka.embed.calls import CallQueue
 from ostraka.embed.definition import Definition
 from ostraka.errors import NotExecuted, NotSupported, OutcomeUnknown, TimedOut
@@ -25,7 +26,7 @@ from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.requests import Request
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Crashes, Partitions
-from tests.embed.banks import EDITS, UNSTORABLE, bank, load, source
+from tests.embed.banks import EDITS, HIDDEN_FEE, UNSTORABLE, bank, load, source
 from tests.seeds import IS_SOAK
 
 HOSTS = ("host 1", "host 2", "host 3")  # The same program, with a setting that differs between members.
@@ -35,7 +36,7 @@ HOSTS = ("host 1", "host 2", "host 3")  # The same program, with a setting that 
 def definition(edit):
     if edit.startswith(HOSTS):
         host, _, edit = edit.partition(": ")
-        text = UNSTORABLE if edit == "unstorable" else source(edit)
+        text = {"unstorable": UNSTORABLE, "hidden fee": HIDDEN_FEE}.get(edit) or source(edit)
         return Definition(load(text + f"    def host(self): return {host!r}"))
     return Definition(load(source() + "    state_version = 2") if edit == "no conversion" else bank(edit))
 
@@ -347,6 +348,40 @@ def test_a_new_method_waits_for_all_members_and_can_be_rolled_back(case, monkeyp
     service.check()
     service.compare_rows()
     assert all(each.application.depends_on_stop == (case == "held pbft") for each in service.queues.values())
+
+
+@pytest.mark.parametrize("case", [*WITHOUT_ACTIVE_CODE, "no common code"])
+def test_members_report_it_if_an_edit_gives_them_different_objects(case, monkeypatch):
+    monkeypatch.setattr(Service, "checkpoint_bytes", 1 << 20)
+    monkeypatch.setattr(comparison, "INTERVAL", SECOND)
+    service = Service(**WITHOUT_ACTIVE_CODE.get(case, {"edits": HOSTS}))
+
+    def reporters():
+        service.wait_for_calls()
+        service.call(1, "pay", 100)
+        service.run_for(3 * SECOND)
+        return {node for node, each in service.members.items() if "objects" in each.host.problems}
+
+    service.deploy("host 1: attribute", 1)
+    assert not reporters()
+    service.deploy("host 1: hidden fee", 1)
+    assert reporters() == ({1} if "pbft" in case else {1, 2, 3})
+    assert "Bank.credits" in service.members[1].host.problems["objects"].what
+    if case == "held":  # The end of the upgrade does not hide it.
+        for node in service.nodes:
+            service.members[node].version = VERSION_15
+        service.deploy("host 1: hidden fee", *service.nodes)
+        assert reporters() == {1, 2, 3} and service.queues[1].application.has_one_code
+
+
+def test_a_faulty_member_can_not_make_the_others_report_a_difference(monkeypatch):
+    monkeypatch.setattr(comparison, "INTERVAL", SECOND)
+    service = Service(engine="pbft", nodes=4)
+    service.run_for(3 * SECOND)
+    last = service.queues[1].comparison
+    for member in (2, 3, 4):
+        service.propose(4, ReportObjects(member, last._index, dict.fromkeys(last._own, 0)))
+        assert not service.members[1].host.problems
 
 
 def test_members_that_start_together_can_call_a_new_method_at_once():

@@ -187,8 +187,10 @@ def test_old_code_keeps_a_new_field_of_an_argument():
     assert vars(Definition(load(new)).restore(saved, foreign=()).note) == {"number": 1, "currency": "USD"}
 
 
-def test_an_unchanged_program_with_a_changing_global_starts_after_a_crash(started, tmp_path_factory):
-    text = source().replace("return credit", "SEEN.append(name); return credit") + "import os; SEEN = [os.urandom(8)]"
+@pytest.mark.parametrize("result", ["credit", "hash(SEEN[0])"])
+def test_an_unchanged_program_with_a_changing_global_starts_after_a_crash(started, tmp_path_factory, result, caplog):
+    text = source().replace("return credit", f"SEEN.append(name); return {result}")
+    text += "import os; SEEN = [os.urandom(8)]"
 
     async def run():
         for total in (100, 200):
@@ -197,6 +199,7 @@ def test_an_unchanged_program_with_a_changing_global_starts_after_a_crash(starte
                 assert await it.all() == {"ann": total}
 
     asyncio.run(run())
+    assert ("another outcome" in caplog.text) == (result != "credit")
 
 
 @pytest.mark.parametrize("crashes", [False, True])
@@ -208,15 +211,16 @@ def test_a_start_never_gives_repeated_calls_another_outcome(
 
     def version(fee, edit=""):
         monkeypatch.setenv("FEE", str(fee))
-        text = source(edit).replace("- FEE", "- int(FEE)")
-        text += f"FEE = {fee}" if case == "pbft" else "import os; FEE = os.environ['FEE']"
+        # After a crash, only a setting in the fingerprint can be told from a global that changes with each start.
+        text = source(edit) if crashes else source(edit).replace("- FEE", "- int(FEE)")
+        text += f"FEE = {fee}" if case == "pbft" else "import os; FEE = int(os.environ['FEE'])"
         return load(text if crashes else text.replace("return credit", "return 0"), folder / "bank.py")
 
     async def run():
         async with started(version(0), crashes, **options) as it:
             await it.pay("ann", 100)
             await it.pay("ann", 100)
-        with pytest.raises(OstrakaError, match="must repeat answered calls") if crashes else nullcontext():
+        with pytest.raises(OstrakaError, match=r"must repeat answered|only the earlier") if crashes else nullcontext():
             async with started(version(1), **options) as it:
                 assert await it.all() == {"ann": 200}
         for edit in ("", "attribute" if case == "setting" else "new method"):
@@ -246,17 +250,54 @@ def test_a_class_that_can_not_be_stored_takes_an_edit_that_keeps_its_effects(sta
     asyncio.run(run())
 
 
-def test_a_renamed_class_is_refused_and_a_removed_one_is_kept(tmp_path):
-    def gift(*names):
-        banks = [blocking.replicate(bank(), name=name) for name in names]
-        with blocking.Node(*banks, data_dir=tmp_path, timeout=60):
-            banks[0].gift("ann")
-            return banks[0].all()["ann"]
+def test_a_renamed_class_is_refused_and_a_replaced_one_is_kept(tmp_path):
+    def gift(class_name, edit="", name=""):
+        it = blocking.replicate(type(class_name, (bank(edit),), {}), name=name)
+        with blocking.Node(it, data_dir=tmp_path, timeout=60):
+            it.pay("ann", 1)
+            return it.all()["ann"]
 
     assert gift("Bank") == 1
     with pytest.raises(ConfigurationError, match='name="Bank"'):
-        gift("Other")
-    assert [gift("Bank", "Other"), gift("Other"), gift("Bank")] == [2, 1, 3]
+        gift("Other", "new method")
+    assert gift("Other", name="Bank") == 2
+    assert gift("Other", name="Other") == 1
+    assert gift("Unrelated", "removed method") == 1
+    assert gift("Bank") == 3
+
+
+def test_an_attribute_that_no_call_has_changed_can_be_replaced(started):
+    async def run():
+        for total, name in enumerate(("limit", "ceiling"), 1):
+            async with started(load(source().replace("= {}", f"= {{}}; self.{name} = 9"))) as it:
+                await it.gift("ann")
+                assert await it.all() == {"ann": total}
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("case", ["held", "pbft"])
+@pytest.mark.parametrize("padding", [0, objects.CHECKPOINT_BYTES])
+def test_without_an_active_code_a_field_is_never_lost_silently(started, case, options, padding):
+    old = NOTES.format(kind="list[Note]") + "    def put(self, note: Note, padding: bytes): self.notes.append(note)\n"
+    new = old.replace("int = 0", "int = 0; fee: int = 0") + "    def fee(self): return self.notes[0].fee"
+
+    async def run():
+        async with started(load(new), **options) as it:
+            await it.put(sys.modules["edited_bank"].Note(1, 7), bytes(padding))
+            await it.add(2)
+        with pytest.raises(ConfigurationError, match="tip in place of the stored fee"):
+            await started(load(new.replace("fee", "tip")), **options).__aenter__()
+        with pytest.raises(ConfigurationError, match="lose the values of fee") if case == "pbft" else nullcontext():
+            async with started(load(old), **options) as it:
+                await it.add(3, bytes(3 * objects.CHECKPOINT_BYTES))
+        async with started(load(new), **options) as it:
+            assert await it.fee() == 7
+        converted = old + "    state_version = 2; upgrade_state = staticmethod(lambda state, version: state)"
+        async with started(load(converted), **options) as it:
+            assert await it.add(4) == 1
+
+    asyncio.run(run())
 
 
 @pytest.mark.parametrize("case", ["raft", "held"])
@@ -301,8 +342,8 @@ def test_a_field_that_was_replaced_under_an_earlier_release_does_not_prevent_the
             async with started(load(old), **options) as it:
                 await it.add(7, bytes(objects.CHECKPOINT_BYTES))
         (tmp_path / "calls").unlink()
-        for _ in range(2):
-            async with started(load(old.replace("colour", "owner")), **options) as it:
+        for edit in ("", "", "    def unrelated(self): ..."):
+            async with started(load(old.replace("colour", "owner") + edit), **options) as it:
                 assert await it.add(1) == 7
         assert "owner in place of the stored colour" in caplog.text
 
@@ -310,21 +351,22 @@ def test_a_field_that_was_replaced_under_an_earlier_release_does_not_prevent_the
 
 
 @pytest.mark.parametrize("case", ["held"])
-@pytest.mark.parametrize("is_random", [False, True])
-def test_an_edit_during_the_upgrade_is_found_by_the_stored_reply(started, options, is_random, tmp_path, monkeypatch):
+@pytest.mark.parametrize("later", ["1", "2"])
+def test_other_results_than_under_an_earlier_release_are_reported(
+    started, options, later, tmp_path, monkeypatch, caplog
+):
     monkeypatch.setattr(deploys.Deploys, "save_at_stop", lambda _: None)  # As in 0.5.0.
-    text = source().replace("return credit", "import os; return os.urandom(9).hex()").replace(" -> int", "")
-    old = load(text) if is_random else bank()
+    unchanged = load(source().replace("return credit", "import os; return int(os.getenv('DAY'))"))
 
     async def run():
-        async with started(old) as it:
+        monkeypatch.setenv("DAY", "1")
+        async with started(unchanged) as it:
             await it.pay("ann", 100)
         (tmp_path / "calls").unlink()
-        for _ in range(0 if is_random else 2):
-            with pytest.raises(ConfigurationError, match='replay="earlier"'):
-                await started(bank("constant")).__aenter__()
-        async with started(old) as it:
+        monkeypatch.setenv("DAY", later)
+        async with started(unchanged) as it:
             assert await it.all() == {"ann": 100}
+        assert ("that is harmless if" in caplog.text) == (later != "1")
 
     asyncio.run(run())
 

@@ -46,6 +46,7 @@ KINDS: Final = {
     "buckets": "the copies of buckets are not in step",
     "history": "the nodes disagree on the cluster's lineage",
     "corruption": "the data of replicas differ",
+    "objects": "replicated objects may have wrong values",
     "faulty": "a member has broken the protocol",
     "other": "there is a problem",
 }

@@ -30,6 +30,7 @@ from ostraka.database.commands import (
     decode_reply,
 )
 from ostraka.database.features import Feature
+from ostraka.embed.comparison import ObjectComparison
 from ostraka.embed.definition import (
     CorrectedCall,
     Definition,
@@ -150,6 +151,7 @@ class CallQueue:
         """
         self.deploys: Final = Deploys(host, group, replay)
         self.methods: Final = CommonMethods(host, group, self.deploys, timeout // 2)
+        self.comparison: Final = ObjectComparison(host, group, self.deploys)
         self.relay: Final = Relay(host, group, self.deploys)
         self.refusal: OstrakaError | None = None  # The reason why no more calls are accepted.
         self._host: Final = host

@@ -10,9 +10,10 @@ import msgspec
 
 from ostraka.database.call_journal import CHECKPOINT, OWN_ROWS
 from ostraka.embed.definition import Definition, encode
-from ostraka.embed.fields import Renamed, refuse_renaming
+from ostraka.embed.fields import LostFields, Renamed, refuse_foreign_fields, refuse_renaming
 from ostraka.embed.results import Results
 from ostraka.embed.state import Snapshot
+from ostraka.embed.witness import Witness
 from ostraka.errors import ConfigurationError
 from ostraka.model.machine import Table
 
@@ -31,6 +32,8 @@ class Header(msgspec.Struct, array_like=True):
     attributes: dict[str, list[str]]  # The attributes of a new object of each class in this code.
     results: list[tuple[int, int, Results]]
     fields: dict[str, dict[str, list[str]]] = {}  # For each object: see `StateFormat.tagged_fields`.
+    methods: dict[str, list[str]] = {}
+    unchanged: dict[str, list[str]] = {}  # The attributes that hold no effect of any call.
 
 
 class Stop(msgspec.Struct, array_like=True):
@@ -64,27 +67,34 @@ class Checkpoint(msgspec.Struct):
         return len(encode(self.snapshots)) if self.snapshots else 0
 
     def snapshots_for(
-        self, definitions: Sequence[Definition], code: str, byzantine: bool, is_edited: bool
+        self, definitions: Sequence[Definition], code: str, byzantine: bool, witness: Witness | None
     ) -> list[Snapshot]:
-        """The state of each object for this code. Raises Renamed, and what the class's conversion raises.
-
-        `is_edited`: this member is known to have run other code last.
-        """
-        names = {each.name for each in definitions}
-        if self.header is not None:
-            removed = self.header.attributes.keys() - names
-            advice = f'pass name="{min(removed, default="")}" to replicate'
-            refuse_renaming("this program", removed, names - self.snapshots.keys(), advice)
-        for name in sorted(self.snapshots.keys() - names):
+        """The state of each object for this code. Raises ConfigurationError, and what the class's conversion raises."""
+        added = [each for each in definitions if each.name not in self.snapshots]
+        for name in sorted(self.snapshots.keys() - {each.name for each in definitions}):
+            for each in added:
+                self._refuse_renamed_class(name, each)
             log.warning('the object %s is kept unused; a renamed class needs replicate(…, name="%s")', name, name)
-        return [self._snapshot_for(each, code, byzantine, is_edited) for each in definitions]
+        return [self._snapshot_for(each, code, byzantine, witness) for each in definitions]
 
-    def _snapshot_for(self, definition: Definition, code: str, byzantine: bool, is_edited: bool) -> Snapshot:
+    def _refuse_renamed_class(self, removed: str, added: Definition) -> None:
+        """A program may replace one object by another. Only the same class under a new name is a mistake."""
+        header = self.header
+        if header is None or removed not in header.methods or added.has_own_name:
+            return
+        has_methods = added.methods.keys() >= set(header.methods[removed])
+        if has_methods and set(added.initial_attributes) >= set(header.attributes[removed]):
+            raise Renamed(
+                f'{added.name} has the methods and attributes of the stored {removed}: pass name="{removed}" to '
+                f'replicate to keep that state, or name="{added.name}" to begin with a new object'
+            )
+
+    def _snapshot_for(self, definition: Definition, code: str, byzantine: bool, witness: Witness | None) -> Snapshot:
         saved = self.snapshots.get(definition.name)
         if saved is None:
             return definition.initial
         if self.header is None:
-            return _of_unknown_code(definition, saved, byzantine, is_edited)
+            return with_foreign_fields(definition, saved, byzantine, witness)
         return saved if self.header.code == code else _of_other_code(definition, saved, self.header)
 
 
@@ -98,25 +108,29 @@ def _of_other_code(definition: Definition, saved: Snapshot, header: Header) -> S
     added = {name: each for name, each in initial.items() if name not in known and name not in attributes}
     attributes.update(added)
     if saved.version == definition.version:
-        refuse_renaming(definition.name, removed & attributes.keys(), added)
+        changed = attributes.keys() - set(header.unchanged.get(definition.name, ()))
+        refuse_renaming(definition.name, removed & changed, added)
         for owner, fields in definition.tagged_fields(value, saved).items():
             before = set(header.fields.get(definition.name, {}).get(owner, ()))
             refuse_renaming(owner, before - set(fields), set(fields) - before)
     return definition.snapshot(value)
 
 
-def _of_unknown_code(definition: Definition, saved: Snapshot, byzantine: bool, is_edited: bool) -> Snapshot:
-    """The state with the fields that this code lacks, where possible. Earlier releases drop them, so this may, too."""
+def with_foreign_fields(definition: Definition, saved: Snapshot, byzantine: bool, witness: Witness | None) -> Snapshot:
+    """The state with the fields that this code lacks. Raises ConfigurationError if a new edit would lose them."""
     if saved.version != definition.version:
         return saved
     try:
         value = definition.restore(saved, foreign=())
-        return saved if byzantine else definition.snapshot(value)
+        if not byzantine:
+            return definition.snapshot(value)
+        # PBFT's checkpoints are certified, so they can't depend on the codes that a member has run before.
+        refuse_foreign_fields(getattr(value, "__dict__", {}))
     except (TypeError, ConfigurationError) as error:
-        if is_edited and isinstance(error, Renamed):  # Otherwise an earlier release may have accepted it long ago.
-            raise
+        if isinstance(error, Renamed | LostFields) and witness is not None and witness.is_new_loss(bytes(saved.state)):
+            raise ConfigurationError(str(error)) from None
         log.warning("the class of %s does not fit its stored state: %s", definition.name, error)
-        return saved
+    return saved
 
 
 def stored_checkpoint(table: Table) -> bytes:

@@ -278,6 +278,7 @@ class Definition(StateFormat):
         if not isinstance(cls, type):
             raise ConfigurationError(f"only a class can be replicated, not {cls!r}")
         self.name: Final = name or cls.__name__
+        self.has_own_name: Final = bool(name)
         functions = {
             each: function
             for owner in reversed(cls.__mro__[:-1])

@@ -20,17 +20,21 @@ class Renamed(ConfigurationError):
     """One edit has removed a stored name, and added another. The new one would silently begin with its default."""
 
 
-def refuse_renaming(owner: str, removed: Collection[str], added: Collection[str], advice: str = "") -> None:
+class LostFields(TypeError):
+    """Records have stored fields that this code lacks, and can't keep."""
+
+
+def refuse_renaming(owner: str, removed: Collection[str], added: Collection[str]) -> None:
     if removed and added:
         raise Renamed(
-            f"{owner} has {', '.join(sorted(added))} in place of the stored {', '.join(sorted(removed))}: "
-            f"{advice or 'raise state_version, and move the values in upgrade_state'}, or if they are unrelated, add "
-            "and remove them in separate deploys"
+            f"{owner} has {', '.join(sorted(added))} in place of the stored {', '.join(sorted(removed))}: raise "
+            "state_version, and move the values in upgrade_state, or if they are unrelated, add and remove them in "
+            "separate deploys"
         )
 
 
 def keep_foreign_fields(encoded: msgspec.Raw, value: Any) -> None:
-    """Add the fields that decoding has skipped. Raises Renamed, or TypeError if a record has no room for them."""
+    """Add the fields that decoding has skipped. Raises Renamed, or LostFields if a record has no room for them."""
     try:
         if type(value) in SCALARS or _encode(in_order(value, True, False)) == bytes(encoded):
             return
@@ -76,18 +80,33 @@ def _fields(kind: type) -> dict[str, str]:
     return ({tag: ""} if tag else {}) | dict(zip(getattr(kind, "__struct_encode_fields__", names), names, strict=True))
 
 
-def _loss(owner: str, fields: Iterable[str]) -> TypeError:
-    return TypeError(f"{owner} would lose the values of {', '.join(sorted(fields))}, so it needs these fields")
+def _loss(owner: str, fields: Iterable[str]) -> LostFields:
+    return LostFields(
+        f"{owner} would lose the values of {', '.join(sorted(fields))}: keep these fields, or raise state_version, and "
+        "drop them in upgrade_state"
+    )
+
+
+def refuse_foreign_fields(attributes: dict[str, Any]) -> None:
+    """Raise LostFields if a record keeps fields for other code."""
+    for part in _all_parts(attributes):
+        if foreign := getattr(part, "__dict__", {}).get(_FOREIGN):
+            raise _loss(type(part).__name__, foreign)
 
 
 def restore_own_fields(value: Any) -> None:
     """Give each record the values that it has kept for this code."""
+    for part in _all_parts(value):
+        _restore(part)
+
+
+def _all_parts(value: Any) -> Iterator[Any]:
     pending, visited = [value], set()
     while pending:
         part = pending.pop()
         if type(part) not in SCALARS and id(part) not in visited:
             visited.add(id(part))
-            _restore(part)
+            yield part
             pending += _parts(part)
 
 

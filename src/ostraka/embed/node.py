@@ -308,6 +308,7 @@ class Node:
         loaded = self._code or digest_of(sorted(each.loaded_fingerprint for each in self._definitions))
         code = self._code or code_of(self._definitions)
         self._witness = witness = Witness(self.data_dir / "calls", code, loaded, self._replay)
+        is_edited = witness.has_other_code
         server = Server(loop, config, joined, make_application=self._make_application, environment={})
         queue = CallQueue(server.host, server.group, int(self._timeout * SECOND), self._replay)
         if self._objects:
@@ -322,6 +323,11 @@ class Node:
             self._update_address(server)
             if self._objects and not server.group.byzantine:
                 await self._take_objects(queue)
+        elif is_edited and not queue.application.has_one_code:
+            log.warning(
+                "this member's replicated classes have changed, and it executes calls with them at once: if a method "
+                "has another effect, pause its calls, and see docs/use/deploying.md#without-an-active-code"
+            )
         return queue
 
     def _make_application(self, table: TrackedTable, byzantine: bool) -> ReplicatedObjects:

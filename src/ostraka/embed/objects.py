@@ -40,7 +40,7 @@ from ostraka.database.digest import TrackedTable
 from ostraka.database.features import Feature
 from ostraka.database.object_code import ANY_CODE, active_code, matches, member_ids
 from ostraka.database.object_methods import UnknownMethods, signatures_in
-from ostraka.embed.checkpoints import Checkpoint, Header, Stop, StopRows
+from ostraka.embed.checkpoints import Checkpoint, Header, Stop, StopRows, with_foreign_fields
 from ostraka.embed.definition import Definition, Failed, Replies, encode, failure_of
 from ostraka.embed.envelopes import ENVELOPE, Envelope, Unfit, adapted_calls, unpack
 from ostraka.embed.fingerprint import digest_of
@@ -185,6 +185,7 @@ class ReplicatedObjects:
             list[Union[tuple(self._methods)]] if methods else _NO_CALLS  # type: ignore[misc]  # noqa: UP007
         ).decode
         self._executed: list[bytes] = []  # The calls of the present log entry.
+        self.has_other_outcome = False  # True if repeated calls had another outcome at first.
         self.load()
 
     def load(self) -> None:
@@ -195,7 +196,7 @@ class ReplicatedObjects:
         if self._witness is None or not self.executes or self._replays or self._executed or not self._journal_keys:
             return
         if not self._active_code and self._witness.is_blank:
-            self._check_earlier_release(self._witness)
+            self._check_earlier_release()
         self._witness.note(self._journal_keys[-1], self._journal_checksum)
 
     def _load(self) -> None:
@@ -254,8 +255,7 @@ class ReplicatedObjects:
         self._others = {name: each for name, each in checkpoint.snapshots.items() if name not in self.objects}
 
     def _objects_in(self, checkpoint: Checkpoint) -> dict[str, ReplicatedObject]:
-        is_edited = self._witness is not None and self._witness.has_other_code
-        snapshots = checkpoint.snapshots_for(self._definitions, self.code, self._byzantine, is_edited)
+        snapshots = checkpoint.snapshots_for(self._definitions, self.code, self._byzantine, self._witness)
         states = zip(self._definitions, snapshots, strict=True)
         return {each.name: ReplicatedObject(each, saved) for each, saved in states}
 
@@ -300,8 +300,11 @@ class ReplicatedObjects:
         needs_header = (
             is_alone and self._checkpoint_keys and not self.has_header and checkpoint.header.code != self.code
         )
+        saved = checkpoint.snapshots
+        if checkpoint.header.code != self.code and not self._active_code:
+            saved = self._with_foreign_fields(saved)
         # Otherwise the repeated state is preferred, since its sets have the same order as on the other members.
-        if not needs_header and self._has_reached(stop, checkpoint):
+        if not needs_header and self._has_reached(stop, saved):
             self._ask_witness(key)
             return stop.rows
         if not is_alone:  # Code with other effects must not run beside the earlier one.
@@ -316,10 +319,14 @@ class ReplicatedObjects:
             self.kept = KeptResults(checkpoint.header.results)
         return stop.rows
 
-    def _has_reached(self, stop: Stop, checkpoint: Checkpoint) -> bool:
+    def _with_foreign_fields(self, saved: dict[str, Snapshot]) -> dict[str, Snapshot]:
+        """The states at another code's stop. The repeated calls have skipped the fields that this code lacks."""
+        own = [each for each in self._definitions if each.name in saved]
+        return {each.name: with_foreign_fields(each, saved[each.name], self._byzantine, self._witness) for each in own}
+
+    def _has_reached(self, stop: Stop, saved: dict[str, Snapshot]) -> bool:
         if not self.executes or self._journal_checksum != stop.journal_checksum:
             return False
-        saved = checkpoint.snapshots
         return all(each.agrees_with(saved[name]) for name, each in self.objects.items() if name in saved)
 
     def _rows_checksum(self, journal_rows: int) -> int:
@@ -329,24 +336,27 @@ class ReplicatedObjects:
             checksum = crc32(row, checksum)
         return checksum
 
-    def _check_earlier_release(self, witness: Witness) -> None:
-        """Releases before 0.6.0 have not recorded their code, but some of its replies. Raises ConfigurationError."""
+    def _check_earlier_release(self) -> None:
+        """Releases before 0.6.0 have not recorded their code, but some of its replies.
+
+        Other replies are no reason for a refusal: an unchanged method may return the date, or the id of its process.
+        """
         if self.depends_on_stop:
             return
-        first = self._journal_checksum
-        differs = not self._checkpoint_keys and first != self._stored_checksum
+        differs = not self._checkpoint_keys and self._journal_checksum != self._stored_checksum
         key = self._journal_keys[-1].removeprefix(self._journal_rows[0])
-        if contradicts_sessions(self._compared.table, key, self._last_replies):
-            self._load()
-            if self._journal_checksum == first:  # Otherwise a method reads the clock, and may be unchanged.
-                witness.refuse("other results")
-        if differs:  # It may have been edited long ago.
-            log.warning("repeated calls of replicated objects have other results: was a class edited in an upgrade?")
+        if differs or contradicts_sessions(self._compared.table, key, self._last_replies):
+            self._note_other_outcome()
 
     def _ask_witness(self, key: bytes) -> None:
         """Check the outcome of the journal up to this row. Raises ConfigurationError."""
-        if self._witness is not None and self.executes and key:
-            self._witness.check(key, self._journal_checksum, self._values())
+        witness = self._witness
+        if witness and self.executes and key and not witness.check(key, self._journal_checksum, self._values()):
+            self._note_other_outcome()
+
+    def _note_other_outcome(self) -> None:
+        log.warning("calls of replicated objects were repeated with another outcome: has a class or a setting changed?")
+        self.has_other_outcome = True
 
     def save_at_stop(self, runs: tuple[int, ...], position: int) -> None:
         """Leave the objects for the next code. The arguments are those of `Stop`."""
@@ -630,6 +640,9 @@ class ReplicatedObjects:
             name: each.definition.tagged_fields(each.value, snapshots[name]) for name, each in self.objects.items()
         }
         header = Header(self.code, self.checksum, attributes, self.kept.newest(), fields)
+        for each in self._definitions:
+            header.methods[each.name] = list(each.methods)
+            header.unchanged[each.name] = each.unchanged_attributes(snapshots[each.name])
         return Checkpoint(self._others | snapshots, header)
 
     # Changes of the code.

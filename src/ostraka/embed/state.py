@@ -163,6 +163,11 @@ class StateFormat:
             stored |= {name: self._tagged({name: value}) for name, value in tagged.items()}
         return stored
 
+    def unchanged_attributes(self, snapshot: Snapshot) -> list[str]:
+        """The untagged attributes that still have their initial values."""
+        stored, initial = _decode_attributes(snapshot.state), _decode_attributes(self.initial.state)
+        return [name for name, value in initial.items() if name != _TAGGED and stored.get(name) == value]
+
     def tagged_fields(self, instance: Any, snapshot: Snapshot) -> dict[str, list[str]]:
         """The fields of each class in the tagged attributes, whose encoding can't tell fields from other attributes."""
         stored = _decode_attributes(snapshot.state)

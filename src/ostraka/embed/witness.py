@@ -28,11 +28,12 @@ from ostraka.model.shapes import SCALARS, field_names
 
 
 class _Record(msgspec.Struct, array_like=True):
-    code: str = "earlier"  # Without a record: that of a release before 0.6.0.
+    code: str = ""
     loaded: str = ""  # The fingerprint with the values of all globals.
     row: bytes = b""  # The key of the last executed row of the journal.
     checksum: int = 0  # Of the replies to the journal up to this row.
     attributes: dict[str, bytes] = {}  # After this row. Only a clean stop records them.
+    losses: set[int] = set()  # The checksums of stored states with a field that this code lacks.
 
 
 class Witness:
@@ -45,6 +46,7 @@ class Witness:
         self._loaded: Final = loaded
         self._replay: Final = replay
         self._file: int | None = None
+        self._losses: Final[set[int]] = set()
         self._last = _Record()
         with suppress(OSError, ValueError):
             stored = path.read_bytes()
@@ -60,35 +62,48 @@ class Witness:
     def has_other_code(self) -> bool:
         return not self.is_blank and self._last.code != self._code
 
-    def check(self, row: bytes, checksum: int, objects: Mapping[str, Any]) -> None:
-        """Raise ConfigurationError if another program had another outcome after this row."""
+    def check(self, row: bytes, checksum: int, objects: Mapping[str, Any]) -> bool:
+        """False if this code had another outcome after this row. Raises ConfigurationError if another code had.
+
+        Unchanged code must start: its global may be the id of this process, which looks like a changed setting.
+        """
         last = self._last
-        if row != last.row or last.loaded == self._loaded:
-            return
+        if row != last.row or last.loaded == self._loaded or last.code == self._replay:
+            return True
         changed = []
         for name, value in _values(objects).items():
             with suppress(KeyError, TypeError, ValueError, OverflowError):  # It is new, or no plain data.
                 if not _is_same(msgspec.msgpack.decode(last.attributes[name]), value):
                     changed.append(name)
-        if checksum != last.checksum or changed:
-            self.refuse("other results" if checksum != last.checksum else f"another effect on {changed[0]}")
+        if checksum == last.checksum and not changed:
+            return True
+        if not self.has_other_code:
+            return False
+        outcome = "other results" if checksum != last.checksum else f"another effect on {changed[0]}"
+        raise ConfigurationError(
+            f"this program must repeat answered calls, and gives them {outcome}: start the earlier program with "
+            f'its settings again, and see docs/use/deploying.md. Node(…, replay="{last.code}") accepts the change'
+        )
 
-    def refuse(self, outcome: str) -> None:
-        """Raise ConfigurationError, unless the user has accepted that."""
-        if (code := self._last.code) != self._replay:
-            raise ConfigurationError(
-                f"this program must repeat answered calls, and gives them {outcome}: start the earlier program with "
-                f'its settings again, and see docs/use/deploying.md. Node(…, replay="{code}") accepts the change'
-            )
+    def is_new_loss(self, state: bytes) -> bool:
+        """True if the last edit is the reason why this stored state loses fields. Otherwise the loss is recorded.
+
+        A checkpoint may be older than many edits, which an earlier release has accepted.
+        """
+        checksum = crc32(state)
+        if self.has_other_code and checksum not in self._last.losses:
+            return True
+        self._losses.add(checksum)
+        return False
 
     def note(self, row: bytes, checksum: int) -> None:
         if row > self._last.row:
-            self._write(_Record(self._code, self._loaded, row, checksum))
+            self._write(_Record(self._code, self._loaded, row, checksum, {}, self._losses))
 
     def note_stop(self, row: bytes, checksum: int, objects: Mapping[str, Any]) -> None:
         """Record the attributes, since a method may return nothing."""
         if row >= self._last.row:
-            self._write(_Record(self._code, self._loaded, row, checksum, _attributes(objects)))
+            self._write(_Record(self._code, self._loaded, row, checksum, _attributes(objects), self._losses))
 
     def close(self) -> None:
         if self._file is not None:

@@ -51,6 +51,20 @@ class AnnounceMethods(Command, frozen=True, tag=69):
     methods: dict[str, Unsigned]
 
 
+class CompareObjects(Command, frozen=True, tag=71):
+    """Let the members report the checksums of their objects after this entry: see `embed.comparison`."""
+
+    member: Unsigned
+
+
+class ReportObjects(Command, frozen=True, tag=72):
+    """The answer to `CompareObjects` at this log index: a checksum for each attribute."""
+
+    member: Unsigned
+    index: Unsigned
+    checksums: dict[str, Unsigned]
+
+
 class OfferObjects(Command, frozen=True, tag=64):
     """One part of a checkpoint, for the next code."""
 

@@ -748,6 +748,16 @@ declare(
     affects=Affects.NOTHING,
 )
 declare(
+    c.CompareObjects,
+    c.ReportObjects,
+    reply=c.Done,
+    feature=None,  # As for `AnnounceMethods`.
+    handler=objects.compare,
+    rules=rules.UPKEEP,
+    pbft=byzantine.from_anybody,
+    affects=Affects.NOTHING,
+)
+declare(
     c.OfferObjects,
     reply=c.Done,
     feature=Feature.OBJECT_DEPLOYS,

@@ -51,6 +51,14 @@ def announce_methods(context: Context, command: commands.AnnounceMethods) -> Rep
     return error_messages.UNKNOWN_COMMAND if is_early else reply
 
 
+def compare(context: Context, command: commands.Command) -> Reply:
+    assert isinstance(command, (commands.CompareObjects, commands.ReportObjects))
+    reply: Reply = error_messages.NOT_THE_MEMBER_ITSELF
+    if not context.byzantine or (context.submitter and context.submitter == command.member):
+        reply = context.notify(command)
+    return reply if context.supports(Feature.COMMON_METHODS) else error_messages.UNKNOWN_COMMAND
+
+
 def _application(context: Context) -> Application:
     if context.application is None:
         raise NewerFormat(

@@ -1,0 +1,134 @@
+"""The comparison of the members' objects: after each start, and regularly while there is no active code.
+
+The corruption check covers only replies, and a changed method may return nothing. A difference is reported, but not
+repaired: during a deploy, the majority changes, and callers have got answers from both sides.
+
+Design:   docs/decisions/0076-deploys-without-an-active-code.md.
+Evidence: tests/embed/test_deploys.py.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+from zlib import crc32
+
+from ostraka.database.commands import CompareObjects, ReportObjects
+from ostraka.embed.deploys import IDLE_BYTES, STEP_TIMEOUT, Deploys
+from ostraka.embed.objects import ReplicatedObjects
+from ostraka.model.ids import SECOND, Duration, Index, Instant
+from ostraka.model.machine import Outcome
+from ostraka.model.requests import Entry
+from ostraka.node.group import Group
+from ostraka.node.host import Host
+from ostraka.node.host_core import Problem
+from ostraka.node.tasks.runner import Task, spawn
+from ostraka.node.tasks.steps import Wait, proposal, within
+
+INTERVAL: Duration = 10 * SECOND  # Each `IDLE_BYTES` in the objects add this again, which bounds the share of CPU time.
+
+_ADVICE: Final = (
+    "an edit has changed the effect of a method, or a method is not deterministic. Pause the calls, and see "
+    "docs/use/deploying.md#if-members-differ"
+)
+_OTHER_OUTCOME: Final = Problem(
+    "this member has repeated answered calls of replicated objects with another outcome",
+    "that is harmless if a method returns the time, for example. If you have changed a class or a setting, check the "
+    "objects' state, and see docs/use/deploying.md#repeated-calls",
+)
+
+
+class ObjectComparison:
+    """Reports the finding `objects` on one member."""
+
+    def __init__(self, host: Host, group: Group, deploys: Deploys) -> None:
+        self._host: Final = host
+        self._group: Final = group
+        self._deploys: Final = deploys
+        self._started: Final = host.clock.now()
+        self._began: Instant | None = None  # The time of the last comparison,
+        self._index: Index = 0  # its log entry,
+        self._replies = -1  # and the checksum of all replies up to there.
+        self._own: dict[str, int] = {}
+        self._reported: Final[set[int]] = set()
+        self._differences: Final[dict[int, str]] = {}  # One attribute for each member whose last report differed.
+        if deploys.objects.signatures:
+            group.notice_observers.append(self._observe)
+            Task(host, self._round, every=INTERVAL // 10).wake()
+
+    def _is_possible(self) -> bool:
+        return self._deploys.objects.executes and len(self._group.meta.members.everyone()) > 1
+
+    def _interval(self) -> Duration:
+        return INTERVAL * (1 + self._deploys.objects.checkpoint_size // IDLE_BYTES)
+
+    def _round(self) -> Wait | None:
+        if self._deploys.objects.has_other_outcome:
+            self._host.report("objects repeated", _OTHER_OUTCOME)
+        if not self._is_possible():
+            self._differences.clear()
+            self._report()
+            return None
+        if self._is_settled() or self._host.clock.now() < (self._began or self._started) + self._interval():
+            return None
+        return self._proposal(CompareObjects(self._host.identity.member))
+
+    def _is_settled(self) -> bool:
+        """True if no edit can have caused a difference since the members last agreed."""
+        objects = self._deploys.objects
+        if not (objects.journal_size or objects.checkpoint_size):
+            return True
+        expected = self._host.connected.intersection(self._group.meta.members.voters)
+        has_agreed = expected <= self._reported and not self._differences
+        return has_agreed and (objects.has_one_code or objects.checksum == self._replies)
+
+    def _proposal(self, command: CompareObjects | ReportObjects) -> Wait:
+        return within(self._host.clock, STEP_TIMEOUT, proposal(self._group, command))
+
+    def _observe(self, entry: Entry, outcome: Outcome) -> None:
+        for notice in outcome.notices:
+            if isinstance(notice, CompareObjects) and self._is_possible():
+                self._begin(entry.index)
+            elif isinstance(notice, ReportObjects) and notice.index == self._index:
+                self._compare(notice)
+
+    def _begin(self, index: Index) -> None:
+        now, objects = self._host.clock.now(), self._deploys.objects
+        # Several members may ask at once, a start repeats old entries, and a faulty member may ask all the time.
+        if self._began is not None and now < self._began + self._interval() // 2:
+            return
+        self._began = now
+        self._index = index
+        self._replies = objects.checksum
+        self._own = _checksums(objects)
+        self._reported.clear()
+        spawn(self._host, self._proposal(ReportObjects(self._host.identity.member, index, self._own)))
+
+    def _compare(self, report: ReportObjects) -> None:
+        """Attributes that only one of the two codes has don't count."""
+        self._reported.add(report.member)
+        self._differences.pop(report.member, None)
+        names = [name for name, own in self._own.items() if report.checksums.get(name, own) != own]
+        if names and report.member != self._host.identity.member:
+            self._differences[report.member] = names[0]
+        self._report()
+
+    def _report(self) -> None:
+        members = self._group.meta.members
+        for removed in self._differences.keys() - set(members.everyone()):
+            del self._differences[removed]
+        problem = None
+        if len(self._differences) > self._group.max_liars(len(members.voters)):
+            others = ", ".join(sorted(map(self._host.timeline.name, self._differences)))
+            problem = Problem(f"{min(self._differences.values())} has another value here than on {others}", _ADVICE)
+        self._host.report("objects", problem)
+
+
+def _checksums(objects: ReplicatedObjects) -> dict[str, int]:
+    """The checksum of each attribute. Those of different state versions can't be compared."""
+    found = {}
+    for owner, each in objects.objects.items():
+        with suppress(Exception):  # It can't be stored, which is logged elsewhere.
+            for name, encoded in each.definition.encoded_attributes(each.value).items():
+                found[f"{owner}.{name} (version {each.definition.version})"] = crc32(encoded)
+    return found

@@ -107,6 +107,24 @@ def test_a_setting_counts_if_it_is_applied_to_a_call(body, counts, tmp_path):
     assert len({source_fingerprint(load(text, tmp_path / "bank.py")) for _ in range(2)}) == 1 + counts
 
 
+@pytest.mark.parametrize(
+    ("head", "fee"),
+    [
+        ("@functools.singledispatch\ndef fee(n): ...\n@fee.register\ndef _(n: int): return {}", "fee(amount)"),
+        ("class Rule: ...\nclass Card(Rule): fee = {}", "Rule.__subclasses__()[0].fee"),
+        ("class Rule:\n  def __init_subclass__(cls): Rule.last = cls\nclass Card(Rule): fee = {}", "Rule.last.fee"),
+        ("", "self.FEE"),
+    ],
+)
+def test_it_covers_registered_code_and_settings_in_the_class(head, fee, tmp_path, monkeypatch):
+    def start(number):
+        monkeypatch.setenv("FEE", number)
+        text = f"import functools, os\n{head.format(number)}\nclass Bank:\n  FEE = int(os.getenv('FEE'))\n"
+        return source_fingerprint(load(f"{text}  def pay(self, amount): return amount - {fee}", tmp_path / "bank.py"))
+
+    assert start("1") == start("1") != start("2")
+
+
 @pytest.mark.parametrize("edit", ["method", "function", "constant"])
 def test_a_file_that_is_replaced_after_its_import_is_not_taken_for_the_loaded_code(edit, tmp_path):
     new = source_fingerprint(load(source(edit), path := tmp_path / "bank.py"))

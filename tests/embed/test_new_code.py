@@ -230,6 +230,19 @@ def test_a_start_never_gives_repeated_calls_another_outcome(
     asyncio.run(run())
 
 
+def test_a_journal_that_begins_with_another_initial_state_is_reported(started, monkeypatch, caplog):
+    cls = load(source().replace("= {}", "= {'ann': int(os.getenv('GIFT'))}") + "import os")
+
+    async def run():
+        for gift in "112":
+            monkeypatch.setenv("GIFT", gift)
+            async with started(cls, crashes=True) as it:
+                await it.gift("ann")
+            assert ("another outcome" in caplog.text) == (gift == "2")
+
+    asyncio.run(run())
+
+
 def test_the_correction_of_a_class_that_can_not_be_stored_must_keep_the_effects(started):
     async def run():
         async with started(load(source().replace("return credit", "self.lock = object(); return 0"))) as it:
@@ -250,7 +263,7 @@ def test_a_class_that_can_not_be_stored_takes_an_edit_that_keeps_its_effects(sta
     asyncio.run(run())
 
 
-def test_a_renamed_class_is_refused_and_a_replaced_one_is_kept(tmp_path):
+def test_a_renamed_class_is_refused_and_a_removed_one_is_kept(tmp_path):
     def gift(class_name, edit="", name=""):
         it = blocking.replicate(type(class_name, (bank(edit),), {}), name=name)
         with blocking.Node(it, data_dir=tmp_path, timeout=60):

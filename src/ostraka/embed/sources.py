@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from importlib.util import resolve_name
 from numbers import Number
-from types import FunctionType, ModuleType
+from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final
 
 from ostraka.embed.fingerprint import Walk, digest_of, is_standard, version_of
@@ -86,7 +86,8 @@ class _Sources:
                 yield from self._hash(statement, module)
         if writers or stars:
             self._texts.extend(map(self._loaded.digest, _loaded_parts(writers, path[0], value)))
-            yield from sorted({(each.__module__, each.__qualname__) for each in _registered(value)})
+            found = _registered(value) + (_subclasses(value) if _lists_subclasses(writers, path) else [])
+            yield from sorted({(each.__module__, each.__qualname__) for each in found})
         elif path[0] in namespace and type(value) is not ModuleType:
             self._texts.append(self._loaded.digest(self._loaded.attribute(value, path[1:])))
 
@@ -97,7 +98,8 @@ class _Sources:
         if isinstance(statement, _DEFINITIONS):  # Its calls count, too, such as `configure(fee=2)`.
             yield module, statement.name
         for name, *attributes in _operands(statement):
-            if issubclass(type(value := self._loaded.attribute(namespace.get(name), attributes)), Number):
+            owner = namespace.get(statement.name if name == "self" and isinstance(statement, ast.ClassDef) else name)
+            if issubclass(type(value := self._loaded.attribute(owner, attributes)), Number):
                 self._texts.append(self._loaded.digest(value))
         imports = [each for each in ast.walk(statement) if isinstance(each, ast.Import | ast.ImportFrom)]
         for path in _read(statement, namespace):
@@ -128,8 +130,21 @@ def _loaded_parts(writers: list[ast.stmt], name: str, value: Any) -> list[Any]:
 
 def _registered(value: Any) -> list[Any]:
     """The functions and classes in a registry, which decorators fill."""
-    items = list(value.values()) if type(value) is dict else value if type(value) is list else []
+    if type(value) is FunctionType:
+        value = getattr(value, "registry", None)  # By `functools.singledispatch`.
+    items = list(value.values()) if type(value) in (dict, MappingProxyType) else value if type(value) is list else []
     return [each for each in items if issubclass(type(each), FunctionType | type) and each.__module__]
+
+
+def _lists_subclasses(writers: list[ast.stmt], path: tuple[str, ...]) -> bool:
+    """True if a class is a registry of its subclasses. Others don't count, since members may import different ones."""
+    names = {getattr(node, "attr", None) or getattr(node, "name", None) for each in writers for node in ast.walk(each)}
+    return not {"__subclasses__", "__init_subclass__"}.isdisjoint({*names, *path})
+
+
+def _subclasses(value: Any) -> list[type]:
+    direct: list[type] = type.__subclasses__(value) if issubclass(type(value), type) else []
+    return direct + [indirect for each in direct for indirect in _subclasses(each)]
 
 
 def _path(node: ast.AST) -> tuple[str, ...]:
@@ -195,7 +210,7 @@ def _operands(statement: ast.stmt) -> Iterator[tuple[str, ...]]:
     """
     for function in [each for each in ast.walk(statement) if isinstance(each, _FUNCTIONS)]:
         arguments = {each.arg for each in ast.walk(function.args) if isinstance(each, ast.arg)}
-        variables = {*_locals(function), *_written(function, is_top=False)}
+        variables = {*_locals(function), *_written(function, is_top=False)} - {"self"}  # As in `self.FEE`.
         for pair in _operations(function):
             if any(arguments.intersection(_root(each)) for each in pair):
                 yield from [path for path in map(_path, pair) if path and path[0] not in variables]

@@ -34,6 +34,7 @@ class _Record(msgspec.Struct, array_like=True):
     checksum: int = 0  # Of the replies to the journal up to this row.
     attributes: dict[str, bytes] = {}  # After this row. Only a clean stop records them.
     losses: set[int] = set()  # The checksums of stored states with a field that this code lacks.
+    initial: int = 0  # The checksum of the states from `__init__` with which the journal begins.
 
 
 class Witness:
@@ -45,6 +46,7 @@ class Witness:
         self._code: Final = code
         self._loaded: Final = loaded
         self._replay: Final = replay
+        self.initial = 0  # See `_Record`. `__init__` may read a setting, and no fingerprint covers that.
         self._file: int | None = None
         self._losses: Final[set[int]] = set()
         self._last = _Record()
@@ -68,7 +70,11 @@ class Witness:
         Unchanged code must start: its global may be the id of this process, which looks like a changed setting.
         """
         last = self._last
-        if row != last.row or last.loaded == self._loaded or last.code == self._replay:
+        if row != last.row or last.code == self._replay:
+            return True
+        if not self.has_other_code and last.initial != self.initial:
+            return False
+        if last.loaded == self._loaded:
             return True
         changed = []
         for name, value in _values(objects).items():
@@ -98,12 +104,14 @@ class Witness:
 
     def note(self, row: bytes, checksum: int) -> None:
         if row > self._last.row:
-            self._write(_Record(self._code, self._loaded, row, checksum, {}, self._losses))
+            self._write(_Record(self._code, self._loaded, row, checksum, {}, self._losses, self.initial))
 
     def note_stop(self, row: bytes, checksum: int, objects: Mapping[str, Any]) -> None:
         """Record the attributes, since a method may return nothing."""
         if row >= self._last.row:
-            self._write(_Record(self._code, self._loaded, row, checksum, _attributes(objects), self._losses))
+            self._write(
+                _Record(self._code, self._loaded, row, checksum, _attributes(objects), self._losses, self.initial)
+            )
 
     def close(self) -> None:
         if self._file is not None:

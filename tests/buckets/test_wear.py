@@ -77,6 +77,68 @@ def test_an_outdated_owner_does_not_delete_a_renewed_key(quorums):
     assert change(cluster, first, Y).value == (b"x", b"y")
 
 
+def with_stand_in(kind, first):
+    """A key with a TTL of 10 s, its owners, and a member that is cut off from them."""
+    cluster = ready(4, replace(bucket(kind, 2, 2, 2), ttl=10 * SECOND, available=True))
+    home = owners(cluster, b"key")
+    (stand_in,) = set(cluster.members) - set(home)
+    change(cluster, home[0], first)
+    cluster.divide(home, [stand_in])
+    return cluster, home, stand_in
+
+
+@pytest.mark.parametrize("pause", [0, 3])  # The hint arrives with the read, or by the handoff.
+@pytest.mark.parametrize(
+    ("kind", "first", "second", "value"), [(SET, X, Y, (b"y",)), (COUNTER, Add(5), Add(1), 1), (SET, X, Delete(), None)]
+)
+def test_a_hint_revives_no_expired_value(kind, first, second, value, pause):
+    cluster, home, stand_in = with_stand_in(kind, first)
+    cluster.run(11)
+    change(cluster, stand_in, second, seen=Seen({}))
+    cluster.heal()
+    cluster.run(pause)
+    assert read(cluster, stand_in) == value
+    cluster.run(4)
+    assert read(cluster, home[2]) == value and not cluster.members[stand_in].replica.status().hints
+
+
+@pytest.mark.parametrize(("written", "healed", "value"), [(8, 12, (b"x", b"y")), (11, 22, None)])
+def test_a_hint_counts_from_the_time_of_its_write(written, healed, value):
+    cluster, _, stand_in = with_stand_in(SET, X)
+    cluster.run(written)
+    change(cluster, stand_in, Y)
+    cluster.run(healed - written)
+    cluster.heal()
+    cluster.run(3)
+    assert read(cluster) == value
+
+
+def test_a_stand_in_keeps_a_counter_alive_until_its_writes_end():
+    cluster, home, stand_in = with_stand_in(COUNTER, Add(100))
+    for _ in range(2):
+        cluster.run(8)
+        change(cluster, stand_in, Add(1))
+    cluster.heal()
+    cluster.run(3)
+    assert read(cluster) == 102
+    cluster.run(20)
+    assert not rows(cluster, home[0])
+
+
+def test_a_hint_for_an_outdated_owner_deletes_no_renewed_value():
+    cluster, (first, *others), stand_in = with_stand_in(COUNTER, Add(100))
+    cluster.divide([first], others, [stand_in])
+    cluster.run(8)
+    change(cluster, others[0], Add(10))
+    cluster.run(3)
+    change(cluster, stand_in, Add(1))
+    cluster.divide([first, stand_in], others)
+    cluster.run(3)
+    cluster.heal()
+    cluster.run(4)
+    assert read(cluster) == 111
+
+
 @pytest.mark.parametrize("skew", [-3600, 3600])
 def test_one_wrong_clock_changes_no_expiry(skew):
     cluster = with_ttl()

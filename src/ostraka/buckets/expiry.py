@@ -11,6 +11,12 @@ from ostraka.buckets.values import Cell
 from ostraka.model.buckets import Bucket, ValueType
 
 
+def first_write(cell: Cell) -> int:
+    """The time of day of the earliest write that the cell still names."""
+    numbers = [*cell.context.values(), *[number for _, (_, number), _ in cell.entries]]
+    return min(numbers, default=0) * NUMBER_INTERVAL
+
+
 def is_expired(bucket: Bucket, cell: Cell, wall_clock: int) -> bool:
     """True if the TTL has passed since the last write. A map with a bounded counter can't be deleted, so it stays."""
     if not bucket.ttl:

@@ -31,7 +31,7 @@ _STEP_PAUSE: Final = 5 * MILLISECOND
 
 Digests = tuple[tuple[bytes, int], ...]
 """Keys, with the digests of their rows."""
-DeleteExpired = Callable[[BucketReplica, Bucket, bytes], None]
+DeleteExpired = Callable[[BucketReplica, Bucket, bytes, Callable[[object], None]], None]
 
 
 class Purging(Task):
@@ -83,18 +83,23 @@ class Purging(Task):
 
     def _purge(self, owners: tuple[NodeId, ...], rows: Digests, answers: Answers) -> None:
         """Of the rows that all owners have confirmed, delete the expired ones, and remove the tombstones."""
-        confirmed = [set(answers[each].keys if each in answers else ()) for each in owners]
         replica, bucket = self._replica, self._replica.buckets.get(self._bucket)
-        rows = tuple([each for each in rows if all(each[0] in keys for keys in confirmed)])
+        rows = confirmed_rows(owners, rows, answers)
         if rows and bucket is not None:
             for key, _ in rows:
-                self._delete(replica, bucket, key)
+                self._delete(replica, bucket, key, lambda _: None)
             for owner in owners:
                 replica.send(owner, Purge(replica.epoch, self._bucket, rows))
         self._continue()
 
     def _continue(self) -> None:
         self._replica.tasks.wake(self, self._replica.now + _STEP_PAUSE)
+
+
+def confirmed_rows(owners: tuple[NodeId, ...], rows: Digests, answers: Answers) -> Digests:
+    """The rows that all owners have confirmed in their answers to `AskDeleted`."""
+    confirmed = [set(answers[each].keys if each in answers else ()) for each in owners]
+    return tuple([each for each in rows if all(each[0] in keys for keys in confirmed)])
 
 
 def on_ask_deleted(replica: BucketReplica, sender: NodeId, message: AskDeleted) -> None:

@@ -124,6 +124,12 @@ class StandIn:
         row = new_row(row.cell, row.after, [*row.deferred, *deferred_by(bucket, request, actor, delta.before)])
         if not delta.only_removes() and len(encoded(row)) > MAX_ROW_BYTES:
             raise Refused(TOO_LARGE)
+        if bucket.ttl and not delta.before:
+            # `late_hints` needs the time of the first write, but the context keeps only each actor's last one.
+            # So a second actor makes an empty write, once for each key.
+            witness = actor ^ 1
+            row = merged(row, Row(Cell({witness: count})))
+            hints.note_write(bucket.number, self._partition, witness, count)
         self._row = row
         hints.keep(bucket.number, request.key, row)
         hints.note_write(bucket.number, self._partition, actor, count)

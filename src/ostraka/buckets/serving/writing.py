@@ -183,10 +183,12 @@ def _expiry(replica: BucketReplica, bucket: Bucket, key: bytes) -> Change | None
     return None if row is None else Change(bucket.number, key, Delete(), Seen(row.cell.context))
 
 
-def delete_expired(replica: BucketReplica, bucket: Bucket, key: bytes) -> None:
-    """Delete a key if it has expired. If this fails, the next pass of `tombstones.Purging` finds it again."""
+def delete_expired(replica: BucketReplica, bucket: Bucket, key: bytes, then: Callable[[object], None]) -> None:
+    """Delete a key if it has expired, and call `then`. After a failure, `tombstones.Purging` finds the key again."""
     if (deletion := _expiry(replica, bucket, key)) is not None:
-        begin(replica, bucket, deletion, replica.peers.time_of_day(replica.now), lambda _: None)
+        begin(replica, bucket, deletion, replica.peers.time_of_day(replica.now), then)
+    else:
+        then(None)
 
 
 def _replicate(replica: BucketReplica, bucket: Bucket, request: Change, made: OwnWrite, reply: Reply) -> None:

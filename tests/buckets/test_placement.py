@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from functools import partial
 
+from msgspec.structs import replace
+
 from ostraka.buckets.placement import PARTITIONS, Placement
+from ostraka.buckets.ring_changes import completed, drop
 from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType
 
 
@@ -66,3 +69,14 @@ def test_even_shares_move_little_more_than_the_share_of_a_new_member():
     pairs = [pair for count in range(4, 14) for pair in zip(layouts[count - 1], layouts[count], strict=True)]
     moved = sum(len({*new.now} - {*old.now}) for old, new in pairs)
     assert moved < 1.5 * sum(3 * PARTITIONS / count for count in range(4, 14))
+
+
+def test_a_member_may_have_the_last_copy_of_a_write_that_too_few_other_disks_have():
+    whole = placement(3)
+    after_drop = Placement(drop(whole.ring, 3))
+    majority = Bucket("bucket", 1, ValueType.COUNTER, 3, 2, 2, 2)
+    assert not whole.possible_sole_holders(majority)
+    assert whole.possible_sole_holders(replace(majority, durable_write=1)) == {1, 2, 3}
+    assert whole.possible_sole_holders(replace(majority, available=True)) == {1, 2, 3}
+    assert after_drop.possible_sole_holders(majority) == {1, 2}
+    assert not Placement(completed(after_drop.ring)).possible_sole_holders(majority)

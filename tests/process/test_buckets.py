@@ -206,6 +206,8 @@ def test_an_update_makes_the_copies_whose_lack_a_drop_warns_of(cluster: Cluster,
         assert "has the last copy of keys in these buckets: single" in capsys.readouterr().err
         assert run(cluster, "update single --replicas 3 --available --ttl 1d1h") == 0
         until(lambda: not any(each.last_copies for each in listed().members), "the copies are made", cluster)
+        assert run(cluster, f"ring --drop {listed().members[0].id:x} --yes --keep-last-copy") == 1
+        assert "may have the last copy of recent writes" in capsys.readouterr().err
         [bucket] = [each for each in listed().buckets if each.name == "single"]
         assert (bucket.replicas, bucket.write, bucket.available, bucket.ttl_ms) == (3, 2, True, 25 * 3_600_000)
         assert client.bucket("single").counter("key").value() == 1

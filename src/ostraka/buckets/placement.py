@@ -153,6 +153,17 @@ class Placement:
             layout.append(Owners(now, before, tuple(sorted({*now, *before})), fallbacks, replicas, replicas_before))
         return layout
 
+    def possible_sole_holders(self, bucket: Bucket) -> set[NodeId]:
+        """The members that may have the last copy of an acknowledged write: all its other disks may be lost."""
+        if bucket.has_stand_ins:
+            return self.ring.holders
+        found: set[NodeId] = set()
+        for owners in self.layout(bucket):
+            lost = [each for each in owners.coordinators if each in self.ring.lost]
+            if bucket.fewest_copies - len(lost) <= 1:
+                found.update(owners.coordinators)
+        return found.difference(self.ring.lost)
+
     def sole_holders(self, bucket: Bucket) -> set[NodeId]:
         """The members that have the last copy of a partition. New owners don't count before the handover has ended."""
         copies = [set(owners.coordinators).difference(self.ring.lost) for owners in self.layout(bucket)]

@@ -492,6 +492,7 @@ def _members(ring: Ring, buckets: Sequence[Bucket]) -> list[Any]:
     now, before = ({each.member: each for each in part} for part in (ring.members, ring.before))
     placement = Placement(ring)
     sole_holders = {each.name: placement.sole_holders(each) for each in buckets}
+    possible = {each.name: placement.possible_sole_holders(each) - sole_holders[each.name] for each in buckets}
     return [
         etcd.BucketMember(
             id=node,
@@ -499,6 +500,7 @@ def _members(ring: Ring, buckets: Sequence[Bucket]) -> list[Any]:
             leaving=node not in now,
             joining=bool(before) and node not in before,
             last_copies=[name for name in sorted(sole_holders) if node in sole_holders[name]],
+            possible_last_copies=[name for name in sorted(possible) if node in possible[name]],
         )
         for node in sorted({*now, *before})
     ]

@@ -118,7 +118,7 @@ def ring(arguments: Sequence[str]) -> int:
         change.add_argument(f"--{name}", type=_member, metavar="ID", help=text)
     parser.add_argument("--domain", default="", help="with --join: its failure domain, such as a rack")
     parser.add_argument("--yes", action="store_true", help="in a terminal, drop a last copy without asking")
-    parser.add_argument("--keep-last-copy", action="store_true", help="refuse a drop that would lose keys; for scripts")
+    parser.add_argument("--keep-last-copy", action="store_true", help="refuse a drop that may lose data; for scripts")
     options = parser.parse_args(arguments)
     if options.domain and not options.join:
         parser.error("--domain needs --join")
@@ -142,15 +142,23 @@ def _change_ring(options: argparse.Namespace, request: etcd.BucketChangeRingRequ
 
 
 def _confirm_drop(options: argparse.Namespace) -> None:
-    """Warn if a drop would lose keys, and ask in a terminal. Raises OstrakaError."""
+    """Warn if a drop may lose data, and ask in a terminal. Raises OstrakaError."""
     with open_client(options) as client:
         members = call_when_ready(client, LIST, etcd.BucketListRequest(), options.timeout).members
-    if names := [name for each in members if each.id == options.drop for name in each.last_copies]:
+    member = next((each for each in members if each.id == options.drop), etcd.BucketMember())
+    if member.last_copies:
         print(
             f"ostraka: warning: member {options.drop:x} has the last copy of keys in these buckets: "
-            f"{', '.join(names)}. A drop loses those keys.",
+            f"{', '.join(member.last_copies)}. A drop loses those keys.",
             file=sys.stderr,
         )
+    if member.possible_last_copies:
+        print(
+            f"ostraka: warning: member {options.drop:x} may have the last copy of recent writes to these buckets: "
+            f"{', '.join(member.possible_last_copies)}. A drop loses the writes that it has not passed on.",
+            file=sys.stderr,
+        )
+    if member.last_copies or member.possible_last_copies:
         if options.keep_last_copy:
             raise Refused("nothing was dropped: start the member again, or drop it without --keep-last-copy")
         if not (options.yes or is_confirmed("If it can still run, --leave keeps them. Drop it, and lose them?")):

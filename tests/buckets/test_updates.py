@@ -39,6 +39,16 @@ def test_a_lower_r_misses_no_earlier_write():
     assert cluster.run(20, cluster.finish_ring_change) and are_equal(cluster)
 
 
+def test_a_read_that_needs_the_earlier_r_says_so():
+    cluster = ready(3, bucket(COUNTER, 3, 1, 1))
+    change(cluster, 1, Add(1))
+    cluster.divide([1, 2], [3])
+    cluster.update(read=1)
+    cluster.run(1)
+    assert "the earlier R = 3 holds" in str(cluster.ask(1, Get(1, b"key")))
+    assert cluster.ask(1, Get(1, b"key", read=1)).value == 1
+
+
 def test_a_member_that_lags_gets_the_settings_with_the_ring():
     cluster = ready(3, bucket(COUNTER, 1, 1, 1, replicas=1))
     tell = cluster.tell

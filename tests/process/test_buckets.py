@@ -204,6 +204,7 @@ def test_an_update_makes_the_copies_whose_lack_a_drop_warns_of(cluster: Cluster,
         monkeypatch.setattr("ostraka.cli.commands.admin.bucket.is_confirmed", lambda question: False)
         assert run(cluster, f"ring --drop {listed().members[0].id:x}") == 1
         assert "has the last copy of keys in these buckets: single" in capsys.readouterr().err
+        assert run(cluster, "update single --ttl 99999999999999d") == 1 and "73 years" in capsys.readouterr().err
         assert run(cluster, "update single --replicas 3 --available --ttl 1d1h") == 0
         until(lambda: not any(each.last_copies for each in listed().members), "the copies are made", cluster)
         assert run(cluster, f"ring --drop {listed().members[0].id:x} --yes --keep-last-copy") == 1

@@ -418,7 +418,7 @@ class Buckets:
             except Refused as refusal:
                 return str(refusal)
             if reason := size_error(known.buckets, ring, following):
-                return f"{reason}; nothing was removed"
+                return f"{reason}; `ostraka bucket update` can also lower its replicas and quorums; nothing was removed"
             self._propose(following)
         return (
             f"member {member:x} hands over its data of buckets to the others first; nothing was removed; try again in "

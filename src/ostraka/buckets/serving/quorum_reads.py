@@ -152,6 +152,11 @@ class QuorumRead(Task):
         if self._replica.id not in self._owners().everyone:
             return TooFewReplicas("the key has moved to other members meanwhile: try again")
         owners = len(self._owners().everyone)
+        if self._count <= answered < self._count_before:
+            return TooFewReplicas(
+                f"the earlier R = {self._count_before} holds until the bucket's update has ended: {answered} of the "
+                f"key's {owners} owners answer; give R with the request if an older value is enough"
+            )
         return TooFewReplicas(
             f"R = {self._count} can't be reached: {answered} of the key's {owners} owners answer; "
             "read with a lower R if an older value is enough"

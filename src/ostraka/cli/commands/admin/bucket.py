@@ -82,7 +82,8 @@ def _settings(options: argparse.Namespace) -> dict[str, Any]:
 
 def _milliseconds(text: str) -> int:
     """Parse a TTL. It is rounded up, since 0 means never."""
-    return 0 if text == "0" else -(-duration_argument(text) // MILLISECOND)
+    ttl = 0 if text == "0" else -(-duration_argument(text) // MILLISECOND)
+    return min(ttl, (1 << 64) - 1)  # It must fit into the request. The server refuses it, and names the limit.
 
 
 def list_buckets(arguments: Sequence[str]) -> int:

@@ -279,6 +279,18 @@ def test_a_renamed_class_is_refused_and_a_removed_one_is_kept(tmp_path):
     assert gift("Bank") == 3
 
 
+def test_an_attribute_that_is_replaced_in_two_deploys_keeps_its_value(started):
+    both = source().replace("= {}", "= {}; self.other = {}")
+
+    async def run():
+        for text, total in ((source(), 1), (both, 2), (source().replace("credits", "other"), 1), (both, 3)):
+            async with started(load(text)) as it:
+                await it.gift("ann")
+                assert await it.all() == {"ann": total}
+
+    asyncio.run(run())
+
+
 def test_an_attribute_that_no_call_has_changed_can_be_replaced(started):
     async def run():
         for total, name in enumerate(("limit", "ceiling"), 1):

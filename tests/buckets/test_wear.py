@@ -192,6 +192,41 @@ def test_one_pass_removes_all_tombstones():
     assert not any(each.replica.status().tombstones for each in cluster.members.values())
 
 
+VALUES_WITH_MARKS = [
+    (COUNTER, Add(100), Delete()),
+    (ValueType.REMOVE_WINS_SET, X, ChangeSet((), (b"x",))),
+    (ValueType.MAP, ChangeMap(((b"a", COUNTER, Add(100)),)), Delete()),
+]
+
+
+@pytest.mark.parametrize(("kind", "addition", "removal"), VALUES_WITH_MARKS)
+def test_a_tombstone_that_some_owners_keep_changes_no_new_value(kind, addition, removal):
+    cluster = ready(3, bucket(kind, 2, 2, 2))
+    first, second, _ = owners(cluster, b"key")
+    added = change(cluster, first, addition)
+    change(cluster, second, removal, seen=added.seen)
+    cluster.lose(messages.Purge)
+    assert cluster.run(15, lambda: not rows(cluster, first))
+    change(cluster, first, addition, write=3)
+    assert cluster.ask(second, Get(1, b"key", read=1)).value == added.value
+    cluster.run(4)
+    assert are_equal(cluster) and read(cluster) == added.value
+
+
+@pytest.mark.parametrize(("kind", "addition", "removal"), VALUES_WITH_MARKS)
+def test_a_tombstone_on_an_older_disk_changes_no_new_value(kind, addition, removal):
+    cluster = ready(3, bucket(kind, 2, 2, 2))
+    added = change(cluster, 1, addition)
+    change(cluster, 2, removal, seen=added.seen, write=3, durable_write=3)
+    disk = cluster.members[3].copy_disk()
+    cluster.run(10)
+    assert not rows(cluster, 1)
+    change(cluster, 1, addition)
+    cluster.members[3].restart(disk)
+    cluster.run(5)
+    assert are_equal(cluster) and read(cluster) == added.value
+
+
 def slide(cluster, members, steps, kind=ValueType.MAP):
     """Keep a window of ten counters or elements."""
     for step in steps:

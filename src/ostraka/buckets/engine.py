@@ -61,7 +61,7 @@ class BucketEngine(BucketReplica):
         super().__init__(own_id, actor, dice, table, records, now)
         self._open: Final[set[Token]] = set()  # Requests of own clients without an answer.
         self._has_failed = False
-        self.tasks.begin(Upkeep(self, writing.delete_expired), now)
+        self.tasks.begin(Upkeep(self, writing.clear_row), now)
         continue_deletions(self)
 
     # ---- The driver's interface --------------------------------------------------------------------------------------

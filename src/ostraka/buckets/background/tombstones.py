@@ -4,7 +4,8 @@ The first owner of a partition asks the others. `Knowledge.purged` then contains
 don't bring the key back: see `Data.absorb`.
 
 An expired row is confirmed in the same way, and then deleted by an ordinary write. If it were removed without a
-tombstone, an owner that missed the removal would add the next write to the expired value.
+tombstone, an owner that missed the removal would add the next write to the expired value. The same holds for
+the marks in a tombstone: that owner would subtract the old total from a new counter. So only empty rows are removed.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from ostraka.buckets.placement import PARTITIONS, partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.state.data import digest_of
 from ostraka.buckets.tasks import Task
-from ostraka.buckets.values import is_deleted
+from ostraka.buckets.values import Cell, is_deleted
 from ostraka.model.buckets import Bucket
 from ostraka.model.ids import MILLISECOND, Count, NodeId
 
@@ -31,18 +32,18 @@ _STEP_PAUSE: Final = 5 * MILLISECOND
 
 Digests = tuple[tuple[bytes, int], ...]
 """Keys, with the digests of their rows."""
-DeleteExpired = Callable[[BucketReplica, Bucket, bytes, Callable[[object], None]], None]
+ClearRow = Callable[[BucketReplica, Bucket, bytes, Cell], None]
 
 
 class Purging(Task):
     """One pass over the partitions whose first owner is this replica. Each step follows the answers to the last."""
 
-    def __init__(self, replica: BucketReplica, bucket: Count, finds_expired: bool, delete: DeleteExpired) -> None:
+    def __init__(self, replica: BucketReplica, bucket: Count, finds_expired: bool, clear: ClearRow) -> None:
         """`finds_expired`: read all rows, and not only the tombstones."""
         self._replica: Final = replica
         self._bucket: Final = bucket
         self._read: Final = replica.data.rows if finds_expired else replica.data.tombstones_of
-        self._delete: Final = delete
+        self._clear: Final = clear
         self._partition = 0
         self._after: bytes | None = None
 
@@ -82,14 +83,20 @@ class Purging(Task):
         poll(replica, owners, question, partial(self._purge, owners, rows))
 
     def _purge(self, owners: tuple[NodeId, ...], rows: Digests, answers: Answers) -> None:
-        """Of the rows that all owners have confirmed, delete the expired ones, and remove the tombstones."""
+        """Of the rows that all owners have confirmed, remove the empty ones, and empty the others."""
         replica, bucket = self._replica, self._replica.buckets.get(self._bucket)
-        rows = confirmed_rows(owners, rows, answers)
-        if rows and bucket is not None:
-            for key, _ in rows:
-                self._delete(replica, bucket, key, lambda _: None)
+        empty = []
+        for key, digest in confirmed_rows(owners, rows, answers):
+            row = replica.data.row(self._bucket, key)
+            if bucket is None or row is None or replica.data.digest(self._bucket, key) != digest:
+                continue
+            if row.cell.entries and replica.is_upgraded:  # Earlier versions may build on a mark: see `counters.add`.
+                self._clear(replica, bucket, key, row.cell)
+            else:
+                empty.append((key, digest))
+        if empty:
             for owner in owners:
-                replica.send(owner, Purge(replica.epoch, self._bucket, rows))
+                replica.send(owner, Purge(replica.epoch, self._bucket, tuple(empty)))
         self._continue()
 
     def _continue(self) -> None:

@@ -26,8 +26,8 @@ _BUILD_INTERVAL: Final = 5 * MILLISECOND
 class Upkeep(Task):
     """The regular work of a replica. It never ends."""
 
-    def __init__(self, replica: BucketReplica, delete_expired: tombstones.DeleteExpired) -> None:
-        self._delete_expired: Final = delete_expired
+    def __init__(self, replica: BucketReplica, clear_row: tombstones.ClearRow) -> None:
+        self._clear_row: Final = clear_row
         self._replica: Final = replica
         self._turn = 0
         self._handoff: Final = Handoff(replica)
@@ -80,7 +80,7 @@ class Upkeep(Task):
         if finds_expired or replica.data.has_tombstones(number):
             if not bucket.has_stand_ins:
                 self._check_gaps(bucket)  # Tombstones wait for gaps, and a sole owner has no comparison to close them.
-            purging = tombstones.Purging(replica, number, finds_expired, self._delete_expired)
+            purging = tombstones.Purging(replica, number, finds_expired, self._clear_row)
             self._purgings[number] = replica.tasks.begin(purging, replica.now)
 
     def _compare(self, peer: NodeId) -> None:

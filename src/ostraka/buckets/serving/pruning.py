@@ -23,7 +23,7 @@ from ostraka.buckets.requests import Session
 from ostraka.buckets.serving.receipts import issue_receipt
 from ostraka.buckets.serving.surveys import survey
 from ostraka.buckets.sessions import RECEIPTS, join
-from ostraka.buckets.values import Cell, Delta
+from ostraka.buckets.values import Cell, Delta, is_deleted
 from ostraka.buckets.values.marks import count_marks, needless_marks
 from ostraka.model.buckets import Bucket
 from ostraka.model.ids import Count, NodeId
@@ -84,8 +84,10 @@ def on_ask_clocks(replica: BucketReplica, sender: NodeId, message: AskClocks) ->
 
 
 def without_stable_marks(replica: BucketReplica, bucket: Bucket, key: bytes, cell: Cell, delta: Delta) -> Delta:
-    """A write that leaves a mark in a value with many, extended by the removal of those that are no longer needed."""
-    if len(cell.entries) <= MAX_MARKS or not replica.is_upgraded or all(each[1] is not None for each in delta.added):
+    """Extend a write by the removal of needless marks, if it leaves one in a value with many, or clears a tombstone."""
+    adds_to_many = len(cell.entries) > MAX_MARKS and any(each[1] is None for each in delta.added)
+    clears_tombstone = not delta.added and is_deleted(cell)
+    if not replica.is_upgraded or not (adds_to_many or clears_tombstone):
         return delta
     stable = replica.stable_marks.get((bucket.number, key))
     if stable:

@@ -31,7 +31,7 @@ from ostraka.buckets.state.data import changed_by
 from ostraka.buckets.state.formats import StoredDelta
 from ostraka.buckets.state.request_ids import place_of
 from ostraka.buckets.tasks import Task, resend_pause
-from ostraka.buckets.values import Cell, Delta, value
+from ostraka.buckets.values import Cell, Delta, is_deleted, value
 from ostraka.buckets.values.bounded_counters import TooFewRights
 from ostraka.errors import (
     NotExecuted,
@@ -189,6 +189,20 @@ def delete_expired(replica: BucketReplica, bucket: Bucket, key: bytes, then: Cal
         begin(replica, bucket, deletion, replica.peers.time_of_day(replica.now), then)
     else:
         then(None)
+
+
+def clear_row(replica: BucketReplica, bucket: Bucket, key: bytes, cell: Cell) -> None:
+    """Delete an expired value, or the marks of a deleted one. All owners must have confirmed this cell."""
+    if not is_deleted(cell):
+        delete_expired(replica, bucket, key, lambda _: None)
+        return
+
+    def end(result: object) -> None:
+        replica.stable_marks.pop((bucket.number, key), None)
+
+    replica.stable_marks[bucket.number, key] = cell.context
+    deletion = Change(bucket.number, key, Delete(), Seen(cell.context))
+    begin(replica, bucket, deletion, replica.peers.time_of_day(replica.now), end)
 
 
 def _replicate(replica: BucketReplica, bucket: Bucket, request: Change, made: OwnWrite, reply: Reply) -> None:

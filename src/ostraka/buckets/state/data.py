@@ -112,6 +112,7 @@ class Data:
         # Buckets that were deleted. After a start, the default group may still have them for a while.
         self.deleted: Final = {int.from_bytes(place[1:], "big") for place, _ in self.store.scan(DELETED, b"y")}
         self.stores_deltas = False
+        self.keeps_purged_marks = True  # Before command version 15, an owner that has the tombstone builds on them.
         self._open: Final[dict[tuple[Count, bytes], _OpenRow]] = {}  # By bucket and key.
         self._last_delta = 0
         self._replay_deltas()
@@ -206,8 +207,10 @@ class Data:
         if known.purged and known.may_be_purged((dot for _, dot, _ in entries), present):
             if purges != known.purges:
                 return False
-            # Marks of removals remain: an owner that still has the tombstone builds on them.
-            entries = tuple([each for each in entries if each[2] is None or not known.is_purged(each[1], present)])
+            keeps_marks = self.keeps_purged_marks
+            entries = tuple(
+                [each for each in entries if (keeps_marks and each[2] is None) or not known.is_purged(each[1], present)]
+            )
             row = Row(Cell(row.cell.context, entries), row.after, row.deferred)
         self.put(bucket, key, merged(old, row))
         known.note_row(row.cell.context)

@@ -36,7 +36,7 @@ def _mark_start(write: Write, place: Place, total: int) -> None:
     """Replace the marks about this actor by a newer one, with the total from which it continues.
 
     Old marks are pruned. Without one of its own, the new entry could lose the mark that it builds on, or meet a late
-    one that it has never seen. A value from which marks were pruned always has some left.
+    one that it has never seen. A value from which marks were pruned has some left until it is deleted.
     """
     actor, number = write.dot
     for entry in write.cell.below((*place, actor)):

@@ -96,7 +96,7 @@ async def test_an_empty_founder_joins_the_members_that_call_it(tmp_path, monkeyp
         founder.directory = tmp_path / "empty"
         starting = asyncio.create_task(founder.start())
         if not has_majority:
-            await until(lambda: "it founds the cluster once all members" in caplog.text)
+            await until(lambda: "and may have data" in caplog.text)
             await third.start()
         await starting
         assert await founder.has()
@@ -117,7 +117,7 @@ async def test_an_empty_founder_waits_for_the_silent_members_that_it_has_recorde
         caplog.clear()
         founder.directory = tmp_path / "empty"
         starting = asyncio.create_task(founder.start())
-        await until(lambda: "it founds the cluster once all members" in caplog.text or starting.done())
+        await until(lambda: "and may have data" in caplog.text or starting.done())
         assert not starting.done() and str(record) in caplog.text
         await start(*others)
         await starting

@@ -39,6 +39,7 @@ PROBE_TIMEOUT: Final = 5.0  # Seconds in which a probe must send its request.
 CALL_WAIT = CONNECT_BACK_DELAY + MAX_RETRY_DELAY + 1  # Seconds in which a running member calls an absent one.
 MAX_ASKED_URLS: Final = 32  # Further callers are ignored.
 _HAS_APPLIED: Final = "members with --auto-join now add it, or log why they can't"
+_LOST_MAJORITY: Final = "if most have lost their data, keep the directories of the others for `ostraka recover`"
 
 IsEmpty = Callable[[str], Awaitable[bool]]
 """Asks the node at a peer URL if it has no data."""
@@ -130,9 +131,12 @@ async def _decide(config: ServerConfig, inquiry: bootstrap.Inquiry, is_empty: Is
             founding.end(config)  # An earlier start may have been interrupted.
             return joined
     elif config.existing:
-        return "it joins once a majority of the members runs"
-    elif any(inquiry.failures[url] != wire.NO_DATA for url in inquiry.urls):
-        return "it founds the cluster once all members of --initial-cluster have started without data"
+        return f"it joins once a majority of the members runs; {_LOST_MAJORITY}"
+    elif unknown := [url for url in inquiry.urls if inquiry.failures[url] != wire.NO_DATA]:
+        return (
+            f"the members at {', '.join(unknown)} are down or lack a leader, and may have data: start all members; "
+            f"{_LOST_MAJORITY}"
+        )
     asked = len(inquiry.urls)
     reason = await _look_for_backups(config, is_empty) if config.restores_backups else None
     return reason if len(inquiry.urls) == asked else "it first asks the member that has called"

@@ -101,6 +101,7 @@ def _print_next_steps(config: ServerConfig, recovered: Recovered) -> None:
         print(f"Next: start {printable(config.name)} with its previous flags, and --data-dir {directory}.")
         print("Then add the other members with `ostraka member add`.")
     print("Never start the members of the old cluster again.")
+    print("With --auto-restore, give the new cluster another --backup-dir: backups of both would block it.")
     known = [each for each in nodes.known(recovered.catalog) if each.state is not NodeState.REMOVED]
     if data_nodes := sorted(each.name for each in known if not each.is_member):
         print(f"Stop the old data nodes, too: {printable(', '.join(data_nodes))}.")

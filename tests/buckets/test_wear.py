@@ -227,6 +227,23 @@ def test_a_tombstone_on_an_older_disk_changes_no_new_value(kind, addition, remov
     assert are_equal(cluster) and read(cluster) == added.value
 
 
+@pytest.mark.parametrize("pause", [4, 10])  # The tombstone has lost its marks, or is removed.
+def test_a_second_deletion_on_an_older_disk_changes_no_new_counter(pause):
+    cluster = ready(3, bucket(COUNTER, 1, 1, 1))
+    added = change(cluster, 1, Add(100), write=3, durable_write=3)
+    disk = cluster.members[3].copy_disk()
+    change(cluster, 2, Delete(), seen=added.seen)
+    cluster.run(pause)
+    change(cluster, 1, Add(1))
+    cluster.run(1)
+    cluster.members[3].restart(disk)
+    cluster.divide([1, 2], [3])
+    change(cluster, 3, Delete(), seen=added.seen)
+    cluster.heal()
+    cluster.run(5)
+    assert are_equal(cluster) and read(cluster) == 1
+
+
 def slide(cluster, members, steps, kind=ValueType.MAP):
     """Keep a window of ten counters or elements."""
     for step in steps:

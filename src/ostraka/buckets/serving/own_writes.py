@@ -45,7 +45,9 @@ def change_own_row(replica: BucketReplica, bucket: Bucket, request: Change, wall
     actor, count = _next_dot(replica, bucket, partition, wall_clock)
     cell = None if old is None else old.cell
     time, factor = replica.hybrid_time(wall_clock), RESTORE_FACTOR if request.restores else 1
-    delta = change(bucket.type, cell, request.operation, (actor, count), request.seen, time, factor)
+    delta = change(
+        bucket.type, cell, request.operation, (actor, count), request.seen, time, factor, actor in known.purged
+    )
     if cell is not None:
         delta = without_stable_marks(replica, bucket, request.key, cell, delta)
     deferred = deferred_by(bucket, request, actor, joined(known.seen, delta.before)) if bucket.has_stand_ins else []

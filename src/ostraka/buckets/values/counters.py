@@ -27,7 +27,8 @@ def add(write: Write, place: Place, operation: Add) -> None:
     total = write.own_total(place)
     if total is None:
         total = _removed(write.cell.below(place), place).get(actor, 0)
-        if any(entry[2] is None for entry in write.cell.entries):
+        was_cleared = actor in write.cell.context and not write.cell.entries
+        if write.has_purged or was_cleared or any(entry[2] is None for entry in write.cell.entries):
             _mark_start(write, place, total)
     write.replace_own(place, checked(write, total + operation.amount))
 

@@ -61,18 +61,19 @@ def change(
     seen: Seen | None,
     time: int,
     factor: int = 1,
+    has_purged: bool = False,
 ) -> Delta:
     """Compute the delta of an operation on the coordinator's cell, under the new dot `dot`.
 
     `seen` is what the client has seen of the key; None: it has not read the key. The cell should include it, since a
     write removes only what the coordinator has. `time` is the coordinator's hybrid clock in nanoseconds.
-    `factor` multiplies the limits of the value.
+    `factor` multiplies the limits of the value. `has_purged`: see `Write`.
 
     Raises a subclass of `NotExecuted` if the operation does not fit the type, its limits or the present value.
     """
     if isinstance(operation, Delete) and seen is None:
         raise Refused("A delete removes only what the client has read. Read the key, and send the context of the read.")
-    write = Write(cell or Cell({}), dot, seen, time, factor)
+    write = Write(cell or Cell({}), dot, seen, time, factor, has_purged)
     _change(write, (), value_type, operation)
     growth = len(write.added) - len(write.removed)
     if growth > 0 and len(write.cell.entries) + growth > factor * MAX_ENTRIES and _has_too_many_parts(write):

@@ -14,12 +14,15 @@ RESTORE_FACTOR: Final = 4
 class Write:
     """One write of a coordinator."""
 
-    def __init__(self, cell: Cell, dot: Dot, seen: Seen | None, time: int, factor: int = 1) -> None:
+    def __init__(
+        self, cell: Cell, dot: Dot, seen: Seen | None, time: int, factor: int = 1, has_purged: bool = False
+    ) -> None:
         self.cell: Final = cell  # The coordinator's state before the write.
         self.dot: Final = dot
         self.seen: Final = seen  # The versions that the client has seen; None: it has not read the key.
         self.time: Final = time  # The coordinator's hybrid clock.
         self.factor: Final = factor  # It multiplies the limits of the value.
+        self.has_purged: Final = has_purged  # True if a removed tombstone may have had writes of this actor.
         self.added: Final[dict[Place, Content]] = {}
         self.removed: Final[set[tuple[Place, Dot]]] = set()
 

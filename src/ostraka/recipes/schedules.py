@@ -17,6 +17,7 @@ from ostraka.recipes.base import MAX_DELAY
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 MIN_INTERVAL: Final = timedelta(milliseconds=1)
+_SECOND: Final = timedelta(seconds=1)
 _NAMED_EXPRESSIONS: Final = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
@@ -54,6 +55,15 @@ class Schedule(msgspec.Struct, frozen=True, omit_defaults=True):
         if self.every is not None:
             return moment - (moment - EPOCH) % self.every + self.every
         expression = _NAMED_EXPRESSIONS.get(self.cron.strip().lower(), self.cron)
+        if len(expression.split()) != 6:
+            return self._minute_after(expression, moment)
+        # The library has Debian's rules for summer time only for five fields, so the seconds are found separately.
+        seconds, minutes = expression.split(maxsplit=1)
+        first = next(CronSim(f"{seconds} * * * * *", moment.astimezone(UTC)))
+        minute = self._minute_after(minutes, first.replace(second=0) - _SECOND)
+        return max(first, next(CronSim(f"{seconds} * * * * *", minute - _SECOND)))
+
+    def _minute_after(self, expression: str, moment: datetime) -> datetime:
         # Within one zone, Python compares times by their faces, which repeat when summer time ends.
         times = (each.astimezone(UTC) for each in CronSim(expression, moment.astimezone(ZoneInfo(self.zone))))
         return next(each for each in times if each > moment)

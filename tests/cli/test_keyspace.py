@@ -218,7 +218,10 @@ def test_a_backup_of_a_keyspace_has_one_revision_and_can_be_restored(run: Run, t
     assert code == 1 and "has keys already" in shown and "nothing was written" in shown
     assert run("keyspace", "create", "closed", "--sharded", "--mirror", "--split", "m")[0] == 0
     for name in ("closed", "unused"):
-        assert run("keyspace", "restore", name, file) == (0, f"2 keys are restored to the keyspace {name}\n")
+        code, shown = run("keyspace", "restore", name, file)
+        result, _, warning = shown.partition("warning: ")
+        assert (code, result) == (0, f"2 keys are restored to the keyspace {name}\n")
+        assert warning.startswith("a snapshot has no settings") if name == "unused" else not warning
         assert json.loads(run("get", "--keyspace", name, "z", "-o", "json")[1])["kvs"][0]["mod_revision"] == revision
         assert run("put", "--keyspace", name, "open", "")[0] == 0 and run("keyspace", "restore", name, file)[0] == 1
     assert main(["snapshot", "restore", file, "--data-dir", str(tmp_path / "data"), "--bump-revision", "0"]) == 0

@@ -67,7 +67,7 @@ def restore_keyspace(client: Client, name: str, file: str | os.PathLike[str], *,
     snapshot, closed = open_backup(Path(file)), ClosedKeyspace(client, name)
     found, ttls = summary(snapshot), lease_ttls(snapshot)
     source, revision = found.hash, max(found.revision, 1)
-    if not _is_closed_for(client, closed.target, source):
+    if not _is_closed_for(client, closed.target, source, reporter):
         with another_client(client, keyspace=name) as inner:
             return _fill_open_keyspace(inner, name, snapshot, revision, reporter)
     advance = reporter.progress("wrote", found.total_key, "keys")
@@ -80,7 +80,7 @@ def restore_keyspace(client: Client, name: str, file: str | os.PathLike[str], *,
     return found.total_key
 
 
-def _is_closed_for(client: Client, target: Target, source: int) -> bool:
+def _is_closed_for(client: Client, target: Target, source: int, reporter: Reporter) -> bool:
     """True if the keyspace waits for this snapshot, or for any. A missing keyspace is created closed."""
     try:
         exists = not target.keyspace or wait_for(client, target.exists())
@@ -88,6 +88,10 @@ def _is_closed_for(client: Client, target: Target, source: int) -> bool:
         return False
     if not exists:
         client.call(f"{KEYSPACES}/Create", etcd.KeyspaceCreateRequest(name=target.keyspace, sharded=True, mirror=True))
+        reporter.warn(
+            f"a snapshot has no settings, so the keyspace {target.keyspace} gets the default replicas and groups, and "
+            "no leader zones or permissions: see `ostraka keyspace update`. `ostraka backup restore` keeps them all"
+        )
         return True
     status = target.status
     return bool(status.phase in (Phase.LOADING, Phase.FOLLOWING) and (not status.epoch or status.source == source))

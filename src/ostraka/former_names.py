@@ -6,6 +6,7 @@
 from typing import Final
 
 MODULES: Final = {
+    "ostraka.blocking": "ostraka.embed.blocking",  # Its public name, for `import ostraka.blocking`.
     "ostraka.checkers.cycles": "ostraka.checkers.search.cycles",
     "ostraka.checkers.documents": "ostraka.checkers.formats.documents",
     "ostraka.checkers.edn": "ostraka.checkers.formats.edn",

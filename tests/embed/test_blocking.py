@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -53,3 +55,21 @@ def test_a_fork_is_refused_with_the_reason(tmp_path):
         assert counter.add(1) == 1
         os.close(reader)
         os.close(writer)
+
+
+FORKING = """
+import atexit, os, sys
+from ostraka.blocking import Node
+
+with Node(shared=True, timeout=60) as node:
+    node.client().put("k", "v", timeout=60)
+    if not os.fork():
+        atexit.register(print, "fork", node.is_leader)
+        sys.exit(3)
+    print(os.waitstatus_to_exitcode(os.wait()[1]), node.is_leader)
+"""
+
+
+def test_a_fork_does_not_lead_and_ends_with_its_own_exit_code(tmp_path):
+    """As the workers of `gunicorn --preload` do."""
+    assert subprocess.check_output([sys.executable, "-c", FORKING], cwd=tmp_path, text=True) == "fork False\n3 True\n"

@@ -125,6 +125,11 @@ class Node:
         return self._client
 
     @property
+    def is_leader(self) -> bool:
+        """See `ostraka.Node.is_leader`."""
+        return self._wrapped.is_leader
+
+    @property
     def token(self) -> str:
         """See `ostraka.Node.token`."""
         return self._wrapped.token

@@ -383,7 +383,8 @@ class Node:
     @property
     def is_leader(self) -> bool:
         """True if this member considers itself the leader. Another one may have replaced it already."""
-        return self._server is not None and self._server.group.role == "leader" and not self._server.host.stopped
+        server = None if self.is_forked else self._server
+        return server is not None and server.group.role == "leader" and not server.host.stopped
 
     @property
     def is_forked(self) -> bool:

@@ -26,7 +26,7 @@ from typing import Any, Final
 from ostraka.errors import StorageError
 from ostraka.storage.index.key_index import INDEX_LOG
 from ostraka.storage.table.backing import successor
-from ostraka.storage.table.rocks_library import rocksdict
+from ostraka.storage.table.rocks_library import let_forks_exit, rocksdict
 
 PREFIX_BYTES: Final = 13
 """Length of the prefix of a group's keys: see `node.snapshots.state_location`."""
@@ -49,6 +49,7 @@ class Families:
 
         `access`: RocksDB's mode for reading a database while another process may be writing to it.
         """
+        let_forks_exit()
         names = rocksdict.Rdict.list_cf(str(path)) if (path / "CURRENT").exists() else [_COMMON]
         self._options: Final = defaultdict(lambda: history, {_COMMON: common, _INDEX_LOG_FAMILY: index_log})
         options = {name: self._options[name] for name in names}

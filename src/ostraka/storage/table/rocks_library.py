@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import ctypes
+import functools
+import os
 from typing import TYPE_CHECKING, Any
 
-__all__ = ["require_rocksdict", "rocksdict"]
+__all__ = ["let_forks_exit", "require_rocksdict", "rocksdict"]
 
 
 class _Missing:
@@ -32,3 +35,14 @@ def require_rocksdict() -> None:
             "the checkers and the simulator work without it",
             name="rocksdict",
         )
+
+
+@functools.cache
+def let_forks_exit() -> None:
+    """Let later forks of this process end without the exit handlers of its C libraries. This needs glibc.
+
+    RocksDB's handler joins its threads. A fork has none of them, so it would end with SIGSEGV. Handlers run in reverse
+    order, after Python's own shutdown, so `_exit` as the newest one skips exactly those that the fork has inherited.
+    """
+    if os.name == "posix" and hasattr(libc := ctypes.CDLL(None), "on_exit"):
+        os.register_at_fork(after_in_child=functools.partial(libc.on_exit, libc._exit, None))

@@ -2,6 +2,7 @@
 
 import asyncio
 import dataclasses
+import json
 from datetime import datetime
 from zoneinfo import ZoneInfo
 
@@ -55,6 +56,28 @@ def test_a_client_has_the_same_types_and_exceptions(tmp_path):
             museum.enter(Visit(visit.at, set()))
         with pytest.raises(TypeError):
             museum.enter(7)
+
+
+class Catalogue:
+    class Missing(LookupError):
+        def __init__(self, room):
+            super().__init__(f"there is no room {room}")
+            self.room = room
+
+    @ostraka.read
+    def fail(self, how: int):
+        raise [self.Missing(7), KeyError((1, 2)), json.JSONDecodeError("odd", "{", 0), OSError(2, "gone")][how]
+
+
+def test_a_read_raises_the_same_exception_in_each_process(tmp_path):
+    async def run():
+        async with Node(own := replicate(Catalogue), data_dir=tmp_path, timeout=60) as node:
+            remote = replicate(Catalogue, client=node.client())
+            for how in range(4):
+                here, there = await asyncio.gather(own.fail(how), remote.fail(how), return_exceptions=True)
+                assert (type(there), str(there), vars(there)) == (type(here), str(here), vars(here))
+
+    asyncio.run(run())
 
 
 def test_a_client_with_another_class_or_wrong_bytes_stops_no_member(tmp_path):

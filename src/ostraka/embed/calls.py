@@ -48,7 +48,7 @@ from ostraka.embed.envelopes import Envelope
 from ostraka.embed.methods import CommonMethods
 from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
 from ostraka.embed.relay import RESULTS_LOST, Relay
-from ostraka.embed.results import LocalResults, Results, copy_of, unfitting
+from ostraka.embed.results import LocalResults, Results, copy_of, rebuilt_error, unfitting
 from ostraka.embed.signals import is_from_signal
 from ostraka.errors import (
     NotExecuted,
@@ -517,7 +517,8 @@ def deliver(calls: list[Call], results: Results, local: dict[int, Any]) -> None:
         if promise.done():
             continue
         if position in replies.failures:
-            promise.set_exception(error_of(definition, method, replies.failures[position]))
+            exact = rebuilt_error(method, local.get(position)) if method.reads else None
+            promise.set_exception(error_of(definition, method, replies.failures[position]) if exact is None else exact)
             continue
         try:
             result = local[position] if position in local else method.decode_result(encoded)

@@ -10,7 +10,8 @@ import msgspec
 
 from ostraka.database.call_journal import CHECKPOINT, OWN_ROWS
 from ostraka.embed.definition import Definition, encode
-from ostraka.embed.fields import LostFields, Renamed, refuse_foreign_fields, refuse_renaming
+from ostraka.embed.fields import LostFields, Renamed, refuse_foreign_fields, refuse_renaming, require_whole_tuples
+from ostraka.embed.layouts import Layout
 from ostraka.embed.results import Results
 from ostraka.embed.state import Snapshot
 from ostraka.embed.witness import Witness
@@ -31,7 +32,7 @@ class Header(msgspec.Struct, array_like=True):
     checksum: int
     attributes: dict[str, list[str]]  # The attributes of a new object of each class in this code.
     results: list[tuple[int, int, Results]]
-    fields: dict[str, dict[str, list[str]]] = {}  # For each object: see `StateFormat.tagged_fields`.
+    layouts: dict[str, Layout] = {}
     methods: dict[str, list[str]] = {}
     unchanged: dict[str, list[str]] = {}  # The attributes that hold no effect of any call.
 
@@ -102,7 +103,7 @@ def _of_other_code(definition: Definition, saved: Snapshot, header: Header) -> S
     """The state with the initial values of the attributes that this code has added."""
     known = set(header.attributes.get(definition.name, ()))  # If one of these is missing, a method has deleted it.
     removed = known - set(definition.initial_attributes)
-    value = definition.restore(saved, foreign=removed)
+    value = definition.restore(saved, foreign=removed, is_exact=True)
     attributes = getattr(value, "__dict__", {})
     initial = getattr(definition.restore(definition.initial), "__dict__", {})
     added = {name: each for name, each in initial.items() if name not in known and name not in attributes}
@@ -110,9 +111,9 @@ def _of_other_code(definition: Definition, saved: Snapshot, header: Header) -> S
     if saved.version == definition.version:
         changed = attributes.keys() - set(header.unchanged.get(definition.name, ()))
         refuse_renaming(definition.name, removed & changed, added)
-        for owner, fields in definition.tagged_fields(value, saved).items():
-            before = set(header.fields.get(definition.name, {}).get(owner, ()))
-            refuse_renaming(owner, before - set(fields), set(fields) - before)
+        layout = header.layouts.get(definition.name, Layout())
+        layout.require_same_meaning(definition.layout(value, saved), definition.name, attributes.keys() - removed)
+        require_whole_tuples(attributes)
     return definition.snapshot(value)
 
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections import deque
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
+from functools import cache
 from typing import Any, Final, get_type_hints
 
 import msgspec
@@ -14,6 +16,7 @@ from ostraka.model.shapes import SCALARS, field_names, set_field
 
 _FOREIGN: Final = "_foreign_fields"  # The attribute of a record with these fields, each one encoded.
 _encode: Final = msgspec.msgpack.Encoder().encode
+_hints: Final[Callable[[Any], dict[str, Any]]] = cache(get_type_hints)
 
 
 class Renamed(ConfigurationError):
@@ -33,15 +36,56 @@ def refuse_renaming(owner: str, removed: Collection[str], added: Collection[str]
         )
 
 
-def keep_foreign_fields(encoded: msgspec.Raw, value: Any) -> None:
-    """Add the fields that decoding has skipped. Raises Renamed, or LostFields if a record has no room for them."""
+def keep_foreign_fields(encoded: msgspec.Raw, value: Any, is_exact: bool = False) -> None:
+    """Add the fields that decoding has skipped. Raises Renamed, or LostFields if a record has no room for them.
+
+    `is_exact`: also undo the changes that a `__post_init__` has made to the stored fields.
+    """
     try:
         if type(value) in SCALARS or _encode(in_order(value, True, False)) == bytes(encoded):
             return
         stored = msgspec.msgpack.decode(encoded)
     except (TypeError, msgspec.DecodeError):  # It has no plain form, such as a dict with records as keys.
         return
+    if is_exact:
+        _undo_hooks(stored, value)
     _keep(stored, value)
+
+
+def _undo_hooks(stored: Any, value: Any) -> None:
+    """Decode each field of a record with a hook again. `stored`: the plain data from which `value` was decoded."""
+    if type(stored) not in (list, dict):
+        return
+    kind = type(value)
+    if own := _fields(kind):
+        values = stored if type(stored) is dict else dict(zip(own, stored, strict=False))
+        for name, attribute in own.items():
+            if attribute and name in values:
+                if _has_hook(kind):
+                    _reset_field(value, attribute, values[name])
+                _undo_hooks(values[name], getattr(value, attribute))
+    elif isinstance(value, set | frozenset):  # Its records can't be changed, or even matched with the stored ones.
+        if any(_has_hook(type(each)) for each in _all_parts(value)) and _encode(
+            in_order(value, True, False)
+        ) != _encode(stored):
+            raise _loss("a set", ["the fields that __post_init__ sets"])
+    elif type(stored) is dict and kind is dict and value.keys() < stored.keys():  # A `TypedDict`.
+        for name, each in value.items():
+            _undo_hooks(stored[name], each)
+    else:
+        for before, after in zip(_parts(stored), _parts(value), strict=False):
+            _undo_hooks(before, after)
+
+
+def _reset_field(record: Any, name: str, stored: Any) -> None:
+    with contextlib.suppress(TypeError):  # The hook has assigned something that msgpack can't encode.
+        if _encode(in_order(getattr(record, name), True, False)) == _encode(stored):
+            return
+    set_field(record, name, msgspec.msgpack.decode(_encode(stored), type=_hints(type(record)).get(name, Any)))
+
+
+def _has_hook(kind: type) -> bool:
+    return hasattr(kind, "__post_init__") or hasattr(kind, "__attrs_post_init__")
 
 
 def _keep(stored: Any, value: Any) -> None:
@@ -94,6 +138,16 @@ def refuse_foreign_fields(attributes: dict[str, Any]) -> None:
             raise _loss(type(part).__name__, foreign)
 
 
+def require_whole_tuples(attributes: dict[str, Any]) -> None:
+    """Raise LostFields or ConfigurationError if a named tuple has more or fewer items than fields."""
+    for part in _all_parts(attributes):
+        if isinstance(part, tuple) and (fields := getattr(part, "_fields", None)) is not None:
+            if len(part) > len(fields):
+                raise _loss(type(part).__name__, ["its last fields"])
+            if len(part) < len(fields):
+                raise ConfigurationError(f"the new field {type(part).__name__}.{fields[len(part)]} needs a default")
+
+
 def restore_own_fields(value: Any) -> None:
     """Give each record the values that it has kept for this code."""
     for part in _all_parts(value):
@@ -108,12 +162,14 @@ def _all_parts(value: Any) -> Iterator[Any]:
             visited.add(id(part))
             yield part
             pending += _parts(part)
+            if isinstance(part, dict):
+                pending += part.keys()
 
 
 def _restore(value: Any) -> None:
     if foreign := getattr(value, "__dict__", {}).get(_FOREIGN):
         for name in foreign.keys() & set(field_names(type(value)) or ()):
-            set_field(value, name, msgspec.msgpack.decode(foreign.pop(name), type=get_type_hints(type(value))[name]))
+            set_field(value, name, msgspec.msgpack.decode(foreign.pop(name), type=_hints(type(value))[name]))
         if not foreign:
             del vars(value)[_FOREIGN]
 

@@ -458,6 +458,7 @@ class ReplicatedObjects:
                 if is_from_signal(error):
                     raise
                 replies.failures[position] = failure_of(error)
+                results.add_error(position, method, error)
             else:
                 if not self.has_plain_calls:
                     results.add(position, method, result, encoded)
@@ -643,10 +644,8 @@ class ReplicatedObjects:
 
     def _checkpoint_of(self, snapshots: dict[str, Snapshot]) -> Checkpoint:
         attributes = {each.name: each.initial_attributes for each in self._definitions}
-        fields = {
-            name: each.definition.tagged_fields(each.value, snapshots[name]) for name, each in self.objects.items()
-        }
-        header = Header(self.code, self.checksum, attributes, self.kept.newest(), fields)
+        layouts = {name: each.definition.layout(each.value, snapshots[name]) for name, each in self.objects.items()}
+        header = Header(self.code, self.checksum, attributes, self.kept.newest(), layouts)
         for each in self._definitions:
             header.methods[each.name] = list(each.methods)
             header.unchanged[each.name] = each.unchanged_attributes(snapshots[each.name])

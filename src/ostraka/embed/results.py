@@ -8,15 +8,17 @@ get `Results`, in which such values have the names of their types.
 from __future__ import annotations
 
 import copy
+import sys
 from collections import OrderedDict
 from collections.abc import Iterable
 from contextlib import suppress
+from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
 
 from ostraka.database.sessions import MAX_REPLIES
-from ostraka.embed.definition import Method, is_declared
+from ostraka.embed.definition import Method, fits_future, is_declared
 from ostraka.embed.signals import is_from_signal
 from ostraka.model.differences import differences, is_plainly_same, with_part
 from ostraka.model.tagged import encode_tagged
@@ -83,7 +85,7 @@ class Results(msgspec.Struct, array_like=True, gc=False):
     """The results of a request, also for a caller whose process has not executed it."""
 
     replies: bytes = b""
-    tagged: dict[int, bytes] = {}  # The results that msgpack would change, by the positions of their calls.
+    tagged: dict[int, bytes] = {}  # By the call's position: a result that msgpack would change, or a read's error.
 
     def add(self, position: int, method: Method, result: Any, encoded: Any) -> None:
         """See `LocalResults.add`. Without an exact copy, the caller decodes the reply by its annotation."""
@@ -95,8 +97,29 @@ class Results(msgspec.Struct, array_like=True, gc=False):
             if isinstance(error, MemoryError) or is_from_signal(error):
                 raise
 
+    def add_error(self, position: int, method: Method, error: BaseException) -> None:
+        """Add the exception of a read, so that each process gets what the member's own process gets."""
+        kind = type(error)
+        module = "" if kind.__module__ == method.module else kind.__module__
+        with suppress(TypeError, ValueError):  # It holds more than data.
+            self.tagged[position] = encode_tagged((module, kind.__qualname__, error.args, vars(error)), method.module)
+
     def size(self) -> int:
         return RESULTS_OVERHEAD_BYTES + len(self.replies) + sum(map(len, self.tagged.values()))
+
+
+def rebuilt_error(method: Method, parts: Any) -> Exception | None:
+    """The exception from `Results.add_error`. None: there is none, or this program has not loaded its class."""
+    with suppress(Exception):
+        module, name, arguments, attributes = parts
+        kind = attrgetter(name)(sys.modules[module or method.module])
+        if fits_future(kind):
+            # The parameters of a user's `__init__` need not be the exception's `args`.
+            error: Exception = kind(*arguments) if module == "builtins" else kind.__new__(kind)
+            error.args = arguments
+            vars(error).update(attributes)
+            return error
+    return None
 
 
 decode_results: Final = msgspec.msgpack.Decoder(Results).decode

@@ -15,14 +15,16 @@ from typing import Any, Final, Union, get_args, get_origin, get_type_hints
 import msgspec
 
 from ostraka.embed.fields import keep_foreign_fields, restore_own_fields
+from ostraka.embed.layouts import Layout, declared_parts
 from ostraka.embed.order import declares_set, in_order
 from ostraka.errors import ConfigurationError, NewerFormat
-from ostraka.model.shapes import SCALARS, Shape, field_names
+from ostraka.model.shapes import SCALARS, Shape
 from ostraka.model.tagged import decode_tagged, encode_tagged, split_tagged
 
 _TAGGED: Final = ""  # The key of the tagged attributes. They are encoded together, because they may share parts.
 _PLAIN: Final = SCALARS | {list, dict}
 _encode: Final = msgspec.msgpack.Encoder().encode
+_EMPTY: Final = (_encode(None), _encode([]), _encode({}))  # These hold nothing that other code could misread.
 _decode_attributes: Final = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 
 
@@ -56,9 +58,11 @@ class StateFormat:
         self._with_sets: Final = {name for name, hint in hints.items() if declares_set(hint)}
         self._unchanged_types: Final = {name: _unchanged_by(hint) for name, hint in hints.items()}
         self._decoders: Final[dict[str, msgspec.msgpack.Decoder[Any]]] = {}
+        self._declared: Final[dict[str, list[Any]]] = {}
         for name, hint in hints.items():
             with contextlib.suppress(TypeError):  # msgspec does not support this type, so the attribute will be tagged.
                 self._decoders[name] = msgspec.msgpack.Decoder(hint)
+                self._declared[name] = declared_parts(hint)
         self.initial: Final = self.snapshot(instance)
 
     def snapshot(
@@ -96,10 +100,11 @@ class StateFormat:
             stored[_TAGGED] = self._tagged(tagged)
         return Snapshot(self.version, msgspec.Raw(_encode(stored)))
 
-    def restore(self, snapshot: Snapshot, foreign: Collection[str] | None = None) -> Any:
+    def restore(self, snapshot: Snapshot, foreign: Collection[str] | None = None, is_exact: bool = False) -> Any:
         """Create an object with this state. Raises NewerFormat if a newer version of the class has written it.
 
         `foreign`: if another code has written it, the attributes that only that code has.
+        `is_exact`: that code had exactly these values, so a `__post_init__` of this code must not change them.
         """
         if snapshot.version > self.version:
             raise NewerFormat(
@@ -121,7 +126,7 @@ class StateFormat:
         else:
             attributes = {name: self._typed(name, self._decode, value) for name, value in stored.items()} | tagged
             for name in () if foreign is None else stored.keys() & self._decoders.keys():
-                keep_foreign_fields(stored[name], attributes[name])
+                keep_foreign_fields(stored[name], attributes[name], is_exact)
         instance = self.cls.__new__(self.cls)
         for name, value in self._defaults.items():
             if name not in attributes or hasattr(instance, "__setstate__"):
@@ -168,14 +173,14 @@ class StateFormat:
         stored, initial = _decode_attributes(snapshot.state), _decode_attributes(self.initial.state)
         return [name for name, value in initial.items() if name != _TAGGED and stored.get(name) == value]
 
-    def tagged_fields(self, instance: Any, snapshot: Snapshot) -> dict[str, list[str]]:
-        """The fields of each class in the tagged attributes, whose encoding can't tell fields from other attributes."""
+    def layout(self, instance: Any, snapshot: Snapshot) -> Layout:
+        """The layout by which this code reads the snapshot of an object."""
         stored = _decode_attributes(snapshot.state)
-        if _TAGGED not in stored:
-            return {}
-        shapes = [Shape(value) for name, value in self._attributes(instance).items() if name not in stored]
-        kinds = {kind for shape in shapes for level in shape.types for kind in level}
-        return dict(sorted((kind.__qualname__, list(names)) for kind in kinds if (names := field_names(kind))))
+        filled = {name for name, value in stored.items() if len(value) > 1 or bytes(value) not in _EMPTY}
+        declared = {name: parts for name, parts in self._declared.items() if name in filled}
+        attributes = self._attributes(instance) if _TAGGED in stored else {}
+        shapes = [Shape(value) for name, value in attributes.items() if name not in stored]
+        return Layout.of(declared, {kind for shape in shapes for level in shape.types for kind in level})
 
     def _is_default(self, name: str, value: Any, shape: Shape) -> bool:
         """True if an attribute need not be stored. So a constant follows the program, when that changes."""

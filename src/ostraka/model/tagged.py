@@ -196,7 +196,7 @@ def _own_value(kind: Any, parts: list[Any]) -> Any:
     if issubclass(kind, Enum):
         return kind(*parts)
     if issubclass(kind, tuple):
-        return tuple.__new__(kind, parts)
+        return tuple.__new__(kind, parts + _added_defaults(kind, len(parts)))
     attributes = _paired(parts)
     if issubclass(kind, msgspec.Struct):
         record = kind(**{name: attributes[name] for name in kind.__struct_fields__ if name in attributes})
@@ -211,3 +211,9 @@ def _own_value(kind: Any, parts: list[Any]) -> Any:
     for name, value in attributes.items():
         set_field(record, name, value)
     return record
+
+
+def _added_defaults(kind: Any, stored: int) -> list[Any]:
+    """The values of the fields that a later version of a named tuple has added; none unless all have a default."""
+    added, defaults = kind._fields[stored:], getattr(kind, "_field_defaults", {})
+    return [defaults[name] for name in added] if all(name in defaults for name in added) else []

@@ -173,3 +173,14 @@ def test_the_data_and_results_of_a_saga_follow_the_option(member, values, kind):
     with Client(member) as client:
         seen.append(saga.run(client, "1", given)["look"])
     assert [getattr(each, name) for each in seen] == [7 if values == "exact" else 10] * 2
+
+
+@pytest.mark.parametrize(
+    ("kind", "given", "hook"),
+    [(list[int], [2, 1], sorted), (str, "Ann", str.lower), (dict[str, int], {"a": 1}, lambda _: {})],
+)
+def test_the_validator_of_a_root_model_leaves_an_exact_value_alone(kind, given, hook):
+    root = pydantic.RootModel[Annotated[kind, pydantic.AfterValidator(hook)]]
+    codec = ExactCodec(pydantic.create_model("Row", x=(root, ...)))
+    row = codec.decode(json.dumps({"x": given}).encode())
+    assert row.x.root == codec.decode(codec.encode(row)).x.root == given

@@ -16,6 +16,7 @@ from ostraka.client.typed_json.codec import Codec
 from ostraka.client.typed_json.corrections import without_corrections
 from ostraka.client.typed_json.losses import changes, is_loss
 from ostraka.client.typed_json.nodes import Node, node_of
+from ostraka.model.declarations import fields_of
 from ostraka.model.differences import is_same_data, with_part
 from ostraka.model.shapes import set_field
 
@@ -44,19 +45,21 @@ class ExactCodec(Codec):
         for record in _outer_records(Node(stored.value, without_corrections(stored.json))):
             own = node_of(record.value).json
             for name, part in record.parts.items():
-                if plain.encode(own.get(part.slot)) != plain.encode(part.json):
+                present = own if record.is_root_model else own.get(part.slot)
+                if plain.encode(present) != plain.encode(part.json):
                     self._restore(record, str(name), part)
         return stored.value, False
 
     def _restore(self, record: Node, name: str, part: Node) -> None:
-        set_field(record.value, name, self._unvalidated(part, record.fields[name].types))
+        declared = fields_of(type(record.value)) or {}
+        set_field(record.value, name, self._unvalidated(part, declared[name].types))
         if not _agrees(node_of(record.value).parts[name], part.json):
             # A serializer has written this form, so only the class can parse it.
             set_field(record.value, name, part.value)
 
 
 def _outer_records(node: Node) -> Iterator[Node]:
-    if node.fields:
+    if node.fields or node.is_root_model:
         yield node
     else:
         for part in node.parts.values():
@@ -67,6 +70,8 @@ def _agrees(own: Node, stored: Any) -> bool:
     """True if a value has this JSON, except for the order of sets, and fields that only one side has."""
     if own.json == stored:
         return True
+    if own.is_root_model:
+        return _agrees(own.parts["root"], stored)
     if isinstance(own.value, set | frozenset) and isinstance(stored, list):
         return sorted(map(plain.encode, own.json)) == sorted(map(plain.encode, stored))
     if own.is_scalar or type(own.json) is not type(stored):

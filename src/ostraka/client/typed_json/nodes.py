@@ -25,7 +25,7 @@ class Node:
     @property
     def fields(self) -> dict[str, DeclaredField]:
         """The declared fields, if this is a record that is stored as a JSON object."""
-        return (fields_of(type(self.value)) or {}) if isinstance(self.json, dict) and not self._is_root_model else {}
+        return (fields_of(type(self.value)) or {}) if isinstance(self.json, dict) and not self.is_root_model else {}
 
     @property
     def is_scalar(self) -> bool:
@@ -33,13 +33,13 @@ class Node:
         return not isinstance(self.json, dict | list)
 
     @property
-    def _is_root_model(self) -> bool:
+    def is_root_model(self) -> bool:
         return getattr(self.value, "__pydantic_root_model__", False)
 
     @property
     def parts(self) -> dict[str | int, Node]:
         """The direct parts that both the value and the JSON have, by their steps."""
-        if self._parts is None and self._is_root_model:
+        if self._parts is None and self.is_root_model:
             self._parts = {"root": Node(self.value.root, self.json)}
         elif self._parts is None:
             self._parts = {step: Node(part, self.json[slot], slot) for step, part, slot in self._slots()}
@@ -75,7 +75,7 @@ class Node:
         if self.fields:
             yield path, self
         items = self.json.values() if isinstance(self.json, dict) else self.json if isinstance(self.json, list) else ()
-        if self._is_root_model or not {dict, list}.isdisjoint(map(type, items)):
+        if self.is_root_model or not {dict, list}.isdisjoint(map(type, items)):
             for step, part in self.parts.items():
                 yield from part.records((*path, step))
 

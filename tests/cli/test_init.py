@@ -126,6 +126,37 @@ def test_a_moved_node_has_its_new_address_everywhere():
     assert main(["init", "--move", "admin", "--to", "db4"]) == 2
 
 
+def test_a_move_reaches_the_folders_of_other_nodes_and_of_users(capsys):
+    files = {"shop/client.yaml": "endpoints: {}", "d1/ostraka.yaml": "join: [{}]", "broken/client.yaml": "["}
+    for name, text in files.items():
+        Path("cluster", name).parent.mkdir()
+        Path("cluster", name).write_text(text.format("https://db1.example:2479"))
+    assert main(["init", "--move", "n3", "--to", "db4"]) == 0
+    assert len({configure([f"--config-file={path}"], {})[0].cluster_id for path in contents("n?/ostraka.yaml")}) == 1
+    assert all(Path("cluster", name).read_text() == text.format("https://db4:2479") for name, text in files.items())
+    printed = capsys.readouterr()
+    assert "n2/ostraka.yaml cluster/shop/client.yaml" in printed.out and "broken/client.yaml yourself" in printed.err
+
+
+@pytest.mark.parametrize("target", ["db1.example:2379", "DB1.example:2380", "db1.example:2378", "localhost:4000"])
+def test_a_move_to_the_ports_of_another_node_warns_and_can_be_taken_back(target, capsys):
+    before = contents("n[12]/ostraka.yaml")
+    assert main(["init", "--move", "n3", "--to", target]) == 0 and "too close" in capsys.readouterr().err
+    assert main(["init", "--move", "n3", "--to", "db1.example:2479"]) == 0 and not capsys.readouterr().err
+    assert contents("n[12]/ostraka.yaml") == before
+
+
+@pytest.mark.parametrize("place", ["backups", "/backups", "${config-dir}/b", "s3://bucket/b"])
+def test_backups_that_depend_on_the_working_directory_cause_a_warning(place, capsys):
+    assert main(["init", "db1", "--dir=other", f"--backup-dir={place}"]) == 0
+    assert ("is relative" in capsys.readouterr().err) == (place == "backups")
+
+
+def test_a_user_with_a_folder_is_not_added_again(capsys):
+    shutil.copytree("cluster/admin", "cluster/shop")
+    assert main(["init", "--add-user=shop", "--prefix=/"]) == 2 and "rename that folder" in capsys.readouterr().err
+
+
 EDITED = """# Rack 7, für Zürich: https://10.0.0.1:2379
 advertise-client-urls: {}
 "listen-client-urls" : https://HOST:2379,http://127.0.0.1:2381  # For probes.

@@ -6,7 +6,7 @@ import argparse
 import os
 import re
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from itertools import count
 from pathlib import Path
 from typing import Any, Final
@@ -19,10 +19,12 @@ from ostraka.cli.init.folders import (
     ADMIN,
     CLIENT_FILE,
     JOIN_DAYS,
+    MEMBERS_FILE,
     NODE_FILE,
     Address,
     Issuer,
     require_new,
+    taken_ports,
     write_file,
     write_folder,
 )
@@ -179,7 +181,8 @@ def _new_issuer(options: argparse.Namespace, backups: str) -> Issuer:
     require_new(options.dir)
     if options.dir.resolve() == Path.cwd():
         raise ConfigurationError("--dir is the working directory: name a new folder")
-    s3_place(options.backup_dir or ".", "--backup-dir")  # No member would start with an invalid URL.
+    if backups:
+        _check_backup_dir(backups)
     earlier = None
     if options.authority:
         earlier = users.with_revocations_of_its_cluster(Issuer.read(options.authority, options.days), options.authority)
@@ -187,11 +190,21 @@ def _new_issuer(options: argparse.Namespace, backups: str) -> Issuer:
     return Issuer.create(backups, options.days, service, earlier)
 
 
+def _check_backup_dir(text: str) -> None:
+    s3_place(text, "--backup-dir")  # No member would start with an invalid URL.
+    if "://" not in text and not text.startswith(("/", CONFIG_DIR)):
+        print(
+            f"warning: --backup-dir {text} is relative, so a member that starts in another working directory finds no "
+            f"backup to restore: write an absolute path into each {NODE_FILE}, and into {ADMIN}/{MEMBERS_FILE}",
+            file=sys.stderr,
+        )
+
+
 def _create(options: argparse.Namespace) -> None:
     issuer = _new_issuer(options, options.backup_dir or f"{CONFIG_DIR}/backups")
     members: dict[str, Address] = {}
     for number, (host, given) in enumerate(options.hosts, 1):
-        taken = _taken_ports(host, members.values())
+        taken = taken_ports(host, members.values())
         port = given or next(each for each in count(CLIENT_PORT, PORT_STEP) if each not in taken)
         if port in taken:
             raise ConfigurationError(f"{host}:{port} is too close to another member: each needs PORT and PORT + 1")
@@ -254,19 +267,12 @@ def _renew(options: argparse.Namespace, issuer: Issuer) -> None:
     print("Copy the *.crt files of each folder to its machine. Nodes need no restart; applications do.")
 
 
-def _taken_ports(host: str, others: Iterable[tuple[str, int]]) -> set[int]:
-    """The client ports that a new node on `host` can't have beside the nodes at these addresses."""
-    local = ("127.0.0.1", "::1")
-    names = (host, *local) if host == "localhost" else (host, "localhost") if host in local else (host,)
-    return {port + step for name, port in others if name in names for step in (-1, 0, 1)}
-
-
 def _unused_address(given: Address, nodes: Sequence[Any]) -> Address:
     """The address with its port. Raises ConfigurationError if a member or a running data node has one of its ports."""
     address = Address(given.host, given.port or CLIENT_PORT)
     for node in nodes:
         is_replaceable = not node.member and node.state in ("dead", "silent")
-        if not is_replaceable and address.port in _taken_ports(address.host, map(endpoint, node.client_urls)):
+        if not is_replaceable and address.port in taken_ports(address.host, map(endpoint, node.client_urls)):
             raise ConfigurationError(
                 f"{address.client_url} is too close to the node {node.name}, since each needs PORT and PORT + 1: "
                 "give another HOST:PORT, or see docs/operate/init.md to replace a lost member"

@@ -45,6 +45,13 @@ class Address(NamedTuple):
         return Address(self.host, self.port + 1).client_url
 
 
+def taken_ports(host: str, others: Iterable[tuple[str, int]]) -> set[int]:
+    """The client ports that a new node on `host` can't have beside the nodes at these addresses."""
+    local = ("127.0.0.1", "::1")
+    names = (host, *local) if host == "localhost" else (host, "localhost") if host in local else (host,)
+    return {port + step for name, port in others if name in names for step in (-1, 0, 1)}
+
+
 class Issuer(NamedTuple):
     """Makes the files of one cluster. Peers have their own CA, so that no client can pose as a node."""
 

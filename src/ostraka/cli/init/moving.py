@@ -1,12 +1,13 @@
-"""`ostraka init --move`: a node's new address in its settings, its certificates and the administrator's endpoints."""
+"""`ostraka init --move`: a node's new address in its settings, its certificates and all other folders."""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from ostraka.cli.init.folders import ADMIN, CLIENT_FILE, NODE_FILE, Address, Issuer, write_file
+from ostraka.cli.init.folders import ADMIN, CLIENT_FILE, NODE_FILE, Address, Issuer, taken_ports, write_file
 from ostraka.cli.init.settings_file import SettingsFile
 from ostraka.cli.printing import shell_word
 from ostraka.errors import ConfigurationError
@@ -25,16 +26,20 @@ def move(issuer: Issuer, directory: Path, name: str, given: Address) -> None:
     folder = directory / name
     if not (folder / NODE_FILE).is_file():
         raise ConfigurationError(f"{folder} has no {NODE_FILE}: give a node's name, as n2")
-    node, admin = SettingsFile(folder / NODE_FILE), SettingsFile(directory / ADMIN / CLIENT_FILE)
+    node, others = SettingsFile(folder / NODE_FILE), _other_files(folder)
     old_peer = _main_address(node, PEER_URLS)
     old = _main_address(node, CLIENT_URLS, old_peer.host)
     new = Address(given.host, given.port or old.port)
+    _warn_if_taken(new, others)
     changes = _changes(node, CLIENT_URLS, "listen-client-urls", old, new)
     changes |= _changes(node, PEER_URLS, "listen-peer-urls", old_peer, Address(new.host, new.port + 1))
-    changes["initial-cluster"] = _references(node.items("initial-cluster"), changes[PEER_URLS])
+    member = ",".join(node.items("name")) or name
+    changes["initial-cluster"] = _references(_entries(node, member), changes[PEER_URLS])
     files = issuer.certificates_with(folder, new.host) | {NODE_FILE: node.edited(changes)}
+    referring = _with_references(others, member, changes[CLIENT_URLS], changes[PEER_URLS])
     # The node's settings are written last: a repeated command reads the old address from them.
-    write_file(admin.path, admin.edited({"endpoints": _references(admin.items("endpoints"), changes[CLIENT_URLS])}))
+    for path, content in referring.items():
+        write_file(path, content)
     for file, content in files.items():
         write_file(folder / file, content)
     for setting in (CLIENT_URLS, "listen-client-urls", PEER_URLS, "listen-peer-urls", *_OTHER_URLS):
@@ -45,6 +50,54 @@ def move(issuer: Issuer, directory: Path, name: str, given: Address) -> None:
     print(f"  ostraka node update {name} --peer-urls {shell_word(peer_urls)}")
     print(f"Then stop {name}, and move its folder and data to {new.host}. Copy these files into it, and start it:")
     print(f"  {' '.join(shell_word(str(folder / file)) for file in files)}")
+    if copies := [shell_word(str(path)) for path in referring if path.parent.name != ADMIN]:
+        print("These files name the new address, too. Copy them to their machines; nodes need no restart:")
+        print(f"  {' '.join(copies)}")
+
+
+def _other_files(folder: Path) -> list[SettingsFile]:
+    """The settings of the administrator, and of the nodes and users beside this node's folder."""
+    directory = folder.parent
+    found = [SettingsFile(directory / ADMIN / CLIENT_FILE)]
+    for path in sorted([*directory.glob(f"[!.]*/{NODE_FILE}"), *directory.glob(f"[!.]*/{CLIENT_FILE}")]):
+        if path.parent.name not in (ADMIN, folder.name):
+            try:
+                found.append(SettingsFile(path))
+            except (ConfigurationError, OSError) as error:  # It may belong to another user.
+                print(f"warning: change the address of {folder.name} in {path} yourself: {error}", file=sys.stderr)
+    return found
+
+
+def _warn_if_taken(new: Address, others: Sequence[SettingsFile]) -> None:
+    """Another folder with these ports is no error, since its node may be gone."""
+    for file in others:
+        if new.port in taken_ports(new.host, _addresses(file.items(CLIENT_URLS)).values()):
+            print(
+                f"warning: {new.client_url} is too close to the node of {file.path}, since each needs PORT and PORT + "
+                "1: unless that node is gone, repeat this with another HOST:PORT, and check the clients' endpoints",
+                file=sys.stderr,
+            )
+
+
+def _with_references(
+    files: Sequence[SettingsFile], member: str, clients: Replacements, peers: Replacements
+) -> dict[Path, bytes]:
+    """New contents for the files that name the moved URLs.
+
+    Members with data ignore `initial-cluster`. But after the loss of all disks, they need equal lists to start again.
+    """
+    contents = {}
+    for file in files:
+        changes = {setting: _references(file.items(setting), clients) for setting in ("endpoints", "join")}
+        changes["initial-cluster"] = _references(_entries(file, member), peers)
+        if any(changes.values()):
+            contents[file.path] = file.edited(changes)
+    return contents
+
+
+def _entries(file: SettingsFile, member: str) -> list[str]:
+    """A member's items in `initial-cluster`. Another member may have had the same URL."""
+    return [each for each in file.items("initial-cluster") if each.partition("=")[0].strip() == member]
 
 
 def _address(url: str) -> Address | None:

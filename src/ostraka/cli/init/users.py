@@ -32,6 +32,11 @@ _NOT_UPGRADED: Final = "the cluster refuses revoked keys only when all its nodes
 def add(issuer: Issuer, directory: Path, name: str, prefixes: Sequence[str], keyspace: str) -> None:
     """Write a user's folder. With prefixes, also add the user to the cluster."""
     folder = directory / name
+    if _has_folder(directory, name):
+        raise ConfigurationError(
+            f"{folder} has a key of {name}, and keys are never overwritten: to add this user again, first rename that "
+            "folder; for a new key, use --rotate-key; nothing was done"
+        )
     require_new(folder)
     with connect(directory) as client:
         if prefixes:

@@ -108,6 +108,18 @@ def test_data_is_where_the_user_put_it_unless_an_earlier_image_has_overridden_th
     assert configure([], variables)[0].data_dir == own
 
 
+@pytest.mark.parametrize("source", ["ETCD_DATA_DIR", "OSTRAKA_DATA_DIR"])
+def test_a_node_does_not_start_empty_above_the_data_of_a_remounted_volume(source: str, tmp_path: Path) -> None:
+    variables = image_variables() | {"OSTRAKA_DEFAULT_DATA_DIR": str(tmp_path / "data/member"), source: str(tmp_path)}
+    (nested := tmp_path / "member").mkdir()
+    (nested / "identity").touch()
+    with pytest.raises(ConfigurationError, match="has no data, but"):
+        configure([], variables)
+    assert configure([], variables | {"OSTRAKA_DATA_DIR": str(nested)})[0].data_dir == nested
+    (tmp_path / "identity").touch()
+    assert configure([], variables)[0].data_dir == tmp_path
+
+
 def test_the_data_of_an_earlier_image_is_found_and_moved_as_the_doctor_says(tmp_path: Path) -> None:
     own, default, log = tmp_path / "own", tmp_path / "default", tmp_path / "log"
     variables = image_variables() | {"OSTRAKA_DEFAULT_DATA_DIR": str(default), "ETCD_DATA_DIR": str(own)}

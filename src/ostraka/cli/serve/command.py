@@ -59,7 +59,7 @@ def run(arguments: Sequence[str]) -> int:
         if question:
             print(usage() if question == "help" else _versions())
             return 0
-        config = _with_earlier_data(build(settings, warnings), settings, os.environ)
+        config = _in_image(build(settings, warnings), settings, os.environ)
         logs.start(config.log_level, config.log_format, config.log_outputs)
     except ConfigurationError as error:
         print(f"ostraka serve: {error}", file=sys.stderr)
@@ -89,15 +89,32 @@ def configure(arguments: Sequence[str], environment: Mapping[str, str]) -> tuple
     """The configuration from these flags and environment variables, and the warnings. Raises ConfigurationError."""
     warnings: list[str] = []
     settings, _ = read_settings(arguments, environment, warnings)
-    return _with_earlier_data(build(settings, warnings), settings, environment), warnings
+    return _in_image(build(settings, warnings), settings, environment), warnings
 
 
-def _with_earlier_data(
-    config: ServerConfig, settings: Mapping[str, Setting], environment: Mapping[str, str]
-) -> ServerConfig:
+def _in_image(config: ServerConfig, settings: Mapping[str, Setting], environment: Mapping[str, str]) -> ServerConfig:
+    """In the image, find data that is not in the configured directory. Raises ConfigurationError."""
+    if default := environment.get(f"{DEFAULT_PREFIX}DATA_DIR"):
+        config = _with_earlier_data(config, settings, default)
+        _refuse_nested_data(config, config.data_dir / Path(default).name)
+    return config
+
+
+def _refuse_nested_data(config: ServerConfig, nested: Path) -> None:
+    """Don't start empty if the image's volume was mounted at the data directory, or its folder was moved there."""
+    from ostraka.server.process.bootstrap import is_new
+
+    with suppress(OSError):  # The server reports an unreadable directory, with advice.
+        if is_new(config) and not is_new(msgspec.structs.replace(config, data_dir=nested)):
+            raise ConfigurationError(
+                f"{config.data_dir} has no data, but {nested} has: name that directory in --data-dir or "
+                "OSTRAKA_DATA_DIR, or rename it to start without data; nothing was changed"
+            )
+
+
+def _with_earlier_data(config: ServerConfig, settings: Mapping[str, Setting], default: str) -> ServerConfig:
     """Keep using the image's data directory if it has the data. Up to 0.5.0, it outranked a file and ETCD_DATA_DIR."""
-    default = environment.get(f"{DEFAULT_PREFIX}DATA_DIR")
-    if not default or settings["data-dir"].source in ("--data-dir", "OSTRAKA_DATA_DIR"):
+    if settings["data-dir"].source in ("--data-dir", "OSTRAKA_DATA_DIR"):
         return config
     from ostraka.server.process.bootstrap import is_new  # Wrong settings are reported without loading the server.
 

@@ -393,6 +393,18 @@ async def test_permanent_errors_end_a_watch() -> None:
             await client.watch("k").__aenter__()
 
 
+async def test_a_watch_that_stays_refused_logs_the_reason_once(caplog) -> None:
+    async with Watched() as server, AsyncClient([server.endpoint]) as client, client.watch("k") as changes:
+        reading = asyncio.create_task(anext(changes))
+        server.refusal = (Status.UNAVAILABLE, "this key was revoked")
+        await server.hang_up()
+        await asyncio.sleep(2)
+        assert not caplog.text
+        await asyncio.sleep(15)
+        assert caplog.text.count("this key was revoked") == 1 and not reading.done()
+        reading.cancel()
+
+
 async def test_events_from_another_cluster_are_refused() -> None:
     async with Watched(1) as one, AsyncClient([one.endpoint]) as client, client.watch("k") as changes:
         one.cluster = 2

@@ -12,6 +12,7 @@ Evidence: tests/client/test_watch.py.
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
 from collections import deque
 from collections.abc import Generator
@@ -47,6 +48,8 @@ MAX_BUFFERED_BYTES: Final = 1 << 20
 """Maximum size of the unread events of a watch, in bytes. Above it, the client stops reading from the stream."""
 FIRST_RETRY_PAUSE: Final = 0.02  # Seconds before the first retry.
 MAX_RETRY_PAUSE: Final = 1.0  # Maximum seconds before a retry.
+
+log = logging.getLogger("ostraka.client")
 
 
 class EventKind(IntEnum):
@@ -255,6 +258,7 @@ class AsyncWatch(Generic[Item]):
         loop = self._calls.loop
         deadline = None if timeout is None else loop.time() + timeout
         pause = FIRST_RETRY_PAUSE
+        warn_at = loop.time() + self._calls.timeout
         while not self._closed:
             try:
                 await self._create(deadline)
@@ -263,6 +267,9 @@ class AsyncWatch(Generic[Item]):
                     raise explain(error, self._calls.login, WATCH, self._request) from None
                 if deadline is not None and (isinstance(error, Unavailable) or loop.time() + pause >= deadline):
                     raise
+                if loop.time() >= warn_at:  # Otherwise a revoked key would look like a range without changes.
+                    warn_at = float("inf")
+                    log.warning("the watch of %r gets no events, and keeps retrying: %s", self._request.key, error)
             else:
                 self._begun = True
                 self._tokens.accepted()

@@ -101,7 +101,7 @@ def test_a_missing_quorum_is_reported(start: Start, capsys: pytest.CaptureFixtur
     until(are_named, "each member has said its name", cluster)
     for node in cluster.nodes[1:]:
         node.kill()
-    texts = f"only 1 of {count} voting members answer", "are needed, so there is no quorum", "\nn2, n3"
+    texts = f"only 1 of {count} voting members answer", "are needed, so there is no quorum", "\nn2, n3", "recover`"
 
     def is_reported() -> bool:
         code, shown = said(capsys, first)

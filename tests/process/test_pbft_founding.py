@@ -158,6 +158,7 @@ def check_maintenance(consortium):
         assert "Finished defragmenting" in etcdctl(endpoint, "defrag")
         etcdctl(endpoint, "endpoint", "health")
         assert endpoint in etcdctl(endpoint, "endpoint", "status", "--write-out=table")
+        assert "this is a gateway" in consortium.ann.run(f"ostraka doctor --endpoints {endpoint}").stdout
     with consortium.gateway_of(consortium.bob) as endpoint, Client([endpoint], timeout=DURING_FAULTS) as client:
         assert len(client.members()) == 4
         with pytest.raises(PermissionDenied):

@@ -57,6 +57,7 @@ MAX_NAMED_LINKS: Final = 8
 SETTLING_TIME: Final = 3  # Seconds that an election may take, or for which two nodes' reports may disagree.
 
 _FOR_NO_LEADER: Final = "start the missing members, and check that the members reach one another at their peer URLs"
+_FOR_LOST_QUORUM: Final = "if their data is lost, keep that of the others, and continue with `ostraka recover`"
 _FOR_PARTITION: Final = "check the firewalls, routes and certificates between their peer URLs"
 _FOR_DISK: Final = "check its disk; if that is broken, stop the node, and replace it"
 _CONDITIONS: Final = {
@@ -132,6 +133,8 @@ def _leader(nodes: Sequence[NodeStatus], running: Sequence[NodeStatus]) -> Itera
     voters, left = sum(each.votes for each in nodes), [each for each in running if each.votes]
     advice = _FOR_PARTITION if len(left) == voters else _FOR_NO_LEADER
     if reason := _why_writes_wait(voters, left):
+        if len(left) < _quorum(voters, left):  # Then no member can be removed or added.
+            advice = f"{advice}; {_FOR_LOST_QUORUM}"
         yield Finding("leader", f"writes wait: {reason}", advice, outage=True)
     elif alone := tuple([each.name or each.id for each in running if each.is_member and _lacks_leader(each)]):
         yield Finding("leader", "it knows no leader, so clients must use other members", advice, where=alone)
@@ -141,10 +144,18 @@ def _lacks_leader(node: NodeStatus) -> bool:
     return node.health is not None and not (node.health.has_leader or node.health.had_leader)
 
 
-def _why_writes_wait(voters: int, left: Sequence[NodeStatus]) -> str:
+def _tolerated_faults(voters: int, left: Sequence[NodeStatus]) -> int:
     faults = max([each.health.tolerated_faults for each in left if each.health], default=0)
-    faults = min(faults, faulty(voters))  # A faulty member may report any number.
-    quorum, is_led = (voters + faults) // 2 + 1, not all(map(_lacks_leader, left))
+    return min(faults, faulty(voters))  # A faulty member may report any number.
+
+
+def _quorum(voters: int, left: Sequence[NodeStatus]) -> int:
+    return (voters + _tolerated_faults(voters, left)) // 2 + 1
+
+
+def _why_writes_wait(voters: int, left: Sequence[NodeStatus]) -> str:
+    faults, quorum = _tolerated_faults(voters, left), _quorum(voters, left)
+    is_led = not all(map(_lacks_leader, left))
     if not voters or (is_led and not faults):  # Only with PBFT, a leader stays without a quorum.
         return ""
     if len(left) < quorum:

@@ -87,7 +87,10 @@ def _examine(endpoint: str, open_client: Callable[[str], Client], timeout: float
         if problem := find_protocol_problem(endpoint, timeout):
             return problem
         with open_client(endpoint) as client:
-            return client.call(_STATUS, etcd.StatusRequest(), None, ((DATA_NODE, "own"),))
+            status = client.call(_STATUS, etcd.StatusRequest(), None, ((DATA_NODE, "own"),))
+        if not status.header.member_id:  # It lists all members with its own URL, so dead ones would seem to answer.
+            return "this is a gateway, which hides the problems of members", "give the endpoint of your own member"
+        return status
     except TlsError as error:
         return "it can't be reached with TLS", str(error).partition(f"{endpoint}: ")[2]
     except (Unauthenticated, PermissionDenied) as error:

@@ -317,12 +317,10 @@ def recover(manual):
 
 def restore_snapshot(manual):
     """It is older than the revocation, and goes into the old folders."""
-    peers = ",".join(f"{Path(each).name}={setting(each, 'initial-advertise-peer-urls')}" for each in MEMBERS)
-    members = f"--initial-cluster {peers}" if IS_SOAK else ""  # A member has moved, and only its own folder says so.
     for folder in MEMBERS:
         shutil.rmtree(f"{folder}/data")
-        manual.run("backup: snapshot restore backup.db", ("cluster/n1", folder), also=members)
-        manual.serve(folder, "backup: serve --config-file", ("cluster/n1", folder), also=members)
+        manual.run("backup: snapshot restore backup.db", ("cluster/n1", folder))
+        manual.serve(folder, "backup: serve --config-file", ("cluster/n1", folder))
     manual.nodes.wait(*MEMBERS)
     with root_at(MEMBERS[-1]) as client:
         assert client.get("key") is None and client.get("/config/a").value == b"from etcd"

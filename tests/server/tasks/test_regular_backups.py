@@ -137,6 +137,16 @@ def test_a_corrupt_member_a_stale_mirror_and_a_restore_save_nothing():
     assert cluster.run(15) == [1]
 
 
+@pytest.mark.parametrize(("seconds", "fails"), [(5, False), (130, True)])
+def test_a_new_mirror_gets_time_to_report_its_lag(seconds, fails):
+    cluster = Cluster(1)
+    [member] = cluster.members
+    member.mirror = MirrorState(Phase.FOLLOWING)
+    assert cluster.run(seconds) == [] and ("backup_failed" in member.problems) == fails
+    member.mirror = MirrorState(Phase.FOLLOWING, complete_at=(EPOCH + seconds) * 1000)
+    assert cluster.run(15) == [1]
+
+
 def test_a_backup_that_a_restore_has_overtaken_is_repeated_and_is_no_finding():
     def overtaken(time, heard, done):
         del member.save

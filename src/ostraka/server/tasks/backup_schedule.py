@@ -119,8 +119,17 @@ class BackupSchedule:
             yield Pause(READ_RETRY_INTERVAL)
         return "this member can't reach a majority, so its data may be stale"
 
+    def _await_mirror_lag(self) -> Waits[None]:
+        """Give a new mirror time to report its first lag. A failure would delay its first backup by minutes."""
+        for _ in range(USUAL_MIRROR_LAG // CHECK_INTERVAL):
+            mirror = self._member.query(ReadMirror())
+            if mirror is None or mirror.phase is not Phase.FOLLOWING or mirror.complete_at:
+                return
+            yield Pause(CHECK_INTERVAL)
+
     def _save(self) -> Waits[None]:
         """Begin a backup, unless it could be worse than the one that it would replace."""
+        yield from self._await_mirror_lag()
         failure = yield from self._catch_up()
         yield Pause(0)  # Not while an entry is applied.
         mirror = self._member.group.query(ReadMirror())

@@ -230,15 +230,16 @@ def test_a_start_never_gives_repeated_calls_another_outcome(
     asyncio.run(run())
 
 
-def test_a_journal_that_begins_with_another_initial_state_is_reported(started, monkeypatch, caplog):
+@pytest.mark.parametrize("case", ["raft", "held", "pbft"])
+def test_after_a_crash_the_journal_begins_with_its_first_initial_state(started, options, monkeypatch):
     cls = load(source().replace("= {}", "= {'ann': int(os.getenv('GIFT'))}") + "import os")
 
     async def run():
-        for gift in "112":
+        for gift, replay, total in (("10", "", 11), ("20", "", 12), ("30", "", 13), ("40", "v1", 44)):
             monkeypatch.setenv("GIFT", gift)
-            async with started(cls, crashes=True) as it:
+            async with started(cls, crashes=True, code="v1", replay=replay, **options) as it:
                 await it.gift("ann")
-            assert ("another outcome" in caplog.text) == (gift == "2")
+                assert await it.all() == {"ann": total}
 
     asyncio.run(run())
 

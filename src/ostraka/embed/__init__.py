@@ -7,6 +7,7 @@
 - `state`       the stored attributes of an object;
 - `order`       the same order of sets on all members;
 - `objects`     the objects on one member: calls, checkpoints, and errors in methods;
+- `comparison`  the check that all members have the same objects;
 - `calls`       requests with all calls of a turn, which are executed once;
 - `deploys`     new code for the objects, with `fingerprint`, `checkpoints`, `envelopes` and `relay`;
 - `remote`      calls from other processes, which `service` answers;

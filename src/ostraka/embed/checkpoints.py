@@ -93,7 +93,7 @@ class Checkpoint(msgspec.Struct):
     def _snapshot_for(self, definition: Definition, code: str, byzantine: bool, witness: Witness | None) -> Snapshot:
         saved = self.snapshots.get(definition.name)
         if saved is None:
-            return definition.initial
+            return definition.initial if witness is None else witness.initial_state(definition)
         if self.header is None:
             return with_foreign_fields(definition, saved, byzantine, witness)
         return saved if self.header.code == code else _of_other_code(definition, saved, self.header)

@@ -237,7 +237,6 @@ class ReplicatedObjects:
         checkpoint = Checkpoint.decode(b"".join([row for _, row in rows]))
         del rows  # The rows may be large. Their memory is freed before the objects are decoded.
         self.checkpoint_size = self._trial_bytes = checkpoint.size()
-        self._note_initial_states(checkpoint)
         header = checkpoint.header if self._active_code else None
         self.has_header = header is not None
         self.kept = KeptResults(header.results if header else ())
@@ -249,11 +248,6 @@ class ReplicatedObjects:
             if self._active_code != ANY_CODE:  # There, only one of the codes has tried the checkpoint.
                 raise
             self._stop_executing(error)
-
-    def _note_initial_states(self, checkpoint: Checkpoint) -> None:
-        if self._witness is not None:
-            states = {each.name: each.initial for each in self._definitions if each.name not in checkpoint.snapshots}
-            self._witness.initial = crc32(encode(sorted(states.items())))
 
     def _take_objects(self, checkpoint: Checkpoint) -> None:
         self.objects = self._objects_in(checkpoint) if self.executes else {}
@@ -635,7 +629,6 @@ class ReplicatedObjects:
             key = self._checkpoint_rows[0] + number.to_bytes(4, "big")
             self._table.put(key, part)
             self._checkpoint_keys.append(key)
-        self._note_initial_states(checkpoint)
         self.stops.delete()
         self.depends_on_stop = False
         self.checkpoint_size = checkpoint.size()

@@ -21,7 +21,8 @@ import msgspec
 
 from ostraka.database.commands import CallsDone, decode_reply
 from ostraka.database.sessions import Session, reply_and_user, reply_key
-from ostraka.embed.definition import encode
+from ostraka.embed.definition import Definition, encode
+from ostraka.embed.state import Snapshot
 from ostraka.errors import ConfigurationError
 from ostraka.model.machine import Table
 from ostraka.model.shapes import SCALARS, field_names
@@ -34,7 +35,6 @@ class _Record(msgspec.Struct, array_like=True):
     checksum: int = 0  # Of the replies to the journal up to this row.
     attributes: dict[str, bytes] = {}  # After this row. Only a clean stop records them.
     losses: set[int] = set()  # The checksums of stored states with a field that this code lacks.
-    initial: int = 0  # The checksum of the states from `__init__` with which the journal begins.
 
 
 class Witness:
@@ -46,15 +46,21 @@ class Witness:
         self._code: Final = code
         self._loaded: Final = loaded
         self._replay: Final = replay
-        self.initial = 0  # See `_Record`. `__init__` may read a setting, and no fingerprint covers that.
         self._file: int | None = None
         self._losses: Final[set[int]] = set()
         self._last = _Record()
         with suppress(OSError, ValueError):
-            stored = path.read_bytes()
-            encoded = stored[12 : 12 + int.from_bytes(stored[:8])]
-            if crc32(encoded) == int.from_bytes(stored[8:12]):
-                self._last = msgspec.msgpack.decode(encoded, type=_Record)
+            self._last = msgspec.msgpack.decode(_read(path), type=_Record)
+        self._initial_path: Final = path.with_suffix(".initial")
+        self._initial: dict[str, Snapshot] = {}
+        with suppress(OSError, ValueError):
+            writer, states = msgspec.msgpack.decode(_read(self._initial_path), type=tuple[str, dict[str, Snapshot]])
+            if writer == code and replay != code:
+                self._initial = states
+
+    def initial_state(self, definition: Definition) -> Snapshot:
+        """The state with which this code has begun an object. `__init__` may read a setting that has changed since."""
+        return self._initial.setdefault(definition.name, definition.initial)
 
     @property
     def is_blank(self) -> bool:
@@ -70,11 +76,7 @@ class Witness:
         Unchanged code must start: its global may be the id of this process, which looks like a changed setting.
         """
         last = self._last
-        if row != last.row or last.code == self._replay:
-            return True
-        if not self.has_other_code and last.initial != self.initial:
-            return False
-        if last.loaded == self._loaded:
+        if row != last.row or last.loaded == self._loaded or last.code == self._replay:
             return True
         changed = []
         for name, value in _values(objects).items():
@@ -104,14 +106,12 @@ class Witness:
 
     def note(self, row: bytes, checksum: int) -> None:
         if row > self._last.row:
-            self._write(_Record(self._code, self._loaded, row, checksum, {}, self._losses, self.initial))
+            self._write(_Record(self._code, self._loaded, row, checksum, {}, self._losses))
 
     def note_stop(self, row: bytes, checksum: int, objects: Mapping[str, Any]) -> None:
         """Record the attributes, since a method may return nothing."""
         if row >= self._last.row:
-            self._write(
-                _Record(self._code, self._loaded, row, checksum, _attributes(objects), self._losses, self.initial)
-            )
+            self._write(_Record(self._code, self._loaded, row, checksum, _attributes(objects), self._losses))
 
     def close(self) -> None:
         if self._file is not None:
@@ -120,11 +120,29 @@ class Witness:
 
     def _write(self, record: _Record) -> None:
         self._last = record
-        encoded = encode(record)
         with suppress(OSError):  # The log reports a full or failing disk.
             if self._file is None:
+                self._write_initial_states()
                 self._file = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-            os.pwrite(self._file, len(encoded).to_bytes(8) + crc32(encoded).to_bytes(4) + encoded, 0)
+            os.pwrite(self._file, _framed(record), 0)
+
+    def _write_initial_states(self) -> None:
+        new = self._initial_path.with_suffix(".new")
+        new.touch(0o600)
+        new.write_bytes(_framed((self._code, self._initial)))
+        new.replace(self._initial_path)
+
+
+def _framed(value: object) -> bytes:
+    encoded = encode(value)
+    return len(encoded).to_bytes(8) + crc32(encoded).to_bytes(4) + encoded
+
+
+def _read(path: Path) -> bytes:
+    """The content of a file from `_framed`; empty if it is damaged."""
+    stored = path.read_bytes()
+    encoded = stored[12 : 12 + int.from_bytes(stored[:8])]
+    return encoded if crc32(encoded) == int.from_bytes(stored[8:12]) else b""
 
 
 def contradicts_sessions(table: Table, index: bytes, replies: list[bytes]) -> bool:

@@ -80,6 +80,8 @@ def test_a_sole_member_reports_its_lost_data_and_stays_closed_until_a_backup_is_
     lose(nodes, N1)
     other = replace(config_of(N1), token="another cluster")
     assert founding.search(config_of(N1)).saved_at and not founding.search(other).saved_at
+    moved = replace(config_of(N1), initial_cluster={"n1": ("https://moved.invalid:2380",)})
+    assert founding.search(moved).later_voters == config_of(N1).initial_advertise_peer_urls
     nodes.launch(N1, "--auto-restore=false")
     nodes.wait(N1)
     until(lambda: has_finding(capfd, "has begun empty, but had data before"), "the loss is reported")

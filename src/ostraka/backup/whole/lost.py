@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import re
+from typing import Final, NamedTuple
 
 from msgspec import UNSET
 
@@ -11,6 +12,8 @@ from ostraka.backup.whole.manifest import Manifest, read_manifests
 from ostraka.backup.whole.schedule import ClusterFlags
 from ostraka.backup.whole.series import INCOMPLETE, WHOLE
 from ostraka.errors import StorageError
+
+_RANDOM_TOKEN: Final = re.compile("[0-9a-f]{16}")  # As `ostraka init` draws it.
 
 
 class LostBackups(NamedTuple):
@@ -35,4 +38,7 @@ def lost_backups(text: str, flags: ClusterFlags) -> LostBackups:
 
 def _has_flags(manifest: Manifest, flags: ClusterFlags) -> bool:
     saved = manifest.members
-    return saved is not UNSET and saved.token == flags.token and not {*saved.peer_urls}.isdisjoint(flags.peer_urls)
+    if saved is UNSET or saved.token != flags.token:
+        return False
+    # Clusters may share a token that a person has chosen. A random one is enough even if all members have moved.
+    return bool(_RANDOM_TOKEN.fullmatch(flags.token) or {*saved.peer_urls}.intersection(flags.peer_urls))

@@ -134,8 +134,8 @@ async def _decide(config: ServerConfig, inquiry: bootstrap.Inquiry, is_empty: Is
         return f"it joins once a majority of the members runs; {_LOST_MAJORITY}"
     elif unknown := [url for url in inquiry.urls if inquiry.failures[url] != wire.NO_DATA]:
         return (
-            f"the members at {', '.join(unknown)} are down or lack a leader, and may have data: start all members; "
-            f"{_LOST_MAJORITY}"
+            f"the members at {', '.join(unknown)} are down or lack a leader, and may have data: start all members, "
+            f"or take a removed one out of each --initial-cluster; {_LOST_MAJORITY}"
         )
     asked = len(inquiry.urls)
     reason = await _look_for_backups(config, is_empty) if config.restores_backups else None

@@ -65,6 +65,7 @@ from django.conf import settings
 from django.core.management import execute_from_command_line
 from django.http import JsonResponse
 from django.urls import path
+from ostraka.errors import NotExecuted, OutcomeUnknown
 
 settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"], SECRET_KEY="test")
 bank = ostraka.blocking.replicate(Bank)
@@ -72,7 +73,10 @@ ostraka.blocking.Node(bank, shared=True, **json.loads(os.environ["NODE"])).start
 
 
 def call(request, method):
-    return JsonResponse(["done", getattr(bank, method)(*json.load(request))], safe=False)
+    try:
+        return JsonResponse(["done", getattr(bank, method)(*json.load(request))], safe=False)
+    except (NotExecuted, OutcomeUnknown) as error:  # A reload closes the node while requests still arrive.
+        return JsonResponse(["failed", type(error).__name__], safe=False)
 
 
 urlpatterns = [path("<method>", call)]

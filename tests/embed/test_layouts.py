@@ -51,6 +51,7 @@ def test_a_new_hook_fills_a_new_field_and_leaves_nested_records_alone():
 def test_a_new_hook_that_changes_the_records_of_a_set_is_refused():
     record = RECORD.replace("class\n", "class(unsafe_hash=True)\n")
     assert deployed("{R(1)}", (record, "set[R]"), (record + LIMIT, "set[R]")) == "{R(a=1)}"
+    assert deployed("{R(1), R(3)}", (record + LIMIT, "set[R]"), (record + B + LIMIT, "set[R]")).count("b=2") == 2
     with pytest.raises(LostFields, match="__post_init__"):
         deployed("{R(100)}", (record, "set[R]"), (record + LIMIT, "set[R]"))
 
@@ -65,6 +66,8 @@ def test_an_annotation_that_restores_types_can_be_added_but_not_removed(item, hi
 
 def test_other_annotations_may_change():
     assert deployed("1", ("", "int"), ("", "")) == "1"
+    assert deployed("{1}", ("", "set[int]"), ("", "list[int]")) == "[1]"
+    assert deployed("S.A", ("S = StrEnum('S', 'A')", "S"), ("", "str")) == "'a'"
     assert deployed("R(1)", (RECORD, "R"), (RECORD.replace("R", "S"), "S")) == "S(a=1)"
     assert deployed("R(1)", (RECORD + "    d: Decimal = Decimal(1)", "R"), (RECORD, "R")) == "R(a=1)"
 

@@ -64,10 +64,9 @@ def _undo_hooks(stored: Any, value: Any) -> None:
                 if _has_hook(kind):
                     _reset_field(value, attribute, values[name])
                 _undo_hooks(values[name], getattr(value, attribute))
-    elif isinstance(value, set | frozenset):  # Its records can't be changed, or even matched with the stored ones.
-        if any(_has_hook(type(each)) for each in _all_parts(value)) and _encode(
-            in_order(value, True, False)
-        ) != _encode(stored):
+    elif isinstance(value, set | frozenset):  # Its records can't be changed.
+        has_hooks = any(_has_hook(type(each)) for each in _all_parts(value))
+        if has_hooks and not _extends(msgspec.msgpack.decode(_encode(in_order(value, True, False))), stored):
             raise _loss("a set", ["the fields that __post_init__ sets"])
     elif type(stored) is dict and kind is dict and value.keys() < stored.keys():  # A `TypedDict`.
         for name, each in value.items():
@@ -75,6 +74,15 @@ def _undo_hooks(stored: Any, value: Any) -> None:
     else:
         for before, after in zip(_parts(stored), _parts(value), strict=False):
             _undo_hooks(before, after)
+
+
+def _extends(loaded: Any, stored: Any) -> bool:
+    """True if two plain values are equal, except for new fields in the records of the first."""
+    if type(loaded) is type(stored) is dict:
+        return all(name in loaded and _extends(loaded[name], each) for name, each in stored.items())
+    if type(loaded) is type(stored) is list:
+        return len(loaded) == len(stored) and all(map(_extends, loaded, stored))
+    return _encode(loaded) == _encode(stored)
 
 
 def _reset_field(record: Any, name: str, stored: Any) -> None:

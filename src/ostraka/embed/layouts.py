@@ -45,6 +45,7 @@ class Layout(msgspec.Struct, array_like=True):
     types: dict[str, list[str]] = {}  # For each untagged attribute, the types that only its annotation restores.
     names: dict[str, dict[str, str]] = {}  # For each class, the name that each stored value or position stands for.
     fields: dict[str, list[str]] = {}  # For each tagged record, whose encoding can't tell fields from other attributes.
+    fully_typed: list[str] = []  # The untagged attributes whose annotations name the type of each part.
 
     @classmethod
     def of(cls, declared: dict[str, list[Any]], tagged_classes: Collection[type]) -> Layout:
@@ -54,6 +55,8 @@ class Layout(msgspec.Struct, array_like=True):
             layout.types[name] = sorted(
                 {_NEED_ANNOTATION[kind] for kind in map(type, parts) if kind in _NEED_ANNOTATION}
             )
+            if inspect.AnyType not in map(type, parts):
+                layout.fully_typed.append(name)
             classes |= {each.cls for each in parts if isinstance(getattr(each, "cls", None), type)}
         for kind in sorted(classes, key=lambda kind: (kind.__qualname__, kind.__module__)):
             if names := _stored_names(kind):
@@ -64,7 +67,8 @@ class Layout(msgspec.Struct, array_like=True):
 
     def require_same_meaning(self, new: Layout, owner: str, attributes: Collection[str]) -> None:
         """Raise ConfigurationError if the new code misreads this layout. `attributes`: those that it uses."""
-        for name in sorted(self.types.keys() & attributes):
+        # A full annotation gets the types that it asks for, as after an edit from `set[int]` to `list[int]`.
+        for name in sorted((self.types.keys() & attributes).difference(new.fully_typed)):
             before, after = set(self.types[name]), set(new.types.get(name, ()))
             if after < before and _RECORD not in after:  # A record keeps the fields that its class has lost.
                 raise ConfigurationError(

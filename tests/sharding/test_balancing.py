@@ -94,6 +94,38 @@ def test_a_range_moves_only_if_its_copy_takes_at_most_half_of_the_room(room, is_
     assert bool(keyspace.groups[LEDGER].query(ReadClock()).ranges[0].moving_to) == is_moved
 
 
+def moved(monkeypatch, megabytes, rooms, used, stored=b"abcdefgh"):
+    """The moving ranges after one decision, and the number of all ranges. Half of LEFT's load is before b"i"."""
+    keyspace = LocalKeyspace()
+    keyspace.run(keyspace.coordinator.change_ranges(Split(b"i")))
+    source = GroupLoad([bytes([key]) for key in stored], megabytes * MB, [(used, MB), (b"j", MB)])
+    answer = LocalReplica.query
+
+    def query(replica, asked):
+        if type(asked) is not ReadLoad:
+            return answer(replica, asked)
+        return source if replica.group.id == LEFT else GroupLoad([], room=rooms[0] * MB)
+
+    monkeypatch.setattr(LocalReplica, "query", query)
+    balancer = Balancer(LEDGER)
+    balancer.reported_room = lambda group: rooms[1] * MB
+    for _ in range(ROUNDS_PER_DECISION):
+        keyspace.run(balancer.run())
+    owned = keyspace.groups[LEDGER].query(ReadClock()).ranges
+    return [(each.start, each.end) for each in owned if each.moving_to], len(owned)
+
+
+@pytest.mark.parametrize("rooms", [(200, 9000), (9000, 200)], ids=["full leader", "full follower"])
+@pytest.mark.parametrize(("used", "part"), [(b"a", (b"", b"c")), (b"d", (b"c", b"e")), (b"h", (b"g", b"i"))])
+def test_the_used_part_of_a_range_moves_if_the_whole_is_too_large(rooms, used, part, monkeypatch):
+    assert moved(monkeypatch, 400, rooms, used)[0] == [part]
+
+
+@pytest.mark.parametrize(("room", "stored"), [(60, b"abcdefgh"), (200, b"aaaaaaab")], ids=["full", "one large key"])
+def test_a_range_is_not_split_if_no_part_fits(room, stored, monkeypatch):
+    assert moved(monkeypatch, 400, (room, room), b"a", stored) == ([], 3)
+
+
 def test_a_loaded_group_gives_half_of_its_keys_to_the_other(monkeypatch: pytest.MonkeyPatch):
     """Nobody has to ask for it, and all keys stay readable."""
     monkeypatch.setattr(balancing, "SAMPLE_INTERVAL", 1)

@@ -1,4 +1,4 @@
-"""A sharded keyspace runs at saturation on a small quota, with a standby and regular backups.
+"""A sharded keyspace with default settings runs at saturation on a small quota, with a standby and regular backups.
 
 It grows from three to six nodes, and shrinks again. Every move must end, no put may be refused for space, and no
 acknowledged write may be lost. Disk use, memory, ranges and the standby's lag must stay level.
@@ -162,7 +162,7 @@ class Run:
             self.source.launch(node, self._backups)
         self.standby.start()
         self.source.await_ready()
-        assert await self.succeeds(f"keyspace create {KEYSPACE} --sharded --groups 3")
+        assert await self.succeeds(f"keyspace create {KEYSPACE} --sharded")
         self.client, self.copy = [
             self.stack.push_async_exit(AsyncClient(each.endpoints, keyspace=KEYSPACE, timeout=DURING_FAULTS))
             for each in (self.source, self.standby)

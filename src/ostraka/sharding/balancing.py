@@ -13,8 +13,9 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter, deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
+from math import inf
 from typing import Final
 
 from ostraka.database.commands import Command
@@ -113,6 +114,7 @@ class Balancer:
     def __init__(self, ledger: GroupId) -> None:
         self._ledger: Final = ledger
         self.spreading = Spreading.ALWAYS
+        self.reported_room: Callable[[GroupId], float] = lambda group: inf  # That of the group's fullest node.
         self._rounds = 0
         self._written: Counter[bytes] = Counter()  # Bytes written to each range since its last split, by its first key.
         self._filling: set[GroupId] = set()  # Groups that had no range, and have less than their share.
@@ -140,18 +142,48 @@ class Balancer:
         samples = sorted(samples + [sample for load in loads for sample in load.read])
         sizes = {group: load.size for group, load in zip(data, loads, strict=True)}
         self._written = still_stored(ranges, self._written, sizes)
-        command = next_change(ranges, data, samples, self._written, self._earlier, sizes)
-        self._earlier = [key for key, _ in samples]
-        if command is None and self._filling and sum([size for _, size in samples]) < MIN_WRITTEN:
-            command = self._fill(ranges, dict(zip(data, loads, strict=True)))
-        if isinstance(command, BeginMove) and not (yield from _fits(command, ranges, loads[data.index(command.to)])):
-            return
-        if command is not None:
-            if isinstance(command, Split):
-                del self._written[starts[bisect_right(starts, command.key) - 1]]
-            yield from propose(self._ledger, command)
+        earlier, self._earlier = self._earlier, [key for key, _ in samples]
+        by_group = dict(zip(data, loads, strict=True))
+        rooms = {group: self._room(group, load) for group, load in by_group.items()}
+        targets = sorted(data, key=lambda group: -rooms[group])  # Of groups with the same load, the first is chosen.
+        while targets:
+            command = next_change(ranges, data, samples, self._written, earlier, sizes, targets)
+            if command is None and self._filling and sum([size for _, size in samples]) < MIN_WRITTEN:
+                command = self._fill(ranges, by_group, targets)
+            if not isinstance(command, BeginMove):
+                if command is not None:
+                    yield from self._change(ranges, command)
+                return
+            if (yield from self._move(ranges, command, samples, MAX_ROOM_SHARE * rooms[command.to])):
+                return
+            targets.remove(command.to)  # It stays the least loaded group, and would block the moves to all others.
 
-    def _fill(self, ranges: Sequence[OwnedRange], loads: dict[GroupId, GroupLoad]) -> Command | None:
+    def _room(self, group: GroupId, load: GroupLoad) -> float:
+        """The bytes that each node of a group can still take."""
+        return min(self.reported_room(group), inf if load.room is None else load.room)
+
+    def _change(self, ranges: Sequence[OwnedRange], command: Command) -> Work[None]:
+        if isinstance(command, Split):
+            del self._written[max(owned.start for owned in ranges if owned.start <= command.key)]
+        yield from propose(self._ledger, command)
+
+    def _move(
+        self, ranges: Sequence[OwnedRange], move: BeginMove, samples: Sequence[tuple[bytes, int]], max_bytes: float
+    ) -> Work[bool]:
+        """Begin to move a range, or a part of it if the whole is too large. False: no part fits."""
+        [owned] = [each for each in ranges if each.start == move.start]
+        source: GroupLoad = yield Ask(owned.owners[-1][1], ReadLoad(STORED_SAMPLES))
+        part = _fitting_part(KeyRange(owned.start, owned.end), source, samples, max_bytes)
+        if part is None:
+            return False
+        for key in sorted({part.start, part.end} - {owned.start, owned.end}):
+            yield from self._change(ranges, Split(key))
+        yield from self._change(ranges, BeginMove(part.start, move.epoch, move.to))  # A split keeps the epoch.
+        return True
+
+    def _fill(
+        self, ranges: Sequence[OwnedRange], loads: dict[GroupId, GroupLoad], targets: Sequence[GroupId]
+    ) -> Command | None:
         """The next change that evens out the stored data, until all groups that had no range have their share."""
         samples: list[tuple[bytes, int]] = []
         sizes: Counter[GroupId] = Counter()
@@ -163,17 +195,27 @@ class Balancer:
         if sizes.total() < MIN_STORED:
             return None
         self._filling = {group for group in self._filling if sizes[group] < FILLED_SHARE * sizes.total() / len(loads)}
-        return next_change(ranges, list(loads), sorted(samples), Counter()) if self._filling else None
+        return next_change(ranges, list(loads), sorted(samples), Counter(), targets=targets) if self._filling else None
 
 
-def _fits(move: BeginMove, ranges: Sequence[OwnedRange], target: GroupLoad) -> Work[bool]:
-    """True if the copy of a range leaves enough room on the node of the target's leader."""
-    if target.room is None:
-        return True
-    [owned] = [each for each in ranges if each.start == move.start]
-    source: GroupLoad = yield Ask(owned.owners[-1][1], ReadLoad(STORED_SAMPLES))
-    inside = [key for key in source.stored if contains(KeyRange(owned.start, owned.end), key)]
-    return source.size * len(inside) <= MAX_ROOM_SHARE * target.room * len(source.stored)
+def _fitting_part(
+    keys: KeyRange, source: GroupLoad, samples: Sequence[tuple[bytes, int]], max_bytes: float
+) -> KeyRange | None:
+    """Halve a range until it stores at most `max_bytes`, and keep the half with more load. None: no part fits.
+
+    A range can have any size: none is split before the keys spread, and a new leader does not know earlier writes.
+    """
+    while True:
+        inside = sorted([key for key in source.stored if contains(keys, key)])
+        size = source.size * len(inside) // max(len(source.stored), 1)
+        if size <= max_bytes:
+            return keys
+        # Ever smaller parts would use up the last room of a node.
+        if size <= MAX_RANGE_BYTES or inside[0] == inside[-1]:
+            return None
+        middle = next(key for key in inside[len(inside) // 2 :] if key > inside[0])
+        halves = KeyRange(keys.start, middle), KeyRange(middle, keys.end)
+        keys = max(halves, key=lambda half: sum([weight for key, weight in samples if contains(half, key)]))
 
 
 def still_stored(ranges: Sequence[OwnedRange], written: Counter[bytes], sizes: Mapping[GroupId, int]) -> Counter[bytes]:
@@ -201,12 +243,15 @@ def next_change(
     written: Counter[bytes],
     earlier: Sequence[bytes] = (),
     sizes: Mapping[GroupId, int] = {},
+    targets: Sequence[GroupId] = (),
 ) -> Command | None:
     """The next useful change of the ranges, or None. There is at most one move at a time.
 
     `samples`: used keys and their weights, sorted by key. `written`: the bytes written to each range since its last
     split, by its first key. `earlier`: the sorted keys of the last decision's samples. `sizes`: the stored bytes.
+    `targets`: the groups that may get a range; by default, all.
     """
+    targets = targets or data
     if any(owned.moving_to for owned in ranges):
         return None
     starts = [owned.start for owned in ranges]
@@ -217,11 +262,11 @@ def next_change(
     for owned, part in zip(ranges, parts, strict=True):
         if written[owned.start] > MAX_RANGE_BYTES and (split := _split_in_half(owned, part)):
             return split
-    change = _balance(ranges, data, parts, loads)
+    change = _balance(ranges, targets, parts, loads)
     if isinstance(change, Split):
         place = bisect_right(starts, change.key) - 1
         if _is_sequential(ranges[place], parts[place], earlier):
-            change = _move_on(ranges[place], written[starts[place]], sizes)
+            change = _move_on(ranges[place], written[starts[place]], sizes, targets)
     return change or _merge(ranges, data, loads)
 
 
@@ -232,21 +277,23 @@ def _is_sequential(owned: OwnedRange, part: Sequence[tuple[bytes, int]], earlier
     return bool(before) and (part[tenth][0] > before[-1] or part[-1 - tenth][0] < before[0])
 
 
-def _move_on(owned: OwnedRange, written: int, sizes: Mapping[GroupId, int]) -> BeginMove | None:
+def _move_on(
+    owned: OwnedRange, written: int, sizes: Mapping[GroupId, int], targets: Sequence[GroupId]
+) -> BeginMove | None:
     """Move a growing range to the group with the least data, if its group has more even without the range."""
-    least = min(sizes, key=sizes.__getitem__)
+    least = min(targets, key=sizes.__getitem__)
     is_useful = sizes[owned.owners[-1][1]] - written > sizes[least] + MIN_STORED
     return BeginMove(owned.start, owned.epoch, least) if is_useful else None
 
 
 def _balance(
-    ranges: Sequence[OwnedRange], data: Sequence[GroupId], parts: Sequence[list[tuple[bytes, int]]], loads: list[int]
+    ranges: Sequence[OwnedRange], targets: Sequence[GroupId], parts: Sequence[list[tuple[bytes, int]]], loads: list[int]
 ) -> Command | None:
     """Move a range from the most loaded group to the least loaded one, or split it if it is too large for that."""
-    by_group = dict.fromkeys(data, 0)
+    by_group: Counter[GroupId] = Counter()
     for owned, load in zip(ranges, loads, strict=True):
         by_group[owned.owners[-1][1]] += load
-    most, least = max(data, key=by_group.__getitem__), min(data, key=by_group.__getitem__)
+    most, least = max(sorted(by_group), key=by_group.__getitem__), min(targets, key=by_group.__getitem__)
     difference = by_group[most] - by_group[least]
     if sum(loads) < MIN_WRITTEN or by_group[most] <= TOLERANCE * by_group[least]:
         return None

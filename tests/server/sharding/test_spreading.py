@@ -3,6 +3,8 @@
 import pytest
 
 from ostraka.database.features import Feature
+from ostraka.node.placement import planner
+from ostraka.node.placement.reports import Reports
 from ostraka.server.monitoring import sampling
 from ostraka.sharding import balancing
 from ostraka.sharding.commands import GroupLoad
@@ -59,6 +61,25 @@ def test_keys_spread_only_with_more_nodes_and_a_reason(cluster, limit, monkeypat
     assert not spreads(cluster)
     monkeypatch.setattr(*limit, -1)
     assert spreads(cluster, 30)
+
+
+def test_groups_with_a_replica_on_a_full_node_get_no_keys_and_block_no_others(cluster, monkeypatch):
+    monkeypatch.setattr(planner, "GROWTH_BYTES", 0)
+    create(cluster)
+    for number in (4, 5, 6):
+        cluster.join(number)
+    cluster.wait(10)
+    keyspaces = Port(cluster, 1).member.keyspaces
+    groups = keyspaces.placer.placements.groups
+    full = groups[3].target[-1]
+    roomy = {group for group, each in groups.items() if full not in each.target}
+    assert len(roomy) >= 2
+    monkeypatch.setattr(Reports, "room", lambda _, node: -1 if node == full else 1 << 30)
+    monkeypatch.setattr(sampling, "BUSY_CPU", -1)
+    for _ in range(30):
+        spreads(cluster, 1)
+    owners = [each.owners[-1][1] for each in keyspaces.get("orders").ledger.last_snapshot().ranges]
+    assert set(owners) - {2} == roomy - {2}
 
 
 def test_chosen_groups_are_used_on_three_nodes(cluster):

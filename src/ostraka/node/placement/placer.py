@@ -29,7 +29,7 @@ from ostraka.model.requests import Members, Request
 from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.placement.findings import state_of
-from ostraka.node.placement.overview import Overview, present_nodes
+from ostraka.node.placement.overview import UNKNOWN_ROOM, Overview, present_nodes
 from ostraka.node.placement.planner import plan
 from ostraka.node.placement.reconfiguration import reconfigure
 from ostraka.node.placement.reports import Reports
@@ -109,6 +109,16 @@ class Placer:
         if len(nodes) <= settings.replicas:
             return Spreading.NEVER
         return Spreading.IF_LARGE_OR_USED if is_busy else Spreading.IF_LARGE
+
+    def least_room(self, group: GroupId) -> int:
+        """The reported room of a group's fullest node, as bytes of files."""
+        placement = self.placements.groups.get(group)
+        if placement is None:
+            return UNKNOWN_ROOM
+        room = min(map(self.reports.room, placement.target))
+        # Under a quota, reports count the data without compression. This node's own figures give the ratio.
+        in_files, reported = self._host.room(), self.reports.space()[1]
+        return room * in_files // reported if in_files and in_files < reported < UNKNOWN_ROOM else room
 
     def surplus(self, keyspace: Keyspace) -> tuple[GroupId, ...]:
         return surplus_groups(keyspace, self.placements, self._catalog.query(ListNodes()))

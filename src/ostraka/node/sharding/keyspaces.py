@@ -308,6 +308,7 @@ class Keyspaces:
                 may_shrink = is_sound and Feature.GROUP_REMOVAL.is_in(self._version())
                 surplus = self.placer.surplus(keyspace.keyspace) if may_shrink else ()
                 keyspace.coordinator.balancer.spreading = self.placer.spreading(keyspace.keyspace, self._host.is_busy)
+                keyspace.coordinator.balancer.reported_room = self.placer.least_room
                 keyspace.tidy(auth, has_room, is_sound, surplus)
                 while keyspace.retired:
                     self.placer.remove_group(keyspace.keyspace, keyspace.retired.pop())

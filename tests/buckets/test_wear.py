@@ -77,6 +77,23 @@ def test_an_outdated_owner_does_not_delete_a_renewed_key(quorums):
     assert change(cluster, first, Y).value == (b"x", b"y")
 
 
+@pytest.mark.parametrize("ttls", [[0], [100], [100, 0], [0, 100, 200]])
+def test_another_ttl_revives_no_expired_value(ttls):
+    cluster = with_ttl()
+    change(cluster, 1, X)
+    cluster.lose(messages.AskDeleted)
+    cluster.run(8)
+    change(cluster, 1, X, b"young")
+    cluster.run(3)
+    for ttl in ttls:
+        cluster.buckets = (cluster.buckets[0].with_ttl(ttl * SECOND, cluster.members[1].wall_clock()),)
+        cluster.update()
+        assert cluster.run(20, cluster.finish_ring_change)
+    cluster.run(9)
+    assert read(cluster) is None and cluster.ask(1, Get(1, b"young")).value == (b"x",)
+    assert change(cluster, 2, Y).value == (b"y",)
+
+
 def with_stand_in(kind, first):
     """A key with a TTL of 10 s, its owners, and a member that is cut off from them."""
     cluster = ready(4, replace(bucket(kind, 2, 2, 2), ttl=10 * SECOND, available=True))
@@ -123,6 +140,24 @@ def test_a_stand_in_keeps_a_counter_alive_until_its_writes_end():
     assert read(cluster) == 102
     cluster.run(20)
     assert not rows(cluster, home[0])
+
+
+@pytest.mark.parametrize(("renewed", "value"), [(8, 111), (11, 11)])
+def test_a_timely_hint_renews_a_value_though_a_late_one_arrives_first(renewed, value):
+    cluster = ready(5, replace(bucket(COUNTER, 2, 2, 2), ttl=10 * SECOND, available=True))
+    home = owners(cluster, b"key")
+    early, late = sorted(set(cluster.members) - set(home))
+    change(cluster, home[0], Add(100))
+    cluster.divide(home, [early], [late])
+    cluster.run(renewed)
+    change(cluster, early, Add(10))
+    cluster.run(12 - renewed)
+    change(cluster, late, Add(1))
+    cluster.heal()
+    cluster.lose(messages.HandOff)
+    cluster.run(2)
+    read(cluster, late)  # A request brings its member's hint.
+    assert read(cluster, early) == value
 
 
 def test_a_hint_for_an_outdated_owner_deletes_no_renewed_value():
@@ -242,6 +277,26 @@ def test_a_second_deletion_on_an_older_disk_changes_no_new_counter(pause):
     cluster.heal()
     cluster.run(5)
     assert are_equal(cluster) and read(cluster) == 1
+
+
+@pytest.mark.parametrize("writer", [1, 2])
+def test_a_second_deletion_by_an_older_disk_changes_no_new_counter(writer):
+    cluster = ready(3, bucket(ValueType.MAP, 1, 1, 1))
+    added = change(cluster, writer, ChangeMap(((b"a", COUNTER, Add(100)),)), write=3, durable_write=3)
+    disk = cluster.members[3].copy_disk()
+    change(cluster, writer, Delete(), seen=added.seen)
+    assert cluster.run(15, lambda: not cluster.members[writer].replica.data.row(1, b"key").cell.entries)
+    change(cluster, writer, ChangeMap(((b"b", SET, X),)))
+    again = change(cluster, writer, ChangeMap(((b"a", COUNTER, Add(1)),)))
+    cluster.members[3].restart(disk)
+    assert cluster.run(1, lambda: cluster.members[3].replica.buckets)
+    cluster.divide([1, 2], [3])
+    cluster.run(4)
+    assert read(cluster, 3) == added.value
+    change(cluster, 3, Delete(), seen=added.seen)
+    cluster.heal()
+    cluster.run(5)
+    assert are_equal(cluster) and read(cluster) == again.value
 
 
 def slide(cluster, members, steps, kind=ValueType.MAP):

@@ -140,6 +140,7 @@ def test_an_older_bucket_keeps_its_row_until_it_is_updated(store) -> None:
     bucket = only_bucket(store)
     assert copies(store) == (3, 2, 2, 2) and (bucket.even, bucket.earlier.replicas, bucket.ttl_since) == (False, 1, 100)
     assert buckets.known(store.table).ring == ring_of(1, 2, 3, epoch=4, before=(1, 2, 3))
+    assert store.do(c.UpdateBucket("cart", c.BucketSettings(ttl=0), 200)).bucket.former_ttl.until == 200
 
 
 @pytest.mark.parametrize(

@@ -172,7 +172,7 @@ class BucketReplica:
     def is_expired(self, bucket: Bucket, cell: Cell) -> bool:
         """Judges by the present TTL, since a request may have begun with an earlier one."""
         present = self.buckets.get(bucket.number, bucket)
-        return bool(present.ttl) and is_expired(present, cell, self.peers.agreed_time(self.now))
+        return present.has_expiry and is_expired(present, cell, self.peers.agreed_time(self.now))
 
     def is_absent(self, bucket: Bucket, cell: Cell) -> bool:
         """True if the key is deleted or expired."""

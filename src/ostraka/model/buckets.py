@@ -61,6 +61,14 @@ class EarlierSettings(msgspec.Struct, frozen=True, array_like=True):
     durable_write: int = 1
 
 
+class FormerTtl(msgspec.Struct, frozen=True, array_like=True):
+    """A TTL that applied between two times of day. What expired under it stays expired."""
+
+    ttl: Duration
+    since: int
+    until: int
+
+
 class Bucket(BucketBasics, frozen=True):
     """A keyspace without a leader. Its settings change only together with the ring's epoch."""
 
@@ -70,6 +78,12 @@ class Bucket(BucketBasics, frozen=True):
     even: bool = False  # True if its partitions are placed in even shares. It never changes.
     wanted: WantedCopies | None = None
     earlier: EarlierSettings | None = None  # Only until the handover after a change of the settings has ended.
+    former_ttl: FormerTtl | None = None  # Of all former TTLs, the one under which the latest writes have expired.
+
+    @property
+    def has_expiry(self) -> bool:
+        """True if rows may be expired."""
+        return self.ttl > 0 or self.former_ttl is not None
 
     @property
     def min_replicas(self) -> int:
@@ -101,6 +115,17 @@ class Bucket(BucketBasics, frozen=True):
         read = max(first.read, self.read)
         durable_write = max(first.durable_write, self.durable_write)
         return EarlierSettings(first.replicas, read, self.has_stand_ins, not self.works_without_owners, durable_write)
+
+    def with_ttl(self, ttl: Duration, wall_clock: int) -> Bucket:
+        """The bucket with this TTL from this time of day on."""
+        if ttl == self.ttl:
+            return self
+        if not self.ttl:
+            return msgspec.structs.replace(self, ttl=ttl, ttl_since=wall_clock)
+        former, last_expired = self.former_ttl, wall_clock - self.ttl
+        if last_expired >= self.ttl_since and (former is None or last_expired > former.until - former.ttl):
+            former = FormerTtl(self.ttl, self.ttl_since, wall_clock)
+        return msgspec.structs.replace(self, ttl=ttl, former_ttl=former)
 
     def with_strict_quorums(self) -> Bucket:
         """The settings for a request that needs its quorum of owners, while others may still use stand-ins."""

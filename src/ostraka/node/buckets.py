@@ -321,6 +321,11 @@ class Buckets:
         """The status of the replica; None: there has been no bucket yet."""
         return None if self.driver is None else self.driver.replica.status()
 
+    def agreed_time(self) -> int:
+        """The time of day by which keys expire."""
+        skew = 0 if self.driver is None else self.driver.replica.peers.skew(self._host.clock.now())
+        return self.wall_clock() - skew
+
     def has_seen(self, session: Session) -> bool:
         """True if this member has all writes of a session. This proves that the writes of an unsigned session exist."""
         return self.driver is not None and self.driver.replica.has_seen(session)

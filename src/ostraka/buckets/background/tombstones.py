@@ -115,6 +115,13 @@ def on_ask_deleted(replica: BucketReplica, sender: NodeId, message: AskDeleted) 
         delete_bucket(replica, message.bucket)
     bucket = replica.buckets.get(message.bucket)
     keys = [key for key, digest in message.rows if bucket is not None and _may_purge(replica, bucket, key, digest)]
+    for key in keys:
+        row = replica.data.row(message.bucket, key)
+        if row is not None and row.cell.entries and is_deleted(row.cell):
+            # Its marks go next, even if the key is then written again and never removed. `counters.add` must know.
+            known = replica.data.knowledge(message.bucket, partition_of(key))
+            known.purged = joined(known.purged, row.cell.context)
+            replica.data.changed(message.bucket, partition_of(key))
     replica.send(sender, Deleted(message.number, tuple(keys)))
 
 

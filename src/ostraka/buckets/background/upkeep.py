@@ -18,6 +18,7 @@ TOMBSTONE_INTERVAL: Final = 5
 """The time between two collections of tombstones, as a multiple of `INTERVAL`."""
 EXPIRY_PASSES: Final = 4
 """The number of searches for expired rows in the time of one TTL. Each reads all rows."""
+_PAUSE_WITHOUT_TTL: Final = 24 * 3600 * SECOND  # Between searches for rows that expired before the TTL was removed.
 BUILD_ROWS: Final = 500
 """The number of rows that are added to a Merkle tree in one step after a start."""
 _BUILD_INTERVAL: Final = 5 * MILLISECOND
@@ -74,7 +75,8 @@ class Upkeep(Task):
         if replica.is_ring_changing() or (number in self._purgings and replica.tasks.is_open(self._purgings[number])):
             return
         last_pass = self._expiry_passes.get(number)
-        finds_expired = bucket.ttl > 0 and (last_pass is None or replica.now >= last_pass + bucket.ttl // EXPIRY_PASSES)
+        pause = bucket.ttl // EXPIRY_PASSES if bucket.ttl else _PAUSE_WITHOUT_TTL
+        finds_expired = bucket.has_expiry and (last_pass is None or replica.now >= last_pass + pause)
         if finds_expired:
             self._expiry_passes[number] = replica.now
         if finds_expired or replica.data.has_tombstones(number):

@@ -84,9 +84,9 @@ def handle(
     if writing.may_coordinate(replica, bucket, partition, request):
         if bucket.has_stand_ins and not isinstance(request, Scan):
             hints = _hints_for(replica, request, forwarded)
-            if hints and checks_expiry and (rows := late_hints.revived_rows(replica, bucket, hints)):
+            if hints and checks_expiry and late_hints.revived_rows(replica, bucket, hints):
                 again = partial(handle, replica, request, wall_clock, reply, forwarded, False)
-                late_hints.when_deleted(replica, bucket, partition, rows, again)
+                late_hints.when_deleted(replica, bucket, partition, hints, again)
                 return
             for key, hint in hints:
                 replica.data.absorb_hint(bucket.number, key, hint)

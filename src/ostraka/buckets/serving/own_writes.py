@@ -86,7 +86,7 @@ def _next_dot(replica: BucketReplica, bucket: Bucket, partition: int, wall_clock
     known = replica.knowledge(bucket.number, partition)
     actor = known.actor or replica.disk
     last = known.seen.get(actor, 0)
-    if not bucket.ttl:
+    if not bucket.has_expiry:
         return actor, max(replica.data.store.numbers.write, last, wall_clock // NUMBER_INTERVAL) + 1
     time = replica.peers.agreed_time(replica.now) // NUMBER_INTERVAL
     if last > time + MAX_SKEW // NUMBER_INTERVAL:  # The clock was ahead. This actor's next writes would expire late.
@@ -105,7 +105,7 @@ def deferred_by(bucket: Bucket, request: Change, actor: Actor, known: Context) -
 
 def expired_row(replica: BucketReplica, bucket: Bucket, key: bytes) -> Row | None:
     """The key's row, if it has an expired value. A change must delete that first."""
-    row = replica.data.row(bucket.number, key) if bucket.ttl else None
+    row = replica.data.row(bucket.number, key) if bucket.has_expiry else None
     return row if row is not None and replica.is_expired(bucket, row.cell) and not is_deleted(row.cell) else None
 
 

@@ -128,11 +128,12 @@ def update(table: TrackedTable, command: UpdateBucket) -> BucketConfigured | Fai
     if stored is None or old is None:
         return not_found(command.name)
     ring = stored.ring
-    new = _with_settings(old, command.settings, len(ring.members))
+    ttl = old.ttl if command.settings.ttl is None else command.settings.ttl
+    new = _with_settings(old.with_ttl(ttl, command.wall_clock), command.settings, len(ring.members))
     if refused := _settings_error(new, len(ring.members)):
         return refused
     if new != old:
-        new = replace(new, earlier=old.as_earlier(), ttl_since=old.ttl_since if old.ttl else command.wall_clock)
+        new = replace(new, earlier=old.as_earlier())
         changing = replace(ring, epoch=ring.epoch + 1, before=ring.before or ring.members)
         table.put(_key(new.number), _encode(new))
         table.put(_RING, _encode(_RingRow(changing, stored.last_number)))

@@ -171,7 +171,7 @@ class Buckets:
             ask.available if ask.HasField("available") else None,
             _ttl(ask.ttl_ms) if ask.HasField("ttl_ms") else None,
         )
-        return UpdateBucket(_short(ask.name), settings, self.member.buckets.wall_clock())
+        return UpdateBucket(_short(ask.name), settings, self.member.buckets.agreed_time())
 
     def delete(self, ask: etcd.BucketDeleteRequest) -> Command:
         return DeleteBucket(_short(ask.name))

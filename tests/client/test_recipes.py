@@ -263,6 +263,12 @@ async def test_a_counter_tells_that_it_has_begun_again(endpoint):
         assert await counter.add() == 1 and "begun at 0 again" in counter.lost.reason
 
 
+async def test_a_registration_that_is_never_entered_says_so(endpoint, caplog):
+    async with AsyncClient([endpoint]) as client:
+        AsyncRegistry(client, "forgotten").register("10.0.0.7:25")
+    assert "nothing was registered at b'forgotten'" in caplog.text
+
+
 async def test_a_registry_has_the_format_of_go(endpoint):
     async with AsyncClient([endpoint]) as client:
         changes = []

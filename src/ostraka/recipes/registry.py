@@ -44,12 +44,18 @@ class AsyncRegistration(AsyncQueuedKey):
     """
 
     _keeping: asyncio.Task[None] | None = None
+    _is_unused = False  # True from `register` until the context is entered.
+
+    def __del__(self) -> None:
+        if self._is_unused:
+            log.warning("nothing was registered at %r: use `register(...)` in `with` or `async with`", self.name)
 
     def _after_fork(self) -> None:
         super()._after_fork()
         self._keeping = None
 
     async def __aenter__(self) -> AsyncRegistration:
+        self._is_unused = False
         await self._acquire()
         self._keeping = self._calls.in_background(self._keep())
         return self
@@ -115,6 +121,7 @@ class AsyncRegistry(AsyncMirror):
         value = msgspec.json.encode(_Update(address, metadata))
         registration = AsyncRegistration(self._client._calls, self.service, ttl, None, value)
         registration._timeout = self._timeout
+        registration._is_unused = True
         return registration
 
     def _belongs(self, pair: KeyValue) -> bool:

@@ -80,14 +80,17 @@ def check_settings_are_known(client: Client) -> None:
         pass  # The cluster knows updates, and has no bucket without a name.
 
 
-def find_bucket(client: Client, name: str) -> Any:
-    """The settings of a bucket. Raises Refused."""
+def find_bucket(client: Client, name: str, key: bytes | None = None) -> Any:
+    """The settings of a bucket. Raises Refused. `key`: the only key that the caller needs."""
     for _ in range(SEARCHES):
         for bucket in client.call(LIST, etcd.BucketListRequest()).buckets:
             if bucket.name == name:
                 return bucket
         # If it is refused, the error has the reason.
-        client.call(SCAN, etcd.BucketScanRequest(bucket=name, limit=1, read=1))
+        if key is None:
+            client.call(SCAN, etcd.BucketScanRequest(bucket=name, limit=1, read=1))
+        else:
+            client.bucket(name, read=1).read(key)
         time.sleep(SEARCH_PAUSE)  # The member that has answered may not know a new bucket yet.
     raise Refused(
         f"there is no bucket {name!r}: create it with `ostraka bucket create`, or see `ostraka bucket list`; nothing "

@@ -65,7 +65,7 @@ def _data_command(
         try:
             with open_client(options) as client:
                 quorums = {"read": options.read, "write": options.write, "durable_write": options.durable_write}
-                kind = find_bucket(client, options.bucket).type
+                kind = find_bucket(client, options.bucket, os.fsencode(options.key)).type
                 found = act(_target(client.bucket(options.bucket, **quorums), options, kind, shapes), options)
         except OstrakaError as error:
             return print_error(error)

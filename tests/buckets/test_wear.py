@@ -299,6 +299,18 @@ def test_a_second_deletion_by_an_older_disk_changes_no_new_counter(writer):
     assert are_equal(cluster) and read(cluster) == again.value
 
 
+def test_a_map_takes_as_many_counters_after_a_deletion_as_before(monkeypatch):
+    monkeypatch.setattr("ostraka.buckets.state.data.MAX_ROW_BYTES", 1000)
+    cluster = ready(1, bucket(ValueType.MAP, 1, 1, 1, replicas=1))
+    *fitting, excess = [ChangeMap(((b"%d" % number * 200, COUNTER, Add(1)),)) for number in range(5)]
+    for _ in range(2):
+        for each in fitting:
+            last = change(cluster, 1, each)
+        assert isinstance(cluster.ask(1, Change(1, b"key", excess)), Refused)
+        change(cluster, 1, Delete(), seen=last.seen)
+        assert cluster.run(15, lambda: not rows(cluster, 1))
+
+
 def slide(cluster, members, steps, kind=ValueType.MAP):
     """Keep a window of ten counters or elements."""
     for step in steps:

@@ -97,6 +97,15 @@ def digest_of(bucket: Count, key: bytes, row: Row | None) -> int:
     return 0 if row is None else digest(row_key(bucket, key), encoded(row))
 
 
+def _counted_size(row: Row, size: int) -> int:
+    """The part of a row's encoded size that counts for its limit: all but the marks that its counters begin with.
+
+    Whether a counter has one depends on the deletions of other keys. Each is about as large as its entry.
+    """
+    starts = {(*place, dot[0]) for place, dot, content in row.cell.entries if content is not None}
+    return size - sum([len(_encode(each)) for each in row.cell.entries if each[2] is None and each[0][:-2] in starts])
+
+
 class Data:
     """All rows of a replica."""
 
@@ -160,7 +169,7 @@ class Data:
         if self.stores_deltas and self._keep_open(change, row, max_size):
             return True
         new = encoded(row)
-        if max_size is not None and len(new) > max_size:
+        if max_size is not None and len(new) > max_size and _counted_size(row, len(new)) > max_size:
             old = self.row(change.bucket, change.key)
             if old is None or len(new) > len(encoded(old)):
                 return False

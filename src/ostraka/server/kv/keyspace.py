@@ -63,13 +63,14 @@ def response_of(packer: Packer, done: Any) -> bytes:
 class Read:
     """A parsed `RangeRequest`."""
 
-    __slots__ = ("key", "query", "revision", "serializable")
+    __slots__ = ("key", "query", "revision", "serializable", "txn")
 
     def __init__(self, key: bytes, revision: int, serializable: bool, query: Range | None) -> None:
         self.key = key
         self.revision = revision
         self.serializable = serializable
         self.query = query  # None for a point read.
+        self.txn: Txn | None = None  # The request, if it is a transaction with nothing but this point read.
 
     def as_range(self) -> Range:
         """The query, also of a point read."""

@@ -17,12 +17,14 @@ from ostraka.database.commands import (
     Put,
     PutDone,
     Range,
+    RangeDone,
     Txn,
     TxnDone,
 )
 from ostraka.database.error_messages import PERMISSION_DENIED, SESSION_UNKNOWN
 from ostraka.database.features import Feature
 from ostraka.database.mirror.steps import FINISHED
+from ostraka.database.mvcc import is_point_read
 from ostraka.database.ranges.listing import Counting
 from ostraka.errors import OstrakaError
 from ostraka.model.consistency import Consistency
@@ -75,7 +77,11 @@ class ShardedKV(KeyspaceKV):
             return None
         return coordinate(rpc, lambda: command, partial(_execute, rpc, command), response_of)
 
-    def query(self, rpc: Rpc, txn: Txn, serializable: bool) -> Steps[Result]:
+    def query(self, rpc: Rpc, txn: Txn, serializable: bool) -> Steps[Result] | None:
+        read = _only_point_read(txn, serializable)
+        return self._query_snapshot(rpc, txn, serializable) if read is None else self.read(rpc, read)
+
+    def _query_snapshot(self, rpc: Rpc, txn: Txn, serializable: bool) -> Steps[Result]:
         if not _may_be_old(rpc, serializable):
             return unless_finished(rpc, txn, coordinate(rpc, lambda: txn, partial(_execute, rpc, txn), response_of))
         coordinator = rpc.sharded.coordinator
@@ -179,12 +185,18 @@ class ShardedKV(KeyspaceKV):
                     refuse_sharded(rpc, error)
                 elif pairs is None:
                     answer(rpc, self._read_snapshot(rpc, read))
-                else:
+                elif read.txn is None:
                     rpc.reply(packer.range_response(revision, pairs, False, len(pairs)))
+                else:
+                    done = RangeDone(revision, pairs, False, len(pairs))
+                    rpc.reply(response_of(packer, TxnDone(revision, True, (done,))))
             except Exception as unexpected:  # noqa: BLE001  It must end only this call.
                 rpc.call.abort(unexpected)
 
     def _read_snapshot(self, rpc: Rpc, read: Read) -> Steps[Result]:
+        if read.txn is not None:
+            return self._query_snapshot(rpc, read.txn, read.serializable)
+
         def packed(at: Timestamp) -> Work[bytes | Failure]:
             coordinator = rpc.sharded.coordinator
             counting = counting_of(rpc, Counting.LAST, coordinator.attempts.knows(Feature.REMOTE_COUNTS))
@@ -210,6 +222,16 @@ def unless_finished(rpc: Rpc, query: Range | Txn, reading: Steps[Any]) -> Steps[
     """Refuse a read of a finished source. Only the read's snapshot tells a node without the ledger about that."""
     result = yield from reading
     return FINISHED if rpc.keyspace.is_finished() and reads_present(rpc.call.head, query) else result
+
+
+def _only_point_read(txn: Txn, serializable: bool) -> Read | None:
+    """The point read of a transaction that has nothing else. etcd's STM reads each key in this way."""
+    query = txn.success[0] if len(txn.success) == 1 and not (txn.compares or txn.failure) else None
+    if not isinstance(query, Range) or not is_point_read(query) or query.revision < 0:
+        return None
+    read = Read(query.key, query.revision, serializable, None)
+    read.txn = txn
+    return read
 
 
 def _may_be_old(rpc: Rpc, serializable: bool) -> bool:

@@ -21,10 +21,10 @@ from typing import Any, Final, Generic, TypeVar, get_type_hints
 
 import msgspec
 
-from ostraka.embed.fingerprint import fingerprint
+from ostraka.embed.fingerprint import digest_of, loaded_parts
 from ostraka.embed.marks import READS, UNCHANGED
 from ostraka.embed.order import declares_set, in_order
-from ostraka.embed.sources import source_fingerprint
+from ostraka.embed.sources import source_parts
 from ostraka.embed.state import StateFormat
 from ostraka.errors import ConfigurationError, NotSupported, Refused
 from ostraka.model.declarations import classes_of, fields_of, types_of
@@ -296,14 +296,25 @@ class Definition(StateFormat):
         super().__init__(cls)
 
     @functools.cached_property
+    def parts(self) -> dict[str, str]:
+        """The digests of the fingerprint's parts, by names such as `Bank.pay` and `config.NAME`.
+
+        They are taken when the node starts, since the module may define constants below `replicate`.
+        """
+        loaded = self._loaded_parts  # This imports the modules that methods import.
+        return source_parts(self.cls) or loaded
+
+    @functools.cached_property
+    def _loaded_parts(self) -> dict[str, str]:
+        return loaded_parts(self.cls)
+
+    @functools.cached_property
     def fingerprint(self) -> str:
-        """It is taken when the node starts, since the module may define constants below `replicate`."""
-        loaded = self.loaded_fingerprint  # This imports the modules that methods import.
-        return source_fingerprint(self.cls) or loaded
+        return digest_of(self.parts)
 
     @functools.cached_property
     def loaded_fingerprint(self) -> str:
-        return fingerprint(self.cls)
+        return digest_of(self._loaded_parts)
 
     @functools.cached_property
     def initial_attributes(self) -> list[str]:

@@ -3,6 +3,9 @@
 It only tells whether two programs are the same, and never what an edit means. Comments, line numbers, paths and the
 rest of the program don't count. Values may differ between members, so `sources` replaces it where it can.
 
+It consists of named *parts*: one for each class, class attribute or method, global, closure variable, default and
+library version. A part has only the names of the others that it uses, so a member's own value changes no method's part.
+
 A function of an installed library counts with its own code and its package's version. The library's globals have caches
 and handles, which differ between equal programs.
 
@@ -16,17 +19,17 @@ import dis
 import logging
 import re
 import sys
-from collections import deque
-from collections.abc import Iterator, Sequence
+from collections import defaultdict, deque
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from enum import Enum
 from functools import cache, cached_property, partial, partialmethod
 from hashlib import blake2b
 from inspect import getattr_static
-from itertools import takewhile
+from itertools import count, takewhile
 from numbers import Number
 from types import BuiltinMethodType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType, SimpleNamespace
-from typing import Any, Final, get_args, get_origin, get_type_hints
+from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -48,61 +51,120 @@ _WRAPPED: Final[dict[type, tuple[str, ...]]] = {
     SimpleNamespace: ("__dict__",),
 }
 """The attributes that define the objects of some standard classes."""
+_CONSTANTS: Final = (tuple, frozenset, CodeType)  # Equal ones are shared by chance.
 _MUTABLE: Final = (list, dict, set, deque)
 _CONTAINERS: Final = (tuple, frozenset, MappingProxyType, *_MUTABLE)
 
 _first_contents: Final[dict[int, tuple[Any, list[Any]]]] = {}
-"""Each mutable value with its parts when this process first saw it, by id. A cache that fills up is no new code."""
+"""Each mutable value with its contents when this process first saw it, by id. A cache that fills up is no new code."""
 
 
 def digest_of(*parts: object) -> str:
     return blake2b(repr(parts).encode(errors="backslashreplace"), digest_size=6).hexdigest()
 
 
-def fingerprint(cls: type) -> str:
-    return Walk(cls.__module__.partition(".")[0]).digest(cls)
+def loaded_parts(cls: type) -> dict[str, str]:
+    walk = Walk(cls.__module__)
+    walk.add(walk.class_part(cls))
+    return walk.parts()
+
+
+class Part(NamedTuple):
+    """A value that is hashed under its own name."""
+
+    module: str
+    name: str
+    value: Any
+    owner: Any = None  # Distinguishes values with one name, such as the variables of two closures from one factory.
+
+
+class _End(NamedTuple):
+    """Follows the children of a value on the stack of a walk."""
+
+    value: Any
+    start: int  # The position of its first text.
 
 
 class Walk:
     """Hashes everything that can be reached from a class."""
 
-    def __init__(self, package: str) -> None:
-        """`package`: the class's own, which is no library even if it is installed."""
-        self._package: Final = package
+    def __init__(self, module: str) -> None:
+        """`module`: the class's own. Its package is no library even if it is installed."""
+        self._module: Final = module
+        self._package: Final = module.partition(".")[0]
+        self.texts: Final[dict[tuple[str, str], list[str]]] = defaultdict(list)  # By the module and name of a part.
+        # These two keep the owners and values, so that no id is used twice.
+        self._added: Final[dict[tuple[str, str, int], Part]] = {}
+        self._digests: Final[dict[int, tuple[str, Any]]] = {}
+        self._places: Final[dict[int, list[tuple[str, int]]]] = defaultdict(list)  # Where each object occurs, by id.
 
-    def digest(self, root: Any) -> str:
-        texts: list[str] = []
-        visited: dict[int, tuple[int, Any]] = {}  # It keeps the values, so that no id is used twice.
-        pending = [root]
+    def add(self, *parts: Part) -> None:
+        """Hash these parts, and all that they use."""
+        pending = list(parts)
+        while pending:
+            part = pending.pop()
+            if (key := (part.module, part.name, id(part.owner))) not in self._added:
+                self._added[key] = part
+                pending += self._hash(part)
+
+    def parts(self, unnamed: Collection[str] = ()) -> dict[str, str]:
+        """The digest of each part. `unnamed`: modules whose names may differ between members."""
+        texts: dict[str, list[object]] = defaultdict(list)
+        for (module, name), each in self.texts.items():
+            texts[self._full_name("" if module in unnamed else module, name)] += each
+        # After `A = B = []`, calls have other effects than with two lists. That belongs to neither of the two parts.
+        if shared := sorted(sorted(each) for each in self._places.values() if len(each) > 1):
+            texts["shared objects"] += shared
+        return {name: digest_of(texts[name]) for name in sorted(texts)}
+
+    def _full_name(self, module: str, name: str) -> str:
+        if module not in ("", self._module, "__main__", "__mp_main__"):
+            name = f"{module}.{name}"
+        return name.encode(errors="backslashreplace").decode()
+
+    def _hash(self, part: Part) -> Iterator[Part]:
+        """Hash one part, and yield those that it uses. Each object is hashed once, even if many parts contain it."""
+        texts = self.texts[part.module, part.name]
+        positions = count()
+        pending = [part.value]
         while pending:
             value = pending.pop()
             if type(value) is int:
                 texts.append(hex(value))  # `repr` refuses huge numbers.
+            elif type(value) is Part:
+                texts.append(f"@{self._full_name(value.module, value.name)}")
+                yield value
+            elif type(value) is _End:
+                texts[value.start :] = [digest_of(type(value.value).__name__, texts[value.start :])]
+                if id(value.value) in self._digests:
+                    self._digests[id(value.value)] = texts[-1], value.value
             elif issubclass(type(value), _WITH_EXACT_TEXT) and not isinstance(value, Enum):
                 texts.append(repr(value))
-            elif id(value) in visited:
-                texts.append(f"@{visited[id(value)][0]}")
             else:
-                if type(value) not in (tuple, frozenset, CodeType):  # Equal constants are shared by chance.
-                    visited[id(value)] = len(visited), value
-                parts = self._parts(value)
-                texts.append(f"{type(value).__name__}({len(parts)})")
-                pending += parts
-        return digest_of(texts)
+                if _has_identity(value):
+                    self._places[id(value)].append((part.name, next(positions)))
+                if id(value) in self._digests:
+                    texts.append(self._digests[id(value)][0])
+                    continue
+                if type(value) not in _CONSTANTS:
+                    self._digests[id(value)] = "cycle", value
+                pending += [_End(value, len(texts)), *self._children(value)]
 
-    def _parts(self, value: Any) -> list[Any]:
+    def _children(self, value: Any) -> list[Any]:
         kind = type(value)  # `isinstance` would evaluate lazy proxies.
         if kind is CodeType:
             arguments = value.co_varnames, value.co_argcount, value.co_kwonlyargcount
             return [value.co_code, value.co_exceptiontable, value.co_consts, value.co_names, arguments]
         if kind is FunctionType:
-            return self._function_parts(value)
+            return self._function_children(value)
         if issubclass(kind, type):
-            return self._class_parts(value)
+            if self.is_library(value.__module__):
+                return [value.__qualname__, *version_of(value.__module__)]
+            return [self.class_part(value)]
         if issubclass(kind, ModuleType):
             if self.is_library(value.__name__):
-                return [value.__name__, version_of(value.__name__)]
-            return [(name, each) for name, each in vars(value).items() if not name.startswith("__")]
+                return [value.__name__, *version_of(value.__name__)]
+            return [Part(value.__name__, name, each) for name, each in vars(value).items() if not name.startswith("__")]
         for wrapper, names in _WRAPPED.items():
             if issubclass(kind, wrapper):
                 return [getattr(value, name) for name in names]
@@ -118,34 +180,45 @@ class Walk:
             return [kind, name if type(name) is str else None, getattr_static(value, "__wrapped__", None)]
         return [kind]
 
-    def _class_parts(self, cls: type) -> list[Any]:
-        if self.is_library(cls.__module__):
-            return [cls.__qualname__, version_of(cls.__module__)]
+    def class_part(self, cls: type) -> Part:
+        module, scope = cls.__module__, cls.__qualname__.rpartition("<locals>.")[2]
+        members: dict[str, Any] = dict(cls.__members__) if issubclass(cls, Enum) else {}  # They may come from data.
         # Python keeps line numbers and caches under names such as __firstlineno__ and _value2member_map_.
         body = [
             (name, each)
             for name, each in sorted(vars(cls).items())
             if not (name[0] == name[-1] == "_") or (type(each) is FunctionType and "annotate" not in name)
         ]
-        if issubclass(cls, Enum):
-            body += cls.__members__.items()
         defaults = [getattr(each, "factory", each) for each in getattr(cls, "__struct_defaults__", ())]
-        return [cls.__name__, cls.__bases__, *body, *_hints(cls), *defaults]
+        attributes = dict(body)
+        for name, default in _with_names(getattr(cls, "__struct_fields__", ()), defaults):
+            attributes[name] = attributes.get(name), default
+        parts = [Part(module, f"{scope}.{name}", each, cls) for name, each in attributes.items() if name not in members]
+        return Part(module, scope, (cls.__name__, cls.__bases__, *parts, *members.items(), *_hints(cls)), cls)
 
-    def _function_parts(self, function: FunctionType) -> list[Any]:
-        cells = []
-        for cell in function.__closure__ or ():
-            with suppress(ValueError):  # It is empty.
-                cells.append(cell.cell_contents)
+    def _function_children(self, function: FunctionType) -> list[Any]:
+        code, scope = function.__code__, function.__qualname__
         module = function.__globals__.get("__name__", "")
+        factory = scope.rpartition(".<locals>")[0] or scope
+        cells: list[Any] = []
+        for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
+            with suppress(ValueError):  # It is empty.
+                value = cell.cell_contents
+                # As variables of their decorator, all decorated methods would be in one part.
+                is_code = issubclass(type(value), FunctionType | type)
+                cells.append(value if is_code else Part(module, f"{factory}.{name}", value, cell))
         if self.is_library(module):  # It may be a decorator's wrapper of the program's function.
             registered = getattr(function, "registry", None)  # By `functools.singledispatch`.
             wrapped = [each for each in cells if type(each) is FunctionType]
-            code = None if is_standard(module) else function.__code__
-            return [function.__qualname__, version_of(module), code, registered, *wrapped]
-        named = self._named_values(function.__code__, function.__globals__)
-        defaults = function.__defaults__, function.__kwdefaults__
-        return [function.__code__, defaults, vars(function), *_hints(function), *cells, *named]
+            own = None if is_standard(module) else Part(module, code.co_qualname, code, code)
+            return [scope, *version_of(module), own, registered, *wrapped]
+        positional = _with_names(code.co_varnames[: code.co_argcount], function.__defaults__ or ())
+        defaults = [
+            Part(module, f"{scope}({name})", each, function)
+            for name, each in (*positional, *(function.__kwdefaults__ or {}).items())
+        ]
+        named = self._named_values(code, function.__globals__)
+        return [code, *defaults, vars(function), *_hints(function), *cells, *named]
 
     def _named_values(self, code: CodeType, namespace: dict[str, Any]) -> Iterator[Any]:
         """The globals and imports that some code reads. Of `settings.FEE`, only this attribute counts."""
@@ -158,35 +231,58 @@ class Walk:
                 if value is print or value is logging or issubclass(type(value), logging.Logger):
                     logged_until = at + _plain_call_length(steps[at:])
                 chain = takewhile(lambda each: each.opname in ("LOAD_ATTR", "LOAD_METHOD"), steps[at + 1 :])
-                yield self.attribute(value, [each.argval for each in chain])
+                part = Part(namespace.get("__name__", ""), step.argval, value, namespace)
+                yield attribute(part, [each.argval for each in chain]) if step.argval in namespace else value
             elif step.opname == "IMPORT_NAME":
                 with suppress(Exception):  # Then the method fails, too.
                     level, names = steps[at - 2].argval, steps[at - 1].argval
                     module = __import__(step.argval, namespace, None, names or ("__name__",), level)
                     if not is_standard(module.__name__):
-                        yield tuple(getattr(module, name, None) for name in names or code.co_names)
+                        found = [name for name in names or code.co_names if hasattr(module, name)]
+                        yield tuple(Part(module.__name__, name, getattr(module, name)) for name in found)
         for inner in code.co_consts:
             if isinstance(inner, CodeType):
                 yield from self._named_values(inner, namespace)
-
-    def attribute(self, value: Any, names: Sequence[str]) -> Any:
-        for name in names:
-            kind = type(value)
-            if issubclass(kind, (*_CONTAINERS, *_WITH_EXACT_TEXT)):
-                break
-            if kind is ModuleType and is_standard(value.__name__):
-                break
-            try:
-                found = getattr(value, name)
-            except Exception:  # noqa: BLE001 - this runs the user's properties.
-                break
-            value = found
-        return value
 
     def is_library(self, module: str) -> bool:
         if module.partition(".")[0] == self._package:
             return False
         return is_standard(module) or "-packages/" in _path(module)
+
+
+def attribute(part: Part, names: Sequence[str]) -> Part:
+    """Follow a chain of attributes, up to a container or a plain value."""
+    for name in names:
+        kind = type(part.value)
+        if issubclass(kind, (*_CONTAINERS, *_WITH_EXACT_TEXT)):
+            break
+        if kind is ModuleType and is_standard(part.value.__name__):
+            break
+        try:
+            found = getattr(part.value, name)
+        except Exception:  # noqa: BLE001 - this runs the user's properties.
+            break
+        # A module under another name may be a member's own, as in `config = import_module(sys.argv[1])`.
+        if kind is ModuleType and part.value.__name__.rpartition(".")[2] == part.name:
+            part = Part(part.value.__name__, name, found)
+        else:
+            part = part._replace(name=f"{part.name}.{name}", value=found)
+    return part
+
+
+def _has_identity(value: Any) -> bool:
+    """True if another object with the same digest may behave differently."""
+    kind = type(value)
+    if kind is FunctionType:
+        return bool(value.__closure__ or value.__defaults__ or value.__kwdefaults__)
+    if issubclass(kind, type):
+        return "<locals>" in value.__qualname__
+    return not issubclass(kind, (*_CONSTANTS, Enum, ModuleType, BuiltinMethodType)) and kind.__module__ != "typing"
+
+
+def _with_names(names: Sequence[str], defaults: Sequence[Any]) -> Iterator[tuple[str, Any]]:
+    """Defaults belong to the last parameters or fields."""
+    return zip(reversed(names), reversed(defaults), strict=False)
 
 
 def _plain_call_length(steps: list[dis.Instruction]) -> int:
@@ -212,8 +308,9 @@ def is_standard(module: str) -> bool:
     return package in sys.stdlib_module_names or package in ("ostraka", "msgspec")
 
 
-def version_of(module: str) -> str:
-    return "" if is_standard(module) else _installed_version(module.partition(".")[0])
+def version_of(module: str) -> list[Part]:
+    package = module.partition(".")[0]
+    return [] if is_standard(module) else [Part("", f"version of {package}", _installed_version(package))]
 
 
 @cache

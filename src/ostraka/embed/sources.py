@@ -4,6 +4,8 @@ The values of globals can't tell an edit from a member's name, a counter or a ca
 another one than `FEE = 1`, while `NAME = sys.argv[1]` is the same on all members. Without a source, the loaded value
 counts (`fingerprint`). `witness` notices a setting that changes the effect of calls.
 
+A statement belongs to the part of the name that it defines, assigns or calls, also inside a class or an `if`.
+
 Evidence: tests/embed/test_fingerprint.py.
 """
 
@@ -21,7 +23,7 @@ from numbers import Number
 from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final
 
-from ostraka.embed.fingerprint import Walk, digest_of, is_standard, version_of
+from ostraka.embed.fingerprint import Part, Walk, attribute, digest_of, is_standard, version_of
 
 _Reference = tuple[str, ...]
 """The name of a module, and a chain of attributes."""
@@ -29,24 +31,26 @@ _FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
 _DEFINITIONS: Final = (*_FUNCTIONS, ast.ClassDef)
 
 
-def source_fingerprint(cls: type) -> str:
-    """Returns "" unless the class is defined at the top of a module with a source file."""
-    return _Sources(cls.__module__.partition(".")[0]).digest(cls)
+def source_parts(cls: type) -> dict[str, str]:
+    """Returns no parts unless the class is defined at the top of a module with a source file."""
+    return _Sources(cls.__module__).parts(cls)
 
 
 class _Sources:
     """Follows names through the modules of a program."""
 
-    def __init__(self, package: str) -> None:
-        self._loaded: Final = Walk(package)
+    def __init__(self, module: str) -> None:
+        self._loaded: Final = Walk(module)
         self._writers: Final[dict[str, dict[str, list[ast.stmt]]]] = {}  # By module and global.
-        self._texts: Final[list[str]] = []
-        self._hashed: Final[set[ast.stmt]] = set()
+        self._outlines: Final[dict[ast.stmt, str]] = {}  # The digests of the statements that are hashed.
+        self._globals: Final[set[tuple[str, str]]] = set()  # Those that are hashed, with their modules.
+        # Modules that every member imports under this name. Others may be the script, or chosen at the start.
+        self._named: Final[set[str]] = set()
 
-    def digest(self, cls: type) -> str:
+    def parts(self, cls: type) -> dict[str, str]:
         module, name = cls.__module__, cls.__qualname__
         if not self._writers_of(module, name) or vars(sys.modules[module]).get(name) is not cls:
-            return ""
+            return {}
         pending: list[_Reference] = [(module, name)]
         visited = set()
         while pending:
@@ -54,7 +58,7 @@ class _Sources:
             if reference not in visited and reference[0] in sys.modules and not is_standard(reference[0]):
                 visited.add(reference)
                 pending += self._follow(*reference)
-        return digest_of(self._texts) if self._texts else ""
+        return self._loaded.parts(unnamed=self._writers.keys() - self._named)
 
     def _writers_of(self, module: str, name: str) -> list[ast.stmt]:
         """The statements at the top of a module that may set or change a global."""
@@ -68,44 +72,83 @@ class _Sources:
     def _follow(self, module: str, *path: str) -> Iterator[_Reference]:
         namespace = vars(sys.modules[module])
         if self._loaded.is_library(module):
-            self._texts.append(version_of(module))
+            self._named.add(module)
+            self._loaded.add(*version_of(module))
         elif not path:
             yield from [(module, name) for name in sorted(namespace) if self._writers_of(module, name)]
         if not path or path[0].startswith("__"):
             return
         value = namespace.get(path[0])
         if type(value) is ModuleType:
+            if value.__name__.rpartition(".")[2] == path[0]:
+                self._named.add(value.__name__)
             yield value.__name__, *path[1:]
             if self._loaded.is_library(value.__name__):
                 return
         writers = self._writers_of(module, path[0])
         stars = self._writers_of(module, "*") if path[0] in namespace else []
         for statement in (*writers, *stars):
-            yield from _imported(statement, namespace, path)
-            if not isinstance(statement, ast.Import | ast.ImportFrom) and statement not in self._hashed:
-                yield from self._hash(statement, module)
+            yield from self._origins(statement, namespace, path)
         if writers or stars:
-            self._texts.extend(map(self._loaded.digest, _loaded_parts(writers, path[0], value)))
+            yield from self._hash_global(module, path[0], writers)
+            if stars:
+                yield from self._hash_global(module, "*", stars)
+            self._loaded.add(*[Part(module, *each) for each in _loaded_values(writers, path[0], value)])
             found = _registered(value) + (_subclasses(value) if _lists_subclasses(writers, path) else [])
             yield from sorted({(each.__module__, each.__qualname__) for each in found})
         elif path[0] in namespace and type(value) is not ModuleType:
-            self._texts.append(self._loaded.digest(self._loaded.attribute(value, path[1:])))
+            self._loaded.add(attribute(Part(module, path[0], value), path[1:]))
 
-    def _hash(self, statement: ast.stmt, module: str) -> Iterator[_Reference]:
-        self._hashed.add(statement)
-        self._texts.append(ast.dump(statement))
+    def _origins(self, statement: ast.stmt, namespace: dict[str, Any], path: tuple[str, ...]) -> list[_Reference]:
+        origins = list(_imported(statement, namespace, path))
+        if isinstance(statement, ast.Import | ast.ImportFrom):
+            self._named.update(each[0] for each in origins)
+        return origins
+
+    def _hash_global(self, module: str, name: str, writers: list[ast.stmt]) -> Iterator[_Reference]:
+        """Hash the writers of a global, and their order."""
+        if (module, name) in self._globals:
+            return
+        self._globals.add((module, name))
+        for statement in writers:
+            if isinstance(statement, ast.Import | ast.ImportFrom):
+                continue
+            if statement not in self._outlines:
+                self._outlines[statement] = digest_of(self._outline(statement, module))
+                yield from self._references(statement, module)
+            if not _sets_only_in_calls(statement, name):
+                self._loaded.texts[module, name].append(self._outlines[statement])
+
+    def _outline(self, node: Any, module: str, scope: str = "") -> str:
+        """The text of a node, with only the names of the parts in it. Their texts are added to these parts."""
+        if isinstance(node, list):
+            return digest_of([self._outline(each, module, scope) for each in node])
+        if not isinstance(node, ast.AST):
+            return repr(node)
+        if isinstance(node, (*_FUNCTIONS, ast.expr)):
+            text = ast.dump(node)
+        else:
+            inner = f"{scope}{node.name}." if isinstance(node, ast.ClassDef) else scope
+            text = type(node).__name__ + self._outline([each for _, each in ast.iter_fields(node)], module, inner)
+        if name := _part_name(node):
+            self._loaded.texts[module, scope + name].append(text)
+        return name or text
+
+    def _references(self, statement: ast.stmt, module: str) -> Iterator[_Reference]:
+        """Yield everything that a statement names, and hash the numbers that it applies to arguments."""
         namespace = vars(sys.modules[module])
         if isinstance(statement, _DEFINITIONS):  # Its calls count, too, such as `configure(fee=2)`.
             yield module, statement.name
         for name, *attributes in _operands(statement):
-            owner = namespace.get(statement.name if name == "self" and isinstance(statement, ast.ClassDef) else name)
-            if issubclass(type(value := self._loaded.attribute(owner, attributes)), Number):
-                self._texts.append(self._loaded.digest(value))
+            owner = statement.name if name == "self" and isinstance(statement, ast.ClassDef) else name
+            part = attribute(Part(module, owner, namespace.get(owner)), attributes)
+            if issubclass(type(part.value), Number):
+                self._loaded.add(part)
         imports = [each for each in ast.walk(statement) if isinstance(each, ast.Import | ast.ImportFrom)]
         for path in _read(statement, namespace):
             yield module, *path
             for each in imports:
-                yield from _imported(each, namespace, path)
+                yield from self._origins(each, namespace, path)
 
 
 def _statements(module: str) -> list[ast.stmt]:
@@ -115,16 +158,36 @@ def _statements(module: str) -> list[ast.stmt]:
     return []
 
 
-def _loaded_parts(writers: list[ast.stmt], name: str, value: Any) -> list[Any]:
+def _part_name(node: ast.AST) -> str:
+    """Returns "" for a node that belongs to the part around it."""
+    match node:
+        case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
+            return node.name
+        case ast.Assign([target]) | ast.AnnAssign(target) | ast.AugAssign(target):
+            return ".".join(_path(target) or _root(target))
+        case ast.Expr(ast.Call(function)) if path := _path(function):
+            return ".".join(path) + "()"
+    return ""
+
+
+def _sets_only_in_calls(writer: ast.stmt, name: str) -> bool:
+    """True if only the calls of a function or of methods set this global, so their place in the file doesn't count."""
+    if not isinstance(writer, _DEFINITIONS) or writer.name == name:
+        return False
+    body = writer.body if isinstance(writer, ast.ClassDef) else []
+    return not any(name in _written(each) for each in body if not isinstance(each, _FUNCTIONS))
+
+
+def _loaded_values(writers: list[ast.stmt], name: str, value: Any) -> list[tuple[str, Any]]:
     """Loaded code and plain numbers, since a deploy may have replaced the file after its import."""
     match writers:
         case [ast.Assign(value=ast.Constant(number))] if type(number) in (int, float) and number:
-            return [value]  # 0 may be a counter, or a placeholder that another module fills.
+            return [(name, value)]  # 0 may be a counter, or a placeholder that another module fills.
         case [ast.FunctionDef(name=defined), *_] if defined == name and type(value) is FunctionType:
-            return [value.__code__]
+            return [(name, value.__code__)]
         case [ast.ClassDef(name=defined, body=body), *_] if defined == name and isinstance(value, type):
-            methods = [vars(value).get(each.name) for each in body if isinstance(each, _FUNCTIONS)]
-            return [each.__code__ for each in methods if type(each) is FunctionType]
+            methods = {each.name: vars(value).get(each.name) for each in body if isinstance(each, _FUNCTIONS)}
+            return [(f"{name}.{key}", each.__code__) for key, each in methods.items() if type(each) is FunctionType]
     return []
 
 

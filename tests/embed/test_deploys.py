@@ -17,7 +17,6 @@ from ostraka.database.commands import (
     ReportObjects,
     encode,
 )
-from ostraka.database.object_code import active_code
 from ostraka.embed import comparison, deploys, objects
 from ostraka.embed.calls import CallQueue
 from ostraka.embed.definition import Definition
@@ -64,6 +63,9 @@ class Service(World):
         if group is not None and group.query(ReadApplication()).executes:
             compare(node, index)
 
+    def active(self, node):
+        return self.members[node].group.query(ReadApplication()).codes.active()
+
     def boot(self, node):
         if node not in self.down:
             super().boot(node)
@@ -97,7 +99,13 @@ class Service(World):
         """Stop these members together, and start them with this edit."""
         waiting = {node: self.queues[node] for node in nodes if node in self.queues and not crashes}
 
+        deadline = self.now + 2 * SECOND
+
         def save(node, queue):
+            if not queue.deploys.leave() and self.now < deadline:
+                clock = self.members[node].host.clock
+                clock.call_at(clock.now() + 10 * MILLISECOND, partial(save, node, queue))
+                return
             queue.close(NotExecuted("closed"))
             queue.deploys.save_at_stop()
             self.members[node].host.flusher.flush(partial(waiting.pop, node))
@@ -214,7 +222,7 @@ def test_a_call_that_was_never_committed_does_not_block_new_code_after_two_clean
     for node in (first, second):
         service.boot(node)
         service.run_for(3 * SECOND)
-    assert active_code(service.members[leader].group.table).position == 4, "the call should be in the journal"
+    assert service.active(leader).position == 4, "the call should be in the journal"
     service.check()
 
 
@@ -277,7 +285,7 @@ def test_an_upgrade_under_load_records_the_code():
     service = Service(version=VERSION_14)
     service.workload.run(10 * MILLISECOND)
     for node in service.nodes:
-        assert active_code(service.members[node].group.table) is None
+        assert service.active(node) is None
         service.members[node].version = VERSION_15
         service.deploy("", node)
         service.wait_for_calls()
@@ -291,7 +299,7 @@ def test_an_upgrade_under_load_records_the_code():
 @pytest.mark.parametrize("edits", [HOSTS, ("host 1", "host 2", "host 2")])
 def test_members_with_different_fingerprints_survive_the_death_of_each(version, edits):
     service = Service(version=version, edits=edits)
-    assert len({each.application.code for each in service.queues.values()}) == len(set(edits))
+    assert len({each.application.fingerprint.name for each in service.queues.values()}) == len(set(edits))
     for node in service.nodes if version == VERSION_14 else ():
         service.members[node].version = VERSION_15
         service.deploy(service.edits[node], node)
@@ -326,7 +334,6 @@ def test_two_canaries_do_not_execute_calls():
 
 
 WITHOUT_ACTIVE_CODE = {
-    "pbft": {"engine": "pbft", "nodes": 4},
     "held": {"version": VERSION_14},
     "held pbft": {"engine": "pbft", "nodes": 4, "version": VERSION_14},
 }
@@ -350,11 +357,11 @@ def test_a_new_method_waits_for_all_members_and_can_be_rolled_back(case, monkeyp
     assert all(each.application.depends_on_stop == (case == "held pbft") for each in service.queues.values())
 
 
-@pytest.mark.parametrize("case", [*WITHOUT_ACTIVE_CODE, "no common code"])
+@pytest.mark.parametrize("case", WITHOUT_ACTIVE_CODE)
 def test_members_report_it_if_an_edit_gives_them_different_objects(case, monkeypatch):
     monkeypatch.setattr(Service, "checkpoint_bytes", 1 << 20)
     monkeypatch.setattr(comparison, "INTERVAL", SECOND)
-    service = Service(**WITHOUT_ACTIVE_CODE.get(case, {"edits": HOSTS}))
+    service = Service(**WITHOUT_ACTIVE_CODE[case])
 
     def reporters():
         service.wait_for_calls()
@@ -414,15 +421,15 @@ def test_a_faulty_member_can_neither_withdraw_a_method_nor_split_the_others_with
 
 
 @pytest.mark.parametrize("seed", range(20 if IS_SOAK else 1))
-@pytest.mark.parametrize("edit", ["new method", "removed method", "parameter"])
-def test_without_a_common_code_methods_come_and_go_under_load(edit, seed):
+@pytest.mark.parametrize("edit", ["new method", "constant", "removed method", "parameter"])
+def test_members_with_their_own_settings_deploy_an_edit_under_load(edit, seed):
     service = Service(seed, edits=HOSTS)
     service.workload.run(40 * MILLISECOND)
     for version in (edit, ""):
         for node, host in zip(service.nodes, HOSTS, strict=True):
             service.deploy(f"{host}: {version}", node, crashes=(seed + node) % 2)
             service.wait_for_calls()
-            assert service.run_until(lambda node=node: service.queues[node].application.executes, 9 * SECOND)
+        assert service.run_until(lambda: all(each.application.executes for each in service.queues.values()), 9 * SECOND)
     service.check()
     service.compare_rows()
 
@@ -443,8 +450,8 @@ def test_objects_that_can_not_be_stored_do_not_depend_on_their_founder(others, m
     service.check_without_each_member()
 
 
-def test_with_pbft_a_member_stops_rather_than_skip_a_call_that_the_others_have_executed():
-    service = Service(engine="pbft", nodes=4, edits=4 * ["new method"])
+def test_in_a_held_upgrade_of_pbft_a_member_stops_rather_than_skip_a_call():
+    service = Service(**WITHOUT_ACTIVE_CODE["held pbft"], edits=4 * ["new method"])
     service.down = {4}
     service.deploy("", 4)
     assert any(service.call(1, "bonus") == 7 for _ in range(4))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, nullcontext
 from dataclasses import dataclass
 from decimal import Decimal
 from functools import partial
@@ -221,12 +221,15 @@ def test_calls_are_refused_when_the_journal_is_full_until_the_class_is_mended(tm
 
 
 @pytest.mark.parametrize("padding", [0, 300_000])
-def test_with_pbft_a_program_fails_at_its_end_if_storing_changes_its_object(tmp_path, padding):
+@pytest.mark.parametrize("is_held", [False, True])
+def test_with_pbft_storing_never_changes_an_object_silently(tmp_path, padding, is_held):
     make_keys(tmp_path, "a")
     keys = {"node_key": tmp_path / "a.key", "cluster_keys": tmp_path / CLUSTER_KEYS_FILE}
     careless = blocking.replicate(Careless)
     with (
-        pytest.raises(ConfigurationError, match=r"Careless.things changes when it is stored"),
-        blocking.Node(careless, name="a", data_dir=tmp_path / "data", consensus="pbft", **keys),
+        pytest.raises(ConfigurationError, match=r"Careless.things changes when it is stored")
+        if is_held
+        else nullcontext(),
+        blocking.Node(careless, name="a", data_dir=tmp_path / "data", consensus="pbft", holds_version=is_held, **keys),
     ):
         careless.keep(True, "x" * padding)

@@ -37,10 +37,10 @@ def started(tmp_path, monkeypatch):
 @pytest.fixture
 def options(case, tmp_path_factory, monkeypatch):
     """The arguments of `Node` for a kind of cluster."""
-    if case == "held":
+    if "held" in case:
         monkeypatch.setattr(platform, "COMMAND_VERSION", VERSION_14)
         monkeypatch.setattr(Node, "_take_objects", lambda *_: asyncio.sleep(0))
-    if case != "pbft":
+    if "pbft" not in case:
         return {}
     make_keys(folder := tmp_path_factory.mktemp("keys"), "a")
     return {"name": "a", "consensus": "pbft", "node_key": folder / "a.key", "cluster_keys": folder / CLUSTER_KEYS_FILE}
@@ -302,9 +302,9 @@ def test_an_attribute_that_no_call_has_changed_can_be_replaced(started):
     asyncio.run(run())
 
 
-@pytest.mark.parametrize("case", ["held", "pbft"])
+@pytest.mark.parametrize("case", ["held", "held pbft", "pbft"])
 @pytest.mark.parametrize("padding", [0, objects.CHECKPOINT_BYTES])
-def test_without_an_active_code_a_field_is_never_lost_silently(started, case, options, padding):
+def test_a_field_is_never_lost_silently(started, case, options, padding):
     old = NOTES.format(kind="list[Note]") + "    def put(self, note: Note, padding: bytes): self.notes.append(note)\n"
     new = old.replace("int = 0", "int = 0; fee: int = 0") + "    def fee(self): return self.notes[0].fee"
 
@@ -314,7 +314,9 @@ def test_without_an_active_code_a_field_is_never_lost_silently(started, case, op
             await it.add(2)
         with pytest.raises(ConfigurationError, match="tip in place of the stored fee"):
             await started(load(new.replace("fee", "tip")), **options).__aenter__()
-        with pytest.raises(ConfigurationError, match="lose the values of fee") if case == "pbft" else nullcontext():
+        with (
+            pytest.raises(ConfigurationError, match="lose the values of fee") if case == "held pbft" else nullcontext()
+        ):
             async with started(load(old), **options) as it:
                 await it.add(3, bytes(3 * objects.CHECKPOINT_BYTES))
         async with started(load(new), **options) as it:
@@ -342,7 +344,7 @@ def test_a_renamed_field_or_attribute_never_reads_its_default(started, case, opt
     asyncio.run(run())
 
 
-@pytest.mark.parametrize("case", ["pbft"])
+@pytest.mark.parametrize("case", ["held pbft"])
 def test_a_renamed_field_is_also_refused_after_a_crash(started, options):
     old = NOTES.format(kind="list[Note]")
 
@@ -356,7 +358,7 @@ def test_a_renamed_field_is_also_refused_after_a_crash(started, options):
     asyncio.run(run())
 
 
-@pytest.mark.parametrize("case", ["held", "pbft"])
+@pytest.mark.parametrize("case", ["held", "held pbft"])
 def test_a_field_that_was_replaced_under_an_earlier_release_does_not_prevent_the_upgrade(
     started, options, tmp_path, monkeypatch, caplog
 ):

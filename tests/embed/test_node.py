@@ -303,7 +303,9 @@ def test_a_cluster_that_grows_with_different_codes_does_not_depend_on_its_founde
                 node = Node(own, name=name, code=name, data_dir=tmp_path / name, settings=QUICK, timeout=30, **place)
                 nodes.append(await stack.enter_async_context(node))
                 assert await own.pay("ann", 1) == 1
-            while caplog.text.count("code=") < 3 or any(each.learner for each in await nodes[0].client().members()):
+            while caplog.text.count("differ between members") < 3 or any(
+                each.learner for each in await nodes[0].client().members()
+            ):
                 await asyncio.sleep(0.02)
             with pytest.raises(NotSupported):  # So the third member must not execute it.
                 await replicate(bank("new method"), client=nodes[1].client()).bonus("ann")
@@ -311,6 +313,6 @@ def test_a_cluster_that_grows_with_different_codes_does_not_depend_on_its_founde
             await nodes[0].close()
             assert await banks[1].pay("ann", 1) == 1
             assert await banks[1].all() == await banks[2].all() == {"ann": 5}
-        assert caplog.text.count("code=") == 3, "each member warns once"
+        assert caplog.text.count("differ between members") == 3, "each member warns once"
 
     asyncio.run(run())

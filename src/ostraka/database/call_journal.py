@@ -5,12 +5,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 import msgspec
 
 from ostraka.database.digest import TrackedTable
 from ostraka.model.ids import Index
+from ostraka.model.machine import Table
 
 OBJECT_ROWS: Final = b"\0w", b"\0x"
 """The rows with the state of all objects. Comparisons of members leave them out."""
@@ -18,8 +20,6 @@ OWN_ROWS: Final = b"\0own/", b"\0own0"
 """Rows about the objects that no digest covers. A member keeps them when it installs a certified snapshot."""
 CHECKSUM: Final = b"w"
 """Key of the checksum of all replies. It is outdated on a member that doesn't run the active code."""
-CHECKPOINT: Final = b"\0wc"
-"""This and a number are the key of a part of the checkpoint."""
 JOURNAL: Final = b"\0wj"
 """This and the index of a log entry are the key of a row with the entry's calls."""
 PLAIN_CALLS: Final = b"\0wu"
@@ -30,21 +30,88 @@ the same forms.
 """
 EXACT: Final = b"\xc1"
 """The prefix of lists of calls with `Feature.EXACT_OBJECTS`, so that each call is repeated by its own rules."""
+ENVELOPE: Final = EXACT + EXACT
+"""The prefix of calls with their origin: see `embed.envelopes`."""
 SAVE: Final = EXACT + b"save"
 """Stands in the journal, in place of calls, where members have written a checkpoint before it was due."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
+_decode_requests: Final = msgspec.msgpack.Decoder(list[bytes]).decode
+_CHECKPOINT: Final = b"c"  # The number of a part follows.
+_JOURNAL: Final = JOURNAL.removeprefix(OBJECT_ROWS[0])
+
+
+class ObjectRows:
+    """The rows of the objects, by their keys without the common prefix. With PBFT, the digest covers them."""
+
+    def __init__(self, tracked: TrackedTable, byzantine: bool) -> None:
+        self._table: Final[TrackedTable | Table] = tracked if byzantine else tracked.table
+        self._prefix: Final = OBJECT_ROWS[0][1:] if byzantine else OBJECT_ROWS[0]
+
+    def get(self, key: bytes) -> bytes | None:
+        return self._table.get(self._prefix + key)
+
+    def put(self, key: bytes, row: bytes) -> None:
+        self._table.put(self._prefix + key, row)
+
+    def delete(self, key: bytes) -> None:
+        self._table.delete(self._prefix + key)
+
+    def delete_all(self, start: bytes) -> None:
+        for key in [key for key, _ in self._scan(start)]:
+            self.delete(key)
+
+    def exist(self) -> bool:
+        return any(self._scan(b""))
+
+    def clear(self) -> None:
+        """Delete all rows that belong to one code."""
+        for key in [key for key, _ in self._scan(b"") if key and OBJECT_ROWS[0] + key != PLAIN_CALLS]:
+            self.delete(key)
+
+    def checkpoint(self) -> bytes:
+        return b"".join([row for _, row in self._scan(_CHECKPOINT)])
+
+    def replace_checkpoint(self, parts: list[bytes]) -> None:
+        for number, part in enumerate(parts):
+            self.put(_CHECKPOINT + number.to_bytes(4, "big"), part)
+        number = len(parts)
+        while self.get(key := _CHECKPOINT + number.to_bytes(4, "big")) is not None:
+            self.delete(key)
+            number += 1
+
+    def journal(self) -> Iterator[tuple[bytes, bytes]]:
+        return self._scan(_JOURNAL)
+
+    def append(self, index: Index, requests: list[bytes]) -> tuple[bytes, bytes]:
+        """Add the requests of a log entry to the journal. Returns the key and the row."""
+        key, row = _JOURNAL + index.to_bytes(8, "big"), _encode(requests)
+        self.put(key, row)
+        return key, row
+
+    def delete_saved_calls(self) -> None:
+        """Delete the journal up to the last entry with `SAVE`. Its index is of no use, since a restore changes it."""
+        keys, saved = [], 0
+        for key, row in self.journal():
+            keys.append(key)
+            if SAVE in _decode_requests(row):
+                saved = len(keys)
+        for key in keys[:saved]:
+            self.delete(key)
+
+    def _scan(self, start: bytes) -> Iterator[tuple[bytes, bytes]]:
+        for key, row in self._table.scan(self._prefix + start, self._prefix + start + b"\xff"):
+            yield key[len(self._prefix) :], row
 
 
 class CallRecorder:
-    """Adds calls to the journal without executing them, for `ostraka recover`, which does not have their classes.
+    """Adds calls to the journal without executing them, for a process without their classes, as `ostraka recover`.
 
     Implements `model.machine.Application`.
     """
 
     def __init__(self, table: TrackedTable, byzantine: bool) -> None:
-        self._journal: Final = JOURNAL[1:] if byzantine else JOURNAL  # With PBFT, the digest covers these rows.
-        self._table: Final = table.table
+        self._rows: Final = ObjectRows(table, byzantine)
         self._calls: list[bytes] = []
 
     @property
@@ -52,7 +119,10 @@ class CallRecorder:
         return False
 
     def load(self) -> None:
-        self._calls = []
+        """It has no objects in memory."""
+
+    def note_checkpoint(self) -> None:
+        """It has no journal in memory."""
 
     def execute(self, calls: bytes) -> bytes:
         self._calls.append(calls)
@@ -60,5 +130,5 @@ class CallRecorder:
 
     def end_entry(self, index: Index, version: int) -> None:
         if self._calls:
-            self._table.put(self._journal + index.to_bytes(8, "big"), _encode(self._calls))
+            self._rows.append(index, self._calls)
             self._calls = []

@@ -51,7 +51,7 @@ class Feature(Enum):
     DELAYED_COMPACTION = VERSION_12, "delayed removals of sharded history"
     KEYSPACE_CLOSING = VERSION_12, "keyspaces that close before their deletion"
     BUCKET_DELTAS = VERSION_12, "deltas in buckets"
-    EXACT_OBJECTS = VERSION_12, "exact states of replicated objects", _FIRST_FORMAT
+    EXACT_OBJECTS = VERSION_12, "exact states of replicated objects", _FIRST_FORMAT  # Until `OBJECT_DEPLOYS`.
 
     LINEAGE = VERSION_13, "checks for other lineages"
     TEAR_CHECKS = VERSION_13, "checks for torn keyspaces"
@@ -99,8 +99,7 @@ class Feature(Enum):
     CAPS = VERSION_15, "caps on callers", "one faulty member could slow any caller"
     MOVES_BY_KEY = VERSION_15, "moves that read only their range"
     INDEXED_COUNTS = VERSION_15, "counts within transactions that need not read their keys"
-    OBJECT_DEPLOYS = VERSION_15, "clients and safe deploys of replicated objects", _FIRST_FORMAT
-    COMMON_METHODS = VERSION_15, "agreed lists of the methods of replicated objects"
+    OBJECT_DEPLOYS = VERSION_15, "clients and safe deploys of replicated objects"
     WAIT_QUEUES = VERSION_15, "wait queues for sharded locks"
     SPREADING_ON_DEMAND = VERSION_15, "keyspaces that stay in one group until they need more"
     BUCKET_SETTINGS = VERSION_15, "sloppy quorums, TTLs and updates of buckets", "they have no buckets"

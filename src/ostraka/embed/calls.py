@@ -22,7 +22,6 @@ from ostraka.database.commands import (
     CallObjects,
     Calls,
     CallsDone,
-    Done,
     Failure,
     ReadStatus,
     RegisterSession,
@@ -47,7 +46,7 @@ from ostraka.embed.deploys import Deploys
 from ostraka.embed.envelopes import Envelope
 from ostraka.embed.methods import CommonMethods
 from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
-from ostraka.embed.relay import RESULTS_LOST, Relay
+from ostraka.embed.relay import RESULTS_LOST, Relay, results_of
 from ostraka.embed.results import LocalResults, Results, copy_of, rebuilt_error, unfitting
 from ostraka.embed.signals import is_from_signal
 from ostraka.errors import (
@@ -330,14 +329,14 @@ class CallQueue:
         if self.deploys.is_on:
             code = self.application.code
             envelope = Envelope(calls, _parameters(request.calls), code, False, request.session, number, acked)
-            command = CallObjects(envelope.packed(), code)
+            command = CallObjects(envelope.packed())
         self._group.propose(Request(encode(command), request.session, number, acked), partial(self._answered, number))
 
     def _encoded_calls(self, request: _Request) -> bytes:
         self._read_version()
         if CorrectedCall in map(type, map(_ENCODED, request.calls)):
             request.calls = [*self._fitting_calls(request.calls)]
-        head = EXACT + ARRAY if Feature.EXACT_OBJECTS.is_in(self._version) else ARRAY
+        head = EXACT + ARRAY if Feature.EXACT_OBJECTS.is_in(self._version) or self.deploys.is_on else ARRAY
         return b"".join((head, len(request.calls).to_bytes(4, "big"), *map(_ENCODED, request.calls)))
 
     def _answered(self, number: int, reply: bytes | None, error: OstrakaError | None) -> None:
@@ -356,8 +355,7 @@ class CallQueue:
             self._retry(partial(self._propose, number))
         elif isinstance(done, CallsDone):
             self._finish(number, Results(done.payload))
-        elif not isinstance(done, Done):
-            assert isinstance(done, Failure), f"calls were answered with {done}"
+        elif isinstance(done, Failure):
             request.attempts = int(done.outcome_unknown)
             self._finish(number, Refused(done.message.removeprefix("ostraka: ")))
         elif self.application.executes:
@@ -372,8 +370,10 @@ class CallQueue:
         request = self._requests.pop(number, None)
         if request is None:
             return
+        assert request.results is not None, "it was proposed"
         if isinstance(results, Results):
-            assert request.results is not None
+            results = results_of(request.results.calls, results)
+        if isinstance(results, Results):
             deliver(request.calls, results, request.results.of(results.replies))
         else:
             request.fail(results or OutcomeUnknown(RESULTS_LOST))

@@ -8,7 +8,8 @@ from typing import Final
 
 import msgspec
 
-from ostraka.database.call_journal import CHECKPOINT, OWN_ROWS
+from ostraka.database.call_journal import OWN_ROWS
+from ostraka.database.objects.transfer import hash_of
 from ostraka.embed.definition import Definition, encode
 from ostraka.embed.fields import LostFields, Renamed, refuse_foreign_fields, refuse_renaming, require_whole_tuples
 from ostraka.embed.layouts import Layout
@@ -49,6 +50,16 @@ class Stop(msgspec.Struct, array_like=True):
     journal_checksum: int = 0  # Of the replies to these rows.
 
 
+class PendingCheckpoint(msgspec.Struct):
+    """A checkpoint that PBFT's members have yet to confirm, and the part of the journal that it will replace."""
+
+    encoded: bytes
+    size: int
+    journal_rows: int
+    journal_size: int
+    requests: int
+
+
 class Checkpoint(msgspec.Struct):
     snapshots: dict[str, Snapshot]
     header: Header | None
@@ -66,6 +77,10 @@ class Checkpoint(msgspec.Struct):
     def size(self) -> int:
         """The encoded size without the header, whose results differ between members."""
         return len(encode(self.snapshots)) if self.snapshots else 0
+
+    def outcome(self) -> bytes:
+        """A hash of the states and of all replies. It does not depend on the code that has produced them."""
+        return hash_of(encode((sorted(self.snapshots.items()), self.header and self.header.checksum)))
 
     def snapshots_for(
         self, definitions: Sequence[Definition], code: str, byzantine: bool, witness: Witness | None
@@ -132,10 +147,6 @@ def with_foreign_fields(definition: Definition, saved: Snapshot, byzantine: bool
             raise ConfigurationError(str(error)) from None
         log.warning("the class of %s does not fit its stored state: %s", definition.name, error)
     return saved
-
-
-def stored_checkpoint(table: Table) -> bytes:
-    return b"".join([row for _, row in table.scan(CHECKPOINT, CHECKPOINT + b"\xff")])
 
 
 class StopRows:

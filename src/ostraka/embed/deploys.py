@@ -1,28 +1,39 @@
 """One member's part in deploys: it announces its code, hands the objects over, and adopts them.
 
-`database.object_code` has the rules. Each round of the task looks at the table, and takes the next step, so any member
+`database.objects.code` has the rules. Each round of the task looks at the table, and takes the next step, so any member
 may crash at any time.
 """
 
 from __future__ import annotations
 
 import logging
-from hashlib import blake2b
+from contextlib import suppress
 from typing import Final, cast
 
-from ostraka.database import object_code
-from ostraka.database.commands import AdoptObjects, AnnounceCode, OfferObjects, ReadApplication, SaveObjects
+from ostraka.database.commands import (
+    AdoptObjects,
+    AnnounceCode,
+    Command,
+    OfferObjects,
+    ReadApplication,
+    SaveObjects,
+    SendObjects,
+)
 from ostraka.database.features import Feature
-from ostraka.database.object_code import ANY_CODE, ActiveCode, matches
-from ostraka.database.object_methods import UnknownMethods
-from ostraka.embed import checkpoints
-from ostraka.embed.objects import ReplicatedObjects, parts_of
+from ostraka.database.objects.choice import CodeVersion
+from ostraka.database.objects.code import ActiveCode
+from ostraka.database.objects.methods import UnknownMethods
+from ostraka.database.objects.transfer import ObjectTransfer
+from ostraka.embed.checkpoints import NO_POSITION, Checkpoint
+from ostraka.embed.objects import ReplicatedObjects
+from ostraka.embed.offers import Offer
 from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.group import Group
 from ostraka.node.host import Host
+from ostraka.node.host_core import Problem
 from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal, within
 
@@ -33,6 +44,11 @@ IDLE_TIME: Duration = SECOND  # Without calls for this time, the objects are sav
 IDLE_BYTES: Final = 256 << 10  # Each of these in the objects adds `IDLE_TIME`, so saving takes at most 5% of the time.
 MAX_STOPPED_RUNS: Final = 64  # While a web server stops, each of its workers may run the member for a moment.
 MAX_PASSIVE_BYTES = 64 << 20  # A member that can't execute a journal of this size asks for a checkpoint.
+
+_DISAGREEMENT: Final = Problem(
+    "the members can't agree on a checkpoint of the replicated objects, so their journal grows",
+    "make the states and results of all methods deterministic; see docs/use/deploying.md#if-members-differ",
+)
 
 log = logging.getLogger("ostraka.server")
 
@@ -45,19 +61,22 @@ class Deploys:
         self.failure: OstrakaError | None = None  # The reason why this member can't continue the present change.
         self._host: Final = host
         self._group: Final = group
+        self._member: Final = host.identity.member
         self._replay: Final = replay
         self._run: Final = host.dice.getrandbits(62) + 1
         self._is_on = False
         self._is_stopping = False
-        self._code = ""  # The active code in the last round.
+        self._code: CodeVersion | None = None  # The active code in the last round.
+        self._offer: Offer | None = None
+        self._replayed: Offer | None = None  # The state that this code gets from the journal of the active one.
+        self._replayed_step = -1
         self._objection = ""
         self._is_unstorable = False  # True if that is the reason of the objection.
         self._idle: tuple[int, Instant] = (-1, 0)  # The last position, and the time at which it was first seen.
         self._saved_position = -1  # A checkpoint that has failed is not tried again before the next call.
         self._task: Final = Task(host, self._round, every=CHECK_INTERVAL, retry=RETRY_PAUSE)
-        if Feature.OBJECT_DEPLOYS.works_with(group.byzantine):
-            group.notice_observers.append(self._observe)
-            self._task.wake()
+        group.notice_observers.append(self._observe)
+        self._task.wake()
 
     @property
     def objects(self) -> ReplicatedObjects:
@@ -71,7 +90,7 @@ class Deploys:
 
     def is_announced(self) -> bool:
         """True if the log knows this run. Until then it must show no results: see `ActiveCode.needed_position`."""
-        own = object_code.announcements(self._group.table).get(self._host.identity.member)
+        own = self.objects.codes.announcement(self._member)
         if own is not None and own.run == self._run:
             return not self._is_stopping
         if not self._task.is_running:
@@ -80,14 +99,18 @@ class Deploys:
 
     def knows_codes(self) -> bool:
         """False while too few members have announced their codes to choose the first active one."""
-        if self._code:
+        if self._code is not None:
             return True
-        voters, announced = self._group.meta.members.voters, object_code.announcements(self._group.table)
-        return 2 * len(announced.keys() & voters) > len(voters)
+        voters, announced = self._group.meta.members.voters, self.objects.codes.announcements()
+        return 2 * len(announced.keys() & voters) > len(voters) + self.liars
 
     def is_changing(self) -> bool:
-        active = object_code.active_code(self._group.table)
-        return active is not None and bool(active.next_code)
+        active = self.objects.codes.active()
+        return active is not None and active.next_code is not None
+
+    @property
+    def liars(self) -> int:
+        return self._group.max_liars(len(self._group.meta.members.voters))
 
     def obstacle(self) -> str:
         """The reason why calls wait, with the way out; "" if it is not the code."""
@@ -97,156 +120,257 @@ class Deploys:
             return "the members are changing to another code"
         if self.is_on and not self.knows_codes():
             return "most members have not announced their code: start them with ostraka.Node"
-        if not self.objects.executes:
-            return f"no member with the active code {self._code} answers: start one, or finish the deploy"
-        return ""
+        if self._code is None or self.objects.executes:
+            return ""
+        if self.liars:
+            return (
+                f"no {self.liars + 1} members with the active code {self._code.name} give the same answer: start them, "
+                "or finish the deploy. The result of a read must not depend on its process"
+            )
+        return f"no member with the active code {self._code.name} answers: start one, or finish the deploy"
+
+    def leave(self) -> bool:
+        """Prepare a clean stop of a PBFT member, whose word the next change may need. True once it may stop.
+
+        If too few members with the active code remain, this begins that change, and takes part in it.
+        """
+        voters = self._group.meta.members.voters
+        has_quorum = len({self._member, *self._host.connected}.intersection(voters)) >= len(voters) - self.liars
+        if not (self.liars and has_quorum and self.is_on and self.objects.executes and self.objects.codes.active()):
+            return True
+        self._is_stopping = True
+        self._task.wake()
+        return not (self._must_announce(None) or self.is_changing())
 
     def save_at_stop(self) -> None:
         """Leave the objects for the next code. From now on, the member shows no results."""
         self._is_stopping = True
         self._task.stop()
-        active = object_code.active_code(self._group.table)
+        active = self.objects.codes.active()
         runs = (*self.objects.stops.last().runs, self._run)[-MAX_STOPPED_RUNS:]
-        self.objects.save_at_stop(runs, checkpoints.NO_POSITION if active is None else active.position)
+        self.objects.save_at_stop(runs, NO_POSITION if active is None else active.position)
 
     def _observe(self, entry: Entry, outcome: Outcome) -> None:
         for notice in outcome.notices:
-            if isinstance(notice, SaveObjects):  # After a crash, other code could not write this checkpoint again.
-                self._host.flusher.flush_soon()
-            elif isinstance(notice, AnnounceCode | OfferObjects | AdoptObjects):
+            if isinstance(notice, SaveObjects) and not self._group.byzantine:
+                self._host.flusher.flush_soon()  # After a crash, other code could not write this checkpoint again.
+            elif isinstance(notice, AnnounceCode | SaveObjects | OfferObjects | SendObjects | AdoptObjects):
                 self._task.wake()
 
     def _round(self) -> Waits[None]:
-        active = object_code.active_code(self._group.table)
-        if not self.is_on or not (active or self.objects.code or object_code.announcements(self._group.table)):
+        codes = self.objects.codes
+        active = codes.active()
+        if not self.is_on or not (active or self.objects.code or codes.announcements()):
             return
-        if active is not None and active.code != self._code:
-            self._note_code(active.code)
+        if active is not None:
+            self._note(active)
         if self._must_announce(active):
             yield self._announcement()
-        elif active is None:
+        elif active is None or (self._group.byzantine and self._member not in codes.voters()):
             return
-        elif not active.next_code:
+        elif active.next_code is None:
             if not self._objection:
                 self.failure = None
             yield from self._shorten_journal(active)
-        elif not active.offer:
-            yield from self._offer(active)
-        elif matches(self.objects.code, active.next_code):
-            yield from self._adopt(active)
+        elif (offer := self._transfer().complete_offer()) is None:
+            yield from self._hand_over(active)
+        elif active.next_code.matches(self.objects.fingerprint):
+            yield from self._adopt(active, offer)
 
-    def _note_code(self, code: str) -> None:
-        self._code = code
-        self._objection = ""
-        self._is_unstorable = False
-        self.failure = None
-        if code == ANY_CODE:
+    def _note(self, active: ActiveCode) -> None:
+        if self._offer is not None and self._offer.command.step != active.step:
+            self._offer = None
+        if self._replayed_step != active.step:
+            self._replayed = None
+        if not active.is_saving:
+            self._host.report("objects checkpoint", None)
+        if active.code != self._code:
+            self._code = active.code
+            self._objection = ""
+            self._is_unstorable = False
+            self.failure = None
+            self._log_code(active.code)
+
+    def _log_code(self, code: CodeVersion) -> None:
+        if code.settings:
             log.warning(
-                "no code of the replicated objects runs on most members, so each executes the calls with its own: "
-                "before you edit their classes, give all members the same Node(…, code=…)"
+                "these parts of the replicated classes differ between members, and must not change what calls do: %s",
+                ", ".join(map(ascii, code.settings)),
             )
-        elif self.objects.executes:
-            log.info("this member executes the calls of replicated objects, with the code %s", code)
+        if self.objects.executes:
+            log.info("this member executes the calls of replicated objects, with the code %s", code.name)
         elif len(self._group.meta.members.everyone()) > 1:
             log.warning(
                 "this member runs the code %s, and passes calls of replicated objects to those with the active code "
                 "%s; outside of a deploy, see the argument `code` of Node",
                 self.objects.code,
-                code,
+                code.name,
             )
 
     def _must_announce(self, active: ActiveCode | None) -> bool:
-        announced, member = object_code.announcements(self._group.table), self._host.identity.member
-        own = announced.get(member)
-        if own is None or own.run != self._run or own.objection != self._objection:
+        own = self.objects.codes.announcement(self._member)
+        if own is None or (own.run, own.objection, own.is_leaving) != (self._run, self._objection, self._is_stopping):
             return True
-        if active is None:
-            return False
         # A restore brings another active code, and a removal another majority.
-        return not object_code.is_current(self._group.table, active, own)
+        return active is not None and not self.objects.codes.is_current(active, own)
 
     def _announcement(self, needs_state: bool = False) -> Wait:
-        stop, member, code = self.objects.stops.last(), self._host.identity.member, self.objects.code
-        stopped_at = max(stop.position, 0)
-        return self._proposal(
-            AnnounceCode(
-                member, code, self._run, stop.runs, stopped_at, self._objection, needs_state, self._is_unstorable
-            )
+        stop = self.objects.stops.last()
+        announcement = AnnounceCode(
+            self._member,
+            self.objects.fingerprint,
+            self._run,
+            stopped_runs=stop.runs,
+            stopped_at=max(stop.position, 0),
+            objection=self._objection,
+            needs_state=needs_state,
+            is_unstorable=self._is_unstorable,
+            is_leaving=self._is_stopping,
         )
+        return self._proposal(announcement)
 
-    def _proposal(self, command: AnnounceCode | OfferObjects | AdoptObjects | SaveObjects) -> Wait:
+    def _proposal(self, command: Command) -> Wait:
         return within(self._host.clock, STEP_TIMEOUT, proposal(self._group, command))
 
+    def _transfer(self) -> ObjectTransfer:
+        codes = self.objects.codes
+        active = codes.active()
+        assert active is not None, "its row is never deleted"
+        return codes.transfer(active)
+
+    # Checkpoints.
+
     def _shorten_journal(self, active: ActiveCode) -> Waits[None]:
+        objects = self.objects
+        if not objects.executes:
+            if self._needs_state():
+                yield self._announcement(needs_state=True)
+        elif active.is_saving and (objects.pending or objects.is_postponed):
+            yield from self._send_checkpoint(active)
+        elif objects.wants_checkpoint or self._is_idle(active):
+            yield from self._ask_for_checkpoint(active)
+
+    def _needs_state(self) -> bool:
+        objects = self.objects
+        if self._group.byzantine or any(each.objection for each in objects.codes.announcements().values()):
+            return False
+        is_long = objects.journal_size > max(MAX_PASSIVE_BYTES, objects.checkpoint_size)
+        return is_long or isinstance(objects.failure, UnknownMethods)
+
+    def _is_idle(self, active: ActiveCode) -> bool:
+        """True if the last calls are old enough for a checkpoint, and lack one."""
         objects, now = self.objects, self._host.clock.now()
         if self._idle[0] != active.position:
             self._idle = active.position, now
-        if not objects.executes:
-            has_objections = any(each.objection for each in object_code.announcements(self._group.table).values())
-            is_long = objects.journal_size > max(MAX_PASSIVE_BYTES, objects.checkpoint_size)
-            if (is_long or isinstance(objects.failure, UnknownMethods)) and not has_objections:
-                yield self._announcement(needs_state=True)
-        elif objects.is_unsaved and self._saved_position != active.position:
-            idle_time = IDLE_TIME * (1 + objects.checkpoint_size // IDLE_BYTES)
-            if now - self._idle[1] >= idle_time:
-                yield self._proposal(SaveObjects())
-                self._saved_position = active.position
+        if not objects.is_unsaved or (objects.is_postponed and self._saved_position == active.position):
+            return False
+        return now - self._idle[1] >= IDLE_TIME * (1 + objects.checkpoint_size // IDLE_BYTES)
 
-    def _offer(self, active: ActiveCode) -> Waits[None]:
-        found = self._saved_state(active)
-        if found is None and self._may_replay(active):
-            if len(self._group.meta.members.everyone()) > 1:
-                yield Pause(STEP_TIMEOUT)  # Another member may have the true state.
-            if object_code.active_code(self._group.table) != active:
-                return
-            found = self._replayed_state(active)
-        if found is None:
-            if not self._objection:
-                self._lack_state(active)
+    def _ask_for_checkpoint(self, active: ActiveCode) -> Waits[None]:
+        if not self._transfer().has_voted(self._member):
+            yield self._proposal(SaveObjects(self._member, active.step))
+            self._saved_position = active.position
+
+    def _send_checkpoint(self, active: ActiveCode) -> Waits[None]:
+        pending, transfer = self.objects.pending, self._transfer()
+        self._offer = self._offer or Offer(self._member, active.step, 0, pending.encoded if pending else b"")
+        offers = transfer.offers()
+        if len(offers) > 2 * self.liars and not any(map(transfer.is_confirmed, offers)):
+            self._host.report("objects checkpoint", _DISAGREEMENT)
+            if pending is None or self.objects.journal_size > 2 * pending.journal_size:
+                yield from self._ask_for_checkpoint(active)
+        yield from self._offer.send(self._transfer, self._proposal)
+
+    # Changes of the code.
+
+    def _hand_over(self, active: ActiveCode) -> Waits[None]:
+        if self._objection:
             return
-        position, stored = found
-        digest, parts = blake2b(stored, digest_size=16).digest(), parts_of(stored)
-        for number, part in enumerate(parts):
-            yield self._proposal(OfferObjects(active.change, position, digest, number, number == len(parts) - 1, part))
+        if self._offer is None or self._offer.command.position < active.needed_position():
+            self._offer = self._saved_state(active)
+        if self._offer is not None:
+            yield from self._offer.send(self._transfer, self._proposal)
+        if not self._is_stuck(active):
+            return
+        if self._may_replay(active):
+            if len(self._group.meta.members.everyone()) > 1:
+                yield Pause(STEP_TIMEOUT)  # Other members may have the true state.
+            if self._is_stuck(active) and (replayed := self._replayed_state(active)) is not None:
+                self._offer = replayed
+                yield from replayed.send(self._transfer, self._proposal)
+        if self._is_stuck(active):
+            self._lack_state(active)
 
-    def _saved_state(self, active: ActiveCode) -> tuple[int, bytes] | None:
-        """A checkpoint that the change can use, with its position."""
-        table, objects = self._group.table, self.objects
-        if objects.executes:
-            return self._exported(active, objects)
-        stop = objects.stops.last()
-        if stop.position >= active.needed_position() and (stored := objects.stops.checkpoint()):
-            return stop.position, stored
+    def _is_stuck(self, active: ActiveCode) -> bool:
+        """True if this change is still under way, and this member has no confirmed offer for it."""
+        transfer = self._transfer()
+        if self.objects.codes.active() != active or self._objection:
+            return False
+        return self._offer is None or not transfer.is_confirmed(self._offer.command)
+
+    def _saved_state(self, active: ActiveCode) -> Offer | None:
+        """A state from the active code that the change can use. All members prefer the same one."""
+        objects, stop = self.objects, self.objects.stops.last()
         position = active.position - objects.unsaved_requests
         if position >= active.needed_position() and objects.has_header:
-            return position, checkpoints.stored_checkpoint(table)
+            return self._offer_of(active, position, objects.codes.rows.checkpoint())
+        if objects.executes:
+            return self._exported(active, objects)
+        if stop.position >= active.needed_position() and (stored := objects.stops.checkpoint()):
+            return self._offer_of(active, stop.position, stored)
         return None
 
-    def _exported(self, active: ActiveCode, objects: ReplicatedObjects) -> tuple[int, bytes] | None:
+    def _offer_of(self, active: ActiveCode, position: int, stored: bytes) -> Offer:
+        return Offer(self._member, active.step, position, stored, Checkpoint.decode(stored).outcome())
+
+    def _exported(self, active: ActiveCode, objects: ReplicatedObjects) -> Offer | None:
         if (stored := objects.exported()) is not None:
-            return active.position, stored
+            return self._offer_of(active, active.position, stored)
         self._is_unstorable = True
         self._object(f"the objects can't be handed to other code: {objects.mistakes()}")
         return None
 
     def _may_replay(self, active: ActiveCode) -> bool:
-        """Objects that can't be stored have only their journal, which the corrected class must execute."""
         objects = self.objects
-        is_allowed = self._replay == active.code or objects.is_postponed or objects.stops.last().is_unstorable
-        return is_allowed and matches(objects.code, active.next_code) and not self._is_run_by_a_member(active)
+        if objects.executes or active.next_code is None or not active.next_code.matches(objects.fingerprint):
+            return False
+        if self._has_permission(active) and not objects.codes.choice().is_run(active.code):
+            return True
+        return self.liars > 0 and bool(self._transfer().offers())
 
-    def _is_run_by_a_member(self, active: ActiveCode) -> bool:
-        return any(matches(each.code, active.code) for each in object_code.announcements(self._group.table).values())
+    def _has_permission(self, active: ActiveCode) -> bool:
+        """Objects that can't be stored have only their journal, which the corrected class must execute."""
+        is_unstorable = active.is_unstorable or self.objects.is_postponed or self.objects.stops.last().is_unstorable
+        return is_unstorable or self._replay == active.code.name
 
-    def _replayed_state(self, active: ActiveCode) -> tuple[int, bytes] | None:
-        log.warning("calls that the code %s has executed are repeated with this code", active.code)
+    def _replayed_state(self, active: ActiveCode) -> Offer | None:
+        """The state that this code gets from the journal, if it may replace that of the active code."""
+        is_permitted = self._has_permission(active)
+        if self._replayed_step != active.step:
+            self._replayed_step = active.step
+            self._replayed = self._permitted_replay(active) if is_permitted else self._trial_replay(active)
+        if is_permitted or self._replayed is None:
+            return self._replayed
+        # Too few of PBFT's members vouch for the old code's state. If this code reaches the same, it can vouch, too.
+        outcomes = {each.outcome for each in self._transfer().offers()}
+        return self._replayed if outcomes == {self._replayed.command.outcome} else None
+
+    def _trial_replay(self, active: ActiveCode) -> Offer | None:
+        with suppress(Exception):  # This runs the user's `upgrade_state`.
+            if (stored := self.objects.replayed().exported()) is not None:
+                return self._offer_of(active, active.position, stored)
+        return None
+
+    def _permitted_replay(self, active: ActiveCode) -> Offer | None:
+        log.warning("calls that the code %s has executed are repeated with this code", active.code.name)
+        is_explicit = self._replay == active.code.name
         try:
-            replayed = self.objects.replayed()
+            replayed = self.objects.replayed(accepts_changes=is_explicit)
         except Exception as error:  # noqa: BLE001 - this runs the user's `upgrade_state`.
             self._refuse_objects(active, error)
             return None
         stop = self.objects.stops.last()
-        if self._replay != active.code and stop.position == active.position and stop.checksum != replayed.checksum:
+        if not is_explicit and stop.position == active.position and stop.checksum != replayed.checksum:
             self._refuse_objects(
                 active, ValueError("it gives other results to their calls, so correct only the storing")
             )
@@ -255,26 +379,33 @@ class Deploys:
 
     def _lack_state(self, active: ActiveCode) -> None:
         """Explain the wait to callers. Usually another member is about to offer the state."""
+        name = active.code.name
+        way_out = "start it once on any member, and stop it cleanly"
+        if self.liars:
+            way_out = f"run it on {self.liars + 1} members until calls work again"
         self.failure = self.objects.failure or ConfigurationError(
-            f"only the earlier code {active.code} can repeat the last calls of the replicated objects, as after a "
-            "crash: start it once on any member, and stop it cleanly. If this code gives those calls the same effect, "
-            f'start it with Node(…, replay="{active.code}") instead; nothing was changed'
+            f"only the earlier code {name} can repeat the last calls of the replicated objects, as after a crash: "
+            f'{way_out}. If the new code gives those calls the same effect, start it with Node(…, replay="{name}") '
+            "instead; nothing was changed"
         )
 
-    def _adopt(self, active: ActiveCode) -> Waits[None]:
+    def _adopt(self, active: ActiveCode, offer: OfferObjects) -> Waits[None]:
+        transfer = self._transfer()
+        if self._objection or transfer.has_voted(self._member):
+            return
         self.failure = None
         try:
-            self.objects.try_loading(b"".join(object_code.offered_parts(self._group.table, active)))
+            self.objects.try_loading(b"".join(transfer.parts(offer)))
         except Exception as error:  # noqa: BLE001 - this runs the user's `upgrade_state`.
             self._refuse_objects(active, error)
         else:
-            yield self._proposal(AdoptObjects(active.change))
+            yield self._proposal(AdoptObjects(self._member, active.step))
 
     def _refuse_objects(self, active: ActiveCode, error: Exception) -> None:
         kind = NewerFormat if isinstance(error, NewerFormat) else ConfigurationError
         self.failure = kind(
             f"this code can't load the replicated objects ({type(error).__name__}: {error}). They stay with the "
-            f"code {active.code}: start that again, or raise state_version and convert them in upgrade_state"
+            f"code {active.code.name}: start that again, or raise state_version and convert them in upgrade_state"
         )
         self._object(str(self.failure))
 

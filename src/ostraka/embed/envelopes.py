@@ -12,14 +12,12 @@ from typing import Any, Final
 
 import msgspec
 
-from ostraka.database.call_journal import EXACT
+from ostraka.database.call_journal import ENVELOPE, EXACT
 from ostraka.embed.definition import CORRECTED, MAX_ARGUMENT_DEPTH, Method, Parameters, encode
 from ostraka.embed.fields import keep_foreign_fields
 from ostraka.embed.signals import is_from_signal
 from ostraka.model.differences import corrected
 from ostraka.model.shapes import Shape
-
-ENVELOPE: Final = EXACT + EXACT  # The prefix of an encoded `Envelope`.
 
 
 class Envelope(msgspec.Struct, array_like=True, gc=False):

@@ -215,8 +215,6 @@ class Node:
         self._scheme: Final = "https" if "peer_tls" in options else "http"
         self._address: Final = _checked_url("address", address, self._scheme) if address else ""
         self._config = self._configuration(name, peers, client_address, consensus, join, options)
-        if shared and objects and consensus == "pbft":
-            raise ConfigurationError("with PBFT, only a member's own process can call objects: omit `shared`")
         self._socket_directory: Path | None = None  # Set if the data directory can't have the socket.
         self._socket = ""
         self._process = 0  # The process in which the node was started.
@@ -266,9 +264,10 @@ class Node:
             await self.close()
 
     async def _require_unchanged(self) -> None:
-        """Raise ConfigurationError if PBFT's way of storing changes an object. A test would not notice the log."""
-        if self._config.consensus == "pbft" and self._queue is not None and self._queue.refusal is None:
-            for each in self._queue.application.objects.values():
+        """Raise ConfigurationError if PBFT's first format changes an object. A test would not notice the log."""
+        queue = self._queue
+        if self._config.consensus == "pbft" and queue is not None and queue.refusal is None and not queue.deploys.is_on:
+            for each in queue.application.objects.values():
                 each.stored(is_exact=False)
                 if each.change:
                     raise ConfigurationError(each.change)
@@ -321,12 +320,12 @@ class Node:
         if len(server.group.status().everyone) == 1:
             await self._wait_for_member(server, queue)
             self._update_address(server)
-            if self._objects and not server.group.byzantine:
+            if self._objects:
                 await self._take_objects(queue)
-        elif is_edited and not queue.application.has_one_code:
+        elif is_edited and not queue.deploys.is_on:
             log.warning(
                 "this member's replicated classes have changed, and it executes calls with them at once: if a method "
-                "has another effect, pause its calls, and see docs/use/deploying.md#without-an-active-code"
+                "has another effect, pause its calls, and see docs/use/deploying.md#during-an-upgrade"
             )
         return queue
 
@@ -359,6 +358,15 @@ class Node:
         else:
             assert self._server is not None and self._queue is not None, "it runs"
             await self._wait_for_member(self._server, self._queue)
+            await self._wait_for_change(self._queue)
+
+    async def _wait_for_change(self, queue: CallQueue) -> None:
+        """This start may begin a change of the code, which needs the members that a deploy would stop next."""
+        deploys, deadline = queue.deploys, time.monotonic() + self._timeout
+        while self._objects and deploys.is_on and time.monotonic() < deadline:
+            if deploys.is_announced() and not deploys.is_changing():
+                return
+            await _pause(queue)
 
     async def _wait_for_member(self, server: Server, queue: CallQueue) -> None:
         while not server.serves_clients.is_set() or (self._objects and not queue.is_supported):
@@ -376,8 +384,11 @@ class Node:
         self._remove_socket_directory()
 
     async def _stop_member(self) -> None:
-        if self._running is not None and self._server is not None:
-            self._server.stop()
+        if self._running is not None and self._server is not None and self._queue is not None:
+            try:
+                await _leave(self._server, self._queue, self._timeout)
+            finally:
+                self._server.stop()
             await asyncio.shield(self._running)
 
     @property
@@ -498,6 +509,14 @@ async def _pause(queue: CallQueue) -> None:
     await asyncio.sleep(VERSION_INTERVAL)
     if queue.refusal is not None:
         raise queue.refusal
+
+
+async def _leave(server: Server, queue: CallQueue, timeout: float) -> None:
+    deadline = time.monotonic() + timeout
+    while queue.refusal is None and not server.host.stopped and time.monotonic() < deadline:
+        if queue.deploys.leave():
+            return
+        await asyncio.sleep(VERSION_INTERVAL)
 
 
 def _save_objects(server: Server, queue: CallQueue) -> None:

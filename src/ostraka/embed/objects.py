@@ -6,7 +6,7 @@ cost per call is constant. It also replaces the objects with restored ones, whos
 members must write it after the same log entry, and only a new command version may change the rule
 (`_is_checkpoint_due`). If an object can't be stored, no checkpoint is written, and the journal keeps its state.
 
-A member that doesn't run the active code (`database.object_code`) has no objects in memory, and only adds to its
+A member that doesn't run the active code (`database.objects.code`) has no objects in memory, and only adds to its
 journal. If it starts with the active code again, it writes the checkpoints that it has missed. A member that
 can't decode a call does the same, until it gets a checkpoint from another one.
 
@@ -16,8 +16,8 @@ differ. The row `w` has a checksum of all replies, so a comparison of the member
 (`server.tasks.corruption_check`).
 
 The other rows depend on the versions of the classes, which differ during an upgrade. So their keys begin with a zero
-byte, which excludes them from comparisons. Where members may lie, digests must include them, and all members need the
-same version. There a checkpoint is written when the journal is as large as the last checkpoint.
+byte, which excludes them from comparisons. Where members may lie, digests must include them. So once there is an active
+code, a member only prepares a checkpoint, and the database stores it when enough members have sent the same.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ import logging
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from itertools import chain, islice
+from itertools import islice
 from types import MethodType
 from typing import Annotated, Any, Final, Union
 from weakref import WeakSet
@@ -34,15 +34,26 @@ from zlib import crc32
 
 import msgspec
 
-from ostraka.database.call_journal import CHECKSUM, PLAIN_CALLS, SAVE
+from ostraka.database.call_journal import CHECKSUM, ENVELOPE, PLAIN_CALLS, SAVE
 from ostraka.database.call_journal import EXACT as EXACT
+from ostraka.database.commands import Fingerprint
 from ostraka.database.digest import TrackedTable
 from ostraka.database.features import Feature
-from ostraka.database.object_code import ANY_CODE, active_code, matches, member_ids
-from ostraka.database.object_methods import UnknownMethods, signatures_in
-from ostraka.embed.checkpoints import Checkpoint, Header, Stop, StopRows, with_foreign_fields
+from ostraka.database.objects.choice import version_of
+from ostraka.database.objects.code import Codes, member_ids
+from ostraka.database.objects.methods import UnknownMethods, signatures_in
+from ostraka.database.objects.transfer import hash_of
+from ostraka.embed.checkpoints import (
+    NO_POSITION,
+    Checkpoint,
+    Header,
+    PendingCheckpoint,
+    Stop,
+    StopRows,
+    with_foreign_fields,
+)
 from ostraka.embed.definition import Definition, Failed, Replies, encode, failure_of
-from ostraka.embed.envelopes import ENVELOPE, Envelope, Unfit, adapted_calls, unpack
+from ostraka.embed.envelopes import Envelope, Unfit, adapted_calls, unpack
 from ostraka.embed.fingerprint import digest_of
 from ostraka.embed.results import KeptResults, LocalResults, Results
 from ostraka.embed.signals import is_from_signal
@@ -66,6 +77,9 @@ MIN_TRIAL_BYTES: Final = 1 << 10  # Each trial counts as at least this size.
 MAX_UNSTORED_BYTES: Final = 64 << 20  # From this size of the journal on, calls are refused if a checkpoint fails.
 MAX_REPEATED_CALLS: Final = 16  # When failures have repeated more calls in total, the object's state is saved.
 
+MALFORMED: Final = msgspec.DecodeError, UnicodeDecodeError, RecursionError
+# After a checkpoint that could not be written, this row has the size of the journal for the next attempt.
+_POSTPONED: Final = b"p"
 _NO_CALLS: Final = Annotated[list[None], msgspec.Meta(max_length=0)]
 
 decode_replies: Final = msgspec.msgpack.Decoder(Replies[msgspec.Raw]).decode
@@ -76,6 +90,15 @@ log = logging.getLogger("ostraka.server")
 def code_of(definitions: Sequence[Definition]) -> str:
     """The name of a program's code; "" if it has no objects."""
     return digest_of(sorted((each.name, each.fingerprint) for each in definitions)) if definitions else ""
+
+
+def fingerprint_of(definitions: Sequence[Definition], code: str) -> Fingerprint:
+    """`code`: the user's name for this version, if any."""
+    methods = digest_of(sorted((one.key, *one.parameters) for each in definitions for one in each.methods.values()))
+    if code:
+        return Fingerprint(code, {"code": code}, methods)
+    parts = {f"{each.name}:{part}": digest for each in definitions for part, digest in each.parts.items()}
+    return Fingerprint(code_of(definitions), parts, methods)
 
 
 def parts_of(checkpoint: bytes) -> list[bytes]:
@@ -158,21 +181,19 @@ class ReplicatedObjects:
 
         `code`: replaces the fingerprints. `replays`: execute the journal of any code, and leave the table unchanged.
         """
-        self.code: Final = code or code_of(definitions)
+        self.fingerprint: Final = fingerprint_of(definitions, code)
+        self.codes: Final = Codes(table, byzantine)
+        self._rows: Final = self.codes.rows
+        self._given_code: Final = code
         self._definitions: Final = definitions
         self._replays: Final = replays
+        self._trusts_envelopes: Final = replays or not byzantine  # A faulty member's envelope must stop nobody.
         self._witness: Final = witness
         self._checkpoint_bytes: Final = checkpoint_bytes
         self._byzantine: Final = byzantine
         self._may_be_exact: Final = Feature.EXACT_OBJECTS.works_with(byzantine)
         self._journal_ratio: Final = 1 if byzantine else 2  # The size of a full journal, relative to the checkpoint.
         self._compared: Final = table
-        self._table: Final = table if byzantine else table.table
-        prefix = b"w" if byzantine else b"\0w"
-        self._checkpoint_rows: Final = (prefix + b"c", prefix + b"d")
-        self._journal_rows: Final = (prefix + b"j", prefix + b"k")  # `database.call_journal` writes them, too.
-        # After a checkpoint that could not be written: the size of the journal for the next attempt.
-        self._postponed_row: Final = prefix + b"p"
         self._by_key: Final = {method.key: method for each in definitions for method in each.methods.values()}
         self.signatures: Final = {key: len(each.types) for key, each in self._by_key.items()}
         self.stops: Final = StopRows(table.table, byzantine)
@@ -200,12 +221,16 @@ class ReplicatedObjects:
         self._witness.note(self._journal_keys[-1], self._journal_checksum)
 
     def _load(self) -> None:
-        active = active_code(self._compared.table)
-        self._active_code = "" if active is None else active.code
-        self.executes = active is None or matches(self.code, active.code) or self._replays
+        active = self.codes.active()
+        self._active_code = "" if active is None else active.code.name
+        self._settings = () if active is None else active.code.settings
+        self.code = version_of(self.fingerprint, self._settings).name
+        self.executes = active is None or self.code == self._active_code or self._replays
+        self._needs_confirmation = self._byzantine and active is not None
+        self.pending: PendingCheckpoint | None = None
         self.failure: OstrakaError | None = None  # The reason why this member has stopped executing calls.
         self.depends_on_stop = False  # True if this code can't get the objects from checkpoint and journal alone.
-        self._postponed = int.from_bytes(self._table.get(self._postponed_row) or b"", "big")
+        self._postponed = 0 if self._needs_confirmation else int.from_bytes(self._rows.get(_POSTPONED) or b"", "big")
         self._stored_checksum = int.from_bytes(self._compared.get(CHECKSUM) or b"", "big")
         self.checksum = self._stored_checksum if active is None else active.first_checksum  # Of all replies.
         self._load_checkpoint()
@@ -220,22 +245,19 @@ class ReplicatedObjects:
         self._limit_journal()
 
     def _repeat_journal(self) -> None:
-        rows = list(self._table.scan(*self._journal_rows))
+        rows = list(self._rows.journal())
         for key, row in rows[self._repeat_until_stop(rows) :]:
             requests = self._repeat(key, row)
             self._ask_witness(key)
             may_have_missed = self._active_code and self.executes and requests[-1].startswith((ENVELOPE, SAVE))
             is_due = self._is_checkpoint_due(Feature.OBJECT_DEPLOYS.version, requests)
-            if may_have_missed and is_due and not self._replays:
+            if may_have_missed and is_due and not (self._replays or self._byzantine):
                 self._write_checkpoint(is_exact=True)
         if self.failure is not None and (self._replays or not self._active_code):
             raise self.failure
 
     def _load_checkpoint(self) -> None:
-        rows = [*self._table.scan(*self._checkpoint_rows)]
-        self._checkpoint_keys = [key for key, _ in rows]
-        checkpoint = Checkpoint.decode(b"".join([row for _, row in rows]))
-        del rows  # The rows may be large. Their memory is freed before the objects are decoded.
+        checkpoint = Checkpoint.decode(self._rows.checkpoint())
         self.checkpoint_size = self._trial_bytes = checkpoint.size()
         header = checkpoint.header if self._active_code else None
         self.has_header = header is not None
@@ -245,7 +267,7 @@ class ReplicatedObjects:
         try:
             self._take_objects(checkpoint)
         except (NewerFormat, ConfigurationError) as error:
-            if self._active_code != ANY_CODE:  # There, only one of the codes has tried the checkpoint.
+            if not self._settings:  # Otherwise only members with other settings may have tried the checkpoint.
                 raise
             self._stop_executing(error)
 
@@ -275,6 +297,8 @@ class ReplicatedObjects:
                     self._journal_checksum = crc32(self._last_replies[-1], self._journal_checksum)
                 except UnknownMethods as error:
                     self._stop_executing(error)
+        if self._needs_confirmation and self.executes and SAVE in requests:
+            self._prepare_checkpoint()
         return requests
 
     def _stop_executing(self, error: OstrakaError) -> None:
@@ -283,6 +307,7 @@ class ReplicatedObjects:
         self.failure = error
         self.executes = False
         self.objects = {}
+        self.pending = None
 
     def _repeat_until_stop(self, rows: list[tuple[bytes, bytes]]) -> int:
         """Reach the state of the last clean stop, whatever this code does with its calls. Returns `Stop.rows`, or 0."""
@@ -297,9 +322,7 @@ class ReplicatedObjects:
         assert checkpoint.header is not None, "`exported` writes one"
         is_alone = len(member_ids(self._compared.table)) <= 1
         # Only a header tells which attributes and fields are new.
-        needs_header = (
-            is_alone and self._checkpoint_keys and not self.has_header and checkpoint.header.code != self.code
-        )
+        needs_header = is_alone and self.checkpoint_size and not self.has_header and checkpoint.header.code != self.code
         saved = checkpoint.snapshots
         if checkpoint.header.code != self.code and not self._active_code:
             saved = self._with_foreign_fields(saved)
@@ -310,11 +333,11 @@ class ReplicatedObjects:
         if not is_alone:  # Code with other effects must not run beside the earlier one.
             self._ask_witness(key)
         self.executes = self.depends_on_stop = True
-        self.failure = None
+        self.failure = self.pending = None
         self._take_objects(checkpoint)
         self._journal.clear()
         self._journal_checksum = stop.journal_checksum
-        if self._active_code:
+        if stop.position != NO_POSITION:
             self.checksum = stop.checksum
             self.kept = KeptResults(checkpoint.header.results)
         return stop.rows
@@ -330,9 +353,8 @@ class ReplicatedObjects:
         return all(each.agrees_with(saved[name]) for name, each in self.objects.items() if name in saved)
 
     def _rows_checksum(self, journal_rows: int) -> int:
-        checksum = 0
-        journal = islice(self._table.scan(*self._journal_rows), journal_rows)
-        for _, row in chain(self._table.scan(*self._checkpoint_rows), journal):
+        checksum = crc32(self._rows.checkpoint())
+        for _, row in islice(self._rows.journal(), journal_rows):
             checksum = crc32(row, checksum)
         return checksum
 
@@ -343,8 +365,8 @@ class ReplicatedObjects:
         """
         if self.depends_on_stop:
             return
-        differs = not self._checkpoint_keys and self._journal_checksum != self._stored_checksum
-        key = self._journal_keys[-1].removeprefix(self._journal_rows[0])
+        differs = not self.checkpoint_size and self._journal_checksum != self._stored_checksum
+        key = self._journal_keys[-1][1:]
         if differs or contradicts_sessions(self._compared.table, key, self._last_replies):
             self._note_other_outcome()
 
@@ -361,7 +383,7 @@ class ReplicatedObjects:
     def save_at_stop(self, runs: tuple[int, ...], position: int) -> None:
         """Leave the objects for the next code. The arguments are those of `Stop`."""
         rows = len(self._journal_keys)
-        if not self.executes or not (rows or self._checkpoint_keys or self._active_code):
+        if not self.executes or not (rows or self.checkpoint_size or self._active_code):
             return
         if self._witness is not None and rows:
             self._witness.note_stop(self._journal_keys[-1], self._journal_checksum, self._values())
@@ -376,8 +398,8 @@ class ReplicatedObjects:
 
     @property
     def has_one_code(self) -> bool:
-        """False if each member executes the calls with its own code."""
-        return self._active_code not in ("", ANY_CODE)
+        """False if each member executes the calls with its own code, or with its own settings."""
+        return bool(self._active_code) and not self._settings
 
     @property
     def is_unsaved(self) -> bool:
@@ -392,7 +414,7 @@ class ReplicatedObjects:
     @property
     def has_plain_calls(self) -> bool:
         """True if the objects are older than typed calls: see `PLAIN_CALLS`."""
-        return self._table.get(PLAIN_CALLS) is not None
+        return self._compared.get(PLAIN_CALLS) is not None
 
     def execute(self, calls: bytes) -> bytes:
         if not self._executed:  # Not within an entry, whose callers get their results at its end.
@@ -409,14 +431,22 @@ class ReplicatedObjects:
         self.unsaved_requests += 1
         if not self.executes:
             return
-        envelope = unpack(packed)
         try:
-            self.kept.keep(envelope.client, envelope.number, envelope.acked, self._results_of(packed, envelope))
+            envelope = unpack(packed)
+        except MALFORMED:  # Only a faulty member sends it, and all others skip it.
+            return
+        try:
+            results = self._results_of(packed, envelope)
         except UnknownMethods as error:
-            self._stop_executing(error)
+            if self._trusts_envelopes:
+                self._stop_executing(error)
+            return
+        if self._byzantine:
+            results.calls = hash_of(envelope.calls)
+        self.kept.keep(envelope.client, envelope.number, envelope.acked, results)
 
     def _results_of(self, packed: bytes, envelope: Envelope) -> Results:
-        if (envelope.code == self.code or self._active_code == ANY_CODE) and not envelope.is_remote:
+        if envelope.code == self.code and not envelope.is_remote:
             with suppress(UnknownMethods):  # Its parameters may only need to be adapted.
                 return Results(self._answer(envelope.calls, envelope.calls, ()))
         results = Results()
@@ -447,7 +477,7 @@ class ReplicatedObjects:
                 continue
             try:
                 result = method.function(self.objects[name].value, *call.arguments)
-                replies.results[position] = encoded = msgspec.Raw(encode(result))
+                replies.results[position] = encoded = msgspec.Raw(encode(method.encode_result(result)))
             except BaseException as error:
                 if is_from_signal(error):
                     raise
@@ -466,14 +496,12 @@ class ReplicatedObjects:
         if self._active_code and encoded.startswith(ENVELOPE):
             envelope = unpack(encoded)
             adapted = adapted_calls(envelope, self._by_key)
-            if self._active_code == ANY_CODE and not envelope.code:  # Its proposer refuses it, so all members must.
-                return [Unfit("the member's code lacks this method, or has other parameters") for _ in adapted]
             for call in adapted:
                 # Others have executed this call, so it must not be refused. For example, a time zone is missing here.
-                if type(call) is Unfit and matches(envelope.code, self._active_code):
+                if type(call) is Unfit and envelope.code == self._active_code and self._trusts_envelopes:
                     raise msgspec.DecodeError(call.reason)
             return adapted
-        calls = encoded.removeprefix(EXACT) if self._may_be_exact else encoded
+        calls = encoded.removeprefix(EXACT) if self._may_be_exact or self._active_code else encoded
         try:
             return self._decode_calls(calls)
         except RecursionError:  # Older programs send any depth that their stack can encode, which may be too deep here.
@@ -487,7 +515,7 @@ class ReplicatedObjects:
     def _execute(self, encoded: bytes, awaited: Sequence[LocalResults | Results] = ()) -> Replies[Any]:
         try:
             calls = self._decode(encoded)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        except MALFORMED as error:
             unknown = UnknownMethods(
                 "another program of this cluster has called a method that this one does not have, or with other "
                 f"arguments ({error}): start the same program as there. Before you remove a method, end its calls, and "
@@ -560,23 +588,26 @@ class ReplicatedObjects:
             number, start = number + 1, 0
 
     def end_entry(self, index: Index, version: int) -> None:
-        if self.executes and (self.checksum != self._stored_checksum or (self._executed and not self._active_code)):
+        has_replies = self.checksum != self._stored_checksum or (self._executed and not self._active_code)
+        if self.executes and has_replies and not self._needs_confirmation:
             self._stored_checksum = self.checksum
             self._compared.put(CHECKSUM, self.checksum.to_bytes(4, "big"))
         if not self._executed:
             return
         requests, self._executed = self._executed, []
-        key, row = self._journal_rows[0] + index.to_bytes(8, "big"), encode(requests)
-        self._table.put(key, row)
+        key, row = self._rows.append(index, requests)
         self._journal_keys.append(key)
         self.journal_size += len(row)
         if not self.executes:
             return
+        if self._needs_confirmation and SAVE in requests:
+            self._prepare_checkpoint()
+            self._limit_journal()
         self._ask_witness(key)
         if self._witness is not None:
             self._witness.note(key, self._journal_checksum)
-        is_exact = Feature.EXACT_OBJECTS.is_on(version, self._byzantine)
-        if self._is_checkpoint_due(version, requests):
+        is_exact = bool(self._active_code) or Feature.EXACT_OBJECTS.is_on(version, self._byzantine)
+        if not self._needs_confirmation and self._is_checkpoint_due(version, requests):
             self._write_checkpoint(is_exact)
             self._limit_journal()
         elif self.refusal:  # A call that was on its way may have removed the cause.
@@ -596,44 +627,81 @@ class ReplicatedObjects:
                     "and start the members again; nothing was done"
                 )
 
+    @property
+    def wants_checkpoint(self) -> bool:
+        """True if the journal is full, and this member can't shorten it alone."""
+        return self._needs_confirmation and self._is_checkpoint_due(Feature.OBJECT_DEPLOYS.version, [])
+
     def _is_checkpoint_due(self, version: int, last_requests: list[bytes]) -> bool:
         if SAVE in last_requests:
             return True
         if self.depends_on_stop and not (self._active_code or self._byzantine or self._postponed):
             return True  # The upgrade may be taken back, and earlier releases don't know the rows of a stop.
         full = max(self._checkpoint_bytes, self._journal_ratio * self.checkpoint_size)
-        if Feature.LONG_JOURNALS.is_on(version, self._byzantine) and len(self._journal_keys) < LONG_JOURNAL_ENTRIES:
+        may_be_long = self._active_code or Feature.LONG_JOURNALS.is_on(version, self._byzantine)
+        if may_be_long and len(self._journal_keys) < LONG_JOURNAL_ENTRIES:
             full = max(full, min(LONG_JOURNAL_RATIO * self.checkpoint_size, LONG_JOURNAL_BYTES))
         return self.journal_size >= max(full, self._postponed)
 
     def _write_checkpoint(self, is_exact: bool) -> None:
-        stored = {name: found for name, each in self.objects.items() if (found := each.stored(is_exact)) is not None}
-        if len(stored) < len(self.objects):
-            self._postponed = 2 * self.journal_size
-            self._table.put(self._postponed_row, self._postponed.to_bytes(8, "big"))
+        checkpoint = self._continue_from_checkpoint(is_exact)
+        if checkpoint is None:
             return
-        if self._postponed:
-            self._postponed = 0
-            self._table.delete(self._postponed_row)
-        for name, each in self.objects.items():
-            each.continue_with(stored[name], (0, 0))
-        for key in (*self._journal_keys, *self._checkpoint_keys):
-            self._table.delete(key)
-        self._journal.clear()
-        self._journal_keys.clear()
-        self._checkpoint_keys.clear()
-        checkpoint = self._checkpoint_of({name: each.saved for name, each in self.objects.items()})
         if not self._active_code:
             checkpoint.header = None
-        for number, part in enumerate(parts_of(checkpoint.encode())):
-            key = self._checkpoint_rows[0] + number.to_bytes(4, "big")
-            self._table.put(key, part)
-            self._checkpoint_keys.append(key)
-        self.stops.delete()
+        for key in self._journal_keys:
+            self._rows.delete(key)
+        self._rows.replace_checkpoint(parts_of(checkpoint.encode()))
+        self._shorten(len(self._journal_keys), self.journal_size, self.unsaved_requests, checkpoint.size())
+
+    def _prepare_checkpoint(self) -> None:
+        self.pending = None
+        if (checkpoint := self._continue_from_checkpoint(is_exact=True)) is not None:
+            self.kept = self.kept.continued()
+            covered = len(self._journal_keys), self.journal_size, self.unsaved_requests
+            self.pending = PendingCheckpoint(checkpoint.encode(), checkpoint.size(), *covered)
+
+    def note_checkpoint(self) -> None:
+        own, self.pending = self.pending, None
+        if own is not None and own.encoded == self._rows.checkpoint():
+            self._shorten(own.journal_rows, own.journal_size, own.requests, own.size)
+            return
+        if own is not None:
+            log.error("this member had other objects than the others, and takes theirs: are all methods deterministic?")
+        self.load()
+
+    def _continue_from_checkpoint(self, is_exact: bool) -> Checkpoint | None:
+        """Store the objects, and replace them by restored ones, as a start does. None: one can't be stored."""
+        stored = {name: found for name, each in self.objects.items() if (found := each.stored(is_exact)) is not None}
+        if len(stored) < len(self.objects):
+            self._postpone(2 * self.journal_size)
+            return None
+        if self._postponed:
+            self._postpone(0)
+        for name, each in self.objects.items():
+            each.continue_with(stored[name], (0, 0))
+        self._journal.clear()
+        self._journal_checksum = 0
+        return self._checkpoint_of({name: each.saved for name, each in self.objects.items()})
+
+    def _shorten(self, rows: int, size: int, requests: int, checkpoint_size: int) -> None:
+        """Forget the beginning of the journal, which a stored checkpoint has replaced."""
+        del self._journal_keys[:rows]
+        self.journal_size -= size
+        self.unsaved_requests -= requests
+        self.checkpoint_size = checkpoint_size
+        self.has_header = bool(self._active_code)
         self.depends_on_stop = False
-        self.checkpoint_size = checkpoint.size()
-        self.has_header = checkpoint.header is not None
-        self.journal_size = self.unsaved_requests = self._journal_checksum = 0
+        self.stops.delete()
+
+    def _postpone(self, size: int) -> None:
+        self._postponed = size
+        if self._needs_confirmation:
+            return  # A start finds it again when it repeats the journal.
+        if size:
+            self._rows.put(_POSTPONED, size.to_bytes(8, "big"))
+        else:
+            self._rows.delete(_POSTPONED)
 
     def _checkpoint_of(self, snapshots: dict[str, Snapshot]) -> Checkpoint:
         attributes = {each.name: each.initial_attributes for each in self._definitions}
@@ -659,8 +727,15 @@ class ReplicatedObjects:
         """Raise what loading this checkpoint would raise."""
         self._objects_in(Checkpoint.decode(checkpoint))
 
-    def replayed(self) -> ReplicatedObjects:
+    def replayed(self, accepts_changes: bool = False) -> ReplicatedObjects:
         """The objects after this code has executed the journal of another one. Raises what that raises."""
+        if accepts_changes and self._witness is not None:
+            self._witness.accept_changes()
         return ReplicatedObjects(
-            self._definitions, self._compared, False, code=self.code, replays=True, witness=self._witness
+            self._definitions,
+            self._compared,
+            self._byzantine,
+            code=self._given_code,
+            replays=True,
+            witness=self._witness,
         )

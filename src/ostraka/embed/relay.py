@@ -1,18 +1,20 @@
 """Results for callers at a member that doesn't run the active code. It asks the other members through the log.
 
 That takes two more entries than a call usually does, but only during a deploy. A read is executed at the entry of its
-question, so it is linearizable.
+question, so it is linearizable. With PBFT, f + 1 voters must give the same answer.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from ostraka.database.commands import AnswerObjects, AskObjects, encode
+from ostraka.database.objects.transfer import hash_of
 from ostraka.embed.deploys import Deploys
 from ostraka.embed.envelopes import Envelope, unpack
+from ostraka.embed.objects import MALFORMED
 from ostraka.embed.results import Results, decode_results
 from ostraka.errors import TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
@@ -30,6 +32,16 @@ MAX_ANSWER_BYTES: Final = MAX_FRAME // 2
 RESULTS_LOST: Final = "the call may have been executed, but no member has its result"
 
 
+class _Question(NamedTuple):
+    answered: Callable[[bytes], None]
+    answers: dict[int, bytes]  # The last one of each member.
+
+
+def results_of(calls: bytes, results: Results | None) -> Results | None:
+    """These results, unless they belong to other calls."""
+    return None if results is None or (results.calls and results.calls != hash_of(calls)) else results
+
+
 class Relay:
     """Asks for results, and answers the questions of other members."""
 
@@ -37,7 +49,7 @@ class Relay:
         self._host: Final = host
         self._group: Final = group
         self._deploys: Final = deploys
-        self._waiting: Final[dict[int, Callable[[bytes], None]]] = {}  # By the nonce of the question.
+        self._waiting: Final[dict[bytes, _Question]] = {}  # By their hashes.
         self._trusted_until: Instant = 0
         group.notice_observers.append(self._observe)
 
@@ -57,9 +69,11 @@ class Relay:
         """The results of a request that this member has applied, or of reads. None: lost. Raises TimedOut."""
         clock, timeout = self._host.clock, FIRST_TIMEOUT
         question = AskObjects(self._host.dice.getrandbits(62), client, number, reads.packed() if reads else b"")
+        key = hash_of(encode(question))
+        answers: dict[int, bytes] = {}
 
         def ask(answered: Callable[[bytes], None]) -> None:
-            self._waiting[question.nonce] = answered
+            self._waiting[key] = _Question(answered, answers)
             self._propose(question)
 
         try:
@@ -71,7 +85,7 @@ class Relay:
                     return decode_results(answer) if answer else None
                 timeout *= 2
         finally:
-            self._waiting.pop(question.nonce, None)
+            self._waiting.pop(key, None)
         return self._own_results(question)
 
     def _own_results(self, question: AskObjects) -> Results | None:
@@ -85,10 +99,23 @@ class Relay:
 
     def _observe(self, entry: Entry, outcome: Outcome) -> None:
         for notice in outcome.notices:
-            if isinstance(notice, AnswerObjects) and (answered := self._waiting.pop(notice.nonce, None)):
-                self._trusted_until = self._host.clock.now() + MAX_SILENCE
-                answered(notice.results)
+            if isinstance(notice, AnswerObjects) and notice.question in self._waiting:
+                self._count(notice)
             elif isinstance(notice, AskObjects) and self._deploys.objects.executes and self._deploys.is_announced():
-                results = self._own_results(notice)
-                fits = results is not None and results.size() <= MAX_ANSWER_BYTES
-                self._propose(AnswerObjects(notice.nonce, encode(results) if fits else b""))
+                with suppress(*MALFORMED):  # A faulty member may have sent it.
+                    self._answer(notice)
+
+    def _count(self, answer: AnswerObjects) -> None:
+        if self._group.byzantine and answer.member not in self._group.meta.members.voters:
+            return
+        question = self._waiting[answer.question]
+        question.answers[answer.member] = answer.results
+        if list(question.answers.values()).count(answer.results) > self._deploys.liars:
+            del self._waiting[answer.question]
+            self._trusted_until = self._host.clock.now() + MAX_SILENCE
+            question.answered(answer.results)
+
+    def _answer(self, question: AskObjects) -> None:
+        results = self._own_results(question)
+        encoded = encode(results) if results is not None and results.size() <= MAX_ANSWER_BYTES else b""
+        self._propose(AnswerObjects(self._host.identity.member, hash_of(encode(question)), encoded))

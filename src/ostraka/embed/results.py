@@ -86,6 +86,7 @@ class Results(msgspec.Struct, array_like=True, gc=False):
 
     replies: bytes = b""
     tagged: dict[int, bytes] = {}  # By the call's position: a result that msgpack would change, or a read's error.
+    calls: bytes = b""  # With PBFT, their hash: a faulty member can send other calls under any session's number.
 
     def add(self, position: int, method: Method, result: Any, encoded: Any) -> None:
         """See `LocalResults.add`. Without an exact copy, the caller decodes the reply by its annotation."""
@@ -131,11 +132,18 @@ class KeptResults:
     def __init__(self, stored: Iterable[tuple[int, int, Results]] = ()) -> None:
         self._by_client: Final[OrderedDict[int, dict[int, Results]]] = OrderedDict()  # The least recently used first.
         self._size = 0
+        self._earlier: dict[int, dict[int, Results]] = {}  # See `continued`.
         for client, number, results in stored:
             self.keep(client, number, 0, results)
 
     def get(self, client: int, number: int) -> Results | None:
-        return self._by_client.get(client, {}).get(number)
+        return self._by_client.get(client, {}).get(number) or self._earlier.get(client, {}).get(number)
+
+    def continued(self) -> KeptResults:
+        """The results after a checkpoint. Their `newest` is the same as on a member that starts from it."""
+        kept = KeptResults(self.newest())
+        kept._earlier = self._by_client
+        return kept
 
     def keep(self, client: int, number: int, acked: int, results: Results) -> None:
         kept = self._by_client.pop(client, {})
@@ -156,7 +164,7 @@ class KeptResults:
         """The results for a checkpoint."""
         found, room = [], MAX_STORED_BYTES
         for client, kept in reversed(self._by_client.items()):
-            for number, results in kept.items():
+            for number, results in reversed(kept.items()):
                 if results.size() <= room:
                     room -= results.size()
                     found.append((client, number, results))

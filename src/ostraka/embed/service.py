@@ -16,6 +16,7 @@ from ostraka.database.features import Feature
 from ostraka.embed.calls import CallQueue
 from ostraka.embed.definition import Parameters
 from ostraka.embed.envelopes import Envelope, RawCall
+from ostraka.embed.relay import results_of
 from ostraka.embed.results import Results
 from ostraka.errors import TimedOut
 from ostraka.model.consistency import Consistency, ReadLevel
@@ -45,7 +46,6 @@ class ObjectService:
         is_worker = bool(self._secret) and compare_digest(ask.secret, self._secret)
         if not is_worker and access.enabled:
             _require(access.identity_refusal(rpc.call))
-        _require(Feature.OBJECT_DEPLOYS.engine_refusal(member.group.byzantine))
         if not self._queue.deploys.is_on:
             raise _not_executed(Feature.OBJECT_DEPLOYS.too_early().message.removeprefix("ostraka: "))
         rpc.check_size()
@@ -69,7 +69,9 @@ class ObjectService:
 
     def _parse(self, ask: etcd.ObjectCallRequest) -> tuple[Envelope, str, ReadLevel]:
         """The call, the name of its object, and its level. Every member must be able to open the envelope."""
-        encoded = ask.plain_call if ask.plain_call and self._queue.application.has_plain_calls else ask.call
+        has_types = Feature.TYPED_CALLS.works_with(self._member.group.byzantine)
+        is_plain = self._queue.application.has_plain_calls or not has_types
+        encoded = ask.plain_call if ask.plain_call and is_plain else ask.call
         try:
             call = msgspec.msgpack.decode(encoded, type=RawCall)
             for part in (encoded, call.corrections or encode(None)):
@@ -78,6 +80,8 @@ class ObjectService:
             level = msgspec.msgpack.decode(ask.level, type=ReadLevel) if ask.level else None
         except (ValueError, TypeError, RecursionError) as error:
             raise CallRefused((Status.INVALID_ARGUMENT, "ostraka: the call can't be decoded"), str(error)) from None
+        if ask.client and not has_types:
+            encoded = encode((call.key, call.arguments))  # The form in which the member's own program writes.
         calls = EXACT + encode([msgspec.Raw(encoded)])
         envelope = Envelope(calls, {call.key: parameters}, "", True, ask.client, ask.number, ask.acked)
         return envelope, call.key.rpartition(".")[0], level or ReadLevel(Consistency.LINEARIZABLE)
@@ -96,7 +100,7 @@ class ObjectService:
 
     def _write(self, rpc: Rpc, envelope: Envelope, key: bytes) -> Steps[Results | None]:
         member, queue = self._member, self._queue
-        if not queue.methods.are_known or not queue.relay.may_propose():
+        if not queue.relay.may_propose():
             raise _not_executed(queue.deploys.obstacle() or "this member is starting")
         objects = queue.application
         if objects.refusal:
@@ -106,20 +110,21 @@ class ObjectService:
             raise CallRefused(caller)
         # A call that doesn't fit is proposed, too: the earlier code may have executed its first attempt.
         is_permitted = not key or member.access.read_refusal(rpc.call, key) is None
-        if is_permitted and objects.can_decode(envelope) and queue.methods.missing().isdisjoint(envelope.parameters):
+        if is_permitted and objects.can_decode(envelope):
             envelope.code = objects.code
-        command = CallObjects(envelope.packed(), objects.code)
+        command = CallObjects(envelope.packed())
         if key:
-            command = CallObjects(command.payload, command.code, caller.user, caller.revision, key)
+            command = CallObjects(command.payload, caller.user, caller.revision, key)
         request = Request(encode(command), envelope.client, envelope.number, envelope.acked)
         rpc.writes = True
         done = decode_reply((yield Wait(partial(member.group.propose, request))))
         if isinstance(done, Failure):
             raise CallRefused(done)
         try:
-            return (yield from queue.relay.results(self._deadline(), envelope.client, envelope.number))
+            results = yield from queue.relay.results(self._deadline(), envelope.client, envelope.number)
         except TimedOut as error:
             raise CallRefused(TIMED_OUT, str(error)) from None
+        return results_of(envelope.calls, results)
 
     def _deadline(self) -> Instant:
         return self._member.host.clock.now() + MAX_WAIT

@@ -1,7 +1,7 @@
 """A member's own record of the outcome of its calls. A changed program that repeats them must get the same outcome.
 
-The active code prevents most such repetitions. This covers the others: PBFT, a held upgrade, objects that can't be
-stored, and a changed setting. The record is a file, since the table lags behind the answered calls, and PBFT's members
+The active code prevents most such repetitions. This covers the others: a held upgrade, objects that can't be stored,
+and a changed setting. The record is a file, since the table lags behind the answered calls, and PBFT's members
 must have the same rows. It is not synced: an older record still checks the calls up to its own.
 
 Evidence: tests/embed/test_new_code.py.
@@ -45,7 +45,7 @@ class Witness:
         self._path: Final = path
         self._code: Final = code
         self._loaded: Final = loaded
-        self._replay: Final = replay
+        self._replay = replay
         self._file: int | None = None
         self._losses: Final[set[int]] = set()
         self._last = _Record()
@@ -69,6 +69,10 @@ class Witness:
     @property
     def has_other_code(self) -> bool:
         return not self.is_blank and self._last.code != self._code
+
+    def accept_changes(self) -> None:
+        """Act as if `replay` named the recorded code. With settings, the active code has another name."""
+        self._replay = self._last.code
 
     def check(self, row: bytes, checksum: int, objects: Mapping[str, Any]) -> bool:
         """False if this code had another outcome after this row. Raises ConfigurationError if another code had.

@@ -117,6 +117,9 @@ class Application(Protocol):
     def load(self) -> None:
         """Replace everything in memory by the state in the table, whose active code has changed."""
 
+    def note_checkpoint(self) -> None:
+        """Continue after a checkpoint from the log has replaced the beginning of the journal."""
+
     def execute(self, calls: bytes) -> bytes:
         """Execute encoded calls, and return their encoded replies.
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+import msgspec
+
 from ostraka.database.commands.base import Command, Reply, Unsigned
 
 PROGRAM: Final = "\0program"  # Stands for the user in the calls of a member's own program.
@@ -25,27 +27,35 @@ class CallObjects(Command, frozen=True, tag=62):
     """Add calls to the journal. It replaces `Calls`. Its reply has no results, since not every member executes them."""
 
     payload: bytes
-    code: str  # The code of the proposing member. The very first call may make it the active one.
     user: str = PROGRAM
     auth_revision: Unsigned = 0
     key: bytes = b""  # The key that the user must be allowed to read and write. Empty for a member's own program.
 
 
+class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
+    """The code of a member's program."""
+
+    name: str  # Empty: it has no objects.
+    parts: dict[str, str] = {}  # A hash for each method, global and library that counts.
+    methods: str = ""  # A hash of their names and parameters. Members must agree on the calls that they refuse.
+
+
 class AnnounceCode(Command, frozen=True, tag=63):
-    """Record the code that a member runs: see `database.object_code`."""
+    """Record the code that a member runs: see `database.objects.code`."""
 
     member: Unsigned
-    code: str  # Empty: its program has no objects.
+    fingerprint: Fingerprint
     run: Unsigned  # A random number for this start of the member.
     stopped_runs: tuple[Unsigned, ...] = ()  # Earlier runs that have stopped cleanly,
     stopped_at: Unsigned = 0  # and the position up to which they have executed the journal.
     objection: str = ""  # The reason why this code can't store the objects, or can't load them.
     needs_state: bool = False  # True if it can't execute its journal, and wants a checkpoint instead.
     is_unstorable: bool = False  # True if it has executed the journal, and can't store the objects.
+    is_leaving: bool = False  # True if it is about to stop.
 
 
 class AnnounceMethods(Command, frozen=True, tag=69):
-    """Record the methods that a member has, with the numbers of their parameters: see `database.object_methods`."""
+    """Record the methods that a member has, with the numbers of their parameters: see `database.objects.methods`."""
 
     member: Unsigned
     methods: dict[str, Unsigned]
@@ -66,24 +76,35 @@ class ReportObjects(Command, frozen=True, tag=72):
 
 
 class OfferObjects(Command, frozen=True, tag=64):
-    """One part of a checkpoint, for the next code."""
+    """Offer a checkpoint: see `database.objects.transfer`. `step` and `position` are those of `ActiveCode`."""
 
-    change: Unsigned
+    member: Unsigned
+    step: Unsigned
     position: Unsigned
-    digest: bytes  # Of all parts.
-    number: Unsigned
-    is_last: bool
+    hashes: tuple[bytes, ...]  # Of its parts. There are none if the objects can't be stored.
+    outcome: bytes = b""  # A hash of only the states and replies, which other code can reproduce.
+
+
+class SendObjects(Command, frozen=True, tag=73):
+    """One part of an offered checkpoint."""
+
+    member: Unsigned
+    step: Unsigned
     part: bytes
 
 
 class AdoptObjects(Command, frozen=True, tag=65):
-    """Continue with the next code, which has loaded the offered checkpoint for a trial."""
+    """Vote to continue with the next code, which has loaded the offered checkpoint for a trial."""
 
-    change: Unsigned
+    member: Unsigned
+    step: Unsigned
 
 
 class SaveObjects(Command, frozen=True, tag=66):
-    """Let the members that execute calls write a checkpoint."""
+    """Vote for a checkpoint."""
+
+    member: Unsigned
+    step: Unsigned
 
 
 class AskObjects(Command, frozen=True, tag=67):
@@ -98,5 +119,6 @@ class AskObjects(Command, frozen=True, tag=67):
 class AnswerObjects(Command, frozen=True, tag=68):
     """The answer to `AskObjects`. Empty: the results are not kept."""
 
-    nonce: Unsigned
+    member: Unsigned
+    question: bytes  # Its hash, since a faulty member could use its nonce for another one.
     results: bytes

@@ -4,7 +4,8 @@
 |---|---|
 | keys, leases, sessions | a user's signature, once users are enabled: see `signed` |
 | users and roles | the signatures of f + 1 voters: see `signed` |
-| replicated objects | nothing: the program of each member calls them |
+| calls of replicated objects | nothing: the program of each member makes them |
+| their code and checkpoints | f + 1 voters: see `objects.code` |
 | one member | to come from that member |
 | the command version | the announcements of all voters |
 | members, alarms, the end of leases, automatic compactions, the revision after a restore | f + 1 voters |

@@ -726,7 +726,7 @@ declare(
     feature=Feature.OBJECT_DEPLOYS,
     handler=objects.add_calls,
     rules=rules.CHANGES_OBJECTS,
-    pbft=byzantine.refused,
+    pbft=byzantine.from_anybody,  # As for `Calls`.
     affects=Affects.NOTHING,
 )
 declare(
@@ -735,13 +735,13 @@ declare(
     feature=Feature.OBJECT_DEPLOYS,
     handler=objects.announce,
     rules=rules.UPKEEP,
-    pbft=byzantine.refused,
+    pbft=objects.from_its_member,
     affects=Affects.NOTHING,
 )
 declare(
     c.AnnounceMethods,
     reply=c.Done,
-    feature=None,  # A held upgrade needs it, too. Its handler then replies as older members do.
+    feature=None,  # Only an unfinished upgrade needs it. Its handler replies as older members do.
     handler=objects.announce_methods,
     rules=rules.UPKEEP,
     pbft=byzantine.from_anybody,  # Its handler checks the submitter, for the same reason.
@@ -759,11 +759,12 @@ declare(
 )
 declare(
     c.OfferObjects,
+    c.SendObjects,
     reply=c.Done,
     feature=Feature.OBJECT_DEPLOYS,
-    handler=objects.offer,
+    handler=objects.transfer,
     rules=rules.UPKEEP,
-    pbft=byzantine.refused,
+    pbft=objects.from_its_member,
     affects=Affects.NOTHING,
 )
 declare(
@@ -772,26 +773,34 @@ declare(
     feature=Feature.OBJECT_DEPLOYS,
     handler=objects.adopt,
     rules=rules.UPKEEP,
-    pbft=byzantine.refused,
+    pbft=objects.from_its_member,
     affects=Affects.NOTHING,
 )
 declare(
     c.SaveObjects,
     reply=c.Done,
-    feature=Feature.COMMON_METHODS,
+    feature=Feature.OBJECT_DEPLOYS,
     handler=objects.save,
     rules=rules.UPKEEP,
-    pbft=byzantine.from_anybody,  # Enough calls cause a checkpoint, too.
+    pbft=objects.from_its_member,
     affects=Affects.NOTHING,
 )
 declare(
     c.AskObjects,
+    reply=c.Done,
+    feature=Feature.OBJECT_DEPLOYS,
+    handler=objects.relay,
+    rules=rules.READ,
+    pbft=byzantine.from_anybody,  # Each member has the objects anyway.
+    affects=Affects.NOTHING,
+)
+declare(
     c.AnswerObjects,
     reply=c.Done,
     feature=Feature.OBJECT_DEPLOYS,
     handler=objects.relay,
     rules=rules.READ,
-    pbft=byzantine.refused,
+    pbft=objects.from_its_member,
     affects=Affects.NOTHING,
 )
 

@@ -2,20 +2,67 @@
 
 from __future__ import annotations
 
-from ostraka.database import commands, error_messages, object_code, object_methods
+from functools import partial
+from typing import Any, Final
+
+from ostraka.database import commands, error_messages
 from ostraka.database.access.users import Caller
-from ostraka.database.call_journal import CHECKSUM, OBJECT_ROWS, SAVE
+from ostraka.database.call_journal import ENVELOPE, SAVE, CallRecorder
 from ostraka.database.commands import Reply
-from ostraka.database.execution.context import Context
+from ostraka.database.execution.context import Context, Handler
 from ostraka.database.features import Feature
+from ostraka.database.objects import methods
+from ostraka.database.objects.code import ActiveCode, Codes
 from ostraka.errors import NewerFormat
 from ostraka.model.machine import Application
+
+MAX_STATEMENT_BYTES: Final = 4 << 20  # Of what PBFT stores on one member's word: 50,000 definitions, or 30 GB of state.
+
+
+def from_its_member(context: Context, trusting: Handler) -> Handler:
+    """PBFT's rule for a command that is the word of its `member`."""
+    return partial(_execute_if_own, trusting)
+
+
+def _execute_if_own(execute: Handler, context: Context, command: Any) -> Reply:
+    return _refusal(context, command) or execute(context, command)
+
+
+def _refusal(context: Context, command: Any) -> Reply | None:
+    if context.byzantine and not (context.submitter and context.submitter == command.member):
+        return error_messages.NOT_THE_MEMBER_ITSELF
+    if not isinstance(command, commands.AnswerObjects) and len(commands.encode(command)) > MAX_STATEMENT_BYTES:
+        return error_messages.RECORD_TOO_LARGE
+    return None
+
+
+def _codes(context: Context) -> Codes:
+    return Codes(context.tracked, context.byzantine)
+
+
+def _application(context: Context) -> Application:
+    if context.application is None:
+        if not context.byzantine:
+            raise NewerFormat(
+                "another member calls replicated objects, and this one has none: start it in the same program as "
+                "the others, with ostraka.Node; nothing was changed"
+            )
+        context.application = CallRecorder(context.tracked, True)  # A faulty member's call must stop nobody.
+    return context.application
+
+
+def _reload(context: Context) -> None:
+    if context.application is not None:
+        context.application.load()
+
+
+# Commands that also work before `Feature.OBJECT_DEPLOYS`. Their replies must be those of older members.
 
 
 def call(context: Context, command: commands.Calls) -> Reply:
     """Execute calls of replicated objects. Raises NewerFormat if this member's program lacks them."""
     # It was on its way during the upgrade, or the objects come from the backup of an upgraded cluster.
-    if context.supports(Feature.OBJECT_DEPLOYS) or object_code.active_code(context.table) is not None:
+    if context.supports(Feature.OBJECT_DEPLOYS) or _codes(context).active() is not None:
         return error_messages.CODE_CHANGES
     if context.byzantine:
         return _call_with_pbft(context, command.payload)
@@ -26,46 +73,27 @@ def _call_with_pbft(context: Context, calls: bytes) -> Reply:
     """A faulty member may have sent these calls, so all correct ones must execute them, or none."""
     if calls == SAVE or context.application is None:
         return error_messages.UNKNOWN_COMMAND
-    members, liars = object_methods.certified(context.table), context.consent.max_faulty()
-    doubtful = frozenset() if object_methods.are_same(members) else object_methods.signatures_in(calls)
-    if any(object_methods.is_missing(members, each, liars) for each in doubtful):
-        return error_messages.UNKNOWN_COMMAND
     try:
         return commands.CallsDone(context.application.execute(calls))
-    except object_methods.UnknownMethods as error:
-        members = object_methods.announced(context.table)
-        if error.signatures and all(object_methods.owners(members, each) > liars for each in error.signatures):
+    except methods.UnknownMethods as error:
+        members, liars = methods.announced(context.table), context.consent.max_faulty()
+        if error.signatures and all(methods.owners(members, each) > liars for each in error.signatures):
             raise  # Correct members execute them. A refusal would change this member's certified state for ever.
         return error_messages.UNKNOWN_COMMAND
 
 
 def announce_methods(context: Context, command: commands.AnnounceMethods) -> Reply:
-    is_early = not context.supports(Feature.COMMON_METHODS)
-    reply: Reply = commands.Done()
-    if context.byzantine and not (context.submitter and context.submitter == command.member):
-        reply = error_messages.NOT_THE_MEMBER_ITSELF
-    elif len(commands.encode(command)) > object_methods.MAX_ANNOUNCEMENT_BYTES:
-        reply = error_messages.RECORD_TOO_LARGE
-    else:
-        object_methods.announce(context.tracked, command, is_early)
-    return error_messages.UNKNOWN_COMMAND if is_early else reply
+    if _refusal(context, command) is None:
+        methods.announce(context.table, command)
+    return error_messages.UNKNOWN_COMMAND
 
 
 def compare(context: Context, command: commands.Command) -> Reply:
-    assert isinstance(command, (commands.CompareObjects, commands.ReportObjects))
-    reply: Reply = error_messages.NOT_THE_MEMBER_ITSELF
-    if not context.byzantine or (context.submitter and context.submitter == command.member):
-        reply = context.notify(command)
-    return reply if context.supports(Feature.COMMON_METHODS) else error_messages.UNKNOWN_COMMAND
+    reply = _refusal(context, command) or context.notify(command)
+    return reply if context.supports(Feature.OBJECT_DEPLOYS) else error_messages.UNKNOWN_COMMAND
 
 
-def _application(context: Context) -> Application:
-    if context.application is None:
-        raise NewerFormat(
-            "another member calls replicated objects, and this one has none: start it in the same program as "
-            "the others, with ostraka.Node; nothing was changed"
-        )
-    return context.application
+# Commands that need it.
 
 
 def add_calls(context: Context, command: commands.CallObjects) -> Reply:
@@ -75,55 +103,84 @@ def add_calls(context: Context, command: commands.CallObjects) -> Reply:
         caller, auth = Caller(command.user, command.auth_revision), context.auth
         if refused := auth.write_error(caller, command.key, b"") or auth.read_error(caller, command.key, b""):
             return refused
-    application = _application(context)
-    active = object_code.active_code(context.table)
-    if active is None:
-        active = object_code.begin(context.table, command.code)
-        application.load()
-    if active.next_code:
+    if not command.payload.startswith(ENVELOPE):
+        return error_messages.UNKNOWN_COMMAND
+    codes = _codes(context)
+    active = codes.active() or _begin(context, codes)
+    if active is None or active.next_code is not None:
         return error_messages.CODE_CHANGES
+    application = _application(context)
     active.position += 1
-    object_code.save(context.table, active)
+    codes.save(active)
     application.execute(command.payload)
     return commands.Done()
 
 
+def _begin(context: Context, codes: Codes) -> ActiveCode | None:
+    """Choose the first active code. Correct members wait for a quorum themselves: see `Deploys.knows_codes`."""
+    code = codes.choice().first()
+    if code is None or (context.byzantine and not codes.has_quorum()):
+        return None
+    active = codes.begin(code)
+    _reload(context)
+    return active
+
+
 def announce(context: Context, command: commands.AnnounceCode) -> Reply:
-    if command.is_unstorable and object_code.share_journal(context.table) and context.application is not None:
-        context.application.load()
-    object_code.announce(context.tracked, command)
-    code = object_code.majority_code(context.table)
-    if code and object_code.active_code(context.table) is None and any(context.table.scan(*OBJECT_ROWS)):
+    codes = _codes(context)
+    if codes.announce(command):
+        _reload(context)
+    is_known = codes.choice().majority() is not None or set(codes.voters()) <= set(codes.announcements())
+    if is_known and codes.active() is None and codes.rows.exist():
         # An earlier release has written these objects, and has not recorded their code.
-        object_code.begin(context.table, code)
-        if context.application is not None:
-            context.application.load()
-        save(context, commands.SaveObjects())
+        active = _begin(context, codes)
+        if active is not None and active.next_code is None:
+            _begin_checkpoint(context, codes, active)
     return context.notify(command)
 
 
-def offer(context: Context, command: commands.OfferObjects) -> Reply:
-    object_code.offer(context.table, command)
+def transfer(context: Context, command: commands.Command) -> Reply:
+    assert isinstance(command, (commands.OfferObjects, commands.SendObjects))
+    codes = _codes(context)
+    active = codes.active()
+    if active is not None and active.step == command.step:
+        present = codes.transfer(active)
+        if isinstance(command, commands.OfferObjects):
+            present.add_offer(command)
+        else:
+            present.add_part(command.part)
+        if active.is_saving and (offer := present.complete_offer()) is not None:
+            codes.end_checkpoint(active, present.parts(offer))
+            if offer.hashes:
+                _application(context).note_checkpoint()
     return context.notify(command)
 
 
 def adopt(context: Context, command: commands.AdoptObjects) -> Reply:
-    active = object_code.active_code(context.table)
-    if active is not None and active.offer and active.change == command.change:
-        object_code.adopt(context.table, active)
-        if context.application is not None:
-            context.application.load()
+    codes = _codes(context)
+    active = codes.active()
+    if active is not None and active.next_code is not None and active.step == command.step:
+        present = codes.transfer(active)
+        if (offer := present.complete_offer()) is not None and present.vote(command.member):
+            codes.adopt(active, present.parts(offer))
+            _reload(context)
     return context.notify(command)
 
 
 def save(context: Context, command: commands.SaveObjects) -> Reply:
-    if context.byzantine:
-        has_objects = context.table.get(CHECKSUM) is not None
-    else:
-        has_objects = object_code.active_code(context.table) is not None
-    if context.application is not None and has_objects:
-        context.application.execute(SAVE)
-    return context.notify(command)
+    codes = _codes(context)
+    active = codes.active()
+    is_open = active is not None and active.next_code is None and active.step == command.step
+    if active is not None and is_open and codes.transfer(active).vote(command.member):
+        _begin_checkpoint(context, codes, active)
+    return commands.Done()
+
+
+def _begin_checkpoint(context: Context, codes: Codes, active: ActiveCode) -> None:
+    context.notify(commands.SaveObjects(0, active.step))
+    codes.begin_checkpoint(active)
+    if context.application is not None or context.byzantine:
+        _application(context).execute(SAVE)
 
 
 def relay(context: Context, command: commands.Command) -> Reply:

@@ -17,11 +17,10 @@ from ostraka.backup.recovery.survivors import Recovered
 from ostraka.backup.restore import Restored, fill
 from ostraka.database.access.auth import AuthState
 from ostraka.database.access.users import is_stored_key
-from ostraka.database.call_journal import EXACT, JOURNAL, OBJECT_ROWS
+from ostraka.database.call_journal import ENVELOPE, EXACT, JOURNAL, OBJECT_ROWS, SAVE
 from ostraka.database.cluster.founding import found as found_cluster
 from ostraka.database.commands import ReadStatus
 from ostraka.database.digest import TrackedTable
-from ostraka.database.object_code import ACTIVE_CODE
 from ostraka.errors import ConfigurationError
 from ostraka.model.machine import Table
 from ostraka.server.process.bootstrap import as_founder, founding_file, read_keys
@@ -80,14 +79,14 @@ def _refuse_users_with_keys(table: Table) -> None:
 def _adapt_to_pbft(table: Table) -> None:
     """Move the replicated objects into the certified state. Raises ConfigurationError if it can't have them."""
     for key, row in list(table.scan(*OBJECT_ROWS)):
-        if key.startswith(JOURNAL) and any(calls.startswith(EXACT) for calls in msgspec.msgpack.decode(row)):
+        requests = msgspec.msgpack.decode(row) if key.startswith(JOURNAL) else []
+        if any(each.startswith(EXACT) and not each.startswith((ENVELOPE, SAVE)) for each in requests):
             raise ConfigurationError(
                 "PBFT can't execute the calls of replicated objects in this backup of another engine: restore the "
                 "backup with --consensus raft; nothing was written"
             )
         table.delete(key)
-        if key != ACTIVE_CODE:
-            table.put(key[1:], row)
+        table.put(key[1:], row)
 
 
 def continue_cluster(config: ServerConfig, recovered: Recovered, bump: int | None, mark_compacted: bool) -> None:

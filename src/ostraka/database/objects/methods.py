@@ -1,7 +1,7 @@
 """The methods that each member's replicated objects have.
 
-With PBFT, before command version 15, and without a common code, every member executes every call. So members announce
-their methods, and a call is refused while a member lacks its method.
+Before command version 15, every member executes every call. So members announce their methods, and a call is refused
+while a member lacks its method.
 
 Design:   docs/decisions/0076-deploys-without-an-active-code.md.
 Evidence: tests/embed/test_deploys.py.
@@ -15,14 +15,11 @@ import msgspec
 
 from ostraka.database.call_journal import EXACT, OWN_ROWS
 from ostraka.database.commands import AnnounceMethods, encode
-from ostraka.database.digest import TrackedTable
-from ostraka.database.object_code import member_ids
+from ostraka.database.objects.code import member_ids
 from ostraka.errors import NewerFormat
 from ostraka.model.machine import Table
 
-MAX_ANNOUNCEMENT_BYTES: Final = 1 << 20  # Enough for 20,000 methods.
-_ROW: Final = b"zom"
-_EARLY_ROW: Final = OWN_ROWS[0] + b"methods"  # Older members lack it, so comparisons and digests must leave it out.
+_ROW: Final = OWN_ROWS[0] + b"methods"  # Older members lack it, so comparisons and digests must leave it out.
 
 Signature = tuple[str, int]
 """The key of a method, and the number of its parameters."""
@@ -52,39 +49,20 @@ _decode_calls: Final = msgspec.msgpack.Decoder(list[_Call]).decode
 
 def announced(table: Table) -> dict[int, Methods]:
     """The last announcement of each member. Removed members stay until the next announcement."""
-    return _listed(table, _EARLY_ROW) | certified(table)
-
-
-def certified(table: Table) -> dict[int, Methods]:
-    """The announcements that are the same in each member's table."""
-    return _listed(table, _ROW)
-
-
-def _listed(table: Table, key: bytes) -> dict[int, Methods]:
-    row = table.get(key)
+    row = table.get(_ROW)
     return {} if row is None else _decode(row)
 
 
-def announce(tracked: TrackedTable, command: AnnounceMethods, is_early: bool) -> None:
-    """`is_early`: other members may not know this command."""
-    table = tracked.table
+def announce(table: Table, command: AnnounceMethods) -> None:
     members = member_ids(table)
-    earlier = _listed(table, _EARLY_ROW if is_early else _ROW)
-    found = {member: each for member, each in earlier.items() if member in members}
+    found = {member: each for member, each in announced(table).items() if member in members}
     before = found[command.member].lasting if command.member in found else command.methods
     lasting = {key: count for key, count in command.methods.items() if before.get(key) == count}
     found[command.member] = Methods(command.methods, lasting)
     if are_same(found):
         for methods in found.values():
             methods.lasting = methods.present
-    if is_early:
-        table.put(_EARLY_ROW, encode(found))
-    else:
-        tracked.put(_ROW, encode(found))
-        if early := _listed(table, _EARLY_ROW):  # Each one counts until its member announces again.
-            table.put(
-                _EARLY_ROW, encode({each: early[each] for each in early if each in members and each not in found})
-            )
+    table.put(_ROW, encode(found))
 
 
 def are_same(members: dict[int, Methods]) -> bool:

@@ -1,0 +1,213 @@
+"""The active code of the replicated objects, and the steps that change it.
+
+Every member adds each call to its journal, but only members that run the *active code* execute it. Members announce
+their code at each start. Once `choice` prefers another one, the code changes in three steps:
+
+1. Calls are refused, and their callers wait.
+2. Members send a checkpoint with every call whose effect somebody may have seen: see `transfer`.
+3. Members with the next code load it for a trial, and adopt it. This replaces checkpoint and journal on all members.
+
+PBFT certifies these rows, so they must also be the same on members that can't write a checkpoint. There, each
+checkpoint is therefore sent through the log, while calls continue.
+
+No rule here depends on the member's own code. `embed.deploys` proposes the commands.
+
+Design:   docs/decisions/0073-only-its-own-code-executes-a-call.md, 0080-pbft-confirms-the-objects.md.
+Evidence: tests/embed/test_deploys.py.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from ostraka.database.call_journal import CHECKSUM, ObjectRows
+from ostraka.database.cluster.consent import Consent
+from ostraka.database.cluster.members import MembershipStatus, known_members
+from ostraka.database.commands import AnnounceCode, encode
+from ostraka.database.digest import TrackedTable
+from ostraka.database.objects.choice import CodeChoice, CodeVersion
+from ostraka.database.objects.transfer import ObjectTransfer
+from ostraka.model.machine import Table
+
+_ACTIVE: Final = b"r"  # One of the `ObjectRows`.
+_ANNOUNCEMENTS: Final = b"zo", b"zp"  # The id of a member follows.
+
+
+class ActiveCode(msgspec.Struct, array_like=True):
+    """The row that says which code may execute the journal. It exists from the first call on."""
+
+    code: CodeVersion
+    first_checksum: int  # The checksum of all replies from before this row.
+    runs: dict[int, int]  # The run of each member that may execute any call, since it has announced this code last.
+    position: int = 0  # The number of requests that were added to the journal so far.
+    seen: int = 0  # No other run has executed a request after this position.
+    next_code: CodeVersion | None = None  # Set during a change.
+    is_saving: bool = False  # True while PBFT's members send the checkpoint of the journal's last `SAVE`.
+    is_unstorable: bool = False  # True if they have agreed that there is none.
+    step: int = 0  # It rises whenever a change or a checkpoint begins or ends, so that late commands are ignored.
+    former: list[int] = []  # The members that have run this code, and have announced another one since.
+    lagging: list[int] = []  # With PBFT, the members that its deploy had not reached when it became active.
+
+    def needed_position(self) -> int:
+        """The least position of an offer. Later calls were executed nowhere, so nobody has got their results."""
+        return self.position if self.runs else self.seen
+
+
+_decode: Final = msgspec.msgpack.Decoder(ActiveCode).decode
+_decode_announcement: Final = msgspec.msgpack.Decoder(AnnounceCode).decode
+
+
+def member_ids(table: Table) -> list[int]:
+    return [member for member, each in known_members(table).addresses if each.status is MembershipStatus.MEMBER]
+
+
+def _key_of(member: int) -> bytes:
+    return _ANNOUNCEMENTS[0] + member.to_bytes(8, "big")
+
+
+class Codes:
+    """The active code and the members' announcements in one table."""
+
+    def __init__(self, tracked: TrackedTable, byzantine: bool) -> None:
+        self.rows: Final = ObjectRows(tracked, byzantine)
+        self._tracked: Final = tracked
+        self._byzantine: Final = byzantine
+
+    def active(self) -> ActiveCode | None:
+        row = self.rows.get(_ACTIVE)
+        return None if row is None else _decode(row)
+
+    def announcement(self, member: int) -> AnnounceCode | None:
+        row = self._tracked.get(_key_of(member))
+        return None if row is None else _decode_announcement(row)
+
+    def announcements(self) -> dict[int, AnnounceCode]:
+        """The last announcement of each member. Removed members stay until the next announcement."""
+        found = [_decode_announcement(row) for _, row in self._tracked.scan(*_ANNOUNCEMENTS)]
+        return {each.member: each for each in found}
+
+    def voters(self) -> list[int]:
+        """The members whose word counts. PBFT does not limit the number of faulty learners."""
+        return list(Consent(self._tracked).members.voters) if self._byzantine else member_ids(self._tracked.table)
+
+    def liars(self) -> int:
+        return Consent(self._tracked).max_faulty() if self._byzantine else 0
+
+    def has_quorum(self) -> bool:
+        """True if enough members have announced their codes to choose the first active one."""
+        return 2 * len(self._counted()) > len(self.voters()) + self.liars()
+
+    def choice(self) -> CodeChoice:
+        return CodeChoice(self._counted(), len(self.voters()), self.liars())
+
+    def transfer(self, active: ActiveCode) -> ObjectTransfer:
+        # An ordinary checkpoint keeps the later calls in the journal, so it need not have them.
+        return ObjectTransfer(
+            self.rows, self.voters(), self.liars(), 0 if active.is_saving else active.needed_position()
+        )
+
+    def is_current(self, active: ActiveCode, own: AnnounceCode) -> bool:
+        """False if repeating this announcement would change something."""
+        if active.code.matches(own.fingerprint) and active.runs.get(own.member) != own.run:
+            return False
+        return self.choice().preferred(active.code, active.former, active.lagging) == (active.next_code or active.code)
+
+    def _counted(self) -> dict[int, AnnounceCode]:
+        voters = self.voters()
+        return {member: each for member, each in self.announcements().items() if member in voters}
+
+    def _runs_with(self, code: CodeVersion) -> dict[int, int]:
+        return {member: each.run for member, each in self.announcements().items() if code.matches(each.fingerprint)}
+
+    # Changes.
+
+    def save(self, active: ActiveCode) -> None:
+        self.rows.put(_ACTIVE, encode(active))
+
+    def begin(self, code: CodeVersion) -> ActiveCode:
+        """Make this the first active code."""
+        active = ActiveCode(code, int.from_bytes(self._tracked.get(CHECKSUM) or b"", "big"), self._runs_with(code))
+        self._choose_next(active, False)
+        return active
+
+    def announce(self, command: AnnounceCode) -> bool:
+        """Record a member's code. This may begin, cancel or end a change. True if another code is active now."""
+        members = member_ids(self._tracked.table)
+        for member in self.announcements():
+            if member not in members:
+                self._tracked.delete(_key_of(member))
+        self._tracked.put(_key_of(command.member), encode(command))
+        active = self.active()
+        if active is None:
+            return False
+        self._note_run(active, command)
+        if command.is_unstorable and self._must_share_journal(active):
+            self._activate_next(active)
+            return True
+        self._choose_next(active, command.needs_state and not self._byzantine)
+        return False
+
+    def _note_run(self, active: ActiveCode, command: AnnounceCode) -> None:
+        earlier_run = active.runs.pop(command.member, None)
+        if earlier_run is not None:
+            # After a crash, the member does not know how far it had come.
+            reached = command.stopped_at if earlier_run in command.stopped_runs else active.position
+            active.seen = max(active.seen, min(reached, active.position))
+        if active.code.matches(command.fingerprint):
+            active.runs[command.member] = command.run
+        elif earlier_run is not None and command.member not in active.former:
+            active.former.append(command.member)
+
+    def _must_share_journal(self, active: ActiveCode) -> bool:
+        """True if the next code must execute the journal, which is all that objects have if they can't be stored.
+
+        Otherwise their calls would depend on a minority, or on no member at all.
+        """
+        witnesses = [each for each in self._counted().values() if each.is_unstorable]
+        if active.next_code in (None, active.code) or len(witnesses) <= self.liars():
+            return False
+        choice = self.choice()
+        return not choice.is_run(active.code) or choice.is_rare(active.code, active.former + active.lagging)
+
+    def _choose_next(self, active: ActiveCode, needs_state: bool) -> None:
+        preferred = self.choice().preferred(active.code, active.former, active.lagging)
+        next_code = preferred if preferred != active.code or needs_state else None
+        if next_code == active.next_code:
+            self.save(active)
+        else:
+            self._begin_step(active, next_code, False)
+
+    def _begin_step(self, active: ActiveCode, next_code: CodeVersion | None, is_saving: bool) -> None:
+        self.transfer(active).delete()
+        active.next_code = next_code
+        active.is_saving = is_saving
+        active.step += 1
+        self.save(active)
+
+    def begin_checkpoint(self, active: ActiveCode) -> None:
+        self._begin_step(active, None, self._byzantine)
+
+    def end_checkpoint(self, active: ActiveCode, parts: list[bytes]) -> None:
+        active.is_unstorable = not parts
+        if parts:
+            self.rows.replace_checkpoint(parts)
+            self.rows.delete_saved_calls()
+        self._begin_step(active, None, False)
+
+    def adopt(self, active: ActiveCode, parts: list[bytes]) -> None:
+        """Replace checkpoint and journal by these parts, and make the next code the active one."""
+        active.is_unstorable = False
+        self.rows.clear()
+        self.rows.replace_checkpoint(parts)
+        self._activate_next(active)
+
+    def _activate_next(self, active: ActiveCode) -> None:
+        assert active.next_code is not None, "a change is under way"
+        active.code = active.next_code
+        active.runs = self._runs_with(active.code)
+        active.seen = active.position
+        active.former = []
+        active.lagging = [each for each in self.announcements() if each not in active.runs] if self.liars() else []
+        self._begin_step(active, None, False)

@@ -1,0 +1,91 @@
+"""The transfer of a checkpoint through the log.
+
+Members first offer the hashes of its parts. Once f + 1 of them have offered the same, any of them can send each part.
+Without PBFT, f is 0.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import Final
+
+import msgspec
+
+from ostraka.database.call_journal import ObjectRows
+from ostraka.database.commands import OfferObjects, encode
+
+_PROGRESS: Final = b"o"
+_PARTS: Final = b"o/"  # The hash of a part follows.
+
+
+class _Progress(msgspec.Struct, array_like=True):
+    offers: dict[int, OfferObjects] = {}
+    received: list[bytes] = []  # The hashes of the stored parts.
+    votes: list[int] = []
+
+
+_decode: Final = msgspec.msgpack.Decoder(_Progress).decode
+
+
+def hash_of(part: bytes) -> bytes:
+    return blake2b(part, digest_size=32).digest()
+
+
+class ObjectTransfer:
+    """The present transfer, as the table has it when this object is made."""
+
+    def __init__(self, rows: ObjectRows, voters: list[int], liars: int, position: int) -> None:
+        """`position`: offers of an older state don't count."""
+        row = rows.get(_PROGRESS)
+        self._progress: Final = _Progress() if row is None else _decode(row)
+        self._rows: Final = rows
+        self._voters: Final = voters
+        self._liars: Final = liars
+        self._position: Final = position
+
+    def offers(self) -> list[OfferObjects]:
+        offers = self._progress.offers.values()
+        return [each for each in offers if each.member in self._voters and each.position >= self._position]
+
+    def is_confirmed(self, offer: OfferObjects) -> bool:
+        equal = [each for each in self.offers() if each.hashes == offer.hashes and each.position == offer.position]
+        return len(equal) > self._liars
+
+    def missing(self, offer: OfferObjects) -> list[int]:
+        """The numbers of the parts that have not arrived."""
+        received = set(self._progress.received)
+        return [number for number, each in enumerate(offer.hashes) if each not in received]
+
+    def complete_offer(self) -> OfferObjects | None:
+        return next((each for each in self.offers() if self.is_confirmed(each) and not self.missing(each)), None)
+
+    def parts(self, offer: OfferObjects) -> list[bytes]:
+        return [self._rows.get(_PARTS + each) or b"" for each in offer.hashes]
+
+    def has_voted(self, member: int) -> bool:
+        return member in self._progress.votes
+
+    def add_offer(self, offer: OfferObjects) -> None:
+        self._progress.offers[offer.member] = offer
+        self._save()
+
+    def add_part(self, part: bytes) -> None:
+        digest = hash_of(part)
+        is_wanted = any(digest in each.hashes and self.is_confirmed(each) for each in self.offers())
+        if is_wanted and digest not in self._progress.received:
+            self._rows.put(_PARTS + digest, part)
+            self._progress.received.append(digest)
+            self._save()
+
+    def vote(self, member: int) -> bool:
+        """Count a member's request for the next step. True if f + 1 voters have made it."""
+        if not self.has_voted(member):
+            self._progress.votes.append(member)
+            self._save()
+        return len([each for each in self._progress.votes if each in self._voters]) > self._liars
+
+    def delete(self) -> None:
+        self._rows.delete_all(_PROGRESS)
+
+    def _save(self) -> None:
+        self._rows.put(_PROGRESS, encode(self._progress))

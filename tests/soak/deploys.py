@@ -16,6 +16,7 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
+from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.embed.addresses import free_addresses
 from tests.embed.banks import EDITS, source
 
@@ -106,13 +107,14 @@ class Computer:
     def __init__(self, directory, address, server="gunicorn", **node):
         directory.mkdir()
         self.directory, self.address, self.server, self.process = directory, address, server, None
+        self.setting = ""  # Source that only this computer has.
         node = json.dumps({"data_dir": "data", **node})
         self.environment = os.environ | {"NODE": node, "HOME": str(directory), "PYTHONDONTWRITEBYTECODE": "1"}
 
     def write(self, edit):
         (self.directory / "asgi.py").write_text(source(edit) + ASGI_SERVICE)
         (self.directory / "manage.py").write_text(source(edit) + DJANGO_SERVICE)
-        (self.directory / "app.py").write_text(source(edit) + SERVICE)
+        (self.directory / "app.py").write_text(source(edit) + self.setting + SERVICE)
 
     def start(self, edit=""):
         self.write(edit)
@@ -187,13 +189,28 @@ class Load:
                 assert state.get(name) == (result if outcome == "done" else None), (name, outcome, result)
 
 
+def cluster(kind, directory):
+    """`kind`: an engine, or "settings" for Raft members that each have their own fingerprint."""
+    names = "abcd" if kind == "pbft" else "abc"
+    addresses = iter(free_addresses(2 * len(names)))
+    options = {"peers": [f"{name}={next(addresses)}" for name in names]}
+    if kind == "pbft":
+        make_keys(directory, names)
+        options |= {"consensus": "pbft", "cluster_keys": str(directory / CLUSTER_KEYS_FILE)}
+    for name in names:
+        key = {"node_key": str(directory / f"{name}.key")} if kind == "pbft" else {}
+        computer = Computer(directory / name, next(addresses), name=name, **options, **key)
+        if kind == "settings":
+            computer.setting = f"\n    def _host(self):\n        return NAME\n\nNAME = {name!r}\n"
+        yield computer
+
+
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("edit", EDITS)
-def test_each_edit_is_deployed_and_rolled_back_under_load_and_crashes(edit, tmp_path):
-    addresses, load, dice = free_addresses(6), Load(), random.Random(edit)
-    peers = [f"{name}={address}" for name, address in zip("abc", addresses[3:], strict=True)]
-    computers = [Computer(tmp_path / name, addresses[at], name=name, peers=peers) for at, name in enumerate("abc")]
-    with ThreadPoolExecutor(6) as threads, ExitStack() as stack:
+@pytest.mark.parametrize("kind", ["raft", "pbft", "settings"])
+def test_each_edit_is_deployed_and_rolled_back_under_load_and_crashes(kind, edit, tmp_path):
+    computers, load, dice = list(cluster(kind, tmp_path)), Load(), random.Random(edit)
+    with ThreadPoolExecutor(2 * len(computers)) as threads, ExitStack() as stack:
         stack.callback(load.ended.set)
         for each in computers:
             stack.callback(each.kill)
@@ -201,7 +218,7 @@ def test_each_edit_is_deployed_and_rolled_back_under_load_and_crashes(edit, tmp_
         callers = [threads.submit(load.run, each, seed) for seed, each in enumerate(2 * computers)]
         load.wait(computers)
         for version in (edit, ""):
-            for each in dice.sample(computers, 3):
+            for each in dice.sample(computers, len(computers)):
                 dice.choice([each.stop, each.kill])()
                 each.start(version)
                 load.wait(computers)
@@ -214,6 +231,7 @@ def test_each_edit_is_deployed_and_rolled_back_under_load_and_crashes(edit, tmp_
         for each in computers:
             load.check(each.call("all")[1])
             each.check_log()
+            assert ("differ between members" in (each.directory / "log").read_text()) == (kind == "settings")
     outcomes = Counter(map(tuple, load.replies.values()))
     print(outcomes)
     assert SIGNS[edit] in {result for _, result in outcomes}, "the edit was never active"

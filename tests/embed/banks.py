@@ -34,6 +34,19 @@ class Bank:
 UNSTORABLE = SOURCE.replace("return credit", "self.lock = object(); return credit")
 HIDDEN_FEE = SOURCE.replace("+ credit", "+ credit - 1")  # The results stay the same.
 
+# A correct class, as long as its callers check their arguments, and keep reads out of the log.
+DELICATE = f"""
+import dataclasses
+@dataclasses.dataclass
+class Coin:
+    name: str
+    def __post_init__(self): dict(cent=1)[self.name]
+{SOURCE}
+    def insert(self, coin: Coin) -> None: ...
+    @ostraka.read
+    def address(self) -> int: return id(self)
+"""
+
 NOTES = """
 import dataclasses
 @dataclasses.dataclass

@@ -1,183 +1,23 @@
 """Deploys and rollbacks in a simulated cluster: each answered call keeps its effect, and no member stops."""
 
-from concurrent.futures import Future
-from functools import cache, partial
+from functools import partial
 
 import pytest
 
-from ostraka.consensus.engines import ENGINES
-from ostraka.database.call_journal import SAVE
 from ostraka.database.commands import (
     VERSION_14,
     VERSION_15,
-    AnnounceMethods,
-    Calls,
     CompareStates,
-    ReadApplication,
-    ReportObjects,
     encode,
 )
 from ostraka.embed import comparison, deploys, objects
-from ostraka.embed.calls import CallQueue
-from ostraka.embed.definition import Definition
-from ostraka.errors import NotExecuted, NotSupported, OutcomeUnknown, TimedOut
+from ostraka.errors import NotSupported, TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.requests import Request
-from ostraka.simulation.cluster.world import World
 from ostraka.simulation.faults.faults import Crashes, Partitions
-from tests.embed.banks import EDITS, HIDDEN_FEE, UNSTORABLE, bank, load, source
+from tests.embed.banks import EDITS
+from tests.embed.simulated_service import HOSTS, Service
 from tests.seeds import IS_SOAK
-
-HOSTS = ("host 1", "host 2", "host 3")  # The same program, with a setting that differs between members.
-
-
-@cache
-def definition(edit):
-    if edit.startswith(HOSTS):
-        host, _, edit = edit.partition(": ")
-        text = {"unstorable": UNSTORABLE, "hidden fee": HIDDEN_FEE}.get(edit) or source(edit)
-        return Definition(load(text + f"    def host(self): return {host!r}"))
-    return Definition(load(source() + "    state_version = 2") if edit == "no conversion" else bank(edit))
-
-
-class Service(World):
-    """Members with their own versions of the bank. Each call pays into a new account."""
-
-    checkpoint_bytes = 1000
-
-    def __init__(self, seed=0, nodes=3, faults=(), engine="raft", version=VERSION_15, edits=()):
-        super().__init__(seed, consensus=ENGINES[engine], nodes=nodes, faults=faults, workload=lambda *_: Load(self))
-        self.edits, self.queues, self.calls = dict.fromkeys(self.nodes, ""), {}, {}
-        self.edits.update(zip(self.nodes, edits, strict=False))
-        self.down = set()
-        self.make_application = objects.ReplicatedObjects
-        self.judge._compare_digests = partial(self._compare_digests, self.judge._compare_digests)
-        for each in self.members.values():
-            each.version = version
-        self.start()
-        self.wait_for_calls()
-
-    def _compare_digests(self, compare, node, index):
-        """Only members with the active code have the present checksum of the replies."""
-        group = self.members[node].group
-        if group is not None and group.query(ReadApplication()).executes:
-            compare(node, index)
-
-    def active(self, node):
-        return self.members[node].group.query(ReadApplication()).codes.active()
-
-    def boot(self, node):
-        if node not in self.down:
-            super().boot(node)
-
-    def make_database(self, member, table):
-        own = [definition(self.edits[member.node])]
-        self.make_application = partial(objects.ReplicatedObjects, own, checkpoint_bytes=self.checkpoint_bytes)
-        return super().make_database(member, table)
-
-    def send(self, node, name, *arguments):
-        own, future, queue = definition(self.edits[node]), Future(), self.queues[node]
-        method = own.methods[name]
-        if not method.reads:
-            arguments = (str(len(self.calls)), *arguments)
-            self.calls[arguments[0]] = future
-        call = own, method, method.encode_call(arguments, {}), future
-        self.members[node].post(lambda: queue.refusal or (queue.read if method.reads else queue.call)(call))
-        return future
-
-    def call(self, node, name, *arguments):
-        assert self.run_until(lambda: node in self.queues, 60 * SECOND)
-        future, queue = self.send(node, name, *arguments), self.queues[node]
-        assert self.run_until(lambda: future.done() or self.queues.get(node) is not queue, 60 * SECOND)
-        return (future.exception() or future.result()) if future.done() else OutcomeUnknown("it has crashed")
-
-    def wait_for_calls(self):
-        for node in self.nodes:
-            assert any(type(last := self.call(node, "pay", 10)) is int for _ in range(20)), last
-
-    def deploy(self, edit, *nodes, crashes=False):
-        """Stop these members together, and start them with this edit."""
-        waiting = {node: self.queues[node] for node in nodes if node in self.queues and not crashes}
-
-        deadline = self.now + 2 * SECOND
-
-        def save(node, queue):
-            if not queue.deploys.leave() and self.now < deadline:
-                clock = self.members[node].host.clock
-                clock.call_at(clock.now() + 10 * MILLISECOND, partial(save, node, queue))
-                return
-            queue.close(NotExecuted("closed"))
-            queue.deploys.save_at_stop()
-            self.members[node].host.flusher.flush(partial(waiting.pop, node))
-
-        for node, queue in waiting.items():
-            self.members[node].post(partial(save, node, queue))
-        assert self.run_until(lambda: all(self.queues.get(n) is not each for n, each in waiting.items()), 60 * SECOND)
-        for node in nodes:
-            self.edits[node] = edit
-            self.crash(node)
-
-    def check(self):
-        self.workload.end()
-        self.wait_for_calls()
-        assert not self.counts["an old version that ended"]
-        for node in self.nodes:
-            answered = {name: each for name, each in self.calls.items() if each.done()}
-            state = next(found for _ in range(20) if type(found := self.call(node, "all")) is dict)
-            for name, each in answered.items():
-                if not isinstance(each.exception(), OutcomeUnknown):
-                    assert isinstance(each.exception(), NotExecuted | ValueError | None)
-                    assert state.get(name) == (None if each.exception() else each.result()), name
-
-    def check_without_each_member(self):
-        for dead in self.nodes:
-            self.down = {dead}
-            self.crash(dead)
-            for node in set(self.nodes) - self.down:
-                assert any(self.call(node, "pay", 10) == 10 for _ in range(4)), f"calls depend on member {dead}"
-            self.down = set()
-            self.boot(dead)
-            self.wait_for_calls()
-        self.check()
-
-    def propose(self, node, command):
-        member = self.members[node]
-        member.post(partial(member.group.propose, Request(encode(command)), lambda *_: None))
-        self.run_for(SECOND // 2)
-
-    def compare_rows(self):
-        self.run_for(SECOND)
-        assert len({each.group.machine.pieces(each.group.table) for each in self.members.values()}) == 1
-
-
-class Load:
-    def __init__(self, service):
-        self.service, self.dice, self.pause = service, service.dice("load"), 0
-
-    def run(self, pause):
-        self.pause = pause
-        self._call()
-
-    def _call(self):
-        service, node = self.service, self.dice.choice(self.service.nodes)
-        name, *arguments = self.dice.choice([["pay", 100], ["pay", 10], ["gift"], ["bonus"]])
-        if self.pause:
-            if node in service.queues and name in definition(service.edits[node]).methods:
-                service.send(node, name, *arguments)
-            service.at(service.now + self.pause, self._call)
-
-    def end(self):
-        self.pause = 0
-
-    def serve(self, node, host, group):
-        self.service.queues[node] = CallQueue(host, group, 2 * SECOND)
-
-    def died(self, node):
-        self.service.queues.pop(node, None)
-
-    def under_way(self): ...
-    def begin(self): ...
-    def applied(self, outcome): ...
 
 
 @pytest.mark.parametrize("seed", range(100 if IS_SOAK else 2))
@@ -381,16 +221,6 @@ def test_members_report_it_if_an_edit_gives_them_different_objects(case, monkeyp
         assert reporters() == {1, 2, 3} and service.queues[1].application.has_one_code
 
 
-def test_a_faulty_member_can_not_make_the_others_report_a_difference(monkeypatch):
-    monkeypatch.setattr(comparison, "INTERVAL", SECOND)
-    service = Service(engine="pbft", nodes=4)
-    service.run_for(3 * SECOND)
-    last = service.queues[1].comparison
-    for member in (2, 3, 4):
-        service.propose(4, ReportObjects(member, last._index, dict.fromkeys(last._own, 0)))
-        assert not service.members[1].host.problems
-
-
 def test_members_that_start_together_can_call_a_new_method_at_once():
     service = Service(version=VERSION_14)
     service.down = {3}
@@ -400,24 +230,6 @@ def test_members_that_start_together_can_call_a_new_method_at_once():
     service.down = set()
     service.boot(3)
     assert service.run_until(reply.done, 9 * SECOND) and reply.result() == 7
-
-
-def test_a_faulty_member_can_neither_withdraw_a_method_nor_split_the_others_with_a_new_one():
-    service = Service(engine="pbft", nodes=4)
-    for node in (1, 2):
-        service.deploy("new method", node)
-        service.wait_for_calls()
-    service.queues[4].methods._own = {}
-    for command in (
-        AnnounceMethods(4, {}),
-        AnnounceMethods(3, {}),
-        Calls(SAVE),
-        Calls(encode([("Bank.bonus", ["x"])])),
-    ):
-        service.propose(4, command)
-        assert service.call(1, "pay", 10) == 10
-    service.check()
-    service.compare_rows()
 
 
 @pytest.mark.parametrize("seed", range(20 if IS_SOAK else 1))
@@ -450,19 +262,6 @@ def test_objects_that_can_not_be_stored_do_not_depend_on_their_founder(others, m
     service.check_without_each_member()
 
 
-def test_in_a_held_upgrade_of_pbft_a_member_stops_rather_than_skip_a_call():
-    service = Service(**WITHOUT_ACTIVE_CODE["held pbft"], edits=4 * ["new method"])
-    service.down = {4}
-    service.deploy("", 4)
-    assert any(service.call(1, "bonus") == 7 for _ in range(4))
-    service.down = set()
-    service.boot(4)
-    assert service.run_until(lambda: service.counts["an old version that ended"], 9 * SECOND)
-    service.edits[4] = "new method"
-    service.wait_for_calls()
-    service.compare_rows()
-
-
 def test_a_stop_from_before_the_first_active_code_is_never_handed_over():
     service = Service(version=VERSION_14)
     service.deploy("new method", 1)
@@ -476,30 +275,21 @@ def test_a_stop_from_before_the_first_active_code_is_never_handed_over():
     service.check()
 
 
-def deploy_with_a_snapshot(service, edit, node):
-    """The others go on until this member needs their state."""
-    generation = service.members[node].group.snapshots.generation
-    service.down = {node}
-    service.deploy(edit, node)
-    for _ in range(70):  # More than two of the longest intervals between checkpoints.
-        service.call(1, "pay", 10)
-    service.down = set()
-    service.boot(node)
+@pytest.mark.parametrize("seed", range(10 if IS_SOAK else 1))
+@pytest.mark.parametrize(("engine", "hosts"), [("raft", "123"), ("raft", "1122"), ("pbft", "1234"), ("pbft", "1122")])
+def test_settings_hide_no_changed_effect_and_end_when_the_members_agree(engine, hosts, seed, quick_deploys):
+    service = Service(seed, len(hosts), engine=engine, edits=[f"host {each}" for each in hosts])
+    service.wait_until_all_execute()
+    assert service.active(1).code.settings
+    service.workload.run(80 * MILLISECOND)
+    service.roll("constant", 1)
+    assert {service.credit(node) for node in service.nodes} == {100}
+    service.roll("constant", *service.nodes[1:])
+    service.wait_until_all_execute()
+    assert {service.credit(node) for node in service.nodes} == {98}
+    for node in service.nodes[1:]:
+        service.deploy("host 1: constant", node)
+        service.wait_for_calls()
     service.check()
-    assert service.members[node].group.snapshots.generation > generation
-
-
-def test_with_pbft_a_removed_method_stops_no_member_that_needs_a_snapshot(monkeypatch):
-    monkeypatch.setattr(Service, "checkpoint_bytes", 1 << 20)
-    service = Service(engine="pbft", nodes=4)
-    assert service.call(4, "gift") == 1
-    service.run_for(SECOND)
-    deploy_with_a_snapshot(service, "removed method", 4)
-    service.compare_rows()
-
-
-def test_in_a_held_upgrade_of_pbft_a_snapshot_does_not_permit_a_new_method():
-    service = Service(**WITHOUT_ACTIVE_CODE["held pbft"])
-    deploy_with_a_snapshot(service, "new method", 4)
-    assert type(service.call(4, "bonus")) is NotSupported
+    assert not service.active(1).code.settings
     service.compare_rows()

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from ostraka.database.commands import ReadApplication
-from ostraka.embed import Node, blocking, read, replicate
+from ostraka.embed import Node, read, replicate
 from ostraka.embed.objects import ReplicatedObjects
 from ostraka.errors import ConfigurationError, NotExecuted, OutcomeUnknown, Refused
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
@@ -186,6 +186,10 @@ class Careless:
         self.things["it"] = {1} if is_data else print
 
     @read
+    def kept(self) -> str:
+        return repr(self.things["it"])
+
+    @read
     def leave(self, kind: int):
         raise (SystemExit, asyncio.CancelledError)[kind]
 
@@ -222,14 +226,22 @@ def test_calls_are_refused_when_the_journal_is_full_until_the_class_is_mended(tm
 
 @pytest.mark.parametrize("padding", [0, 300_000])
 @pytest.mark.parametrize("is_held", [False, True])
-def test_with_pbft_storing_never_changes_an_object_silently(tmp_path, padding, is_held):
+def test_with_pbft_storing_never_changes_an_object_silently(tmp_path, padding, is_held, quick_deploys):
     make_keys(tmp_path, "a")
     keys = {"node_key": tmp_path / "a.key", "cluster_keys": tmp_path / CLUSTER_KEYS_FILE}
-    careless = blocking.replicate(Careless)
+    options = {"name": "a", "data_dir": tmp_path / "data", "consensus": "pbft", "holds_version": is_held, **keys}
+
+    async def run():
+        async with Node(careless := replicate(Careless), **options) as node:
+            await careless.keep(True, "x" * padding)
+            while not is_held and node._queue.application.is_unsaved:
+                await asyncio.sleep(0.01)
+        async with Node(careless := replicate(Careless), **options) as node:
+            assert await careless.kept() == "{1}" and not node._queue.application.journal_size
+
     with (
         pytest.raises(ConfigurationError, match=r"Careless.things changes when it is stored")
         if is_held
-        else nullcontext(),
-        blocking.Node(careless, name="a", data_dir=tmp_path / "data", consensus="pbft", holds_version=is_held, **keys),
+        else nullcontext()
     ):
-        careless.keep(True, "x" * padding)
+        asyncio.run(asyncio.wait_for(run(), 60))

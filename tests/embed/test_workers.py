@@ -4,6 +4,7 @@ import asyncio
 import dataclasses
 import json
 from datetime import datetime
+from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -17,6 +18,7 @@ from ostraka.embed.remote import CALL
 from ostraka.errors import NotSupported, PermissionDenied, Refused, Unauthenticated
 from ostraka.server.rpc.calls import Rpc
 from ostraka.translation.refusals import TIMED_OUT
+from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.embed.banks import bank, load, source
 from tests.embed.machines import Counter
 
@@ -56,6 +58,35 @@ def test_a_client_has_the_same_types_and_exceptions(tmp_path):
             museum.enter(Visit(visit.at, set()))
         with pytest.raises(TypeError):
             museum.enter(7)
+
+
+class Mirror:
+    def write(self, visit: Visit, anything) -> str:
+        return repr((visit, anything))
+
+    @ostraka.read
+    def look(self, visit: Visit, anything) -> str:
+        return repr((visit, anything))
+
+
+def test_with_pbft_a_method_gets_the_same_arguments_from_each_process(tmp_path):
+    make_keys(tmp_path, "a")
+    keys = {"node_key": tmp_path / "a.key", "cluster_keys": tmp_path / CLUSTER_KEYS_FILE}
+    options = {"name": "a", "data_dir": tmp_path / "data", "consensus": "pbft", "shared": True, "timeout": 60, **keys}
+    times = datetime(2030, 1, 1), datetime(2030, 1, 1, tzinfo=ZoneInfo("Asia/Tokyo"))
+
+    async def run():
+        own, worker = replicate(Mirror), replicate(Mirror)
+        async with Node(own, **options) as node, Node(worker, **options):
+            callers = own, worker, replicate(Mirror, client=node.client())
+            for visit in [Visit(each, {1}) for each in times]:
+                for anything in (7, (1, 2), {3}, UUID(int=4), visit.at, {"key": [b"x"]}):
+                    assert len({await each.write(visit, anything) for each in callers}) == 1
+                    assert len({await each.look(visit, anything) for each in callers}) == 1
+            await node.close()
+            assert await worker.write(visit, 7)
+
+    asyncio.run(run())
 
 
 class Catalogue:

@@ -35,7 +35,7 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.runner import Task
-from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal, within
+from ostraka.node.tasks.steps import Wait, Waits, proposal, within
 
 CHECK_INTERVAL: Final[Duration] = 500 * MILLISECOND
 RETRY_PAUSE: Final[Duration] = 20 * MILLISECOND
@@ -73,6 +73,7 @@ class Deploys:
         self._objection = ""
         self._is_unstorable = False  # True if that is the reason of the objection.
         self._idle: tuple[int, Instant] = (-1, 0)  # The last position, and the time at which it was first seen.
+        self._stuck: tuple[int, Instant] = (-1, 0)  # The same for the last step that lacked a state.
         self._saved_position = -1  # A checkpoint that has failed is not tried again before the next call.
         self._task: Final = Task(host, self._round, every=CHECK_INTERVAL, retry=RETRY_PAUSE)
         group.notice_observers.append(self._observe)
@@ -152,9 +153,11 @@ class Deploys:
 
     def _observe(self, entry: Entry, outcome: Outcome) -> None:
         for notice in outcome.notices:
-            if isinstance(notice, SaveObjects) and not self._group.byzantine:
-                self._host.flusher.flush_soon()  # After a crash, other code could not write this checkpoint again.
-            elif isinstance(notice, AnnounceCode | SaveObjects | OfferObjects | SendObjects | AdoptObjects):
+            if isinstance(notice, SaveObjects) and not (self._group.byzantine and self.objects.has_header):
+                # After a crash, other code could not write this checkpoint again. With PBFT it need not, but it would
+                # execute the calls from before the first active code.
+                self._host.flusher.flush_soon()
+            if isinstance(notice, AnnounceCode | SaveObjects | OfferObjects | SendObjects | AdoptObjects):
                 self._task.wake()
 
     def _round(self) -> Waits[None]:
@@ -293,13 +296,20 @@ class Deploys:
         if not self._is_stuck(active):
             return
         if self._may_replay(active):
-            if len(self._group.meta.members.everyone()) > 1:
-                yield Pause(STEP_TIMEOUT)  # Other members may have the true state.
-            if self._is_stuck(active) and (replayed := self._replayed_state(active)) is not None:
+            if self._awaits_others(active):
+                return
+            if (replayed := self._replayed_state(active)) is not None:
                 self._offer = replayed
                 yield from replayed.send(self._transfer, self._proposal)
         if self._is_stuck(active):
             self._lack_state(active)
+
+    def _awaits_others(self, active: ActiveCode) -> bool:
+        """True while other members may still offer the true state. A pause in the round would delay its adoption."""
+        now = self._host.clock.now()
+        if self._stuck[0] != active.step:
+            self._stuck = active.step, now
+        return len(self._group.meta.members.everyone()) > 1 and now < self._stuck[1] + STEP_TIMEOUT
 
     def _is_stuck(self, active: ActiveCode) -> bool:
         """True if this change is still under way, and this member has no confirmed offer for it."""

@@ -201,6 +201,7 @@ class ReplicatedObjects:
         self._methods: Final = {method.call_type: (name, method) for name, method in methods}
         if Feature.TYPED_CALLS.works_with(byzantine):
             self._methods.update((method.corrected_call_type, (name, method)) for name, method in methods)
+        self._reads: Final = {kind for kind, (_, method) in self._methods.items() if method.reads}
         self.awaited: Final[WeakSet[LocalResults]] = WeakSet()  # One for each open request of this member's program.
         self._decode_calls: Final[Callable[[bytes], list[Any]]] = msgspec.msgpack.Decoder(
             list[Union[tuple(self._methods)]] if methods else _NO_CALLS  # type: ignore[misc]  # noqa: UP007
@@ -500,22 +501,33 @@ class ReplicatedObjects:
                 # Others have executed this call, so it must not be refused. For example, a time zone is missing here.
                 if type(call) is Unfit and envelope.code == self._active_code and self._trusts_envelopes:
                     raise msgspec.DecodeError(call.reason)
-            return adapted
+            return self._without_reads(adapted)
         calls = encoded.removeprefix(EXACT) if self._may_be_exact or self._active_code else encoded
         try:
-            return self._decode_calls(calls)
+            return self._without_reads(self._decode_calls(calls))
         except RecursionError:  # Older programs send any depth that their stack can encode, which may be too deep here.
             limit = sys.getrecursionlimit()
             sys.setrecursionlimit(2 * limit)
             try:
-                return self._decode_calls(calls)
+                return self._without_reads(self._decode_calls(calls))
             finally:
                 sys.setrecursionlimit(limit)
+
+    def _without_reads(self, calls: list[Any]) -> list[Any]:
+        """A read's result may depend on its process. In the journal, it would prevent all of PBFT's checkpoints."""
+        if not self._needs_confirmation or self._reads.isdisjoint(map(type, calls)):
+            return calls
+        unfit = Unfit("this method is a read in the cluster's active code")
+        return [unfit if type(each) in self._reads else each for each in calls]
 
     def _execute(self, encoded: bytes, awaited: Sequence[LocalResults | Results] = ()) -> Replies[Any]:
         try:
             calls = self._decode(encoded)
-        except MALFORMED as error:
+        except BaseException as error:
+            # Decoding runs the user's `__post_init__`, on arguments that a faulty member may have chosen.
+            is_bad_argument = self._byzantine and not (isinstance(error, MemoryError) or is_from_signal(error))
+            if not (is_bad_argument or isinstance(error, MALFORMED)):
+                raise
             unknown = UnknownMethods(
                 "another program of this cluster has called a method that this one does not have, or with other "
                 f"arguments ({error}): start the same program as there. Before you remove a method, end its calls, and "

@@ -13,7 +13,7 @@ checkpoint is therefore sent through the log, while calls continue.
 No rule here depends on the member's own code. `embed.deploys` proposes the commands.
 
 Design:   docs/decisions/0073-only-its-own-code-executes-a-call.md, 0080-pbft-confirms-the-objects.md.
-Evidence: tests/embed/test_deploys.py.
+Evidence: tests/embed/test_deploys.py, tests/embed/test_pbft_deploys.py, tests/embed/test_faulty_member.py.
 """
 
 from __future__ import annotations

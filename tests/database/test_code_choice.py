@@ -1,0 +1,85 @@
+"""The choice of the active code, as tables.
+
+A member is written as its edit and its setting, such as `a1`. With `!` it objects, with `>` it is leaving, and `-` has
+announced nothing. The code `a*` leaves the setting out.
+"""
+
+import pytest
+
+from ostraka.database.commands import AnnounceCode, Fingerprint
+from ostraka.database.objects.choice import CodeChoice, version_of
+
+
+def fingerprint(word, methods=""):
+    return Fingerprint(word[:2], {"edit": word[0], "setting": word[1]}, methods)
+
+
+def code(word):
+    return word and version_of(fingerprint(word), ("setting",) if "*" in word else ())
+
+
+def choice(members, liars):
+    announced = {
+        member: AnnounceCode(member, fingerprint(word), 1, objection="no" * ("!" in word), is_leaving=">" in word)
+        for member, word in enumerate(members.split(), 1)
+        if word != "-"
+    }
+    return CodeChoice(announced, len(members.split()), liars)
+
+
+@pytest.mark.parametrize(
+    ("members", "liars", "first"),
+    [
+        ("- - -", 0, None),
+        ("a1", 0, "a1"),
+        ("b1 a1 a1", 0, "a1"),
+        ("a1 a2 a3", 0, "a*"),
+        ("a1 a1 a2 a2", 0, "a*"),
+        ("a1 - - -", 1, None),
+        ("b1 a1 a1 -", 1, "a1"),
+        ("a1 a1 a2 a2", 1, "a*"),
+        ("b1 a2 a3 a4", 1, "a*"),
+    ],
+)
+def test_the_first_code(members, liars, first):
+    assert choice(members, liars).first() == code(first)
+
+
+# The members, f, the active code, its former and its lagging members, and the preferred code.
+CASES = {
+    "a canary": ("b1 a1 a1", 0, "a1", [1], [], "a1"),
+    "two canaries": ("b1 c1 a1", 0, "a1", [1, 2], [], "a1"),
+    "a majority": ("b1 b1 a1", 0, "a1", [1, 2], [], "b1"),
+    "half is too few": ("b1 b1 a1 a1", 0, "a1", [1, 2], [], "a1"),
+    "the new code objects": ("b1! b1 a1", 0, "a1", [1, 2], [], "a1"),
+    "the active code objects": ("b1 b1 a1!", 0, "a1", [1, 2], [], "a1"),
+    "new members bring settings": ("a1 a2 a3", 0, "a1", [], [], "a*"),
+    "a deploy brings settings": ("b1 b2 b3", 0, "a1", [1, 2, 3], [], "b*"),
+    "a canary with settings": ("b1 a2 a3", 0, "a*", [1], [], "a*"),
+    "a majority with settings": ("b1 b2 a3", 0, "a*", [1, 2], [], "b*"),
+    "a majority ends a setting": ("a1 a1 a3", 0, "a*", [], [], "a1"),
+    "pbft: a canary": ("b1 a1 a1 a1", 1, "a1", [1], [], "a1"),
+    "pbft: halfway": ("b1 b1 a1 a1", 1, "a1", [1, 2], [], "b1"),
+    "pbft: it stays halfway": ("b1 b1 a1 a1", 1, "b1", [], [3, 4], "b1"),
+    "pbft: a needed witness leaves": ("b1 b1> a1 a1", 1, "b1", [], [3, 4], "a1"),
+    "pbft: all leave": ("a1> a1> a1> a1>", 1, "a1", [], [], "a1"),
+    "pbft: one member remains": ("a1> a1> a1> b1", 1, "a1", [4], [], "a1"),
+    "pbft: one objection": ("b1 b1 b1 a1!", 1, "a1", [1, 2, 3], [], "b1"),
+    "pbft: two objections": ("b1! b1! a1 a1", 1, "a1", [1, 2], [], "a1"),
+    "pbft: two sites": ("a1 a1 a2 a2", 1, "a1", [], [], "a*"),
+    "pbft: a majority ends no setting": ("a1 a1 a1 a2", 1, "a*", [], [], "a*"),
+    "pbft: all end a setting": ("a1 a1 a1 a1", 1, "a*", [], [], "a1"),
+    "pbft: three of seven": ("b1 b1 b1 a1 a1 a1 a1", 2, "a1", [1, 2, 3], [], "a1"),
+    "pbft: four of seven": ("b1 b1 b1 b1 a1 a1 a1", 2, "a1", [1, 2, 3, 4], [], "b1"),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_the_preferred_code(case):
+    members, liars, active, former, lagging, preferred = CASES[case]
+    assert choice(members, liars).preferred(code(active), former, lagging) == code(preferred)
+
+
+def test_methods_are_never_a_setting():
+    assert code("a*").matches(fingerprint("a2"))
+    assert not code("a*").matches(fingerprint("a2", "other methods"))

@@ -1,0 +1,325 @@
+"""Deploys and checkpoints of objects with PBFT. `test_faulty_member` has the lies."""
+
+from functools import partial
+
+import pytest
+
+from ostraka.database.call_journal import SAVE
+from ostraka.database.commands import (
+    VERSION_14,
+    VERSION_15,
+    AnnounceMethods,
+    Calls,
+    ReportObjects,
+    encode,
+)
+from ostraka.database.objects.transfer import ObjectTransfer
+from ostraka.embed import comparison, deploys, objects
+from ostraka.errors import NotSupported, TimedOut
+from ostraka.model.ids import MILLISECOND, SECOND
+from ostraka.node.flush_policy import FlushPolicy
+from ostraka.simulation.cluster import world
+from ostraka.simulation.faults.faults import Crashes, Partitions
+from tests.embed.banks import EDITS
+from tests.embed.simulated_service import Service
+from tests.seeds import IS_SOAK
+
+pbft = partial(Service, engine="pbft", nodes=4)
+pytestmark = pytest.mark.usefixtures("quick_deploys")
+seeds = pytest.mark.parametrize("seed", range(10 if IS_SOAK else 1))
+
+
+@pytest.mark.parametrize("seed", range(96) if IS_SOAK else [3, 4, 22])
+def test_each_edit_is_deployed_and_rolled_back_under_load(seed, monkeypatch):
+    monkeypatch.setattr(objects, "ROW_BYTES", 1000)
+    service = pbft(seed, nodes=7 if seed % 7 == 1 else 4, faults=(Crashes, Partitions) if seed % 3 == 0 else ())
+    dice = service.dice("deploys")
+    service.workload.run(80 * MILLISECOND)
+    for edit in (list(EDITS)[seed % len(EDITS)], ""):
+        for node in dice.sample(service.nodes, len(service.nodes)):
+            service.roll(edit, node, crashes=dice.random() < 0.5)
+        service.wait_until_all_execute()
+    service.check()
+
+
+@seeds
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_deploy_is_rolled_back_from_its_halfway_point(crashes, seed):
+    """A crash leaves one witness, which is enough only for an edit without another effect."""
+    service = pbft(seed)
+    service.workload.run(80 * MILLISECOND)
+    service.roll("new method" if crashes else "constant", 1, 2)
+    assert service.executing() == {1, 2}
+    if crashes:
+        service.workload.end()
+        service.run_for(SECOND)  # No call of the new method stays in the journal.
+        service.wait_for_calls()
+    service.roll("", 2, crashes=crashes)
+    assert service.executing() == {2, 3, 4} and service.credit() == 100
+    service.check()
+
+
+def test_a_change_of_the_code_waits_for_no_timeout(monkeypatch):
+    monkeypatch.setattr(deploys, "STEP_TIMEOUT", 100 * SECOND)
+    service = pbft(1)
+    service.roll("constant", 1)
+    service.deploy("constant", 2)
+    assert service.call(1, "pay", 100) in (98, 100) and service.call(2, "pay", 100) == 98
+
+
+@seeds
+def test_all_members_stop_cleanly_under_load(seed):
+    service = pbft(seed)
+    service.workload.run(20 * MILLISECOND)
+    for edit, credit in (("constant", 98), ("", 100)):
+        service.deploy(edit, *service.nodes)
+        assert service.credit() == credit
+    service.check()
+    service.compare_rows()
+
+
+@pytest.fixture
+def long_journal(quick_deploys, monkeypatch):
+    monkeypatch.setattr(Service, "checkpoint_bytes", 1 << 20)
+    monkeypatch.setattr(deploys, "IDLE_TIME", 1000 * SECOND)
+
+
+def refusal(service, node):
+    service.run_for(SECOND)
+    error = service.call(node, "pay", 100)
+    assert type(error) is TimedOut
+    return str(error)
+
+
+@seeds
+def test_after_a_crash_of_all_idle_members_new_code_starts(seed):
+    service = pbft(seed)
+    service.run_for(SECOND)
+    service.deploy("constant", *service.nodes, crashes=True)
+    assert service.credit() == 98
+    service.check()
+
+
+@seeds
+@pytest.mark.parametrize("way_out", ["earlier code", "replay"])
+def test_after_a_crash_of_all_busy_members_each_way_out_works(way_out, seed, long_journal):
+    service = pbft(seed)
+    edit, earlier = "new method" if way_out == "replay" else "constant", service.active(1).code.name
+    service.deploy(edit, *service.nodes, crashes=True)
+    error = refusal(service, 1)
+    assert "run it on 2 members" in error and f'replay="{earlier}"' in error
+    if way_out == "replay":
+        service.replay = earlier
+        service.deploy(edit, *service.nodes)
+    else:
+        service.deploy("", 3, 4)
+        service.wait_for_calls()
+        service.roll(edit, 3, 4)
+    service.wait_until_all_execute()
+    service.check()
+
+
+@seeds
+@pytest.mark.parametrize("edit", ["new method", "constant", "hidden fee"])
+def test_one_witness_is_enough_only_if_the_new_code_reaches_its_state(edit, seed, long_journal):
+    service = pbft(seed)
+    service.deploy(edit, 1, 2, 3, crashes=True)
+    if edit != "new method":
+        assert "run it on 2 members" in refusal(service, 1)
+        service.deploy("", 3)
+        assert service.run_until(lambda: service.executing() == {1, 2}, 30 * SECOND)
+    if edit == "hidden fee":  # Its own calls would fail the check.
+        service.roll("", 1, 2)
+    service.check()
+
+
+@seeds
+def test_a_member_returns_with_other_code_after_it_has_missed_checkpoints(seed):
+    service = pbft(seed)
+    service.down = {4}
+    service.deploy("constant", 4, crashes=True)
+    for _ in range(2):
+        service.credit()
+        assert service.run_until(lambda: not service.queues[1].application.is_unsaved, 9 * SECOND)
+    service.resume()
+    assert service.credit(4) == 100
+    service.roll("", 4)
+    service.check()
+    service.compare_rows()
+
+
+@seeds
+def test_checkpoints_of_many_parts_limit_the_journal_and_are_equal_after_restarts(seed, monkeypatch):
+    monkeypatch.setattr(objects, "ROW_BYTES", 300)
+    monkeypatch.setattr(objects, "LONG_JOURNAL_RATIO", 1)
+    offers, add = {}, ObjectTransfer.add_offer
+
+    def compare(transfer, offer):
+        assert offers.setdefault(offer.step, offer.hashes) == offer.hashes
+        add(transfer, offer)
+
+    monkeypatch.setattr(ObjectTransfer, "add_offer", compare)
+    service = pbft(seed, edits=4 * ["attribute"])
+    service.workload.run(40 * MILLISECOND)
+    for node in service.nodes:
+        assert service.run_until(lambda: service.active(1).is_saving, 9 * SECOND)
+        service.roll("attribute", node, crashes=node % 2)
+        position = service.active(1).position
+
+        def is_saved(position=position):
+            rows = {node: each.application.unsaved_requests for node, each in service.queues.items()}
+            return all(service.active(node).position - unsaved >= position for node, unsaved in rows.items())
+
+        assert service.run_until(is_saved, 9 * SECOND)
+    service.check()
+    assert max(map(len, offers.values())) > 2
+    for each in service.queues.values():
+        assert each.application.journal_size == sum(len(row) for _, row in each.application.codes.rows.journal())
+
+
+def diverge(service, *nodes):
+    service.run_for(SECOND)
+    for node in nodes:
+        service.queues[node].application.objects["Bank"].value.credits["stray"] = node
+    service.credit()
+    service.run_for(SECOND)
+
+
+def reporters(service):
+    return {node for node, each in service.members.items() if "objects checkpoint" in each.host.problems}
+
+
+@seeds
+def test_a_diverged_member_takes_the_confirmed_checkpoint(seed):
+    service = pbft(seed)
+    diverge(service, 2)
+    assert "stray" not in service.call(2, "all") and not reporters(service)
+    service.check()
+
+
+@seeds
+def test_members_report_it_while_no_two_agree_on_a_checkpoint(seed):
+    service = pbft(seed)
+    diverge(service, *service.nodes)
+    assert reporters(service) == {1, 2, 3, 4}
+    service.roll("", 1, 2, crashes=True)
+    service.run_for(SECOND)
+    assert "stray" not in service.call(4, "all") and not reporters(service)
+    service.check()
+
+
+@seeds
+@pytest.mark.parametrize("how", ["rolling", "stop", "crash"])
+def test_objects_that_can_not_be_stored_keep_their_journal_until_they_are_corrected(how, seed):
+    service = pbft(seed, edits=4 * ["unstorable"])
+    service.run_for(SECOND)
+    assert service.active(1).is_unstorable and not reporters(service)
+    service.roll("unstorable", 2, crashes=True)
+    if how == "rolling":
+        service.roll("corrected")
+    else:
+        service.deploy("corrected", *service.nodes, crashes=how == "crash")
+    service.check()
+    service.run_for(SECOND)
+    assert not any(each.application.journal_size for each in service.queues.values())
+
+
+@seeds
+def test_code_that_can_not_load_the_objects_does_not_become_active(seed):
+    service = pbft(seed)
+    service.roll("no conversion", 1, 2)
+    assert service.executing() == {3, 4} and "can't load" in str(service.queues[1].deploys.failure)
+    service.roll("constant", 1, 2)
+    assert service.credit() == 98
+    service.check()
+
+
+@seeds
+def test_an_upgrade_under_load_records_the_code(seed):
+    service = pbft(seed, version=VERSION_14)
+    service.workload.run(40 * MILLISECOND)
+    for node in service.nodes:
+        assert service.active(node) is None
+        service.members[node].version = VERSION_15
+        service.roll("", node)
+    assert service.run_until(lambda: all(each.deploys.is_announced() for each in service.queues.values()), 9 * SECOND)
+    service.roll("constant")
+    assert service.credit() == 98
+    service.check()
+    service.compare_rows()
+
+
+def test_a_faulty_member_can_not_make_the_others_report_a_difference(monkeypatch):
+    monkeypatch.setattr(comparison, "INTERVAL", SECOND)
+    service = pbft()
+    service.run_for(3 * SECOND)
+    last = service.queues[1].comparison
+    for member in (2, 3, 4):
+        service.propose(4, ReportObjects(member, last._index, dict.fromkeys(last._own, 0)))
+        assert not service.members[1].host.problems
+
+
+def test_in_a_held_upgrade_a_faulty_member_can_neither_withdraw_a_method_nor_invent_one():
+    service = pbft(version=VERSION_14)
+    service.queues[4].methods._own = {}
+    for command in (
+        AnnounceMethods(4, {}),
+        AnnounceMethods(3, {}),
+        Calls(SAVE),
+        AnnounceMethods(4, {"Bank.bonus": 1}),
+        Calls(encode([("Bank.bonus", ["x"])])),
+    ):
+        service.propose(4, command)
+        assert service.call(1, "pay", 10) == 10
+    service.check()
+    service.compare_rows()
+
+
+def test_in_a_held_upgrade_of_pbft_a_member_stops_rather_than_skip_a_call():
+    service = pbft(version=VERSION_14, edits=4 * ["new method"])
+    service.down = {4}
+    service.deploy("", 4)
+    assert any(service.call(1, "bonus") == 7 for _ in range(4))
+    service.down = set()
+    service.boot(4)
+    assert service.run_until(lambda: service.counts["an old version that ended"], 9 * SECOND)
+    service.edits[4] = "new method"
+    service.wait_for_calls()
+    service.compare_rows()
+
+
+def deploy_with_a_snapshot(service, edit, node):
+    """The others go on until this member needs their state."""
+    generation = service.members[node].group.snapshots.generation
+    service.down = {node}
+    service.deploy(edit, node)
+    for _ in range(70):  # More than two of the longest intervals between checkpoints.
+        service.call(1, "pay", 10)
+    service.down = set()
+    service.boot(node)
+    service.check()
+    assert service.members[node].group.snapshots.generation > generation
+
+
+@pytest.mark.parametrize("checkpoint_bytes", [1000, 1 << 20])
+def test_a_removed_method_stops_no_member_that_needs_a_snapshot(checkpoint_bytes, monkeypatch):
+    monkeypatch.setattr(Service, "checkpoint_bytes", checkpoint_bytes)
+    service = pbft()
+    assert service.call(4, "gift") == 1
+    service.run_for(SECOND)
+    deploy_with_a_snapshot(service, "removed method", 4)
+    service.compare_rows()
+
+
+def test_in_a_held_upgrade_of_pbft_a_snapshot_does_not_permit_a_new_method():
+    service = pbft(version=VERSION_14)
+    deploy_with_a_snapshot(service, "new method", 4)
+    assert type(service.call(4, "bonus")) is NotSupported
+    service.compare_rows()
+
+
+def test_after_an_upgrade_a_crash_does_not_let_new_code_execute_the_earlier_calls(monkeypatch):
+    monkeypatch.setattr(world, "draw_flush_policy", lambda *_: FlushPolicy())
+    service = pbft(4)
+    service.roll("parameter", 4, crashes=True)
+    service.check()

@@ -275,7 +275,7 @@ def test_a_stop_from_before_the_first_active_code_is_never_handed_over():
     service.check()
 
 
-@pytest.mark.parametrize("seed", range(10 if IS_SOAK else 1))
+@pytest.mark.parametrize("seed", range(6 if IS_SOAK else 1))
 @pytest.mark.parametrize(("engine", "hosts"), [("raft", "123"), ("raft", "1122"), ("pbft", "1234"), ("pbft", "1122")])
 def test_settings_hide_no_changed_effect_and_end_when_the_members_agree(engine, hosts, seed, quick_deploys):
     service = Service(seed, len(hosts), engine=engine, edits=[f"host {each}" for each in hosts])

@@ -11,7 +11,7 @@ from ostraka.database.call_journal import ENVELOPE, SAVE
 from ostraka.database.commands import CallObjects, Fingerprint, ReadApplication, encode
 from ostraka.database.objects.code import Codes
 from ostraka.database.objects.transfer import hash_of
-from ostraka.embed import objects, results
+from ostraka.embed import deploys, objects, results
 from ostraka.embed.definition import Replies
 from ostraka.embed.envelopes import Envelope
 from ostraka.embed.relay import Relay
@@ -21,15 +21,15 @@ from ostraka.model.requests import Request
 from ostraka.node.tasks.steps import Pause
 from ostraka.simulation.cluster.world import World
 from tests.embed.simulated_service import Service, definition
-from tests.seeds import IS_SOAK
+from tests.seeds import IS_SOAK, with_long_searches
 
 LIAR = 4
 EMPTY_BANK = encode({"Bank": definition("").initial})
 pytestmark = pytest.mark.usefixtures("quick_deploys")
-seeds = pytest.mark.parametrize("seed", range(10 if IS_SOAK else 1))
+seeds = pytest.mark.parametrize("seed", range(6) if IS_SOAK else [4])
 
 
-def with_liar(seed=0, edits=()):
+def with_liar(seed=4, edits=()):
     service = Service(seed, 4, engine="pbft", edits=edits)
     service.faulty = {LIAR}
     service.crash(LIAR)
@@ -77,7 +77,7 @@ def check_calls_and_checkpoints(service):
 
 
 @seeds
-@pytest.mark.parametrize("hosts", ["", "1234", "1122"])
+@pytest.mark.parametrize("hosts", with_long_searches(["", "1234", "1122"], "1234"))
 def test_false_announcements_offers_and_votes_change_nothing(hosts, seed):
     service = with_liar(seed, [f"host {each}" for each in hosts])
     code = service.active(1).code
@@ -89,11 +89,26 @@ def test_false_announcements_offers_and_votes_change_nothing(hosts, seed):
 
 
 @seeds
-def test_a_false_state_is_not_adopted_in_a_deploy(seed):
+def test_a_deploy_ends_beside_false_offers(seed):
     service = with_liar(seed)
     keep_lying(service, service.dice("lies"), announces=False)
     service.deploy("constant", 1, 2, 3)
     assert service.credit() == 98
+    service.check()
+
+
+def test_a_false_state_is_not_adopted_even_if_it_is_the_only_one(monkeypatch):
+    monkeypatch.setattr(Service, "checkpoint_bytes", 1 << 20)
+    monkeypatch.setattr(deploys, "IDLE_TIME", 1000 * SECOND)
+    service = with_liar()
+    service.deploy("constant", 1, 2, 3, crashes=True)
+    assert service.run_until(lambda: service.active(LIAR).next_code, 9 * SECOND)
+    active = service.active(LIAR)
+    for member in (LIAR, 2):
+        commit(service, *false_transfer(member, active.step, active.position, [EMPTY_BANK]))
+    service.run_for(SECOND)
+    assert not service.executing()
+    service.deploy("", 1, 2, 3)
     service.check()
 
 

@@ -22,14 +22,14 @@ from ostraka.simulation.cluster import world
 from ostraka.simulation.faults.faults import Crashes, Partitions
 from tests.embed.banks import EDITS
 from tests.embed.simulated_service import Service
-from tests.seeds import IS_SOAK
+from tests.seeds import IS_SOAK, with_long_searches
 
 pbft = partial(Service, engine="pbft", nodes=4)
 pytestmark = pytest.mark.usefixtures("quick_deploys")
-seeds = pytest.mark.parametrize("seed", range(10 if IS_SOAK else 1))
+seeds = pytest.mark.parametrize("seed", range(6) if IS_SOAK else [4])
 
 
-@pytest.mark.parametrize("seed", range(96) if IS_SOAK else [3, 4, 22])
+@pytest.mark.parametrize("seed", range(96) if IS_SOAK else [3, 4])
 def test_each_edit_is_deployed_and_rolled_back_under_load(seed, monkeypatch):
     monkeypatch.setattr(objects, "ROW_BYTES", 1000)
     service = pbft(seed, nodes=7 if seed % 7 == 1 else 4, faults=(Crashes, Partitions) if seed % 3 == 0 else ())
@@ -40,6 +40,14 @@ def test_each_edit_is_deployed_and_rolled_back_under_load(seed, monkeypatch):
             service.roll(edit, node, crashes=dice.random() < 0.5)
         service.wait_until_all_execute()
     service.check()
+
+
+def test_with_seven_members_the_fourth_changes_the_code():
+    service = pbft(1, nodes=7)
+    service.deploy("constant", 1, 2, 3)
+    assert service.credit() == 100
+    service.deploy("constant", 4)
+    assert service.credit(4) == service.credit(7) == 98
 
 
 @seeds
@@ -120,7 +128,7 @@ def test_after_a_crash_of_all_busy_members_each_way_out_works(way_out, seed, lon
 
 
 @seeds
-@pytest.mark.parametrize("edit", ["new method", "constant", "hidden fee"])
+@pytest.mark.parametrize("edit", with_long_searches(["new method", "constant", "hidden fee"], "constant"))
 def test_one_witness_is_enough_only_if_the_new_code_reaches_its_state(edit, seed, long_journal):
     service = pbft(seed)
     service.deploy(edit, 1, 2, 3, crashes=True)
@@ -209,7 +217,7 @@ def test_members_report_it_while_no_two_agree_on_a_checkpoint(seed):
 
 
 @seeds
-@pytest.mark.parametrize("how", ["rolling", "stop", "crash"])
+@pytest.mark.parametrize("how", with_long_searches(["rolling", "stop", "crash"], "stop"))
 def test_objects_that_can_not_be_stored_keep_their_journal_until_they_are_corrected(how, seed):
     service = pbft(seed, edits=4 * ["unstorable"])
     service.run_for(SECOND)

@@ -136,14 +136,15 @@ def test_a_member_with_other_code_believes_no_false_answer(seed, monkeypatch):
     service.check()
 
 
-def test_a_caller_does_not_get_the_result_of_another_envelope_with_its_number(monkeypatch):
+@pytest.mark.parametrize("change", [{"calls": encode([])}, {"parameters": {}}], ids=["calls", "parameters"])
+def test_a_caller_does_not_get_the_result_of_another_envelope_with_its_number(change, monkeypatch):
     service, fetch = with_liar(), Relay.results
     service.roll("constant", 1)
     sent, pack = [], Envelope.packed
 
     def fetch_late(relay, deadline, client=0, number=0):
         if client:
-            lie(service, CallObjects(pack(replace(sent[-1], calls=encode([])))))
+            lie(service, CallObjects(pack(replace(sent[-1], **change))))
             yield Pause(SECOND // 2)
         return (yield from fetch(relay, deadline, client, number))
 
@@ -201,3 +202,19 @@ def test_a_cluster_without_objects_gets_none(application):
     for each in groups:
         codes = Codes(each.machine._tracked, True)
         assert list(codes.announcements()) == [LIAR] and not codes.rows.exist()
+
+
+def test_calls_continue_after_a_request_in_their_session():
+    service = with_liar()
+    liar = service.members[LIAR]
+    request = Request(encode(CallObjects(ENVELOPE)), service.queues[1]._session, 10**6, 10**6 - 1)
+    liar.post(partial(liar.group.propose, request, lambda *_: None))
+    service.run_for(SECOND // 2)
+    service.check()
+
+
+def test_results_under_one_number_count_once(monkeypatch):
+    monkeypatch.setattr(results, "MAX_KEPT_BYTES", 1000)
+    kept = results.KeptResults(10 * [(7, 1, results.Results())])
+    kept.trim()
+    assert kept.get(7, 1)

@@ -356,6 +356,8 @@ class CallQueue:
         elif isinstance(done, CallsDone):
             self._finish(number, Results(done.payload))
         elif isinstance(done, Failure):
+            if done == error_messages.REPLY_DISCARDED and self._session == request.session:
+                self._session = 0  # A faulty member may have used up its numbers.
             request.attempts = int(done.outcome_unknown)
             self._finish(number, Refused(done.message.removeprefix("ostraka: ")))
         elif self.application.executes:
@@ -371,8 +373,8 @@ class CallQueue:
         if request is None:
             return
         assert request.results is not None, "it was proposed"
-        if isinstance(results, Results):
-            results = results_of(request.results.calls, results)
+        if isinstance(results, Results) and results.calls:
+            results = results_of(Envelope(request.results.calls, _parameters(request.calls)), results)
         if isinstance(results, Results):
             deliver(request.calls, results, request.results.of(results.replies))
         else:

@@ -13,6 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.database.call_journal import ENVELOPE, EXACT
+from ostraka.database.objects.transfer import hash_of
 from ostraka.embed.definition import CORRECTED, MAX_ARGUMENT_DEPTH, Method, Parameters, encode
 from ostraka.embed.fields import keep_foreign_fields
 from ostraka.embed.signals import is_from_signal
@@ -30,6 +31,10 @@ class Envelope(msgspec.Struct, array_like=True, gc=False):
     client: int = 0  # For writes: as in `Request`.
     number: int = 0
     acked: int = 0
+
+    def digest(self) -> bytes:
+        """A hash of what the caller has asked for. It is the same in each attempt."""
+        return hash_of(encode((self.calls, self.parameters, self.is_remote)))
 
     def packed(self) -> bytes:
         return ENVELOPE + encode(self)

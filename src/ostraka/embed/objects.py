@@ -42,7 +42,6 @@ from ostraka.database.features import Feature
 from ostraka.database.objects.choice import version_of
 from ostraka.database.objects.code import Codes, member_ids
 from ostraka.database.objects.methods import UnknownMethods, signatures_in
-from ostraka.database.objects.transfer import hash_of
 from ostraka.embed.checkpoints import (
     NO_POSITION,
     Checkpoint,
@@ -443,7 +442,7 @@ class ReplicatedObjects:
                 self._stop_executing(error)
             return
         if self._byzantine:
-            results.calls = hash_of(envelope.calls)
+            results.calls = envelope.digest()
         self.kept.keep(envelope.client, envelope.number, envelope.acked, results)
 
     def _results_of(self, packed: bytes, envelope: Envelope) -> Results:

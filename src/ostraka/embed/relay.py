@@ -37,9 +37,9 @@ class _Question(NamedTuple):
     answers: dict[int, bytes]  # The last one of each member.
 
 
-def results_of(calls: bytes, results: Results | None) -> Results | None:
+def results_of(envelope: Envelope, results: Results | None) -> Results | None:
     """These results, unless they belong to other calls."""
-    return None if results is None or (results.calls and results.calls != hash_of(calls)) else results
+    return None if results is None or (results.calls and results.calls != envelope.digest()) else results
 
 
 class Relay:

@@ -147,7 +147,7 @@ class KeptResults:
 
     def keep(self, client: int, number: int, acked: int, results: Results) -> None:
         kept = self._by_client.pop(client, {})
-        for earlier in [each for each in kept if each <= acked]:
+        for earlier in [each for each in kept if each <= acked or each == number]:
             self._size -= kept.pop(earlier).size()
         if len(kept) >= MAX_REPLIES:
             self._size -= kept.pop(min(kept)).size()

@@ -124,7 +124,7 @@ class ObjectService:
             results = yield from queue.relay.results(self._deadline(), envelope.client, envelope.number)
         except TimedOut as error:
             raise CallRefused(TIMED_OUT, str(error)) from None
-        return results_of(envelope.calls, results)
+        return results_of(envelope, results)
 
     def _deadline(self) -> Instant:
         return self._member.host.clock.now() + MAX_WAIT

@@ -21,11 +21,22 @@ from tests.embed.banks import DELICATE, HIDDEN_FEE, UNSTORABLE, load, source
 HOSTS = ("host 1", "host 2", "host 3")  # The same program, with a setting that differs between members.
 
 
+def converting(version, operation):
+    return f"""{source()}
+    state_version = {version}
+    @staticmethod
+    def upgrade_state(state, version):
+        return dict(credits={{name: credit {operation} for name, credit in state["credits"].items()}})
+"""
+
+
 SOURCES = {
     "unstorable": UNSTORABLE,
     "corrected": UNSTORABLE + "    def __getstate__(self): return {'credits': self.credits}\n",
     "hidden fee": HIDDEN_FEE,
     "no conversion": source() + "    state_version = 2\n",
+    "cents": converting(2, "* 100"),
+    "euros again": converting(3, "// 100"),
     "delicate": DELICATE,
 }
 

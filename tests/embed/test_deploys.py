@@ -293,3 +293,13 @@ def test_settings_hide_no_changed_effect_and_end_when_the_members_agree(engine, 
     service.check()
     assert not service.active(1).code.settings
     service.compare_rows()
+
+
+@pytest.mark.parametrize("together", [False, True])
+def test_a_conversion_counts_even_if_no_call_follows_it(together):
+    service = Service()
+    for edit, credit in (("cents", 1000), ("euros again", 10)):
+        for nodes in [service.nodes] if together else zip(service.nodes):
+            service.deploy(edit, *nodes)
+            state = next(found for _ in range(9) if type(found := service.call(nodes[0], "all")) is dict)
+        assert set(state.values()) == {credit}

@@ -1,4 +1,4 @@
-"""A simulated PBFT member lies about replicated objects. It can't forge anything, stop a member, or block the calls."""
+"""A simulated PBFT member lies about replicated objects. It can't forge a result or a state, or stop a member."""
 
 from functools import partial
 

@@ -1,10 +1,13 @@
 """Edits of the classes in a state never change the meaning of the stored values."""
 
+from enum import Enum
+
 import pytest
 
 from ostraka.embed.checkpoints import Checkpoint, Header
 from ostraka.embed.definition import Definition
 from ostraka.embed.fields import LostFields
+from ostraka.embed.layouts import Layout
 from ostraka.errors import ConfigurationError
 from tests.embed.banks import load
 
@@ -90,3 +93,8 @@ def test_fields_that_are_stored_by_position_can_only_be_appended(record, hint):
     for edited in (record + C + B, record, record + "    b: int\n    c: int"):
         with pytest.raises((ConfigurationError, LostFields)):
             deployed("R(1, 7)", (record + B, hint), (edited, hint))
+
+
+def test_the_layout_of_an_enum_does_not_depend_on_its_process():
+    one, other = (Enum("Role", {"A": frozenset(order), "B": object()}) for order in ((0, 8), (8, 0)))
+    assert Layout.of({}, [one]) == Layout.of({}, [other])

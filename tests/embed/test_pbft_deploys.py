@@ -160,6 +160,7 @@ def test_a_member_returns_with_other_code_after_it_has_missed_checkpoints(seed):
 def test_checkpoints_of_many_parts_limit_the_journal_and_are_equal_after_restarts(seed, monkeypatch):
     monkeypatch.setattr(objects, "ROW_BYTES", 300)
     monkeypatch.setattr(objects, "LONG_JOURNAL_RATIO", 1)
+    monkeypatch.setattr(objects, "CONFIRMED_JOURNAL_FACTOR", 1)
     offers, add = {}, ObjectTransfer.add_offer
 
     def compare(transfer, offer):
@@ -331,3 +332,49 @@ def test_after_an_upgrade_a_crash_does_not_let_new_code_execute_the_earlier_call
     service = pbft(4)
     service.roll("parameter", 4, crashes=True)
     service.check()
+
+
+def test_a_class_that_could_not_be_stored_permits_no_replay_after_its_correction(long_journal):
+    service = pbft(4, edits=4 * ["unstorable"])
+    service.deploy("", *service.nodes)
+    service.credit()
+    service.deploy("hidden fee", *service.nodes, crashes=True)
+    assert "only the earlier code" in refusal(service, 1)
+
+
+def test_new_code_does_not_replay_before_each_running_witness_has_spoken(long_journal, monkeypatch):
+    service, saved_state = pbft(4), deploys.Deploys._saved_state
+    service.roll("hidden fee", 1, crashes=True)
+    slow_until = service.now + 3 * SECOND
+
+    def slow_or_false(it, active):
+        if it._member == 4:
+            return it._trial_replay(active)
+        return saved_state(it, active) if service.now > slow_until else None
+
+    monkeypatch.setattr(deploys.Deploys, "_saved_state", slow_or_false)
+    service.deploy("hidden fee", 4, crashes=True)
+    assert service.run_until(lambda: service.executing() == {1, 4}, 9 * SECOND)
+    assert set(service.call(1, "all").values()) == {10}
+
+
+def test_a_harmless_edit_is_deployed_while_a_member_is_down(long_journal):
+    service = pbft(4)
+    service.down = {4}
+    service.crash(4)
+    service.roll("new method", crashes=True)
+    service.check()
+
+
+def test_the_new_code_returns_with_a_member_that_restarts_halfway():
+    service = pbft(4)
+    service.roll("constant", 1, 2, 2)
+    assert service.credit() == 98
+    service.check()
+
+
+def test_callers_learn_it_if_witnesses_contradict_each_other():
+    service = pbft(4)
+    diverge(service, *service.nodes)
+    service.deploy("constant", 1, 2, crashes=True)
+    assert "different states" in refusal(service, 3)

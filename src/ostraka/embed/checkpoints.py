@@ -48,6 +48,7 @@ class Stop(msgspec.Struct, array_like=True):
     rows: int = 0  # The number of rows in the journal.
     rows_checksum: int = 0  # Of the checkpoint and these rows. Their keys change in a restore.
     journal_checksum: int = 0  # Of the replies to these rows.
+    code: str = ""  # The active code. With PBFT, these rows outlast it.
 
 
 class PendingCheckpoint(msgspec.Struct):

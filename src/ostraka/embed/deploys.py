@@ -24,7 +24,7 @@ from ostraka.database.objects.choice import CodeVersion
 from ostraka.database.objects.code import ActiveCode
 from ostraka.database.objects.methods import UnknownMethods
 from ostraka.database.objects.transfer import ObjectTransfer
-from ostraka.embed.checkpoints import NO_POSITION, Checkpoint
+from ostraka.embed.checkpoints import NO_POSITION, Checkpoint, Stop
 from ostraka.embed.objects import ReplicatedObjects
 from ostraka.embed.offers import Offer
 from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
@@ -153,7 +153,7 @@ class Deploys:
 
     def _observe(self, entry: Entry, outcome: Outcome) -> None:
         for notice in outcome.notices:
-            if isinstance(notice, SaveObjects) and not (self._group.byzantine and self.objects.has_header):
+            if isinstance(notice, SaveObjects) and not (self._group.byzantine and self.objects.checkpoint_code):
                 # After a crash, other code could not write this checkpoint again. With PBFT it need not, but it would
                 # execute the calls from before the first active code.
                 self._host.flusher.flush_soon()
@@ -255,7 +255,7 @@ class Deploys:
 
     def _needs_state(self) -> bool:
         objects = self.objects
-        if self._group.byzantine or any(each.objection for each in objects.codes.announcements().values()):
+        if self._group.byzantine or any(each.objection for each in objects.codes.counted().values()):
             return False
         is_long = objects.journal_size > max(MAX_PASSIVE_BYTES, objects.checkpoint_size)
         return is_long or isinstance(objects.failure, UnknownMethods)
@@ -314,21 +314,28 @@ class Deploys:
     def _is_stuck(self, active: ActiveCode) -> bool:
         """True if this change is still under way, and this member has no confirmed offer for it."""
         transfer = self._transfer()
-        if self.objects.codes.active() != active or self._objection:
+        if self.objects.codes.active() != active or self._objection or transfer.complete_offer():
             return False
         return self._offer is None or not transfer.is_confirmed(self._offer.command)
 
     def _saved_state(self, active: ActiveCode) -> Offer | None:
         """A state from the active code that the change can use. All members prefer the same one."""
-        objects, stop = self.objects, self.objects.stops.last()
+        objects, stop = self.objects, self._last_stop(active)
         position = active.position - objects.unsaved_requests
-        if position >= active.needed_position() and objects.has_header:
+        is_recent = position >= active.needed_position()
+        if is_recent and objects.checkpoint_code == active.code.name:
             return self._offer_of(active, position, objects.codes.rows.checkpoint())
         if objects.executes:
             return self._exported(active, objects)
         if stop.position >= active.needed_position() and (stored := objects.stops.checkpoint()):
             return self._offer_of(active, stop.position, stored)
+        if is_recent and objects.checkpoint_code and not self._awaits_others(active):
+            return self._offer_of(active, position, objects.codes.rows.checkpoint())  # The active code began with it.
         return None
+
+    def _last_stop(self, active: ActiveCode) -> Stop:
+        stop = self.objects.stops.last()
+        return stop if stop.code == active.code.name else Stop(position=NO_POSITION)
 
     def _offer_of(self, active: ActiveCode, position: int, stored: bytes) -> Offer:
         return Offer(self._member, active.step, position, stored, Checkpoint.decode(stored).outcome())
@@ -346,11 +353,14 @@ class Deploys:
             return False
         if self._has_permission(active) and not objects.codes.choice().is_run(active.code):
             return True
-        return self.liars > 0 and bool(self._transfer().offers())
+        # A faulty member's offer must not decide while a correct one is still busy with its own.
+        offering = {each.member for each in self._transfer().offers()}
+        running = self._host.connected.intersection(active.runs, objects.codes.voters())
+        return self.liars > 0 and bool(offering) and running <= offering
 
     def _has_permission(self, active: ActiveCode) -> bool:
         """Objects that can't be stored have only their journal, which the corrected class must execute."""
-        is_unstorable = active.is_unstorable or self.objects.is_postponed or self.objects.stops.last().is_unstorable
+        is_unstorable = active.is_unstorable or self.objects.is_postponed or self._last_stop(active).is_unstorable
         return is_unstorable or self._replay == active.code.name
 
     def _replayed_state(self, active: ActiveCode) -> Offer | None:
@@ -379,7 +389,7 @@ class Deploys:
         except Exception as error:  # noqa: BLE001 - this runs the user's `upgrade_state`.
             self._refuse_objects(active, error)
             return None
-        stop = self.objects.stops.last()
+        stop = self._last_stop(active)
         if not is_explicit and stop.position == active.position and stop.checksum != replayed.checksum:
             self._refuse_objects(
                 active, ValueError("it gives other results to their calls, so correct only the storing")
@@ -393,6 +403,10 @@ class Deploys:
         way_out = "start it once on any member, and stop it cleanly"
         if self.liars:
             way_out = f"run it on {self.liars + 1} members until calls work again"
+        transfer = self._transfer()
+        newest = [each for each in transfer.offers() if each.position == active.position]
+        if len(newest) > self.liars and not any(map(transfer.is_confirmed, newest)):
+            way_out = "its members offer different states, so roll back, and check that its methods are deterministic"
         self.failure = self.objects.failure or ConfigurationError(
             f"only the earlier code {name} can repeat the last calls of the replicated objects, as after a crash: "
             f'{way_out}. If the new code gives those calls the same effect, start it with Node(…, replay="{name}") '

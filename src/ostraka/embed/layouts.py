@@ -16,6 +16,7 @@ from msgspec import inspect
 from ostraka.embed.fields import refuse_renaming
 from ostraka.errors import ConfigurationError
 from ostraka.model.shapes import field_names
+from ostraka.model.tagged import encode_tagged
 
 _RECORD: Final = "record"
 # The types that are loaded as other types without an annotation. All records count as one, so they can be renamed.
@@ -105,9 +106,17 @@ def declared_parts(hint: Any) -> list[Any]:
     return list(found.values())
 
 
+def _stored_value(member: Enum) -> str:
+    """A text that is the same in each process, unlike the `repr` of a set."""
+    try:
+        return encode_tagged(member.value, type(member).__module__).hex()
+    except (TypeError, ValueError):
+        return member.name
+
+
 def _stored_names(kind: Any) -> dict[str, str]:
     if issubclass(kind, Enum):
-        return {repr(each.value): each.name for each in kind}
+        return {_stored_value(each): each.name for each in kind}
     if issubclass(kind, msgspec.Struct) and kind.__struct_config__.array_like:
         fields = field_names(kind) or ()
     else:

@@ -68,7 +68,7 @@ ROW_BYTES: Final = 256 << 10  # Maximum size of a row of a checkpoint.
 LONG_JOURNAL_RATIO: Final = 8  # The size of a long journal, relative to the checkpoint.
 LONG_JOURNAL_BYTES: Final = 16 << 20  # Maximum size of a long journal. A start repeats its calls in about 0.1 s.
 LONG_JOURNAL_ENTRIES: Final = 1_000  # Maximum log entries in a long journal. A checkpoint deletes a row for each.
-
+CONFIRMED_JOURNAL_FACTOR: Final = 4  # A checkpoint that travels through the log costs more, so it is this much rarer.
 
 TRIAL_BYTES: Final = 256 << 10  # After a start, objects are stored for a trial after each entry, up to this total size.
 MIN_TRIAL_BYTES: Final = 1 << 10  # Each trial counts as at least this size.
@@ -260,7 +260,7 @@ class ReplicatedObjects:
         checkpoint = Checkpoint.decode(self._rows.checkpoint())
         self.checkpoint_size = self._trial_bytes = checkpoint.size()
         header = checkpoint.header if self._active_code else None
-        self.has_header = header is not None
+        self.checkpoint_code = header.code if header else ""  # The code that has written it, if that is known.
         self.kept = KeptResults(header.results if header else ())
         if header is not None:
             self.checksum = header.checksum
@@ -322,7 +322,9 @@ class ReplicatedObjects:
         assert checkpoint.header is not None, "`exported` writes one"
         is_alone = len(member_ids(self._compared.table)) <= 1
         # Only a header tells which attributes and fields are new.
-        needs_header = is_alone and self.checkpoint_size and not self.has_header and checkpoint.header.code != self.code
+        needs_header = (
+            is_alone and self.checkpoint_size and not self.checkpoint_code and checkpoint.header.code != self.code
+        )
         saved = checkpoint.snapshots
         if checkpoint.header.code != self.code and not self._active_code:
             saved = self._with_foreign_fields(saved)
@@ -389,7 +391,14 @@ class ReplicatedObjects:
             self._witness.note_stop(self._journal_keys[-1], self._journal_checksum, self._values())
         stored = self.exported() if self.is_unsaved else b""
         stop = Stop(
-            runs, position, self.checksum, stored is None, rows, self._rows_checksum(rows), self._journal_checksum
+            runs,
+            position,
+            self.checksum,
+            stored is None,
+            rows,
+            self._rows_checksum(rows),
+            self._journal_checksum,
+            self._active_code,
         )
         self.stops.write(stop, parts_of(stored or b""))
 
@@ -403,8 +412,8 @@ class ReplicatedObjects:
 
     @property
     def is_unsaved(self) -> bool:
-        """True if only the active code can get the objects from the table."""
-        return self.unsaved_requests > 0 or not self.has_header
+        """True if only the active code can get the objects from the table. It may also have converted them."""
+        return self.unsaved_requests > 0 or not self._active_code or self.checkpoint_code != self._active_code
 
     @property
     def is_postponed(self) -> bool:
@@ -652,6 +661,8 @@ class ReplicatedObjects:
         may_be_long = self._active_code or Feature.LONG_JOURNALS.is_on(version, self._byzantine)
         if may_be_long and len(self._journal_keys) < LONG_JOURNAL_ENTRIES:
             full = max(full, min(LONG_JOURNAL_RATIO * self.checkpoint_size, LONG_JOURNAL_BYTES))
+        if self._needs_confirmation:
+            full *= CONFIRMED_JOURNAL_FACTOR
         return self.journal_size >= max(full, self._postponed)
 
     def _write_checkpoint(self, is_exact: bool) -> None:
@@ -701,7 +712,7 @@ class ReplicatedObjects:
         self.journal_size -= size
         self.unsaved_requests -= requests
         self.checkpoint_size = checkpoint_size
-        self.has_header = bool(self._active_code)
+        self.checkpoint_code = self._active_code
         self.depends_on_stop = False
         self.stops.delete()
 

@@ -49,6 +49,7 @@ class CodeChoice:
             for member, each in announced.items()
             if each.fingerprint.name and not each.is_leaving
         }
+        self._announced: Final = [each.fingerprint for each in announced.values()]
         self._objecting: Final = [each.fingerprint for each in announced.values() if each.objection]
 
     def first(self) -> CodeVersion | None:
@@ -70,12 +71,19 @@ class CodeChoice:
             if code != active and (self._has_majority(code) or self._is_halfway(code, former)):
                 return code
         if self.is_run(active):
-            chosen, deploying = active, [*former, *lagging]
-        else:  # Calls wait anyway.
-            chosen, deploying = candidates[0] if candidates else active, self._runners(active)
-        if self.is_rare(chosen, deploying) and len(self._objecting) <= self._liars:
-            return self._common(self._liars) or chosen
-        return chosen
+            return self._or_common(active, [*former, *lagging])
+        # Calls wait anyway. But a liar and a canary must not turn an edit into a setting while there is another way.
+        if self._liars and candidates:
+            return candidates[0]
+        if len([each for each in self._announced if active.matches(each)]) > self._liars:
+            return active  # Its members are restarting.
+        return self._or_common(candidates[0] if candidates else active, ())
+
+    def _or_common(self, code: CodeVersion, deploying: Collection[int]) -> CodeVersion:
+        """This code, or one with settings if it is too rare."""
+        if self.is_rare(code, deploying) and len(self._objecting) <= self._liars:
+            return self._common(self._liars) or code
+        return code
 
     def is_run(self, code: CodeVersion) -> bool:
         """True if enough members run a code to confirm its results."""

@@ -97,10 +97,10 @@ class Codes:
 
     def has_quorum(self) -> bool:
         """True if enough members have announced their codes to choose the first active one."""
-        return 2 * len(self._counted()) > len(self.voters()) + self.liars()
+        return 2 * len(self.counted()) > len(self.voters()) + self.liars()
 
     def choice(self) -> CodeChoice:
-        return CodeChoice(self._counted(), len(self.voters()), self.liars())
+        return CodeChoice(self.counted(), len(self.voters()), self.liars())
 
     def transfer(self, active: ActiveCode) -> ObjectTransfer:
         # An ordinary checkpoint keeps the later calls in the journal, so it need not have them.
@@ -114,7 +114,8 @@ class Codes:
             return False
         return self.choice().preferred(active.code, active.former, active.lagging) == (active.next_code or active.code)
 
-    def _counted(self) -> dict[int, AnnounceCode]:
+    def counted(self) -> dict[int, AnnounceCode]:
+        """The announcements of the voters."""
         voters = self.voters()
         return {member: each for member, each in self.announcements().items() if member in voters}
 
@@ -165,7 +166,7 @@ class Codes:
 
         Otherwise their calls would depend on a minority, or on no member at all.
         """
-        witnesses = [each for each in self._counted().values() if each.is_unstorable]
+        witnesses = [each for each in self.counted().values() if each.is_unstorable]
         if active.next_code in (None, active.code) or len(witnesses) <= self.liars():
             return False
         choice = self.choice()
@@ -208,6 +209,7 @@ class Codes:
         active.code = active.next_code
         active.runs = self._runs_with(active.code)
         active.seen = active.position
-        active.former = []
+        # If a stopping member has caused this change, its return with the same code takes the change back.
+        active.former = [member for member, each in self.announcements().items() if each.is_leaving]
         active.lagging = [each for each in self.announcements() if each not in active.runs] if self.liars() else []
         self._begin_step(active, None, False)

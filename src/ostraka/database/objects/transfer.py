@@ -6,7 +6,7 @@ Without PBFT, f is 0.
 
 from __future__ import annotations
 
-from hashlib import blake2b
+from hashlib import sha256
 from typing import Final
 
 import msgspec
@@ -28,7 +28,7 @@ _decode: Final = msgspec.msgpack.Decoder(_Progress).decode
 
 
 def hash_of(part: bytes) -> bytes:
-    return blake2b(part, digest_size=32).digest()
+    return sha256(part).digest()
 
 
 class ObjectTransfer:

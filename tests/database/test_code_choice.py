@@ -5,26 +5,28 @@ announced nothing. The code `a*` leaves the setting out.
 """
 
 import pytest
+from msgspec.structs import replace
 
 from ostraka.database.commands import AnnounceCode, Fingerprint
-from ostraka.database.objects.choice import CodeChoice, version_of
+from ostraka.database.objects.choice import CodeChoice, edited_parts, version_of
 
 
 def fingerprint(word, methods=""):
-    return Fingerprint(word[:2], {"edit": word[0], "setting": word[1]}, methods)
+    return Fingerprint(word[:2], dict(zip(("edit", "setting"), word, strict=False)), methods)
 
 
 def code(word):
     return word and version_of(fingerprint(word), ("setting",) if "*" in word else ())
 
 
-def choice(members, liars):
-    announced = {
-        member: AnnounceCode(member, fingerprint(word), 1, objection="no" * ("!" in word), is_leaving=">" in word)
-        for member, word in enumerate(members.split(), 1)
-        if word != "-"
-    }
-    return CodeChoice(announced, len(members.split()), liars)
+def choice(members, liars, before=""):
+    """`before`: the code that all members have announced earlier."""
+    announced, words = {}, members.split()
+    for member, word in [*enumerate(len(words) * before.split(), 1), *enumerate(words, 1)]:
+        if word != "-":
+            new = AnnounceCode(member, fingerprint(word), 1, objection="no" * ("!" in word), is_leaving=">" in word)
+            announced[member] = replace(new, edited=edited_parts(new, announced, liars))
+    return CodeChoice(announced, len(words), liars)
 
 
 @pytest.mark.parametrize(
@@ -34,10 +36,13 @@ def choice(members, liars):
         ("a1", 0, "a1"),
         ("b1 a1 a1", 0, "a1"),
         ("a1 a2 a3", 0, "a*"),
-        ("a1 a1 a2 a2", 0, "a*"),
+        ("a1 a1 b1 b1", 0, "a1"),
+        ("a1 b1 -", 0, "a1"),
+        ("a1 b2 b3", 0, "b*"),
         ("a1 - - -", 1, None),
         ("b1 a1 a1 -", 1, "a1"),
-        ("a1 a1 a2 a2", 1, "a*"),
+        ("a1 a1 b1 b1", 1, "a1"),
+        ("a1 a1 a2 a3", 1, "a*"),
         ("b1 a2 a3 a4", 1, "a*"),
     ],
 )
@@ -45,42 +50,44 @@ def test_the_first_code(members, liars, first):
     assert choice(members, liars).first() == code(first)
 
 
-# The members, f, the active code, its former and its lagging members, and the preferred code.
+# The members, f, the active code, its former members, and the preferred code.
 CASES = {
-    "a canary": ("b1 a1 a1", 0, "a1", [1], [], "a1"),
-    "two canaries": ("b1 c1 a1", 0, "a1", [1, 2], [], "a1"),
-    "a majority": ("b1 b1 a1", 0, "a1", [1, 2], [], "b1"),
-    "half is too few": ("b1 b1 a1 a1", 0, "a1", [1, 2], [], "a1"),
-    "the new code objects": ("b1! b1 a1", 0, "a1", [1, 2], [], "a1"),
-    "the active code objects": ("b1 b1 a1!", 0, "a1", [1, 2], [], "a1"),
-    "new members bring settings": ("a1 a2 a3", 0, "a1", [], [], "a*"),
-    "a deploy brings settings": ("b1 b2 b3", 0, "a1", [1, 2, 3], [], "b*"),
-    "a canary with settings": ("b1 a2 a3", 0, "a*", [1], [], "a*"),
-    "a majority with settings": ("b1 b2 a3", 0, "a*", [1, 2], [], "b*"),
-    "a majority ends a setting": ("a1 a1 a3", 0, "a*", [], [], "a1"),
-    "pbft: a canary": ("b1 a1 a1 a1", 1, "a1", [1], [], "a1"),
-    "pbft: halfway": ("b1 b1 a1 a1", 1, "a1", [1, 2], [], "b1"),
-    "pbft: it stays halfway": ("b1 b1 a1 a1", 1, "b1", [], [3, 4], "b1"),
-    "pbft: a needed witness leaves": ("b1 b1> a1 a1", 1, "b1", [], [3, 4], "a1"),
-    "pbft: a restart beside two canaries": ("b1 a1> a1 c1", 1, "a1", [1, 4], [], "a1"),
-    "pbft: two canaries halfway": ("c1 d1 a1 a1", 1, "b1", [1, 2], [3, 4], "a1"),
-    "pbft: a deploy brings settings": ("b1 b2 b3 a1", 1, "a1", [1, 2, 3], [], "b*"),
-    "pbft: all leave": ("a1> a1> a1> a1>", 1, "a1", [], [], "a1"),
-    "pbft: one member remains": ("a1> a1> a1> b1", 1, "a1", [4], [], "a1"),
-    "pbft: one objection": ("b1 b1 b1 a1!", 1, "a1", [1, 2, 3], [], "b1"),
-    "pbft: two objections": ("b1! b1! a1 a1", 1, "a1", [1, 2], [], "a1"),
-    "pbft: two sites": ("a1 a1 a2 a2", 1, "a1", [], [], "a*"),
-    "pbft: a majority ends no setting": ("a1 a1 a1 a2", 1, "a*", [], [], "a*"),
-    "pbft: all end a setting": ("a1 a1 a1 a1", 1, "a*", [], [], "a1"),
-    "pbft: three of seven": ("b1 b1 b1 a1 a1 a1 a1", 2, "a1", [1, 2, 3], [], "a1"),
-    "pbft: four of seven": ("b1 b1 b1 b1 a1 a1 a1", 2, "a1", [1, 2, 3, 4], [], "b1"),
+    "a canary": ("b1 a1 a1", 0, "a1", [1], "a1"),
+    "two canaries": ("b1 c1 a1", 0, "a1", [1, 2], "a1"),
+    "three edits": ("b1 c1 d1", 0, "a1", [1, 2, 3], "b1"),
+    "the last old member restarts": ("b1 c1 a1>", 0, "a1", [1, 2], "a1"),
+    "a majority": ("b1 b1 a1", 0, "a1", [1, 2], "b1"),
+    "half is too few": ("b1 b1 a1 a1", 0, "a1", [1, 2], "a1"),
+    "the new code objects": ("b1! b1 a1", 0, "a1", [1, 2], "a1"),
+    "the active code objects": ("b1 b1 a1!", 0, "a1", [1, 2], "a1"),
+    "new members bring settings": ("a1 a2 a3", 0, "a1", [], "a*"),
+    "a deploy brings settings": ("b1 b2 b3", 0, "a1", [1, 2, 3], "b*"),
+    "a canary with settings": ("b1 a2 a3", 0, "a*", [1], "a*"),
+    "a majority with settings": ("b1 b2 a3", 0, "a*", [1, 2], "b*"),
+    "a majority ends a setting": ("a1 a1 a3", 0, "a*", [], "a1"),
+    "pbft: a canary": ("b1 a1 a1 a1", 1, "a1", [1], "a1"),
+    "pbft: halfway": ("b1 b1 a1 a1", 1, "a1", [1, 2], "b1"),
+    "pbft: it stays halfway": ("b1 b1 a1 a1", 1, "b1", [], "b1"),
+    "pbft: a needed witness leaves": ("b1 b1> a1 a1", 1, "b1", [], "a1"),
+    "pbft: a restart beside two canaries": ("b1 a1> a1 c1", 1, "a1", [1, 4], "a1"),
+    "pbft: two canaries halfway": ("c1 d1 a1 a1", 1, "b1", [1, 2], "a1"),
+    "pbft: a deploy brings settings": ("b1 b2 b3 a1", 1, "a1", [1, 2, 3], "b*"),
+    "pbft: all leave": ("a1> a1> a1> a1>", 1, "a1", [], "a1"),
+    "pbft: one member remains": ("a1> a1> a1> b1", 1, "a1", [4], "a1"),
+    "pbft: one objection": ("b1 b1 b1 a1!", 1, "a1", [1, 2, 3], "b1"),
+    "pbft: two objections": ("b1! b1! a1 a1", 1, "a1", [1, 2], "a1"),
+    "pbft: two old members after a restore": ("b1 b1 a1 a1", 1, "a1", [], "a1"),
+    "pbft: a majority ends no setting": ("a1 a1 a1 a2", 1, "a*", [], "a*"),
+    "pbft: all end a setting": ("a1 a1 a1 a1", 1, "a*", [], "a1"),
+    "pbft: three of seven": ("b1 b1 b1 a1 a1 a1 a1", 2, "a1", [1, 2, 3], "a1"),
+    "pbft: four of seven": ("b1 b1 b1 b1 a1 a1 a1", 2, "a1", [1, 2, 3, 4], "b1"),
 }
 
 
 @pytest.mark.parametrize("case", CASES)
 def test_the_preferred_code(case):
-    members, liars, active, former, lagging, preferred = CASES[case]
-    assert choice(members, liars).preferred(code(active), former, lagging) == code(preferred)
+    members, liars, active, former, preferred = CASES[case]
+    assert choice(members, liars, before="a").preferred(code(active), former) == code(preferred)
 
 
 def test_methods_are_never_a_setting():

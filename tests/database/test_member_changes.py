@@ -29,7 +29,7 @@ from ostraka.database.cluster.member_changes import (
     target_of,
 )
 from ostraka.database.cluster.members import signer_id
-from ostraka.database.execution import signed
+from ostraka.database.execution import objects, signed
 from ostraka.model.requests import Entry, Kind, Members
 from ostraka.simulation.faults.arbitrary import arbitrary
 
@@ -213,3 +213,16 @@ def test_the_sessions_of_a_members_key_are_few_and_small(four, monkeypatch):
     four.index += sessions.SWEEP_INTERVAL
     assert isinstance(four.send(1, OpenSession(4)), c.SessionBegun)
     assert four.sign(1, ListConsents()) == errors.SESSION_UNKNOWN and four.sign(ANN, c.Put(b"k")) == c.PutDone(3)
+
+
+def test_programs_with_objects_get_a_limited_number_of_sessions_without_a_user(four, monkeypatch):
+    monkeypatch.setattr(objects, "MAX_UNSIGNED_SESSIONS", 2)
+    for member in (1, 2, 3, 4):
+        four.start(member, c.VERSION_15)
+    four.do(1, c.ClusterVersion(c.VERSION_15))
+    for member in (1, 2):
+        assert four.do(1, c.RegisterSession(0)) == errors.USER_EMPTY
+        assert four.do(member, c.AnnounceCode(member, c.Fingerprint("code"), 1)) == c.Done()
+    assert [type(four.do(1, c.RegisterSession(each))) for each in range(3)] == [c.SessionBegun] * 2 + [c.Failure]
+    four.index += sessions.SWEEP_INTERVAL
+    assert isinstance(four.do(1, c.RegisterSession(3)), c.SessionBegun)

@@ -37,6 +37,7 @@ SOURCES = {
     "no conversion": source() + "    state_version = 2\n",
     "cents": converting(2, "* 100"),
     "euros again": converting(3, "// 100"),
+    **{f"fee {fee}": source().replace("FEE = 0", f"FEE = {fee}") for fee in (1, 2, 3)},
     "delicate": DELICATE,
 }
 

@@ -46,8 +46,9 @@ def test_all_members_stop_cleanly_under_load(seed):
     service.compare_rows()
 
 
-def test_a_call_that_was_never_committed_does_not_block_new_code_after_two_clean_stops():
+def test_a_call_that_was_never_committed_does_not_block_new_code_after_two_clean_stops(monkeypatch):
     """The second stop is that of a worker which has taken over without a quorum."""
+    monkeypatch.setattr(deploys.Deploys, "leave", lambda _: True)  # As when the program's loop just ends.
     service = Service()
     [leader] = filter(service.leads, service.nodes)
     first, second = set(service.nodes) - {leader}
@@ -276,7 +277,7 @@ def test_a_stop_from_before_the_first_active_code_is_never_handed_over():
 
 
 @pytest.mark.parametrize("seed", range(6 if IS_SOAK else 1))
-@pytest.mark.parametrize(("engine", "hosts"), [("raft", "123"), ("raft", "1122"), ("pbft", "1234"), ("pbft", "1122")])
+@pytest.mark.parametrize(("engine", "hosts"), [("raft", "123"), ("raft", "1123"), ("pbft", "1234"), ("pbft", "1123")])
 def test_settings_hide_no_changed_effect_and_end_when_the_members_agree(engine, hosts, seed, quick_deploys):
     service = Service(seed, len(hosts), engine=engine, edits=[f"host {each}" for each in hosts])
     service.wait_until_all_execute()
@@ -303,3 +304,24 @@ def test_a_conversion_counts_even_if_no_call_follows_it(together):
             service.deploy(edit, *nodes)
             state = next(found for _ in range(9) if type(found := service.call(nodes[0], "all")) is dict)
         assert set(state.values()) == {credit}
+
+
+def test_three_different_fees_are_not_taken_for_a_setting():
+    service = Service()
+    for node in service.nodes:
+        service.roll(f"fee {node}", node)
+    assert len({service.credit(node) for node in service.nodes}) == 1
+    service.check()
+
+
+@pytest.mark.parametrize("seed", range(20) if IS_SOAK else [4])
+@pytest.mark.parametrize(("engine", "nodes"), [("raft", 3), ("pbft", 4)])
+def test_clean_stops_deploy_a_changed_effect_while_a_member_is_down(engine, nodes, seed):
+    service = Service(seed, nodes, engine=engine)
+    service.down = {nodes}
+    service.crash(nodes)
+    service.workload.run(20 * MILLISECOND)
+    service.wait_for_calls()
+    service.roll("constant")
+    assert service.credit() == 98
+    service.check()

@@ -77,7 +77,7 @@ def check_calls_and_checkpoints(service):
 
 
 @seeds
-@pytest.mark.parametrize("hosts", with_long_searches(["", "1234", "1122"], "1234"))
+@pytest.mark.parametrize("hosts", with_long_searches(["", "1234", "1123"], "1234"))
 def test_false_announcements_offers_and_votes_change_nothing(hosts, seed):
     service = with_liar(seed, [f"host {each}" for each in hosts])
     code = service.active(1).code

@@ -7,6 +7,7 @@ may crash at any time.
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, cast
 
@@ -40,6 +41,7 @@ from ostraka.node.tasks.steps import Wait, Waits, proposal, within
 CHECK_INTERVAL: Final[Duration] = 500 * MILLISECOND
 RETRY_PAUSE: Final[Duration] = 20 * MILLISECOND
 STEP_TIMEOUT: Final[Duration] = 2 * SECOND
+DRAIN_TIME: Final[Duration] = 300 * MILLISECOND  # For the calls that others have sent before they learned of a stop.
 IDLE_TIME: Duration = SECOND  # Without calls for this time, the objects are saved, so that a crash leaves no journal.
 IDLE_BYTES: Final = 256 << 10  # Each of these in the objects adds `IDLE_TIME`, so saving takes at most 5% of the time.
 MAX_STOPPED_RUNS: Final = 64  # While a web server stops, each of its workers may run the member for a moment.
@@ -65,6 +67,8 @@ class Deploys:
         self._replay: Final = replay
         self._run: Final = host.dice.getrandbits(62) + 1
         self._is_on = False
+        self._is_leaving = False
+        self._drained_at: Instant = 0
         self._is_stopping = False
         self._code: CodeVersion | None = None  # The active code in the last round.
         self._offer: Offer | None = None
@@ -100,10 +104,7 @@ class Deploys:
 
     def knows_codes(self) -> bool:
         """False while too few members have announced their codes to choose the first active one."""
-        if self._code is not None:
-            return True
-        voters, announced = self._group.meta.members.voters, self.objects.codes.announcements()
-        return 2 * len(announced.keys() & voters) > len(voters) + self.liars
+        return self._code is not None or self._is_quorum(self.objects.codes.announcements())
 
     def is_changing(self) -> bool:
         active = self.objects.codes.active()
@@ -121,6 +122,11 @@ class Deploys:
             return "the members are changing to another code"
         if self.is_on and not self.knows_codes():
             return "most members have not announced their code: start them with ostraka.Node"
+        active = self.objects.codes.active()
+        if active is None and self.is_on and self.objects.codes.choice().first() is None:
+            return "too few members run the same code: give them the same classes, or the same Node(…, code=…)"
+        if active is not None and self._misses_leaver(active):
+            return "a member has stopped, and the others lack a quorum or its code: start it again"
         if self._code is None or self.objects.executes:
             return ""
         if self.liars:
@@ -130,18 +136,39 @@ class Deploys:
             )
         return f"no member with the active code {self._code.name} answers: start one, or finish the deploy"
 
-    def leave(self) -> bool:
-        """Prepare a clean stop of a PBFT member, whose word the next change may need. True once it may stop.
+    def is_ready(self) -> bool:
+        """True if this member may propose calls."""
+        if self._is_leaving or not self.is_announced() or not self.knows_codes():
+            return False
+        active = self.objects.codes.active()
+        return active is None or not (active.next_code or self._misses_leaver(active))
 
-        If too few members with the active code remain, this begins that change, and takes part in it.
-        """
+    def _misses_leaver(self, active: ActiveCode) -> bool:
+        """True if calls need a member that stops. One that followed its stop would outdate the state that it leaves."""
+        if not active.has_leaver:
+            return False
+        leaving = [member for member, each in self.objects.codes.announcements().items() if each.is_leaving]
+        staying = {self._member, *self._host.connected}.difference(leaving)
+        return not self._is_quorum(staying) or len(staying.intersection(active.runs)) <= self.liars
+
+    def _is_quorum(self, members: Iterable[int]) -> bool:
         voters = self._group.meta.members.voters
-        has_quorum = len({self._member, *self._host.connected}.intersection(voters)) >= len(voters) - self.liars
-        if not (self.liars and has_quorum and self.is_on and self.objects.executes and self.objects.codes.active()):
+        return 2 * len(set(members).intersection(voters)) > len(voters) + self.liars
+
+    def leave(self) -> bool:
+        """Announce a clean stop, since the next code may need this member's state. True once it may stop."""
+        active, others = self.objects.codes.active(), self._host.connected
+        if active is None or not (self.is_on and self.objects.executes):
             return True
-        self._is_stopping = True
+        if not others or not self._is_quorum({self._member, *others}):
+            return True
+        self._is_leaving = True
         self._task.wake()
-        return not (self._must_announce(None) or self.is_changing())
+        now = self._host.clock.now()
+        if self._must_announce(None) or (active.next_code and self.failure is None):
+            self._drained_at = now + DRAIN_TIME
+            return False
+        return not self._misses_leaver(active) or now >= self._drained_at
 
     def save_at_stop(self) -> None:
         """Leave the objects for the next code. From now on, the member shows no results."""
@@ -212,7 +239,7 @@ class Deploys:
 
     def _must_announce(self, active: ActiveCode | None) -> bool:
         own = self.objects.codes.announcement(self._member)
-        if own is None or (own.run, own.objection, own.is_leaving) != (self._run, self._objection, self._is_stopping):
+        if own is None or (own.run, own.objection, own.is_leaving) != (self._run, self._objection, self._is_leaving):
             return True
         # A restore brings another active code, and a removal another majority.
         return active is not None and not self.objects.codes.is_current(active, own)
@@ -228,7 +255,7 @@ class Deploys:
             objection=self._objection,
             needs_state=needs_state,
             is_unstorable=self._is_unstorable,
-            is_leaving=self._is_stopping,
+            is_leaving=self._is_leaving,
         )
         return self._proposal(announcement)
 
@@ -294,6 +321,8 @@ class Deploys:
         if self._offer is not None:
             yield from self._offer.send(self._transfer, self._proposal)
         if not self._is_stuck(active):
+            if not self._objection:
+                self.failure = None
             return
         if self._may_replay(active):
             if self._awaits_others(active):
@@ -312,11 +341,14 @@ class Deploys:
         return len(self._group.meta.members.everyone()) > 1 and now < self._stuck[1] + STEP_TIMEOUT
 
     def _is_stuck(self, active: ActiveCode) -> bool:
-        """True if this change is still under way, and this member has no confirmed offer for it."""
+        """True if this change is still under way, and no confirmed state can be expected."""
         transfer = self._transfer()
         if self.objects.codes.active() != active or self._objection or transfer.complete_offer():
             return False
-        return self._offer is None or not transfer.is_confirmed(self._offer.command)
+        offers, witnesses = transfer.offers(), self._witnesses(active)
+        if any(transfer.is_confirmed(each) for each in offers if each.member in {self._member, *self._host.connected}):
+            return False
+        return len(witnesses) <= self.liars or witnesses <= {each.member for each in offers}
 
     def _saved_state(self, active: ActiveCode) -> Offer | None:
         """A state from the active code that the change can use. All members prefer the same one."""
@@ -355,8 +387,11 @@ class Deploys:
             return True
         # A faulty member's offer must not decide while a correct one is still busy with its own.
         offering = {each.member for each in self._transfer().offers()}
-        running = self._host.connected.intersection(active.runs, objects.codes.voters())
-        return self.liars > 0 and bool(offering) and running <= offering
+        return self.liars > 0 and bool(offering) and self._witnesses(active) <= offering
+
+    def _witnesses(self, active: ActiveCode) -> set[int]:
+        """The voters that run the active code, and that this member can reach."""
+        return {self._member, *self._host.connected}.intersection(active.runs, self.objects.codes.voters())
 
     def _has_permission(self, active: ActiveCode) -> bool:
         """Objects that can't be stored have only their journal, which the corrected class must execute."""
@@ -410,7 +445,7 @@ class Deploys:
         self.failure = self.objects.failure or ConfigurationError(
             f"only the earlier code {name} can repeat the last calls of the replicated objects, as after a crash: "
             f'{way_out}. If the new code gives those calls the same effect, start it with Node(…, replay="{name}") '
-            "instead; nothing was changed"
+            "instead; no data was lost"
         )
 
     def _adopt(self, active: ActiveCode, offer: OfferObjects) -> Waits[None]:

@@ -362,10 +362,11 @@ class Node:
 
     async def _wait_for_change(self, queue: CallQueue) -> None:
         """This start may begin a change of the code, which needs the members that a deploy would stop next."""
-        deploys, deadline = queue.deploys, time.monotonic() + self._timeout
-        while self._objects and deploys.is_on and time.monotonic() < deadline:
-            if deploys.is_announced() and not deploys.is_changing():
-                return
+        deploys, next_warning = queue.deploys, time.monotonic() + self._timeout
+        while self._objects and deploys.is_on and not deploys.is_ready():
+            if time.monotonic() >= next_warning:
+                next_warning += self._timeout
+                log.warning("this member is not ready, since %s", deploys.obstacle() or "it has no quorum")
             await _pause(queue)
 
     async def _wait_for_member(self, server: Server, queue: CallQueue) -> None:

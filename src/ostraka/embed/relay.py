@@ -55,7 +55,7 @@ class Relay:
 
     def may_propose(self) -> bool:
         """True if a call would be executed now. One that nobody executes would be in the way of the next code."""
-        if not self._deploys.is_announced() or not self._deploys.knows_codes() or self._deploys.is_changing():
+        if not self._deploys.is_ready():
             return False
         now = self._host.clock.now()
         if self._deploys.objects.executes or now < self._trusted_until:

@@ -59,6 +59,8 @@ class ObjectService:
             if self._queue.refusal is not None:  # The member has saved its last state, perhaps without this call.
                 raise CallRefused(TIMED_OUT, str(self._queue.refusal))
             reply.results = b"" if results is None else encode(results)
+        elif not self._queue.deploys.is_ready():
+            raise _not_executed(self._queue.deploys.obstacle() or "this member is starting")
         else:
             begun = yield Propose(RegisterSession(member.host.dice.getrandbits(62)))
             if isinstance(begun, Failure):

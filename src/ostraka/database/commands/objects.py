@@ -52,6 +52,7 @@ class AnnounceCode(Command, frozen=True, tag=63):
     needs_state: bool = False  # True if it can't execute its journal, and wants a checkpoint instead.
     is_unstorable: bool = False  # True if it has executed the journal, and can't store the objects.
     is_leaving: bool = False  # True if it is about to stop.
+    edited: tuple[str, ...] = ()  # The database sets it: see `database.objects.choice.edited_parts`.
 
 
 class AnnounceMethods(Command, frozen=True, tag=69):

@@ -323,7 +323,7 @@ declare(
     feature=None,
     handler=users.register_session,
     rules=rules.UPKEEP,
-    pbft=byzantine.signed_by_user,
+    pbft=objects.also_for_programs,
     affects=Affects.NOTHING,
 )
 declare(

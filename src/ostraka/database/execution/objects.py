@@ -9,19 +9,37 @@ from ostraka.database import commands, error_messages
 from ostraka.database.access.users import Caller
 from ostraka.database.call_journal import ENVELOPE, SAVE, CallRecorder
 from ostraka.database.commands import Reply
+from ostraka.database.execution import byzantine
 from ostraka.database.execution.context import Context, Handler
 from ostraka.database.features import Feature
 from ostraka.database.objects import methods
 from ostraka.database.objects.code import ActiveCode, Codes
+from ostraka.database.sessions import MAX_SESSIONS
 from ostraka.errors import NewerFormat
 from ostraka.model.machine import Application
 
 MAX_STATEMENT_BYTES: Final = 4 << 20  # Of what PBFT stores on one member's word: 50,000 definitions, or 30 GB of state.
+MAX_UNSIGNED_SESSIONS = MAX_SESSIONS // 2  # Without a limit, a faulty member could evict the sessions of all users.
 
 
 def from_its_member(context: Context, trusting: Handler) -> Handler:
     """PBFT's rule for a command that is the word of its `member`."""
     return partial(_execute_if_own, trusting)
+
+
+def also_for_programs(context: Context, trusting: Handler) -> Handler:
+    """PBFT's rule for `RegisterSession`. The members' programs need sessions for their calls, but are no users."""
+    if context.auth.enabled and context.supports(Feature.OBJECT_DEPLOYS):
+        return partial(_register_program, trusting)
+    return byzantine.signed_by_user(context, trusting)
+
+
+def _register_program(execute: Handler, context: Context, command: commands.Command) -> Reply:
+    if not context.submitter or not _codes(context).choice().has_objects():
+        return error_messages.USER_EMPTY
+    if not context.sessions.make_room(b"", MAX_UNSIGNED_SESSIONS, context.index):
+        return error_messages.TOO_MANY_REQUESTS
+    return execute(context, command)
 
 
 def _execute_if_own(execute: Handler, context: Context, command: Any) -> Reply:
@@ -130,13 +148,18 @@ def announce(context: Context, command: commands.AnnounceCode) -> Reply:
     codes = _codes(context)
     if codes.announce(command):
         _reload(context)
-    is_known = codes.choice().majority() is not None or set(codes.voters()) <= set(codes.announcements())
-    if is_known and codes.active() is None and codes.rows.exist():
+    if codes.active() is None and codes.rows.exist() and _has_majority(codes):
         # An earlier release has written these objects, and has not recorded their code.
         active = _begin(context, codes)
         if active is not None and active.next_code is None:
             _begin_checkpoint(context, codes, active)
     return context.notify(command)
+
+
+def _has_majority(codes: Codes) -> bool:
+    choice = codes.choice()
+    code = choice.first()
+    return code is not None and choice.has_majority(code)
 
 
 def transfer(context: Context, command: commands.Command) -> Reply:

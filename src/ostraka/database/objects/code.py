@@ -27,7 +27,7 @@ from ostraka.database.cluster.consent import Consent
 from ostraka.database.cluster.members import MembershipStatus, known_members
 from ostraka.database.commands import AnnounceCode, encode
 from ostraka.database.digest import TrackedTable
-from ostraka.database.objects.choice import CodeChoice, CodeVersion
+from ostraka.database.objects.choice import CodeChoice, CodeVersion, edited_parts
 from ostraka.database.objects.transfer import ObjectTransfer
 from ostraka.model.machine import Table
 
@@ -48,7 +48,7 @@ class ActiveCode(msgspec.Struct, array_like=True):
     is_unstorable: bool = False  # True if they have agreed that there is none.
     step: int = 0  # It rises whenever a change or a checkpoint begins or ends, so that late commands are ignored.
     former: list[int] = []  # The members that have run this code, and have announced another one since.
-    lagging: list[int] = []  # With PBFT, the members that its deploy had not reached when it became active.
+    has_leaver: bool = False  # True if a member has announced a clean stop, and has not returned.
 
     def needed_position(self) -> int:
         """The least position of an offer. Later calls were executed nowhere, so nobody has got their results."""
@@ -112,7 +112,7 @@ class Codes:
         """False if repeating this announcement would change something."""
         if active.code.matches(own.fingerprint) and active.runs.get(own.member) != own.run:
             return False
-        return self.choice().preferred(active.code, active.former, active.lagging) == (active.next_code or active.code)
+        return self.choice().preferred(active.code, active.former) == (active.next_code or active.code)
 
     def counted(self) -> dict[int, AnnounceCode]:
         """The announcements of the voters."""
@@ -135,15 +135,18 @@ class Codes:
 
     def announce(self, command: AnnounceCode) -> bool:
         """Record a member's code. This may begin, cancel or end a change. True if another code is active now."""
-        members = member_ids(self._tracked.table)
+        members = member_ids(self._tracked.table) + self.voters()
         for member in self.announcements():
             if member not in members:
                 self._tracked.delete(_key_of(member))
-        self._tracked.put(_key_of(command.member), encode(command))
+        edited = edited_parts(command, self.counted(), self.liars())
+        self._tracked.put(_key_of(command.member), encode(msgspec.structs.replace(command, edited=edited)))
         active = self.active()
         if active is None:
             return False
         self._note_run(active, command)
+        self.transfer(active).withdraw(command.member)  # After a crash, it may not have that state any more.
+        active.has_leaver = any(each.is_leaving for each in self.counted().values())
         if command.is_unstorable and self._must_share_journal(active):
             self._activate_next(active)
             return True
@@ -152,7 +155,7 @@ class Codes:
 
     def _note_run(self, active: ActiveCode, command: AnnounceCode) -> None:
         earlier_run = active.runs.pop(command.member, None)
-        if earlier_run is not None:
+        if earlier_run not in (None, command.run):
             # After a crash, the member does not know how far it had come.
             reached = command.stopped_at if earlier_run in command.stopped_runs else active.position
             active.seen = max(active.seen, min(reached, active.position))
@@ -169,11 +172,11 @@ class Codes:
         witnesses = [each for each in self.counted().values() if each.is_unstorable]
         if active.next_code in (None, active.code) or len(witnesses) <= self.liars():
             return False
-        choice = self.choice()
-        return not choice.is_run(active.code) or choice.is_rare(active.code, active.former + active.lagging)
+        is_deploy = any(member not in active.runs for member in active.former)
+        return not is_deploy or not self.choice().is_run(active.code)
 
     def _choose_next(self, active: ActiveCode, needs_state: bool) -> None:
-        preferred = self.choice().preferred(active.code, active.former, active.lagging)
+        preferred = self.choice().preferred(active.code, active.former)
         next_code = preferred if preferred != active.code or needs_state else None
         if next_code == active.next_code:
             self.save(active)
@@ -211,5 +214,4 @@ class Codes:
         active.seen = active.position
         # If a stopping member has caused this change, its return with the same code takes the change back.
         active.former = [member for member, each in self.announcements().items() if each.is_leaving]
-        active.lagging = [each for each in self.announcements() if each not in active.runs] if self.liars() else []
         self._begin_step(active, None, False)

@@ -69,6 +69,11 @@ class ObjectTransfer:
         self._progress.offers[offer.member] = offer
         self._save()
 
+    def withdraw(self, member: int) -> None:
+        """Remove a member's offer, unless the transfer is complete."""
+        if self.complete_offer() is None and self._progress.offers.pop(member, None) is not None:
+            self._save()
+
     def add_part(self, part: bytes) -> None:
         digest = hash_of(part)
         is_wanted = any(digest in each.hashes and self.is_confirmed(each) for each in self.offers())

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from ostraka.database.commands import AnnounceCode, Fingerprint
 from ostraka.database.objects.choice import CodeChoice, edited_parts, version_of
+from ostraka.embed.objects import fingerprint_of
 
 
 def fingerprint(word, methods=""):
@@ -25,7 +26,7 @@ def choice(members, liars, before=""):
     for member, word in [*enumerate(len(words) * before.split(), 1), *enumerate(words, 1)]:
         if word != "-":
             new = AnnounceCode(member, fingerprint(word), 1, objection="no" * ("!" in word), is_leaving=">" in word)
-            announced[member] = replace(new, edited=edited_parts(new, announced, liars))
+            announced[member] = replace(new, edited=edited_parts(new, announced, len(words), liars))
     return CodeChoice(announced, len(words), liars)
 
 
@@ -93,3 +94,17 @@ def test_the_preferred_code(case):
 def test_methods_are_never_a_setting():
     assert code("a*").matches(fingerprint("a2"))
     assert not code("a*").matches(fingerprint("a2", "other methods"))
+
+
+def test_a_name_from_the_user_is_never_a_setting():
+    announced = {each: AnnounceCode(each, fingerprint_of([], f"fee {each}"), 1) for each in (1, 2, 3)}
+    assert CodeChoice(announced, 3, 0).first().name == "fee 1"
+
+
+def test_edits_that_come_with_replaced_members_are_no_setting():
+    announced = {each: AnnounceCode(each, fingerprint("a"), 1) for each in (1, 2, 3)}
+    for member, word in ((4, "b"), (5, "c")):
+        del announced[member - 3]
+        new = AnnounceCode(member, fingerprint(word), 1)
+        announced[member] = replace(new, edited=edited_parts(new, announced, 3, 0))
+    assert CodeChoice(announced, 3, 0).preferred(code("a"), []) == code("a")

@@ -38,6 +38,7 @@ SOURCES = {
     "cents": converting(2, "* 100"),
     "euros again": converting(3, "// 100"),
     **{f"fee {fee}": source().replace("FEE = 0", f"FEE = {fee}") for fee in (1, 2, 3)},
+    "no fee": source().replace(" - FEE", ""),
     "delicate": DELICATE,
 }
 

@@ -325,3 +325,12 @@ def test_clean_stops_deploy_a_changed_effect_while_a_member_is_down(engine, node
     service.roll("constant")
     assert service.credit() == 98
     service.check()
+
+
+def test_an_edit_is_remembered_while_a_member_lacks_the_definition():
+    service = Service()
+    service.roll("no fee", 1, 2)
+    for node in (1, 2):
+        service.roll(f"fee {node}", node)
+    assert len({service.credit(node) for node in service.nodes}) == 1
+    service.check()

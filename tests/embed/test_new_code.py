@@ -423,3 +423,15 @@ def last():
             assert await it.all() == {"ann": 100}
 
     asyncio.run(run())
+
+
+def test_a_member_that_can_not_decode_its_own_journal_does_not_wait_for_itself(started):
+    async def run():
+        async with started(bank(), crashes=True, code="v1") as it:
+            await it.gift("ann")
+        with pytest.raises(NewerFormat, match=r"Bank\.gift"):
+            await started(bank("removed method"), code="v1").__aenter__()
+        async with started(bank(), code="v1") as it:
+            assert await it.all() == {"ann": 1}
+
+    asyncio.run(run())

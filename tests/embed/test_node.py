@@ -27,7 +27,7 @@ from ostraka.server.process.config import CorruptionChecks
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from ostraka.transport.tls import TlsConfig
 from tests.embed.addresses import free_addresses
-from tests.embed.banks import bank
+from tests.embed.banks import bank, load, source
 from tests.embed.machines import Counter, Groups, Notes
 from tests.embed.quick_settings import QUICK
 from tests.own_process import in_own_process
@@ -293,14 +293,16 @@ def test_a_member_alone_becomes_a_cluster(tmp_path):
 
 def test_a_cluster_that_grows_with_different_codes_does_not_depend_on_its_founder(tmp_path, caplog):
     async def run():
-        banks, nodes, peers = [replicate(bank(edit)) for edit in ("", "", "new method")], [], []
+        edits = {"a": "", "b": "", "c": "new method"}
+        banks = [replicate(load(f"{source(edit)}    def host(self): return {name!r}")) for name, edit in edits.items()]
+        nodes, peers = [], []
         async with AsyncExitStack() as stack, asyncio.timeout(120):
             for name, address, own in zip("abc", free_addresses(3), banks, strict=True):
                 peers.append(f"{name}={address}")
                 if nodes:
                     await nodes[0].add(address)
                 place = {"peers": peers, "join": True} if nodes else {"address": address}
-                node = Node(own, name=name, code=name, data_dir=tmp_path / name, settings=QUICK, timeout=30, **place)
+                node = Node(own, name=name, data_dir=tmp_path / name, settings=QUICK, timeout=30, **place)
                 nodes.append(await stack.enter_async_context(node))
                 assert await own.pay("ann", 1) == 1
             while caplog.text.count("differ between members") < 3 or any(

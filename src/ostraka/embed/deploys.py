@@ -391,7 +391,8 @@ class Deploys:
 
     def _witnesses(self, active: ActiveCode) -> set[int]:
         """The voters that run the active code, and that this member can reach."""
-        return {self._member, *self._host.connected}.intersection(active.runs, self.objects.codes.voters())
+        own = {self._member} if self.objects.executes else set()  # It may have that code, and fail to decode a call.
+        return own.union(self._host.connected).intersection(active.runs, self.objects.codes.voters())
 
     def _has_permission(self, active: ActiveCode) -> bool:
         """Objects that can't be stored have only their journal, which the corrected class must execute."""

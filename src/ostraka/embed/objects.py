@@ -95,7 +95,8 @@ def fingerprint_of(definitions: Sequence[Definition], code: str) -> Fingerprint:
     """`code`: the user's name for this version, if any."""
     methods = digest_of(sorted((one.key, *one.parameters) for each in definitions for one in each.methods.values()))
     if code:
-        return Fingerprint(code, {"code": code}, methods)
+        # Each name is a part of its own. As values of one part, three names would make a setting.
+        return Fingerprint(code, {f"code {code}": ""}, methods)
     parts = {f"{each.name}:{part}": digest for each in definitions for part, digest in each.parts.items()}
     return Fingerprint(code_of(definitions), parts, methods)
 

@@ -39,17 +39,21 @@ def version_of(fingerprint: Fingerprint, settings: tuple[str, ...]) -> CodeVersi
     return CodeVersion(blake2b(encode((kept, settings, fingerprint.methods)), digest_size=6).hexdigest(), settings)
 
 
-def edited_parts(new: AnnounceCode, announced: Mapping[int, AnnounceCode], liars: int) -> tuple[str, ...]:
-    """The parts in which a member has ever left a value that it had in common with other correct members."""
-    earlier = announced.get(new.member)
-    if earlier is None:
-        return ()
+def edited_parts(new: AnnounceCode, announced: Mapping[int, AnnounceCode], members: int, liars: int) -> tuple[str, ...]:
+    """The parts in which a member has ever left a value that it had in common with other correct members.
+
+    A new member may replace an old one, so it leaves the values of a majority. `members` includes it.
+    """
+    own, earlier = new.fingerprint.parts, announced.get(new.member)
     others = [each.fingerprint.parts for each in announced.values() if each.member != new.member]
-    edited = set(earlier.edited)
-    for part, before in earlier.fingerprint.parts.items():
-        if new.fingerprint.parts.get(part) != before and [each.get(part) for each in others].count(before) > liars:
-            edited.add(part)
-    return tuple(sorted(edited.intersection(new.fingerprint.parts)))
+    owners = Counter([item for each in others for item in each.items()])
+    if earlier is None:
+        shared = [item for item, count in owners.items() if 2 * count > members]
+    else:
+        shared = [item for item in earlier.fingerprint.parts.items() if owners[item] > liars]
+    edited = {part for part, value in shared if own.get(part) != value}.union(earlier.edited if earlier else ())
+    # This member may get a removed part back with another value, so a part is forgotten only when no member has it.
+    return tuple(sorted(edited & set(own).union(*others)))
 
 
 class CodeChoice:

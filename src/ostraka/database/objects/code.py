@@ -139,7 +139,7 @@ class Codes:
         for member in self.announcements():
             if member not in members:
                 self._tracked.delete(_key_of(member))
-        edited = edited_parts(command, self.counted(), self.liars())
+        edited = edited_parts(command, self.counted(), len({command.member, *self.voters()}), self.liars())
         self._tracked.put(_key_of(command.member), encode(msgspec.structs.replace(command, edited=edited)))
         active = self.active()
         if active is None:

@@ -1,0 +1,29 @@
+"""Random restarts with random edits. Once all members run the active code again, no answered call has changed."""
+
+import pytest
+
+from ostraka.embed.objects import code_of
+from ostraka.model.ids import MILLISECOND, SECOND
+from tests.embed.simulated_service import Service, definition
+from tests.seeds import IS_SOAK
+
+EDITS = "", "fee 1", "fee 2", "fee 3", "new method", "no conversion"
+
+
+@pytest.mark.parametrize("seed", range(30 if IS_SOAK else 1))
+def test_the_active_code_recovers_from_any_restarts(seed, quick_deploys):
+    engine, size = [("raft", 3), ("pbft", 4), ("multipaxos", 3), ("raft", 2), ("raft", 5)][seed % 5]
+    service = Service(seed, size, engine=engine)
+    dice = service.dice("deploys")
+    edits = dice.sample(EDITS, 3)
+    service.workload.run(100 * MILLISECOND)
+    for _ in range(8):
+        nodes = dice.sample(service.nodes, dice.choice([1, 1, 2, size]))
+        service.deploy(dice.choice(edits), *nodes, crashes=dice.random() < 0.3)
+        service.run_for(dice.choice([50, 500, 2000]) * MILLISECOND)
+        assert service.run_until(lambda: len(service.queues) == size, 30 * SECOND)
+    service.run_for(3 * SECOND)
+    by_name = {code_of([definition(each)]): each for each in EDITS}
+    service.deploy(by_name[service.active(1).code.name], *service.nodes)
+    service.check()
+    service.compare_rows()

@@ -2,12 +2,14 @@
 
 import pytest
 
-from ostraka.embed import deploys
+from ostraka.embed import checkpointer, code_change, deploy_context, deploys
 from ostraka.model.ids import MILLISECOND
 
 
 @pytest.fixture
 def quick_deploys(monkeypatch):
     """Shorter waits, since even an idle second of a simulated PBFT cluster takes much CPU time."""
-    for name, milliseconds in {"IDLE_TIME": 200, "CHECK_INTERVAL": 100, "STEP_TIMEOUT": 400}.items():
-        monkeypatch.setattr(deploys, name, milliseconds * MILLISECOND)
+    monkeypatch.setattr(checkpointer, "IDLE_TIME", 200 * MILLISECOND)
+    monkeypatch.setattr(deploys, "CHECK_INTERVAL", 100 * MILLISECOND)
+    for module in (code_change, deploy_context):
+        monkeypatch.setattr(module, "STEP_TIMEOUT", 400 * MILLISECOND)

@@ -10,7 +10,7 @@ from ostraka.database.commands import (
     CompareStates,
     encode,
 )
-from ostraka.embed import comparison, deploys, objects
+from ostraka.embed import checkpointer, comparison, deploys, objects
 from ostraka.errors import NotSupported, TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.requests import Request
@@ -23,7 +23,7 @@ from tests.seeds import IS_SOAK
 @pytest.mark.parametrize("seed", range(100 if IS_SOAK else 2))
 def test_rolling_deploys_under_load_and_faults(seed, monkeypatch):
     monkeypatch.setattr(objects, "ROW_BYTES", 300)
-    monkeypatch.setattr(deploys, "MAX_PASSIVE_BYTES", 3000)
+    monkeypatch.setattr(checkpointer, "MAX_PASSIVE_BYTES", 3000)
     service = Service(seed, 5 if seed % 5 == 4 else 3, (Crashes, Partitions), ("raft", "multipaxos")[seed % 2])
     dice = service.dice("deploys")
     service.workload.run(40 * MILLISECOND)
@@ -79,7 +79,7 @@ def test_the_majority_decides_the_code():
 
 
 def test_a_canary_is_not_taken_for_damaged_and_its_journal_is_limited(monkeypatch):
-    monkeypatch.setattr(deploys, "MAX_PASSIVE_BYTES", 1000)
+    monkeypatch.setattr(checkpointer, "MAX_PASSIVE_BYTES", 1000)
     service = Service()
     service.deploy("constant", 1)
     assert [service.call(1, "pay", 100) for _ in range(30)] == 30 * [100]

@@ -11,7 +11,7 @@ from ostraka.database.call_journal import ENVELOPE, SAVE
 from ostraka.database.commands import CallObjects, Fingerprint, ReadApplication, encode
 from ostraka.database.objects.code import Codes
 from ostraka.database.objects.transfer import hash_of
-from ostraka.embed import deploys, objects, results
+from ostraka.embed import checkpointer, objects, results
 from ostraka.embed.definition import Replies
 from ostraka.embed.envelopes import Envelope
 from ostraka.embed.relay import Relay
@@ -99,7 +99,7 @@ def test_a_deploy_ends_beside_false_offers(seed):
 
 def test_a_false_state_is_not_adopted_even_if_it_is_the_only_one(monkeypatch):
     monkeypatch.setattr(Service, "checkpoint_bytes", 1 << 20)
-    monkeypatch.setattr(deploys, "IDLE_TIME", 1000 * SECOND)
+    monkeypatch.setattr(checkpointer, "IDLE_TIME", 1000 * SECOND)
     service = with_liar()
     service.deploy("constant", 1, 2, 3, crashes=True)
     assert service.run_until(lambda: service.active(LIAR).next_code, 9 * SECOND)

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager, nullcontext
 import pytest
 
 from ostraka.database.commands import VERSION_14
-from ostraka.embed import Node, blocking, deploys, objects, replicate
+from ostraka.embed import Node, blocking, checkpointer, deploys, objects, replicate
 from ostraka.embed.definition import Definition
 from ostraka.embed.envelopes import Envelope, adapted_calls
 from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
@@ -21,7 +21,7 @@ from tests.embed.banks import EDITS, NOTES, UNSTORABLE, bank, load, source
 
 @pytest.fixture
 def started(tmp_path, monkeypatch):
-    monkeypatch.setattr(deploys, "IDLE_TIME", 3600 * SECOND)
+    monkeypatch.setattr(checkpointer, "IDLE_TIME", 3600 * SECOND)
 
     @asynccontextmanager
     async def start(cls, crashes=False, **options):

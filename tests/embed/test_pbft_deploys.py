@@ -14,7 +14,7 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.database.objects.transfer import ObjectTransfer
-from ostraka.embed import comparison, deploys, objects
+from ostraka.embed import checkpointer, code_change, comparison, deploy_context, objects
 from ostraka.errors import NotSupported, TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.node.flush_policy import FlushPolicy
@@ -68,7 +68,8 @@ def test_a_deploy_is_rolled_back_from_its_halfway_point(crashes, seed):
 
 
 def test_a_change_of_the_code_waits_for_no_timeout(monkeypatch):
-    monkeypatch.setattr(deploys, "STEP_TIMEOUT", 100 * SECOND)
+    for module in (code_change, deploy_context):
+        monkeypatch.setattr(module, "STEP_TIMEOUT", 100 * SECOND)
     service = pbft(1)
     service.roll("constant", 1)
     service.deploy("constant", 2)
@@ -89,7 +90,7 @@ def test_all_members_stop_cleanly_under_load(seed):
 @pytest.fixture
 def long_journal(quick_deploys, monkeypatch):
     monkeypatch.setattr(Service, "checkpoint_bytes", 1 << 20)
-    monkeypatch.setattr(deploys, "IDLE_TIME", 1000 * SECOND)
+    monkeypatch.setattr(checkpointer, "IDLE_TIME", 1000 * SECOND)
 
 
 def refusal(service, node):
@@ -343,16 +344,16 @@ def test_a_class_that_could_not_be_stored_permits_no_replay_after_its_correction
 
 
 def test_new_code_does_not_replay_before_each_running_witness_has_spoken(long_journal, monkeypatch):
-    service, saved_state = pbft(4), deploys.Deploys._saved_state
+    service, saved_state = pbft(4), code_change.CodeChange._saved_state
     service.roll("hidden fee", 1, crashes=True)
     slow_until = service.now + 3 * SECOND
 
     def slow_or_false(it, active):
-        if it._member == 4:
+        if it._context.member == 4:
             return it._trial_replay(active)
         return saved_state(it, active) if service.now > slow_until else None
 
-    monkeypatch.setattr(deploys.Deploys, "_saved_state", slow_or_false)
+    monkeypatch.setattr(code_change.CodeChange, "_saved_state", slow_or_false)
     service.deploy("hidden fee", 4, crashes=True)
     assert service.run_until(lambda: service.executing() == {1, 4}, 9 * SECOND)
     assert set(service.call(1, "all").values()) == {10}

@@ -7,9 +7,11 @@
 - `state`       the stored attributes of an object;
 - `order`       the same order of sets on all members;
 - `objects`     the objects on one member: calls, checkpoints, and errors in methods;
+- `instance`    one of these objects, with its last saved state;
 - `comparison`  the check that all members have the same objects;
 - `calls`       requests with all calls of a turn, which are executed once;
-- `deploys`     new code for the objects, with `fingerprint`, `checkpoints`, `envelopes` and `relay`;
+- `deploys`     new code for the objects, with `code_change`, `checkpointer`, `fingerprint`, `checkpoints`,
+                `envelopes` and `relay`;
 - `remote`      calls from other processes, which `service` answers;
 - `workers`     several processes that share one member.
 """

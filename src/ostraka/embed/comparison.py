@@ -14,7 +14,9 @@ from typing import Final
 from zlib import crc32
 
 from ostraka.database.commands import CompareObjects, ReportObjects
-from ostraka.embed.deploys import IDLE_BYTES, STEP_TIMEOUT, Deploys
+from ostraka.embed.checkpointer import IDLE_BYTES
+from ostraka.embed.deploy_context import STEP_TIMEOUT
+from ostraka.embed.deploys import Deploys
 from ostraka.embed.objects import ReplicatedObjects
 from ostraka.model.ids import SECOND, Duration, Index, Instant
 from ostraka.model.machine import Outcome

@@ -54,6 +54,7 @@ from ostraka.embed.checkpoints import (
 from ostraka.embed.definition import Definition, Failed, Replies, encode, failure_of
 from ostraka.embed.envelopes import Envelope, Unfit, adapted_calls, unpack
 from ostraka.embed.fingerprint import digest_of
+from ostraka.embed.instance import ReplicatedObject as ReplicatedObject
 from ostraka.embed.results import KeptResults, LocalResults, Results
 from ostraka.embed.signals import is_from_signal
 from ostraka.embed.state import Snapshot
@@ -107,61 +108,6 @@ def parts_of(checkpoint: bytes) -> list[bytes]:
 
 def _refusal(reason: str) -> Failed:
     return msgspec.structs.replace(failure_of(TypeError(reason)), type="")
-
-
-class ReplicatedObject:
-    """One replicated object, with its last saved state."""
-
-    def __init__(self, definition: Definition, saved: Snapshot) -> None:
-        self.definition: Final = definition
-        self.value: Any = definition.restore(saved)
-        self.saved = saved
-        self.saved_at = (0, 0)  # The list of calls, and the position in it, that follow the saved state.
-        self.failed: Final[set[tuple[int, int]]] = set()  # The positions of the failed calls since then.
-        self.refused: Final[set[tuple[int, int]]] = set()  # The same for those that needed no rollback.
-        self.repeated = 0  # The number of calls that failures have decoded again since then.
-        self.mistake = ""  # The last reason why the object could not be stored.
-        self.change = ""  # The error message, if storing changes the object or has changed it.
-
-    def stored(self, is_exact: bool) -> tuple[Snapshot, Any] | None:
-        """The encoded state, and an object that was restored from it. None: it can't be stored, which is logged."""
-        try:
-            saved = self.definition.snapshot(self.value, is_exact, None if self.change else self._report_change)
-            return saved, self.definition.restore(saved)
-        except MemoryError:
-            raise
-        except Exception as error:  # noqa: BLE001 - this runs the user's `__getstate__` and `__setstate__`.
-            is_first = not self.mistake
-            self.mistake = str(error if isinstance(error, ConfigurationError) else failure_of(error))
-            if is_first:
-                self._report(self.mistake)
-            return None
-
-    def agrees_with(self, saved: Snapshot) -> bool:
-        """True if this object has the values of a stored state, except for attributes that only one code knows."""
-        try:
-            own = self.definition.encoded_attributes(self.value)
-            stored = self.definition.encoded_attributes(self.definition.restore(saved))
-        except MemoryError:
-            raise
-        except Exception:  # noqa: BLE001 - this runs the user's `upgrade_state`.
-            return True  # This code can't use that state, so only the results of its calls can be compared.
-        common = stored.keys() & {*own, *self.definition.initial_attributes}
-        return all(own.get(name) == stored[name] for name in common)
-
-    def _report_change(self, message: str) -> None:
-        self.change = message
-        self._report(message)
-
-    def _report(self, message: str) -> None:
-        log.error("the replicated object %s needs a correction: %s", self.definition.name, message)
-
-    def continue_with(self, stored: tuple[Snapshot, Any], position: tuple[int, int]) -> None:
-        """Continue with a result of `stored`, as after a restart."""
-        (self.saved, self.value), self.saved_at = stored, position
-        self.failed.clear()
-        self.refused.clear()
-        self.repeated = 0
 
 
 class ReplicatedObjects:

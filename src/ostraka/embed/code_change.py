@@ -1,0 +1,229 @@
+"""A change of the active code: members hand the objects over, and those with the next code adopt them.
+
+The state comes from the active code. The next code replays the journal only if no such state can be expected.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from ostraka.database.commands import AdoptObjects, OfferObjects
+from ostraka.database.objects.choice import CodeVersion
+from ostraka.database.objects.code import ActiveCode
+from ostraka.embed.checkpoints import NO_POSITION, Checkpoint, Stop
+from ostraka.embed.deploy_context import STEP_TIMEOUT, DeployContext
+from ostraka.embed.objects import ReplicatedObjects
+from ostraka.embed.offers import Offer
+from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
+from ostraka.model.ids import Instant
+from ostraka.node.tasks.steps import Waits
+
+log = logging.getLogger("ostraka.server")
+
+
+class CodeChange:
+    """One member's steps while the active code changes."""
+
+    def __init__(self, context: DeployContext, replay: str, announce: Callable[[], None]) -> None:
+        """`replay`: see `Deploys`. `announce` is called after a new objection."""
+        self.failure: OstrakaError | None = None  # The reason why this member can't continue the present change.
+        self.objection = ""
+        self.is_unstorable = False  # True if it objects because the objects can't be stored.
+        self._context: Final = context
+        self._replay: Final = replay
+        self._announce: Final = announce
+        self._offer: Offer | None = None
+        self._replayed: Offer | None = None  # The state that this code gets from the journal of the active one.
+        self._replayed_step = -1
+        self._stuck: tuple[int, Instant] = (-1, 0)  # The last step that lacked a state, and since when.
+
+    def note_step(self, active: ActiveCode) -> None:
+        """Forget the work of earlier steps."""
+        if self._offer is not None and self._offer.command.step != active.step:
+            self._offer = None
+        if self._replayed_step != active.step:
+            self._replayed = None
+
+    def reset(self) -> None:
+        """Forget the objection, since another code is active."""
+        self.objection = ""
+        self.is_unstorable = False
+        self.failure = None
+
+    def clear_failure(self) -> None:
+        """Forget the failure, unless this member has cancelled the change for it."""
+        if not self.objection:
+            self.failure = None
+
+    def advance(self, active: ActiveCode, next_code: CodeVersion) -> Waits[None]:
+        """Take the next step of the present change."""
+        if (offer := self._context.transfer().complete_offer()) is None:
+            yield from self._hand_over(active)
+        elif next_code.matches(self._context.objects.fingerprint):
+            yield from self._adopt(active, offer)
+
+    def _hand_over(self, active: ActiveCode) -> Waits[None]:
+        if self.objection:
+            return
+        if self._offer is None or self._offer.command.position < active.needed_position():
+            self._offer = self._saved_state(active)
+        if self._offer is not None:
+            yield from self._offer.send(self._context.transfer, self._context.proposal)
+        if not self._is_stuck(active):
+            self.clear_failure()
+            return
+        if self._may_replay(active):
+            if self._awaits_others(active):
+                return
+            if (replayed := self._replayed_state(active)) is not None:
+                self._offer = replayed
+                yield from replayed.send(self._context.transfer, self._context.proposal)
+        if self._is_stuck(active):
+            self._lack_state(active)
+
+    def _awaits_others(self, active: ActiveCode) -> bool:
+        """True while other members may still offer the true state. A pause in the round would delay its adoption."""
+        now = self._context.host.clock.now()
+        if self._stuck[0] != active.step:
+            self._stuck = active.step, now
+        return len(self._context.group.meta.members.everyone()) > 1 and now < self._stuck[1] + STEP_TIMEOUT
+
+    def _is_stuck(self, active: ActiveCode) -> bool:
+        """True if this change is still under way, and no confirmed state can be expected."""
+        transfer = self._context.transfer()
+        if self._context.objects.codes.active() != active or self.objection or transfer.complete_offer():
+            return False
+        offers, witnesses = transfer.offers(), self._witnesses(active)
+        if any(transfer.is_confirmed(each) for each in offers if each.member in self._context.reachable()):
+            return False
+        return len(witnesses) <= self._context.liars or witnesses <= {each.member for each in offers}
+
+    def _saved_state(self, active: ActiveCode) -> Offer | None:
+        """A state from the active code that the change can use. All members prefer the same one."""
+        objects, stop = self._context.objects, self._last_stop(active)
+        position = active.position - objects.unsaved_requests
+        is_recent = position >= active.needed_position()
+        if is_recent and objects.checkpoint_code == active.code.name:
+            return self._offer_of(active, position, objects.codes.rows.checkpoint())
+        if objects.executes:
+            return self._exported(active, objects)
+        if stop.position >= active.needed_position() and (stored := objects.stops.checkpoint()):
+            return self._offer_of(active, stop.position, stored)
+        if is_recent and objects.checkpoint_code and not self._awaits_others(active):
+            return self._offer_of(active, position, objects.codes.rows.checkpoint())  # The active code began with it.
+        return None
+
+    def _last_stop(self, active: ActiveCode) -> Stop:
+        stop = self._context.objects.stops.last()
+        return stop if stop.code == active.code.name else Stop(position=NO_POSITION)
+
+    def _offer_of(self, active: ActiveCode, position: int, stored: bytes) -> Offer:
+        return Offer(self._context.member, active.step, position, stored, Checkpoint.decode(stored).outcome())
+
+    def _exported(self, active: ActiveCode, objects: ReplicatedObjects) -> Offer | None:
+        if (stored := objects.exported()) is not None:
+            return self._offer_of(active, active.position, stored)
+        self.is_unstorable = True
+        self._object(f"the objects can't be handed to other code: {objects.mistakes()}")
+        return None
+
+    def _may_replay(self, active: ActiveCode) -> bool:
+        objects = self._context.objects
+        if objects.executes or active.next_code is None or not active.next_code.matches(objects.fingerprint):
+            return False
+        if self._has_permission(active) and not objects.codes.choice().is_run(active.code):
+            return True
+        # A faulty member's offer must not decide while a correct one is still busy with its own.
+        offering = {each.member for each in self._context.transfer().offers()}
+        return self._context.liars > 0 and bool(offering) and self._witnesses(active) <= offering
+
+    def _witnesses(self, active: ActiveCode) -> set[int]:
+        """The voters that run the active code, and that this member can reach."""
+        context = self._context
+        own = {context.member} if context.objects.executes else set()  # It may have failed to decode a call.
+        return own.union(context.host.connected).intersection(active.runs, context.objects.codes.voters())
+
+    def _has_permission(self, active: ActiveCode) -> bool:
+        """Objects that can't be stored have only their journal, which the corrected class must execute."""
+        objects = self._context.objects
+        is_unstorable = active.is_unstorable or objects.is_postponed or self._last_stop(active).is_unstorable
+        return is_unstorable or self._replay == active.code.name
+
+    def _replayed_state(self, active: ActiveCode) -> Offer | None:
+        """The state that this code gets from the journal, if it may replace that of the active code."""
+        is_permitted = self._has_permission(active)
+        if self._replayed_step != active.step:
+            self._replayed_step = active.step
+            self._replayed = self._permitted_replay(active) if is_permitted else self._trial_replay(active)
+        if is_permitted or self._replayed is None:
+            return self._replayed
+        # Too few of PBFT's members vouch for the old code's state. If this code reaches the same, it can vouch, too.
+        outcomes = {each.outcome for each in self._context.transfer().offers()}
+        return self._replayed if outcomes == {self._replayed.command.outcome} else None
+
+    def _trial_replay(self, active: ActiveCode) -> Offer | None:
+        with suppress(Exception):  # This runs the user's `upgrade_state`.
+            if (stored := self._context.objects.replayed().exported()) is not None:
+                return self._offer_of(active, active.position, stored)
+        return None
+
+    def _permitted_replay(self, active: ActiveCode) -> Offer | None:
+        log.warning("calls that the code %s has executed are repeated with this code", active.code.name)
+        is_explicit = self._replay == active.code.name
+        try:
+            replayed = self._context.objects.replayed(accepts_changes=is_explicit)
+        except Exception as error:  # noqa: BLE001 - this runs the user's `upgrade_state`.
+            self._refuse_objects(active, error)
+            return None
+        stop = self._last_stop(active)
+        if not is_explicit and stop.position == active.position and stop.checksum != replayed.checksum:
+            self._refuse_objects(
+                active, ValueError("it gives other results to their calls, so correct only the storing")
+            )
+            return None
+        return self._exported(active, replayed)
+
+    def _lack_state(self, active: ActiveCode) -> None:
+        """Explain the wait to callers. Usually another member is about to offer the state."""
+        name = active.code.name
+        way_out = "start it once on any member, and stop it cleanly"
+        if self._context.liars:
+            way_out = f"run it on {self._context.liars + 1} members until calls work again"
+        transfer = self._context.transfer()
+        newest = [each for each in transfer.offers() if each.position == active.position]
+        if len(newest) > self._context.liars and not any(map(transfer.is_confirmed, newest)):
+            way_out = "its members offer different states, so roll back, and check that its methods are deterministic"
+        self.failure = self._context.objects.failure or ConfigurationError(
+            f"only the earlier code {name} can repeat the last calls of the replicated objects, as after a crash: "
+            f'{way_out}. If the new code gives those calls the same effect, start it with Node(…, replay="{name}") '
+            "instead; no data was lost"
+        )
+
+    def _adopt(self, active: ActiveCode, offer: OfferObjects) -> Waits[None]:
+        transfer = self._context.transfer()
+        if self.objection or transfer.has_voted(self._context.member):
+            return
+        self.failure = None
+        try:
+            self._context.objects.try_loading(b"".join(transfer.parts(offer)))
+        except Exception as error:  # noqa: BLE001 - this runs the user's `upgrade_state`.
+            self._refuse_objects(active, error)
+        else:
+            yield self._context.proposal(AdoptObjects(self._context.member, active.step))
+
+    def _refuse_objects(self, active: ActiveCode, error: Exception) -> None:
+        kind = NewerFormat if isinstance(error, NewerFormat) else ConfigurationError
+        self.failure = kind(
+            f"this code can't load the replicated objects ({type(error).__name__}: {error}). They stay with the "
+            f"code {active.code.name}: start that again, or raise state_version and convert them in upgrade_state"
+        )
+        self._object(str(self.failure))
+
+    def _object(self, reason: str) -> None:
+        """Cancel the change, so that the active code continues."""
+        log.error("%s", reason)
+        self.objection = ascii(reason)
+        self._announce()

@@ -1,4 +1,4 @@
-"""Random restarts with random edits. Once all members run the active code again, no answered call has changed."""
+"""Random restarts with random edits: calls work again, and each answered one keeps its effect."""
 
 import pytest
 
@@ -27,3 +27,19 @@ def test_the_active_code_recovers_from_any_restarts(seed, quick_deploys):
     service.deploy(by_name[service.active(1).code.name], *service.nodes)
     service.check()
     service.compare_rows()
+
+
+@pytest.mark.parametrize("seed", range(24 if IS_SOAK else 1))
+def test_clean_restarts_between_two_codes_never_stop_the_calls(seed, quick_deploys):
+    engine, size = [("raft", 3), ("pbft", 4), ("multipaxos", 5)][seed % 3]
+    service = Service(seed, size, engine=engine, edits=[f"host {each}" for each in range(size)] if seed % 2 else ())
+    dice = service.dice("deploys")
+    service.wait_until_all_execute()
+    service.workload.run(50 * MILLISECOND)
+    if seed % 4 < 2:  # One member stops for ever.
+        service.down = {size}
+        service.deploy("", size, crashes=dice.random() < 0.5)
+        service.wait_for_calls()
+    for _ in range(7):
+        service.roll(dice.choice(["", "constant"]), dice.choice(service.callers))
+    service.check()

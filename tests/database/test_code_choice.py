@@ -4,12 +4,17 @@ A member is written as its edit and its setting, such as `a1`. With `!` it objec
 announced nothing. The code `a*` leaves the setting out.
 """
 
+import sys
+from types import ModuleType
+
 import pytest
 from msgspec.structs import replace
 
 from ostraka.database.commands import AnnounceCode, Fingerprint
 from ostraka.database.objects.choice import CodeChoice, edited_parts, version_of
+from ostraka.embed.definition import Definition
 from ostraka.embed.objects import fingerprint_of
+from tests.embed.banks import load, source
 
 
 def fingerprint(word, methods=""):
@@ -108,3 +113,33 @@ def test_edits_that_come_with_replaced_members_are_no_setting():
         new = AnnounceCode(member, fingerprint(word), 1)
         announced[member] = replace(new, edited=edited_parts(new, announced, 3, 0))
     assert CodeChoice(announced, 3, 0).preferred(code("a"), []) == code("a")
+
+
+@pytest.mark.parametrize(
+    ("use", "own_module", "other_module", "is_setting"),
+    [
+        ("int(RATE)", "RATE = {}", "", False),
+        ("RATES[0]", "RATES = [{}]", "", False),
+        ("rate()", "def rate(): return {}", "", False),
+        ("own_config.rate()", "", "def rate(): return {}", False),
+        ("amount * own_config.RATE", "", "RATE = {}", False),
+        ("len(own_config.NAME)", "", "NAME = 'host {}'", True),
+    ],
+)
+def test_a_deploy_can_bring_a_setting_but_new_logic_is_never_one(
+    use, own_module, other_module, is_setting, tmp_path, monkeypatch
+):
+    def announcement(member, text):
+        return AnnounceCode(member, fingerprint_of([Definition(load(text, tmp_path / "bank.py"))], ""), 1)
+
+    announced = {member: announcement(member, source()) for member in (1, 2, 3)}
+    for member in (1, 2, 3):
+        monkeypatch.setitem(sys.modules, "own_config", config := ModuleType("own_config"))
+        config.__file__ = str(tmp_path / "own_config.py")
+        (tmp_path / "own_config.py").write_text(other_module.format(member))
+        exec(other_module.format(member), vars(config))
+        new = announcement(
+            member, f"{source().replace('amount - FEE', use)}import own_config\n{own_module.format(member)}"
+        )
+        announced[member] = replace(new, edited=edited_parts(new, announced, 3, 0))
+    assert bool(CodeChoice(announced, 3, 0).first().settings) == is_setting

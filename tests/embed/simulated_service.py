@@ -49,7 +49,7 @@ def definition(edit):
     setting = ""
     if edit.startswith("host"):
         host, _, edit = edit.partition(": ")
-        setting = f"    def host(self): return {host!r}"
+        setting = f"    def host(self): return HOST\nHOST = {host!r}"
     return Definition(load((SOURCES.get(edit) or source(edit)) + setting))
 
 

@@ -11,6 +11,7 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.embed import checkpointer, comparison, deploys, objects
+from ostraka.embed.deploy_context import DeployContext
 from ostraka.errors import NotSupported, TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.requests import Request
@@ -316,7 +317,8 @@ def test_three_different_fees_are_not_taken_for_a_setting():
 
 @pytest.mark.parametrize("seed", range(20) if IS_SOAK else [4])
 @pytest.mark.parametrize(("engine", "nodes"), [("raft", 3), ("pbft", 4)])
-def test_clean_stops_deploy_a_changed_effect_while_a_member_is_down(engine, nodes, seed):
+def test_clean_stops_deploy_a_changed_effect_while_a_member_is_down(engine, nodes, seed, monkeypatch):
+    monkeypatch.setattr(DeployContext, "reachable", lambda _: set(range(1, nodes + 1)))  # It is frozen: its links stay.
     service = Service(seed, nodes, engine=engine)
     service.down = {nodes}
     service.crash(nodes)

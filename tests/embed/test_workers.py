@@ -15,7 +15,7 @@ from ostraka.client import AsyncClient, Client
 from ostraka.embed import Node, replicate
 from ostraka.embed.definition import encode
 from ostraka.embed.remote import CALL
-from ostraka.errors import NotSupported, PermissionDenied, Refused, Unauthenticated
+from ostraka.errors import ConfigurationError, NotSupported, PermissionDenied, Refused, Unauthenticated
 from ostraka.server.rpc.calls import Rpc
 from ostraka.translation.refusals import TIMED_OUT
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
@@ -87,6 +87,15 @@ def test_with_pbft_a_method_gets_the_same_arguments_from_each_process(tmp_path):
             assert await worker.write(visit, 7)
 
     asyncio.run(run())
+
+
+def test_a_verifying_client_calls_objects_only_at_one_chosen_member(tmp_path):
+    make_keys(tmp_path, "abcd")
+    keys = {"cluster_keys": tmp_path / CLUSTER_KEYS_FILE, "user_key": tmp_path / "a.key"}
+    endpoints = [f"unix://{tmp_path}/{name}" for name in "ab"]
+    replicate(Mirror, client=AsyncClient(endpoints[:1], **keys))
+    with pytest.raises(ConfigurationError, match="a member that you trust"):
+        replicate(Mirror, client=AsyncClient(endpoints, **keys))
 
 
 class Catalogue:

@@ -30,7 +30,8 @@ from ostraka.node.tasks.steps import Wait, Waits
 
 CHECK_INTERVAL: Final[Duration] = 500 * MILLISECOND
 RETRY_PAUSE: Final[Duration] = 20 * MILLISECOND
-DRAIN_TIME: Final[Duration] = 300 * MILLISECOND  # For the calls that others have sent before they learned of a stop.
+CONFIRM_TIME: Final[Duration] = 200 * MILLISECOND  # After an announced stop, for the others to confirm that they stay.
+DRAIN_TIME: Final[Duration] = 400 * MILLISECOND  # After that, for the calls that are still on their way.
 MAX_STOPPED_RUNS: Final = 64  # While a web server stops, each of its workers may run the member for a moment.
 
 log = logging.getLogger("ostraka.server")
@@ -47,7 +48,7 @@ class Deploys:
         self._run: Final = host.dice.getrandbits(62) + 1
         self._is_on = False
         self._is_leaving = False
-        self._drained_at: Instant = 0
+        self._last_stop: tuple[int, Instant] = (0, 0)  # Its number, and the time at which it was first seen.
         self._is_stopping = False
         self._code: CodeVersion | None = None  # The active code in the last round.
         self._task: Final = Task(host, self._round, every=CHECK_INTERVAL, retry=RETRY_PAUSE)
@@ -98,7 +99,8 @@ class Deploys:
             return "the members are changing to another code"
         if self.is_on and not self.knows_codes():
             return "most members have not announced their code: start them with ostraka.Node"
-        if active is None and self.is_on and self.objects.codes.choice().first() is None:
+        needs_code = active is None or not (self.objects.executes or self._misses_leaver(active))
+        if needs_code and self.is_on and self.objects.codes.choice().first() is None:
             return "too few members run the same code: give them the same classes, or the same Node(…, code=…)"
         if active is not None and self._misses_leaver(active):
             return "a member has stopped, and the others lack a quorum or its code: start it again"
@@ -106,8 +108,8 @@ class Deploys:
             return ""
         if self.liars:
             return (
-                f"no {self.liars + 1} members with the active code {self._code.name} give the same answer: start them, "
-                "or finish the deploy. The result of a read must not depend on its process"
+                f"no {self.liars + 1} members with the active code {self._code.name} have given the same answer in "
+                "time: they are busy or down, or this is a read whose result differs between processes"
             )
         return f"no member with the active code {self._code.name} answers: start one, or finish the deploy"
 
@@ -116,15 +118,22 @@ class Deploys:
         if self._is_leaving or not self.is_announced() or not self.knows_codes():
             return False
         active = self.objects.codes.active()
-        return active is None or not (active.next_code or self._misses_leaver(active))
+        if active is None:
+            return True
+        # The others usually confirm at once that they stay, so calls don't wait for that.
+        return not (active.next_code or (self._misses_leaver(active) and self._age_of_stop(active) >= CONFIRM_TIME))
 
     def _misses_leaver(self, active: ActiveCode) -> bool:
-        """True if calls need a member that stops. One that followed its stop would outdate the state that it leaves."""
-        if not active.has_leaver:
+        """True if calls need a member that stops. A call after its stop would outdate the state that it leaves."""
+        if active.staying is None:
             return False
-        leaving = [member for member, each in self.objects.codes.announcements().items() if each.is_leaving]
-        staying = self._context.reachable().difference(leaving)
-        return not self._is_quorum(staying) or len(staying.intersection(active.runs)) <= self.liars
+        return not self._is_quorum(active.staying) or len(active.runs.keys() & active.staying) <= self.liars
+
+    def _age_of_stop(self, active: ActiveCode) -> Duration:
+        now = self._host.clock.now()
+        if self._last_stop[0] != active.stops:
+            self._last_stop = active.stops, now
+        return now - self._last_stop[1]
 
     def _is_quorum(self, members: Iterable[int]) -> bool:
         voters = self._group.meta.members.voters
@@ -139,11 +148,9 @@ class Deploys:
             return True
         self._is_leaving = True
         self._task.wake()
-        now = self._host.clock.now()
         if self._must_announce(None) or (active.next_code and self.failure is None):
-            self._drained_at = now + DRAIN_TIME
             return False
-        return not self._misses_leaver(active) or now >= self._drained_at
+        return not self._misses_leaver(active) or self._age_of_stop(active) >= CONFIRM_TIME + DRAIN_TIME
 
     def save_at_stop(self) -> None:
         """Leave the objects for the next code. From now on, the member shows no results."""
@@ -159,6 +166,8 @@ class Deploys:
                 # After a crash, other code could not write this checkpoint again. With PBFT it need not, but it would
                 # execute the calls from before the first active code.
                 self._host.flusher.flush_soon()
+            if isinstance(notice, AnnounceCode) and (active := self.objects.codes.active()) is not None:
+                self._age_of_stop(active)  # Its time runs from now on.
             if isinstance(notice, AnnounceCode | SaveObjects | OfferObjects | SendObjects | AdoptObjects):
                 self._task.wake()
 

@@ -35,6 +35,8 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
+from ostraka.database.commands import LOGIC
+
 _TIMES: Final = (datetime.date, datetime.time, datetime.timedelta, datetime.timezone, ZoneInfo)
 _WITH_EXACT_TEXT: Final = (type(None), str, bytes, Number, range, slice, UUID, msgspec.Meta, *_TIMES)
 _WRAPPED: Final[dict[type, tuple[str, ...]]] = {
@@ -93,6 +95,7 @@ class Walk:
         self._module: Final = module
         self._package: Final = module.partition(".")[0]
         self.texts: Final[dict[tuple[str, str], list[str]]] = defaultdict(list)  # By the module and name of a part.
+        self.logic: Final[set[tuple[str, str]]] = set()  # The parts that get the mark `LOGIC`.
         # These two keep the owners and values, so that no id is used twice.
         self._added: Final[dict[tuple[str, str, int], Part]] = {}
         self._digests: Final[dict[int, tuple[str, Any]]] = {}
@@ -110,12 +113,16 @@ class Walk:
     def parts(self, unnamed: Collection[str] = ()) -> dict[str, str]:
         """The digest of each part. `unnamed`: modules whose names may differ between members."""
         texts: dict[str, list[object]] = defaultdict(list)
+        marks = {}
         for (module, name), each in self.texts.items():
-            texts[self._full_name("" if module in unnamed else module, name)] += each
+            full_name = self._full_name("" if module in unnamed else module, name)
+            texts[full_name] += each
+            if (module, name) in self.logic:
+                marks[full_name] = LOGIC
         # After `A = B = []`, calls have other effects than with two lists. That belongs to neither of the two parts.
         if shared := sorted(sorted(each) for each in self._places.values() if len(each) > 1):
             texts["shared objects"] += shared
-        return {name: digest_of(texts[name]) for name in sorted(texts)}
+        return {name: marks.get(name, "") + digest_of(texts[name]) for name in sorted(texts)}
 
     def _full_name(self, module: str, name: str) -> str:
         if module not in ("", self._module, "__main__", "__mp_main__"):
@@ -141,6 +148,8 @@ class Walk:
             elif issubclass(type(value), _WITH_EXACT_TEXT) and not isinstance(value, Enum):
                 texts.append(repr(value))
             else:
+                if type(value) is CodeType:
+                    self.logic.add((part.module, part.name))
                 if _has_identity(value):
                     self._places[id(value)].append((part.name, next(positions)))
                 if id(value) in self._digests:

@@ -157,6 +157,11 @@ def replicate(cls: type[T], *, name: str = "", level: str = "linearizable", clie
     if client is not None:
         if not isinstance(client, AsyncClient):
             raise ConfigurationError("ostraka.replicate needs an AsyncClient: use ostraka.blocking.replicate instead")
+        if client._calls.has_session and len(client.endpoints) > 1:
+            raise ConfigurationError(
+                "cluster_keys can't verify the results of objects: give this client a user_key, and only the endpoint "
+                "of a member that you trust"
+            )
         replicated._attach(RemoteQueue(client._calls))
     return replicated
 

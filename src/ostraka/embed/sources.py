@@ -40,6 +40,7 @@ class _Sources:
     """Follows names through the modules of a program."""
 
     def __init__(self, module: str) -> None:
+        self._module: Final = module
         self._loaded: Final = Walk(module)
         self._writers: Final[dict[str, dict[str, list[ast.stmt]]]] = {}  # By module and global.
         self._outlines: Final[dict[ast.stmt, str]] = {}  # The digests of the statements that are hashed.
@@ -132,6 +133,8 @@ class _Sources:
             text = type(node).__name__ + self._outline([each for _, each in ast.iter_fields(node)], module, inner)
         if name := _part_name(node):
             self._loaded.texts[module, scope + name].append(text)
+            if module == self._module or isinstance(node, _FUNCTIONS):
+                self._loaded.logic.add((module, scope + name))
         return name or text
 
     def _references(self, statement: ast.stmt, module: str) -> Iterator[_Reference]:
@@ -144,6 +147,7 @@ class _Sources:
             part = attribute(Part(module, owner, namespace.get(owner)), attributes)
             if issubclass(type(part.value), Number):
                 self._loaded.add(part)
+                self._loaded.logic.add((part.module, part.name))
         imports = [each for each in ast.walk(statement) if isinstance(each, ast.Import | ast.ImportFrom)]
         for path in _read(statement, namespace):
             yield module, *path

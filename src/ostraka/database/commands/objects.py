@@ -9,6 +9,7 @@ import msgspec
 from ostraka.database.commands.base import Command, Reply, Unsigned
 
 PROGRAM: Final = "\0program"  # Stands for the user in the calls of a member's own program.
+LOGIC: Final = "!"  # Begins the hash of a part of a `Fingerprint` that is no configuration, such as a function.
 
 
 class Calls(Command, frozen=True, tag=60):

@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from ostraka.database.commands import AnnounceCode, Fingerprint, encode
+from ostraka.database.commands import LOGIC, AnnounceCode, Fingerprint, encode
 
 
 class CodeVersion(msgspec.Struct, frozen=True, array_like=True):
@@ -52,6 +52,10 @@ def edited_parts(new: AnnounceCode, announced: Mapping[int, AnnounceCode], membe
     else:
         shared = [item for item in earlier.fingerprint.parts.items() if owners[item] > liars]
     edited = {part for part, value in shared if own.get(part) != value}.union(earlier.edited if earlier else ())
+    for part in own.keys() - earlier.fingerprint.parts.keys() if earlier else ():
+        # A deploy may begin to use a member's name. But new logic with three values was corrected twice on its way.
+        if own[part].startswith(LOGIC) and len([each for each in others if part not in each]) > liars:
+            edited.add(part)
     # This member may get a removed part back with another value, so a part is forgotten only when no member has it.
     return tuple(sorted(edited & set(own).union(*others)))
 

@@ -48,7 +48,9 @@ class ActiveCode(msgspec.Struct, array_like=True):
     is_unstorable: bool = False  # True if they have agreed that there is none.
     step: int = 0  # It rises whenever a change or a checkpoint begins or ends, so that late commands are ignored.
     former: list[int] = []  # The members that have run this code, and have announced another one since.
-    has_leaver: bool = False  # True if a member has announced a clean stop, and has not returned.
+    stops: int = 0  # The number of announced stops.
+    # While a stopped member is away: those that have announced their code since the last stop, and so are not frozen.
+    staying: list[int] | None = None
 
     def needed_position(self) -> int:
         """The least position of an offer. Later calls were executed nowhere, so nobody has got their results."""
@@ -112,6 +114,8 @@ class Codes:
         """False if repeating this announcement would change something."""
         if active.code.matches(own.fingerprint) and active.runs.get(own.member) != own.run:
             return False
+        if active.staying is not None and own.member not in active.staying and not own.is_leaving:
+            return False
         return self.choice().preferred(active.code, active.former) == (active.next_code or active.code)
 
     def counted(self) -> dict[int, AnnounceCode]:
@@ -139,14 +143,16 @@ class Codes:
         for member in self.announcements():
             if member not in members:
                 self._tracked.delete(_key_of(member))
+        earlier = self.announcement(command.member)
         edited = edited_parts(command, self.counted(), len({command.member, *self.voters()}), self.liars())
         self._tracked.put(_key_of(command.member), encode(msgspec.structs.replace(command, edited=edited)))
         active = self.active()
         if active is None:
             return False
         self._note_run(active, command)
-        self.transfer(active).withdraw(command.member)  # After a crash, it may not have that state any more.
-        active.has_leaver = any(each.is_leaving for each in self.counted().values())
+        self._note_stops(active, command)
+        if earlier is None or earlier.run != command.run:  # After a crash, it may lack the state that it has offered.
+            self.transfer(active).withdraw(command.member)
         if command.is_unstorable and self._must_share_journal(active):
             self._activate_next(active)
             return True
@@ -163,6 +169,15 @@ class Codes:
             active.runs[command.member] = command.run
         elif earlier_run is not None and command.member not in active.former:
             active.former.append(command.member)
+
+    def _note_stops(self, active: ActiveCode, command: AnnounceCode) -> None:
+        if not any(each.is_leaving for each in self.counted().values()):
+            active.staying = None
+        elif command.is_leaving:
+            active.stops += 1
+            active.staying = []
+        else:
+            active.staying = sorted({command.member, *(active.staying or ())})
 
     def _must_share_journal(self, active: ActiveCode) -> bool:
         """True if the next code must execute the journal, which is all that objects have if they can't be stored.

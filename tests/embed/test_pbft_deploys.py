@@ -379,3 +379,14 @@ def test_callers_learn_it_if_witnesses_contradict_each_other():
     diverge(service, *service.nodes)
     service.deploy("constant", 1, 2, crashes=True)
     assert "different states" in refusal(service, 3)
+
+
+def test_the_last_member_with_the_active_code_does_not_outdate_the_others_states():
+    service = pbft(4)
+    service.roll("fee 1", 1)
+    service.roll("fee 2", 2)
+    service.deploy("fee 3", 3)
+    assert "too few members run the same code" in refusal(service, 4)
+    service.deploy("fee 3", 2)
+    assert service.credit() == 97
+    service.check()

@@ -99,7 +99,7 @@ class Deploys:
             return "the members are changing to another code"
         if self.is_on and not self.knows_codes():
             return "most members have not announced their code: start them with ostraka.Node"
-        needs_code = active is None or not (self.objects.executes or self._misses_leaver(active))
+        needs_code = active is None or len(active.runs) <= self.liars
         if needs_code and self.is_on and self.objects.codes.choice().first() is None:
             return "too few members run the same code: give them the same classes, or the same Node(…, code=…)"
         if active is not None and self._misses_leaver(active):
@@ -120,8 +120,14 @@ class Deploys:
         active = self.objects.codes.active()
         if active is None:
             return True
+        if self._lacks_witnesses(active):
+            return False
         # The others usually confirm at once that they stay, so calls don't wait for that.
         return not (active.next_code or (self._misses_leaver(active) and self._age_of_stop(active) >= CONFIRM_TIME))
+
+    def _lacks_witnesses(self, active: ActiveCode) -> bool:
+        """True if too few of PBFT's members would have the state after a call to confirm it for the next code."""
+        return 0 < len(active.runs) <= self.liars
 
     def _misses_leaver(self, active: ActiveCode) -> bool:
         """True if calls need a member that stops. A call after its stop would outdate the state that it leaves."""

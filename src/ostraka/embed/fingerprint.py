@@ -99,7 +99,7 @@ class Walk:
         # These two keep the owners and values, so that no id is used twice.
         self._added: Final[dict[tuple[str, str, int], Part]] = {}
         self._digests: Final[dict[int, tuple[str, Any]]] = {}
-        self._places: Final[dict[int, list[tuple[str, int]]]] = defaultdict(list)  # Where each object occurs, by id.
+        self._places: Final[dict[int, list[tuple[str, int]]]] = defaultdict(list)  # The places of each object, by id.
 
     def add(self, *parts: Part) -> None:
         """Hash these parts, and all that they use."""

@@ -44,7 +44,7 @@ class _Sources:
         self._loaded: Final = Walk(module)
         self._writers: Final[dict[str, dict[str, list[ast.stmt]]]] = {}  # By module and global.
         self._outlines: Final[dict[ast.stmt, str]] = {}  # The digests of the statements that are hashed.
-        self._globals: Final[set[tuple[str, str]]] = set()  # Those that are hashed, with their modules.
+        self._globals: Final[set[tuple[str, str]]] = set()  # The hashed globals, with their modules.
         # Modules that every member imports under this name. Others may be the script, or chosen at the start.
         self._named: Final[set[str]] = set()
 

@@ -146,7 +146,11 @@ class Computer:
         connection = http.client.HTTPConnection(self.address, timeout=30)
         try:
             connection.request("POST", f"/{method}", json.dumps(arguments), {"Content-Type": "application/json"})
-            return json.load(connection.getresponse())
+            response = connection.getresponse()
+            body = response.read()
+            if response.status == 200 and not body:  # Django sends no length, and a reload can end it before the body.
+                raise http.client.IncompleteRead(body)
+            return json.loads(body)
         except ConnectionRefusedError:
             return ["refused", "down"]
         except (OSError, http.client.HTTPException):

@@ -474,3 +474,10 @@ async def test_closing_a_queue_ends_its_waiting_takes(endpoint):
         for error in await asyncio.gather(*waiting, return_exceptions=True):
             assert isinstance(error, Lost) and "closed" in str(error)
         assert not await keys(client, "__jobs/")
+
+
+async def test_closing_also_ends_a_task_that_starts_during_it(endpoint):
+    async with AsyncClient([endpoint]) as client:
+        start, late = client._calls.in_background, []
+        start(asyncio.Event().wait()).add_done_callback(lambda _: late.append(start(asyncio.Event().wait())))
+    assert late[0].cancelled()

@@ -386,11 +386,15 @@ class Calls:
         """Cancel background tasks, and close all connections."""
         forks.reset_if_forked()
         self._races.is_stopped = True
+        await self._end_tasks()
+        await self.endpoints.close()
+        await self._end_tasks()  # Open calls could start further ones until now.
+
+    async def _end_tasks(self) -> None:
         for task in self._background:
             task.cancel()
         if self._background:
             await asyncio.wait(self._background)
-        await self.endpoints.close()
 
 
 def attempt_timeout(left: float, may_repeat: bool) -> float:

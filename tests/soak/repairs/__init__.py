@@ -1,0 +1,1 @@
+"""Routine repairs and drills, with real processes from `ostraka init`, under load."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ostraka.embed import checkpointer, code_change, deploy_context, deploys
+from ostraka.embed.deploying import checkpointer, code_change, deploy_context, deploys
 from ostraka.model.ids import MILLISECOND
 
 

@@ -9,9 +9,9 @@ from ostraka.database.commands import (
     ReadApplication,
     encode,
 )
-from ostraka.embed import objects
-from ostraka.embed.calls import CallQueue
-from ostraka.embed.definition import Definition
+from ostraka.embed.calling.calls import CallQueue
+from ostraka.embed.classes.definition import Definition
+from ostraka.embed.replica import objects
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.requests import Request

@@ -11,9 +11,9 @@ import pytest
 from ostraka.database.commands import SessionBegun, encode
 from ostraka.database.error_messages import EMPTY_KEY, SESSION_UNKNOWN
 from ostraka.database.features import Feature
-from ostraka.embed import calls
-from ostraka.embed.definition import Definition
-from ostraka.embed.objects import ReplicatedObjects
+from ostraka.embed.calling import calls
+from ostraka.embed.classes.definition import Definition
+from ostraka.embed.replica.objects import ReplicatedObjects
 from ostraka.errors import OutcomeUnknown, Refused
 from tests.embed.machines import Counter
 from tests.server.scripted import World

@@ -10,8 +10,9 @@ from ostraka.database.commands import (
     CompareStates,
     encode,
 )
-from ostraka.embed import checkpointer, comparison, deploys, objects
-from ostraka.embed.deploy_context import DeployContext
+from ostraka.embed.deploying import checkpointer, comparison, deploys
+from ostraka.embed.deploying.deploy_context import DeployContext
+from ostraka.embed.replica import objects
 from ostraka.errors import NotSupported, TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.requests import Request

@@ -15,7 +15,7 @@ import pytest
 
 from ostraka.database.commands import ReadApplication
 from ostraka.embed import Node, read, replicate
-from ostraka.embed.objects import ReplicatedObjects
+from ostraka.embed.replica.objects import ReplicatedObjects
 from ostraka.errors import ConfigurationError, NotExecuted, OutcomeUnknown, Refused
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.embed.addresses import free_addresses
@@ -217,7 +217,7 @@ def test_calls_are_refused_when_the_journal_is_full_until_the_class_is_mended(tm
             for _ in range(12):
                 await careless.keep(False, "x" * 100_000)
 
-    monkeypatch.setattr("ostraka.embed.objects.MAX_UNSTORED_BYTES", 500_000, raising=False)
+    monkeypatch.setattr("ostraka.embed.replica.objects.MAX_UNSTORED_BYTES", 500_000, raising=False)
     for _ in range(2):
         with pytest.raises(Refused, match=r"Careless.things can't be stored.*nothing was done"):
             asyncio.run(run(Careless))

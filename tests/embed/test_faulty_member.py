@@ -11,10 +11,11 @@ from ostraka.database.call_journal import ENVELOPE, SAVE
 from ostraka.database.commands import CallObjects, Fingerprint, ReadApplication, encode
 from ostraka.database.objects.code import Codes
 from ostraka.database.objects.transfer import hash_of
-from ostraka.embed import checkpointer, objects, results
-from ostraka.embed.definition import Replies
-from ostraka.embed.envelopes import Envelope
-from ostraka.embed.relay import Relay
+from ostraka.embed.calling.relay import Relay
+from ostraka.embed.classes.definition import Replies
+from ostraka.embed.deploying import checkpointer
+from ostraka.embed.replica import objects, results
+from ostraka.embed.replica.envelopes import Envelope
 from ostraka.errors import OutcomeUnknown
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.requests import Request

@@ -8,9 +8,9 @@ from types import ModuleType
 
 import pytest
 
-from ostraka.embed.definition import Definition
-from ostraka.embed.fingerprint import Walk, digest_of, loaded_parts
-from ostraka.embed.sources import source_parts
+from ostraka.embed.classes.definition import Definition
+from ostraka.embed.classes.fingerprint import Walk, digest_of, loaded_parts
+from ostraka.embed.classes.sources import source_parts
 from tests.embed.banks import EDITS, HIDDEN_FEE, load, source
 
 IMPORTS = "import dataclasses, decimal, enum, functools, logging, msgspec, re, threading, types, typing\n"
@@ -220,7 +220,7 @@ def differing(one, other):
 def test_a_value_of_one_member_is_one_part_and_the_others_show_each_edit(tail, use, names, run, monkeypatch):
     def start(text, own):
         monkeypatch.setenv("NUMBER", own)
-        monkeypatch.setattr("ostraka.embed.fingerprint._installed_version", {"rates": own, "web": "1"}.get)
+        monkeypatch.setattr("ostraka.embed.classes.fingerprint._installed_version", {"rates": own, "web": "1"}.get)
         run(f"NAME = 'secret{own}'\nOTHER = 1", "config")
         run(f"class settings: NODE = {own}; OTHER = 1", "web", is_library=True)
         run("def timed(f): return lambda self, name, amount: f(self, name, amount)", "rates", is_library=True)

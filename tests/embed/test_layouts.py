@@ -4,10 +4,10 @@ from enum import Enum
 
 import pytest
 
-from ostraka.embed.checkpoints import Checkpoint, Header
-from ostraka.embed.definition import Definition
-from ostraka.embed.fields import LostFields
-from ostraka.embed.layouts import Layout
+from ostraka.embed.classes.definition import Definition
+from ostraka.embed.replica.checkpoints import Checkpoint, Header
+from ostraka.embed.state.fields import LostFields
+from ostraka.embed.state.layouts import Layout
 from ostraka.errors import ConfigurationError
 from tests.embed.banks import load
 

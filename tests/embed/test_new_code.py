@@ -9,9 +9,11 @@ from contextlib import asynccontextmanager, nullcontext
 import pytest
 
 from ostraka.database.commands import VERSION_14
-from ostraka.embed import Node, blocking, checkpointer, deploys, objects, replicate
-from ostraka.embed.definition import Definition
-from ostraka.embed.envelopes import Envelope, adapted_calls
+from ostraka.embed import Node, blocking, replicate
+from ostraka.embed.classes.definition import Definition
+from ostraka.embed.deploying import checkpointer, deploys
+from ostraka.embed.replica import objects
+from ostraka.embed.replica.envelopes import Envelope, adapted_calls
 from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
 from ostraka.model.ids import SECOND
 from ostraka.server.assembly import platform

@@ -12,7 +12,8 @@ import pytest
 import uvloop
 
 from ostraka.consensus.engines import ENGINES
-from ostraka.embed import Node, calls, read, replicate
+from ostraka.embed import Node, read, replicate
+from ostraka.embed.calling import calls
 from ostraka.errors import (
     ConfigurationError,
     DirectoryInUse,

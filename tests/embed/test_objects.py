@@ -8,10 +8,10 @@ import pytest
 
 from ostraka.database.commands import COMMAND_VERSION
 from ostraka.database.digest import TrackedTable
-from ostraka.embed import objects as objects_module
 from ostraka.embed import unchanged
-from ostraka.embed.definition import Definition, encode
-from ostraka.embed.objects import ReplicatedObjects, decode_replies
+from ostraka.embed.classes.definition import Definition, encode
+from ostraka.embed.replica import objects as objects_module
+from ostraka.embed.replica.objects import ReplicatedObjects, decode_replies
 from ostraka.errors import ConfigurationError, NewerFormat
 from tests.database.dict_table import DictTable
 from tests.embed.machines import Counter, Groups, Notes

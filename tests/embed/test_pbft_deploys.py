@@ -14,7 +14,8 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.database.objects.transfer import ObjectTransfer
-from ostraka.embed import checkpointer, code_change, comparison, deploy_context, objects
+from ostraka.embed.deploying import checkpointer, code_change, comparison, deploy_context
+from ostraka.embed.replica import objects
 from ostraka.errors import NotSupported, TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.node.flush_policy import FlushPolicy

@@ -8,8 +8,9 @@ from dataclasses import dataclass
 import pytest
 
 from ostraka.consensus.engines import ENGINES
-from ostraka.embed import calls, read
-from ostraka.embed.calls import CallQueue
+from ostraka.embed import read
+from ostraka.embed.calling import calls
+from ostraka.embed.calling.calls import CallQueue
 from ostraka.model.ids import SECOND
 from ostraka.simulation.cluster.world import SeedFailed, World
 from ostraka.simulation.faults.faults import Crashes, Partitions

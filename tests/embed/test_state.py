@@ -22,9 +22,9 @@ import pytest
 
 from ostraka.database.commands import COMMAND_VERSION
 from ostraka.database.digest import TrackedTable
-from ostraka.embed import objects
-from ostraka.embed.definition import Definition, encode
-from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
+from ostraka.embed.classes.definition import Definition, encode
+from ostraka.embed.replica import objects
+from ostraka.embed.replica.objects import EXACT, ReplicatedObjects, decode_replies
 from ostraka.errors import ConfigurationError
 from ostraka.model.tagged import decode_tagged
 from tests.database.dict_table import DictTable
@@ -235,8 +235,8 @@ PROGRAM = """
 import pickle, sys
 from dataclasses import dataclass
 from ostraka.database.digest import TrackedTable
-from ostraka.embed.definition import Definition, encode
-from ostraka.embed.objects import ReplicatedObjects
+from ostraka.embed.classes.definition import Definition, encode
+from ostraka.embed.replica.objects import ReplicatedObjects
 from tests.database.dict_table import DictTable
 
 @dataclass

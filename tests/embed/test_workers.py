@@ -13,8 +13,8 @@ import ostraka
 from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client
 from ostraka.embed import Node, replicate
-from ostraka.embed.definition import encode
-from ostraka.embed.remote import CALL
+from ostraka.embed.calling.remote import CALL
+from ostraka.embed.classes.definition import encode
 from ostraka.errors import ConfigurationError, NotSupported, PermissionDenied, Refused, Unauthenticated
 from ostraka.server.rpc.calls import Rpc
 from ostraka.translation.refusals import TIMED_OUT

@@ -28,7 +28,7 @@ def own_buckets(table: TableView, users: AuthState) -> Iterator[tuple[bytes, Ite
 
 def _object_rows(table: TableView) -> Iterator[Row]:
     yield from table.scan(*OBJECT_ROWS)
-    for key, row in table.scan(b"w\0", b"x"):  # With PBFT, the rows are here: see `embed.objects`.
+    for key, row in table.scan(b"w\0", b"x"):  # With PBFT, the rows are here: see `embed.replica.objects`.
         yield b"\0" + key, row
 
 

@@ -1,6 +1,6 @@
 """The journal of calls to the replicated objects of an embedding program.
 
-`embed.objects` writes the same rows, and executes the journal when it starts.
+`embed.replica.objects` writes the same rows, and executes the journal when it starts.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ the same forms.
 EXACT: Final = b"\xc1"
 """The prefix of lists of calls with `Feature.EXACT_OBJECTS`, so that each call is repeated by its own rules."""
 ENVELOPE: Final = EXACT + EXACT
-"""The prefix of calls with their origin: see `embed.envelopes`."""
+"""The prefix of calls with their origin: see `embed.replica.envelopes`."""
 SAVE: Final = EXACT + b"save"
 """Stands in the journal, in place of calls, where members have written a checkpoint before it was due."""
 

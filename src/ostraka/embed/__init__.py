@@ -3,17 +3,13 @@
 - `node`        the member, and the objects as the program sees them;
 - `blocking`    the same for threads;
 - `marks`       the decorators `read` and `write`, and `Replicable`, which give types to calls;
-- `definition`  the methods of a replicated class, with their results and exceptions;
-- `state`       the stored attributes of an object;
-- `order`       the same order of sets on all members;
-- `objects`     the objects on one member: calls, checkpoints, and errors in methods;
-- `instance`    one of these objects, with its last saved state;
-- `comparison`  the check that all members have the same objects;
-- `calls`       requests with all calls of a turn, which are executed once;
-- `deploys`     new code for the objects, with `code_change`, `checkpointer`, `fingerprint`, `checkpoints`,
-                `envelopes` and `relay`;
-- `remote`      calls from other processes, which `service` answers;
-- `workers`     several processes that share one member.
+- `workers`     several processes that share one member;
+- `classes/`    the methods of a replicated class, and the fingerprint of its code;
+- `state/`      the stored attributes of an object;
+- `calling/`    the way of a call to the log, and of its result back;
+- `replica/`    the objects on one member: execution, journal and checkpoints;
+- `deploying/`  new code for the objects;
+- `upgrading/`  rules that apply only during an unfinished upgrade of Ostraka.
 """
 
 from ostraka.embed.marks import Replicable, read, unchanged, write

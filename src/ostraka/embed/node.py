@@ -27,14 +27,14 @@ from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.levels import Level
 from ostraka.database.commands import UpdateMember, encode
 from ostraka.database.digest import TrackedTable
-from ostraka.embed.calls import Call, CallQueue, Queue
-from ostraka.embed.definition import Definition, Method
-from ostraka.embed.fingerprint import digest_of
+from ostraka.embed.calling.calls import Call, CallQueue, Queue
+from ostraka.embed.calling.remote import RemoteQueue
+from ostraka.embed.calling.service import ObjectService
+from ostraka.embed.classes.definition import Definition, Method
+from ostraka.embed.classes.fingerprint import digest_of
 from ostraka.embed.marks import Replicable
-from ostraka.embed.objects import ReplicatedObjects, code_of
-from ostraka.embed.remote import RemoteQueue
-from ostraka.embed.service import ObjectService
-from ostraka.embed.witness import Witness
+from ostraka.embed.replica.objects import ReplicatedObjects, code_of
+from ostraka.embed.replica.witness import Witness
 from ostraka.embed.workers import Worker
 from ostraka.errors import ConfigurationError, NotExecuted
 from ostraka.model.consistency import Consistency, ReadLevel, SessionToken

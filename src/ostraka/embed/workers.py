@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import Final
 
 from ostraka.client import AsyncClient
-from ostraka.embed.calls import Call, CallQueue, Queue
-from ostraka.embed.remote import RemoteQueue
+from ostraka.embed.calling.calls import Call, CallQueue, Queue
+from ostraka.embed.calling.remote import RemoteQueue
 from ostraka.errors import ConfigurationError, NotExecuted, OstrakaError, Refused
 from ostraka.model.consistency import ReadLevel, SessionToken
 

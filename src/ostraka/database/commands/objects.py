@@ -64,7 +64,7 @@ class AnnounceMethods(Command, frozen=True, tag=69):
 
 
 class CompareObjects(Command, frozen=True, tag=71):
-    """Let the members report the checksums of their objects after this entry: see `embed.comparison`."""
+    """Let the members report the checksums of their objects after this entry: see `embed.deploying.comparison`."""
 
     member: Unsigned
 

@@ -10,7 +10,7 @@ their code at each start. Once `choice` prefers another one, the code changes in
 PBFT certifies these rows, so they must also be the same on members that can't write a checkpoint. There, each
 checkpoint is therefore sent through the log, while calls continue.
 
-No rule here depends on the member's own code. `embed.deploys` proposes the commands.
+No rule here depends on the member's own code. `embed.deploying.deploys` proposes the commands.
 
 Design:   docs/decisions/0073-only-its-own-code-executes-a-call.md, 0080-pbft-confirms-the-objects.md.
 Evidence: tests/embed/test_deploys.py, tests/embed/test_pbft_deploys.py, tests/embed/test_faulty_member.py.

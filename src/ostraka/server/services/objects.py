@@ -1,4 +1,4 @@
-"""Ostraka's Objects service. The program that embeds the member answers it: see `embed.service`."""
+"""Ostraka's Objects service. The program that embeds the member answers it: see `embed.calling.service`."""
 
 from __future__ import annotations
 

@@ -11,8 +11,8 @@ from typing import Final
 
 from msgspec import Raw
 
-from ostraka.embed.definition import Definition, Method, encode
-from ostraka.embed.objects import EXACT, ReplicatedObjects
+from ostraka.embed.classes.definition import Definition, Method, encode
+from ostraka.embed.replica.objects import EXACT, ReplicatedObjects
 from ostraka.simulation.judges import hash_orders
 from ostraka.simulation.judges.hash_orders import Checksums, checksums, differences, effects, new_replica
 

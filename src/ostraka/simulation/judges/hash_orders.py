@@ -17,8 +17,8 @@ from typing import Final
 from zlib import crc32
 
 from ostraka.database.digest import TrackedTable
-from ostraka.embed.definition import Definition
-from ostraka.embed.objects import ReplicatedObjects
+from ostraka.embed.classes.definition import Definition
+from ostraka.embed.replica.objects import ReplicatedObjects
 from ostraka.storage.table.memory_store import MemoryStore
 
 HASH_SEEDS: Final = (1, 2)

@@ -22,11 +22,11 @@ from msgspec import Raw, inspect, msgpack
 
 from ostraka.database import commands
 from ostraka.database.features import Feature
-from ostraka.embed.calls import Call, CallQueue
-from ostraka.embed.definition import Definition, encode, error_of
-from ostraka.embed.envelopes import unpack
-from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
-from ostraka.embed.results import LocalResults
+from ostraka.embed.calling.calls import Call, CallQueue
+from ostraka.embed.classes.definition import Definition, encode, error_of
+from ostraka.embed.replica.envelopes import unpack
+from ostraka.embed.replica.objects import EXACT, ReplicatedObjects, decode_replies
+from ostraka.embed.replica.results import LocalResults
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.differences import differences
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, NodeId, roll
@@ -43,7 +43,7 @@ CHECKPOINT_BYTES: Final = 300  # So small that each run has many checkpoints.
 
 
 class SimulatedCall:
-    """A call of a program. Implements `embed.calls.Promise`."""
+    """A call of a program. Implements `embed.calling.calls.Promise`."""
 
     def __init__(self, text: str, node: NodeId, known: int, answered: Callable[[SimulatedCall], None]) -> None:
         self.text: Final = text

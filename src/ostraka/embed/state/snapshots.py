@@ -14,9 +14,10 @@ from typing import Any, Final, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from ostraka.embed.fields import keep_foreign_fields, restore_own_fields
-from ostraka.embed.layouts import Layout, declared_parts
-from ostraka.embed.order import declares_set, in_order
+from ostraka.embed.state import ForeignAttribute
+from ostraka.embed.state.fields import keep_foreign_fields, restore_own_fields
+from ostraka.embed.state.layouts import Layout, declared_parts
+from ostraka.embed.state.order import declares_set, in_order
 from ostraka.errors import ConfigurationError, NewerFormat
 from ostraka.model.shapes import SCALARS, Shape
 from ostraka.model.tagged import decode_tagged, encode_tagged, split_tagged
@@ -33,12 +34,6 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     version: int
     state: msgspec.Raw
-
-
-class ForeignAttribute(msgspec.Struct, frozen=True):
-    """The value of another code's attribute, whose classes this code lacks. It waits for that code's return."""
-
-    tagged: bytes
 
 
 class StateFormat:

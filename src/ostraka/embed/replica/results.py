@@ -18,8 +18,8 @@ from typing import Any, Final
 import msgspec
 
 from ostraka.database.sessions import MAX_REPLIES
-from ostraka.embed.definition import Method, fits_future, is_declared
-from ostraka.embed.signals import is_from_signal
+from ostraka.embed.classes.definition import Method, fits_future, is_declared
+from ostraka.embed.replica.signals import is_from_signal
 from ostraka.model.differences import differences, is_plainly_same, with_part
 from ostraka.model.tagged import encode_tagged
 

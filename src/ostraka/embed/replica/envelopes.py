@@ -14,9 +14,9 @@ import msgspec
 
 from ostraka.database.call_journal import ENVELOPE, EXACT
 from ostraka.database.objects.transfer import hash_of
-from ostraka.embed.definition import CORRECTED, MAX_ARGUMENT_DEPTH, Method, Parameters, encode
-from ostraka.embed.fields import keep_foreign_fields
-from ostraka.embed.signals import is_from_signal
+from ostraka.embed.classes.definition import CORRECTED, MAX_ARGUMENT_DEPTH, Method, Parameters, encode
+from ostraka.embed.replica.signals import is_from_signal
+from ostraka.embed.state.fields import keep_foreign_fields
 from ostraka.model.differences import corrected
 from ostraka.model.shapes import Shape
 

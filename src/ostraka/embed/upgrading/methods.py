@@ -7,8 +7,8 @@ from typing import Final
 from ostraka.database.commands import AnnounceMethods
 from ostraka.database.objects import methods
 from ostraka.database.objects.code import member_ids
-from ostraka.embed.deploy_context import STEP_TIMEOUT
-from ostraka.embed.deploys import CHECK_INTERVAL, RETRY_PAUSE, Deploys
+from ostraka.embed.deploying.deploy_context import STEP_TIMEOUT
+from ostraka.embed.deploying.deploys import CHECK_INTERVAL, RETRY_PAUSE, Deploys
 from ostraka.model.ids import Duration, Instant
 from ostraka.node.group import Group
 from ostraka.node.host import Host

@@ -21,8 +21,8 @@ import msgspec
 
 from ostraka.database.commands import CallsDone, decode_reply
 from ostraka.database.sessions import Session, reply_and_user, reply_key
-from ostraka.embed.definition import Definition, encode
-from ostraka.embed.state import Snapshot
+from ostraka.embed.classes.definition import Definition, encode
+from ostraka.embed.state.snapshots import Snapshot
 from ostraka.errors import ConfigurationError
 from ostraka.model.machine import Table
 from ostraka.model.shapes import SCALARS, field_names

@@ -7,8 +7,8 @@ from typing import Final
 from ostraka.database.commands import SaveObjects
 from ostraka.database.objects.code import ActiveCode
 from ostraka.database.objects.methods import UnknownMethods
-from ostraka.embed.deploy_context import DeployContext
-from ostraka.embed.offers import Offer
+from ostraka.embed.deploying.deploy_context import DeployContext
+from ostraka.embed.deploying.offers import Offer
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.steps import Waits

@@ -42,7 +42,9 @@ from ostraka.database.features import Feature
 from ostraka.database.objects.choice import version_of
 from ostraka.database.objects.code import Codes, member_ids
 from ostraka.database.objects.methods import UnknownMethods, signatures_in
-from ostraka.embed.checkpoints import (
+from ostraka.embed.classes.definition import Definition, Failed, Replies, encode, failure_of
+from ostraka.embed.classes.fingerprint import digest_of
+from ostraka.embed.replica.checkpoints import (
     NO_POSITION,
     Checkpoint,
     Header,
@@ -51,14 +53,12 @@ from ostraka.embed.checkpoints import (
     StopRows,
     with_foreign_fields,
 )
-from ostraka.embed.definition import Definition, Failed, Replies, encode, failure_of
-from ostraka.embed.envelopes import Envelope, Unfit, adapted_calls, unpack
-from ostraka.embed.fingerprint import digest_of
-from ostraka.embed.instance import ReplicatedObject as ReplicatedObject
-from ostraka.embed.results import KeptResults, LocalResults, Results
-from ostraka.embed.signals import is_from_signal
-from ostraka.embed.state import Snapshot
-from ostraka.embed.witness import Witness, contradicts_sessions
+from ostraka.embed.replica.envelopes import Envelope, Unfit, adapted_calls, unpack
+from ostraka.embed.replica.instance import ReplicatedObject as ReplicatedObject
+from ostraka.embed.replica.results import KeptResults, LocalResults, Results
+from ostraka.embed.replica.signals import is_from_signal
+from ostraka.embed.replica.witness import Witness, contradicts_sessions
+from ostraka.embed.state.snapshots import Snapshot
 from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
 from ostraka.model.ids import Index
 from ostraka.model.shapes import SCALARS

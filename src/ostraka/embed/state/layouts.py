@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect
 
-from ostraka.embed.fields import refuse_renaming
+from ostraka.embed.state.fields import refuse_renaming
 from ostraka.errors import ConfigurationError
 from ostraka.model.shapes import field_names
 from ostraka.model.tagged import encode_tagged

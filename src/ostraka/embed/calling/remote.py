@@ -15,10 +15,10 @@ from ostraka.api import etcd
 from ostraka.client.connections import forks
 from ostraka.client.connections.calls import Calls
 from ostraka.client.session import ClusterSession
-from ostraka.embed.calls import MAX_WAITING_CALLS, RETRY_PAUSE, Call, deliver
-from ostraka.embed.definition import CorrectedCall, encode
-from ostraka.embed.relay import RESULTS_LOST
-from ostraka.embed.results import decode_results
+from ostraka.embed.calling.calls import MAX_WAITING_CALLS, RETRY_PAUSE, Call, deliver
+from ostraka.embed.calling.relay import RESULTS_LOST
+from ostraka.embed.classes.definition import CorrectedCall, encode
+from ostraka.embed.replica.results import decode_results
 from ostraka.errors import OstrakaError, OutcomeUnknown, Overloaded, SessionExpired, TimedOut, Unavailable
 from ostraka.model.consistency import Consistency, ReadLevel, SessionToken
 from ostraka.model.ids import SECOND

@@ -14,10 +14,10 @@ from typing import Final
 from zlib import crc32
 
 from ostraka.database.commands import CompareObjects, ReportObjects
-from ostraka.embed.checkpointer import IDLE_BYTES
-from ostraka.embed.deploy_context import STEP_TIMEOUT
-from ostraka.embed.deploys import Deploys
-from ostraka.embed.objects import ReplicatedObjects
+from ostraka.embed.deploying.checkpointer import IDLE_BYTES
+from ostraka.embed.deploying.deploy_context import STEP_TIMEOUT
+from ostraka.embed.deploying.deploys import Deploys
+from ostraka.embed.replica.objects import ReplicatedObjects
 from ostraka.model.ids import SECOND, Duration, Index, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry

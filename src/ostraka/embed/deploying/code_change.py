@@ -13,10 +13,10 @@ from typing import Final
 from ostraka.database.commands import AdoptObjects, OfferObjects
 from ostraka.database.objects.choice import CodeVersion
 from ostraka.database.objects.code import ActiveCode
-from ostraka.embed.checkpoints import NO_POSITION, Checkpoint, Stop
-from ostraka.embed.deploy_context import STEP_TIMEOUT, DeployContext
-from ostraka.embed.objects import ReplicatedObjects
-from ostraka.embed.offers import Offer
+from ostraka.embed.deploying.deploy_context import STEP_TIMEOUT, DeployContext
+from ostraka.embed.deploying.offers import Offer
+from ostraka.embed.replica.checkpoints import NO_POSITION, Checkpoint, Stop
+from ostraka.embed.replica.objects import ReplicatedObjects
 from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
 from ostraka.model.ids import Instant
 from ostraka.node.tasks.steps import Waits

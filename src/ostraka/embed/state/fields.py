@@ -10,7 +10,7 @@ from typing import Any, Final, get_type_hints
 
 import msgspec
 
-from ostraka.embed.order import in_order
+from ostraka.embed.state.order import in_order
 from ostraka.errors import ConfigurationError
 from ostraka.model.shapes import SCALARS, field_names, set_field
 

@@ -13,11 +13,11 @@ from ostraka.database.access.users import NOBODY, Caller
 from ostraka.database.call_journal import EXACT
 from ostraka.database.commands import CallObjects, Failure, RegisterSession, decode_reply, encode
 from ostraka.database.features import Feature
-from ostraka.embed.calls import CallQueue
-from ostraka.embed.definition import Parameters
-from ostraka.embed.envelopes import Envelope, RawCall
-from ostraka.embed.relay import results_of
-from ostraka.embed.results import Results
+from ostraka.embed.calling.calls import CallQueue
+from ostraka.embed.calling.relay import results_of
+from ostraka.embed.classes.definition import Parameters
+from ostraka.embed.replica.envelopes import Envelope, RawCall
+from ostraka.embed.replica.results import Results
 from ostraka.errors import TimedOut
 from ostraka.model.consistency import Consistency, ReadLevel
 from ostraka.model.ids import SECOND, Duration, Instant

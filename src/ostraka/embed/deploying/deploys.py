@@ -14,11 +14,11 @@ from ostraka.database.commands import AdoptObjects, AnnounceCode, OfferObjects, 
 from ostraka.database.features import Feature
 from ostraka.database.objects.choice import CodeVersion
 from ostraka.database.objects.code import ActiveCode
-from ostraka.embed.checkpointer import Checkpointer
-from ostraka.embed.checkpoints import NO_POSITION
-from ostraka.embed.code_change import CodeChange
-from ostraka.embed.deploy_context import DeployContext
-from ostraka.embed.objects import ReplicatedObjects
+from ostraka.embed.deploying.checkpointer import Checkpointer
+from ostraka.embed.deploying.code_change import CodeChange
+from ostraka.embed.deploying.deploy_context import DeployContext
+from ostraka.embed.replica.checkpoints import NO_POSITION
+from ostraka.embed.replica.objects import ReplicatedObjects
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, Duration, Instant
 from ostraka.model.machine import Outcome

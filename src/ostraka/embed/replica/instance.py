@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from typing import Any, Final
 
-from ostraka.embed.definition import Definition, failure_of
-from ostraka.embed.state import Snapshot
+from ostraka.embed.classes.definition import Definition, failure_of
+from ostraka.embed.state.snapshots import Snapshot
 from ostraka.errors import ConfigurationError
 
 log = logging.getLogger("ostraka.server")

@@ -29,8 +29,8 @@ from ostraka.database.commands import (
     decode_reply,
 )
 from ostraka.database.features import Feature
-from ostraka.embed.comparison import ObjectComparison
-from ostraka.embed.definition import (
+from ostraka.embed.calling.relay import RESULTS_LOST, Relay, results_of
+from ostraka.embed.classes.definition import (
     CorrectedCall,
     Definition,
     Method,
@@ -41,14 +41,14 @@ from ostraka.embed.definition import (
     fits_future,
     warn_once,
 )
-from ostraka.embed.deploys import RETRY_PAUSE as RETRY_PAUSE
-from ostraka.embed.deploys import Deploys
-from ostraka.embed.envelopes import Envelope
-from ostraka.embed.methods import CommonMethods
-from ostraka.embed.objects import EXACT, ReplicatedObjects, decode_replies
-from ostraka.embed.relay import RESULTS_LOST, Relay, results_of
-from ostraka.embed.results import LocalResults, Results, copy_of, rebuilt_error, unfitting
-from ostraka.embed.signals import is_from_signal
+from ostraka.embed.deploying.comparison import ObjectComparison
+from ostraka.embed.deploying.deploys import RETRY_PAUSE as RETRY_PAUSE
+from ostraka.embed.deploying.deploys import Deploys
+from ostraka.embed.replica.envelopes import Envelope
+from ostraka.embed.replica.objects import EXACT, ReplicatedObjects, decode_replies
+from ostraka.embed.replica.results import LocalResults, Results, copy_of, rebuilt_error, unfitting
+from ostraka.embed.replica.signals import is_from_signal
+from ostraka.embed.upgrading.methods import CommonMethods
 from ostraka.errors import (
     NotExecuted,
     NotSupported,

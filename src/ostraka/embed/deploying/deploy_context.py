@@ -6,7 +6,7 @@ from typing import Final, cast
 
 from ostraka.database.commands import Command, ReadApplication
 from ostraka.database.objects.transfer import ObjectTransfer
-from ostraka.embed.objects import ReplicatedObjects
+from ostraka.embed.replica.objects import ReplicatedObjects
 from ostraka.model.ids import SECOND, Duration
 from ostraka.node.group import Group
 from ostraka.node.host import Host

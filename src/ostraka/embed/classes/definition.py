@@ -21,11 +21,11 @@ from typing import Any, Final, Generic, TypeVar, get_type_hints
 
 import msgspec
 
-from ostraka.embed.fingerprint import digest_of, loaded_parts
+from ostraka.embed.classes.fingerprint import digest_of, loaded_parts
+from ostraka.embed.classes.sources import source_parts
 from ostraka.embed.marks import READS, UNCHANGED
-from ostraka.embed.order import declares_set, in_order
-from ostraka.embed.sources import source_parts
-from ostraka.embed.state import StateFormat
+from ostraka.embed.state.order import declares_set, in_order
+from ostraka.embed.state.snapshots import StateFormat
 from ostraka.errors import ConfigurationError, NotSupported, Refused
 from ostraka.model.declarations import classes_of, fields_of, types_of
 from ostraka.model.differences import Difference, corrected, differences, encode_corrections, is_plainly_same

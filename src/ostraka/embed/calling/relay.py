@@ -12,10 +12,10 @@ from typing import Final, NamedTuple
 
 from ostraka.database.commands import AnswerObjects, AskObjects, encode
 from ostraka.database.objects.transfer import hash_of
-from ostraka.embed.deploys import Deploys
-from ostraka.embed.envelopes import Envelope, unpack
-from ostraka.embed.objects import MALFORMED
-from ostraka.embed.results import Results, decode_results
+from ostraka.embed.deploying.deploys import Deploys
+from ostraka.embed.replica.envelopes import Envelope, unpack
+from ostraka.embed.replica.objects import MALFORMED
+from ostraka.embed.replica.results import Results, decode_results
 from ostraka.errors import TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
 from ostraka.model.machine import Outcome

@@ -10,12 +10,12 @@ import msgspec
 
 from ostraka.database.call_journal import OWN_ROWS
 from ostraka.database.objects.transfer import hash_of
-from ostraka.embed.definition import Definition, encode
-from ostraka.embed.fields import LostFields, Renamed, refuse_foreign_fields, refuse_renaming, require_whole_tuples
-from ostraka.embed.layouts import Layout
-from ostraka.embed.results import Results
-from ostraka.embed.state import Snapshot
-from ostraka.embed.witness import Witness
+from ostraka.embed.classes.definition import Definition, encode
+from ostraka.embed.replica.results import Results
+from ostraka.embed.replica.witness import Witness
+from ostraka.embed.state.fields import LostFields, Renamed, refuse_foreign_fields, refuse_renaming, require_whole_tuples
+from ostraka.embed.state.layouts import Layout
+from ostraka.embed.state.snapshots import Snapshot
 from ostraka.errors import ConfigurationError
 from ostraka.model.machine import Table
 

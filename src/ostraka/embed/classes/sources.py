@@ -23,7 +23,7 @@ from numbers import Number
 from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final
 
-from ostraka.embed.fingerprint import Part, Walk, attribute, digest_of, is_standard, version_of
+from ostraka.embed.classes.fingerprint import Part, Walk, attribute, digest_of, is_standard, version_of
 
 _Reference = tuple[str, ...]
 """The name of a module, and a chain of attributes."""

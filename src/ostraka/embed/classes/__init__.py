@@ -1,0 +1,1 @@
+"""The user's classes: their methods, and the fingerprint of their code."""

@@ -12,7 +12,7 @@ from ostraka import aliases
 if TYPE_CHECKING:
     from ostraka.embed import Node, Replicable, Replicated, blocking, read, replicate, unchanged, write
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 __all__ = ["Node", "Replicable", "Replicated", "blocking", "is_compiled", "read", "replicate", "unchanged", "write"]
 
 aliases.register()

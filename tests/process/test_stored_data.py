@@ -24,7 +24,7 @@ from ostraka.node.snapshots.state_location import Descriptor
 from ostraka.storage.index.key_index import INDEX_LOG
 from ostraka.storage.read_only import ReadOnlyStore
 from ostraka.storage.table.backing import successor
-from ostraka.storage.table.rocks_store import FORMAT, INDEX_FORMAT, RocksStore
+from ostraka.storage.table.rocks_store import FORMAT, INDEX_FORMAT, NEWEST_FORMAT, RocksStore
 from ostraka.storage.table.table import TABLE_DIRECTORY
 from tests.process.conftest import COMMAND, FAST
 from tests.process.formats import has_newest_format
@@ -34,7 +34,7 @@ from tests.process.stored.make_objects import CALLS_FOR_A_CHECKPOINT, Item, Shel
 from tests.releases import RELEASES, since
 
 STORED = Path(__file__).with_name("stored")
-TABLE_FORMATS = {"5ef2a39": 2, "76601742": 7, "77ad1288": 7, "8eb561a8": 7, "93dfc5ba": 7}
+TABLE_FORMATS = {"5ef2a39": 2, "76601742": 7, "77ad1288": 7, "8eb561a8": 7, "93dfc5ba": 7, "8b6a9973": 8}
 """The format of the table that each release has made with Raft."""
 
 
@@ -130,7 +130,7 @@ def test_each_table_format_is_stored(tmp_path: Path) -> None:
     for version in RELEASES:
         with open_table(version, tmp_path / version) as store:
             assert store.read(b"\0format") == b"%d" % TABLE_FORMATS[version]
-    assert set(TABLE_FORMATS.values()) == {FORMAT, INDEX_FORMAT}
+    assert set(TABLE_FORMATS.values()) == {FORMAT, INDEX_FORMAT, NEWEST_FORMAT}
 
 
 def test_the_stored_table_of_format_7_has_an_index_and_an_outdated_copy(tmp_path: Path) -> None:

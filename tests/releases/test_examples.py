@@ -21,7 +21,13 @@ from tests.releases import BLOCK, HAS_HISTORY, RELEASES, ROOT, check_out, git, n
 from tests.seeds import IS_SOAK, with_long_searches
 
 pytestmark = [pytest.mark.process, needs_history]
-PAGES_HERE = ("docs/operate/backup.md", "docs/use/buckets.md", "docs/use/embedding.md", "docs/use/testing.md")
+PAGES_HERE = (
+    "docs/operate/backup.md",
+    "docs/use/buckets.md",
+    "docs/use/deploying.md",
+    "docs/use/embedding.md",
+    "docs/use/testing.md",
+)
 EXIT_CODES = {"sequencer": 0, "tickets": 0, "forgetful": 1}
 LONG_TESTS = "a_deploy_and_its_rollback or during_restarts"  # Of the shop. `make soak` runs them, too.
 
@@ -37,7 +43,8 @@ def with_other_embedded_programs():
     def programs(text_of):
         counter = [block for block in BLOCK.findall(text_of("README.md")) if "ostraka.Node" in block]
         files = [text_of(f"examples/{name}.py") for name in ("key_value_store", "replicated_list", "locks", "counter")]
-        return *counter, *files, *BLOCK.findall(text_of("docs/use/embedding.md"))
+        guides = text_of("docs/use/embedding.md") + text_of("docs/use/deploying.md")
+        return *counter, *files, *BLOCK.findall(guides)
 
     if not HAS_HISTORY:
         return since("76601742")

@@ -69,7 +69,11 @@ def test_the_folders_of_init_and_their_regular_backups_work(released):
         assert main(["init", "--renew"]) == main(["init", "--add-user", "second", "--prefix", "/second/"]) == 0
     Path("cluster/n1/data").rename("lost")
     with serving(SERVE, port, "--backup-interval", "1000h"):
-        assert main(["backup", "restore", str(old[-1]), "--config", ADMIN, "--timeout", str(WHILE_STARTING)]) == 0
+        admin = ("--config", ADMIN, "--timeout", str(WHILE_STARTING))
+        if "auto-restore: true" in Path("cluster/n1/ostraka.yaml").read_text():
+            until(lambda: main(["get", "/shop/key", *admin]) == 0, "the member has restored its backup")
+        else:
+            assert main(["backup", "restore", str(old[-1]), *admin]) == 0
         use_shop(b"old")
 
 

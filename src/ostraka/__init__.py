@@ -1,7 +1,7 @@
 """Ostraka: a distributed, transactional key-value database with a choice of consensus protocols.
 
-`Node`, `replicate` and `read` run a member in your own process, and `blocking` has the same for threads. They are
-loaded at their first use (docs/use/embedding.md).
+`Node`, `replicate` and `read` run a member in your own process, and `blocking` has the same for threads. `Client` and
+`AsyncClient` connect to a cluster. All are loaded at their first use.
 """
 
 from importlib import import_module
@@ -10,10 +10,23 @@ from typing import TYPE_CHECKING, Any
 from ostraka import aliases
 
 if TYPE_CHECKING:
+    from ostraka.client import AsyncClient, Client
     from ostraka.embed import Node, Replicable, Replicated, blocking, read, replicate, unchanged, write
 
 __version__ = "0.7.0"
-__all__ = ["Node", "Replicable", "Replicated", "blocking", "is_compiled", "read", "replicate", "unchanged", "write"]
+__all__ = [
+    "AsyncClient",
+    "Client",
+    "Node",
+    "Replicable",
+    "Replicated",
+    "blocking",
+    "is_compiled",
+    "read",
+    "replicate",
+    "unchanged",
+    "write",
+]
 
 aliases.register()
 
@@ -30,4 +43,10 @@ def __getattr__(name: str) -> Any:
         raise AttributeError(f"module 'ostraka' has no attribute {name!r}")
     if name == "blocking":
         return import_module("ostraka.embed.blocking")
+    if name in ("AsyncClient", "Client"):
+        return getattr(import_module("ostraka.client"), name)
     return getattr(import_module("ostraka.embed"), name)
+
+
+def __dir__() -> list[str]:
+    return [*__all__, *[name for name in globals() if name.startswith("__")]]

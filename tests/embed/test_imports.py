@@ -28,3 +28,13 @@ def test_an_import_loads_only_what_it_needs(module, unwanted):
     program = f"import sys, {module}; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
     assert not [name for name in loaded if name.startswith(unwanted)]
+
+
+def test_the_package_shows_its_names_and_its_clients_load_no_server():
+    program = """
+import sys, ostraka
+assert [name for name in dir(ostraka) if name[0] != "_"] == ostraka.__all__
+assert (ostraka.Client, ostraka.AsyncClient) == (ostraka.client.Client, ostraka.client.AsyncClient)
+assert "ostraka.embed" not in sys.modules
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)

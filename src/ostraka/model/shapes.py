@@ -10,7 +10,7 @@ import dataclasses
 from collections import Counter, deque
 from collections.abc import Callable, Collection
 from datetime import datetime, time
-from functools import cache
+from functools import cache, lru_cache
 from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
@@ -100,6 +100,25 @@ def _is_mutable(kind: Any) -> bool:
 
 field_names: Final[Callable[[Any], tuple[str, ...] | None]] = cache(_field_names)
 is_mutable: Final[Callable[[Any], bool]] = cache(_is_mutable)
+
+
+def record_without_hook(kind: Any, values: dict[str, Any]) -> Any:
+    """A record with these fields, whose `__post_init__` has not run."""
+    if issubclass(kind, msgspec.Struct):  # Only its constructor can create a Struct.
+        record = _subclass_without_hook(kind)(**values)
+        vars(object)["__class__"].__set__(record, kind)
+        return record
+    record = object.__new__(kind)
+    for name, value in values.items():
+        set_field(record, name, value)
+    return record
+
+
+@lru_cache(maxsize=1024)
+def _subclass_without_hook(kind: Any) -> Any:
+    if not hasattr(kind, "__post_init__"):
+        return kind
+    return type(kind)(kind.__name__, (kind,), {"__post_init__": lambda _: None})
 
 
 def set_field(record: Any, name: str, value: Any) -> None:

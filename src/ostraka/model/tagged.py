@@ -25,7 +25,7 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from ostraka.model.shapes import SCALARS, Shape, field_names, is_mutable, set_field
+from ostraka.model.shapes import SCALARS, Shape, field_names, is_mutable, record_without_hook, set_field
 
 SMALLEST, LARGEST = -(1 << 63), (1 << 64) - 1  # The integers that msgpack supports.
 
@@ -199,7 +199,11 @@ def _own_value(kind: Any, parts: list[Any]) -> Any:
         return tuple.__new__(kind, parts + _added_defaults(kind, len(parts)))
     attributes = _paired(parts)
     if issubclass(kind, msgspec.Struct):
-        record = kind(**{name: attributes[name] for name in kind.__struct_fields__ if name in attributes})
+        values = {name: attributes[name] for name in kind.__struct_fields__ if name in attributes}
+        try:
+            record = kind(**values)
+        except Exception:  # noqa: BLE001 - its `__post_init__` has accepted it once, but may read the clock.
+            record = record_without_hook(kind, values)
     else:
         record = object.__new__(kind)
         for field in dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ():

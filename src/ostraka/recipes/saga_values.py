@@ -60,6 +60,8 @@ class RecordValues:
         """A record with this result or data. Raises TypeError or ValueError if it would not return as it is."""
         shape, codec = Shape(value), self._codec(name)
         replaced = _json(progress, DATA) if name == DATA and progress.data is not None else None
+        if replaced:
+            codec = codec.for_changes_of(replaced)
         refusal: Exception | None = None
         try:
             json = codec.encode(value, replaced)
@@ -121,7 +123,8 @@ class RecordValues:
         value = decode_tagged(progress.tagged[name], self._home)
         _add_defaults(value)
         if name in progress.typed and _lacks_classes(value, self._from_json(progress, name)):
-            return self._codec(name).decode(self._codec(name).encode(value))  # A class has replaced a dict.
+            codec = self._codec(name).for_changes_of(_json(progress, name))
+            return codec.decode(codec.encode(value))  # A class has replaced a dict.
         return value
 
 

@@ -100,7 +100,7 @@ class Rewrite(Generic[Row]):
         row = self._reader.read(self._type.with_defaults(pair.value, indexed), is_validated).value
         if self._function is not None and (row := await _result(self._function(row))) is None:
             raise TypeError("the function of a rewrite must return the new row")
-        key, replacing = self._type.encode(row, self._old_reader)
+        key, replacing = self._type.encode(row, self._old_reader, pair.value)
         if self._indexes.row_prefix + key != pair.key:
             raise ValueError("a rewrite can't change the key of a row: copy the rows to a new collection")
         document = msgspec.json.decode(replacing(pair.value))

@@ -55,27 +55,31 @@ class RowType(Generic[Row]):
         """Describe the fields of the key, or of a declared index."""
         return tuple(self.searched[name].stored for name in self.stored_names(names))
 
-    def encode(self, row: Row, reader: Codec | None = None) -> tuple[bytes, Callable[[bytes | None], bytes]]:
+    def encode(
+        self, row: Row, reader: Codec | None = None, read_from: bytes = b""
+    ) -> tuple[bytes, Callable[[bytes | None], bytes]]:
         """The encoded key of a row, and a function from the stored JSON of that key to its new JSON.
 
-        Both raise TypeError or ValueError: see `Codec.encode`, also for `reader`.
+        Both raise TypeError or ValueError: see `Codec.encode`, also for `reader`. `read_from`: the row's JSON in a
+        rewrite.
         """
         if not isinstance(row, self.row_class):
             raise TypeError(f"the rows of this collection are {self.row_class.__name__}, not {type(row).__name__}")
+        codec = self._codec.for_changes_of(read_from, reader) if read_from else self._codec
         with self._naming("the new row"):
-            unchanged = self._codec.encode_unchanged(row)
-            data = unchanged or self._codec.encode(row)
+            unchanged = codec.encode_unchanged(row)
+            data = unchanged or codec.encode(row)
             key = self._key_of(msgspec.json.decode(data))
             if not unchanged:
-                self._codec.warn_if_changed(row, data)
+                codec.warn_if_changed(row, data)
 
         def replacing(stored: bytes | None) -> bytes:
             if stored is None:
                 return data
             with self._naming("the new row"):
                 if unchanged:
-                    return self._codec.with_unknown_fields(data, stored, reader)
-                return self._codec.encode(row, stored, reader)
+                    return codec.with_unknown_fields(data, stored, reader)
+                return codec.encode(row, stored, reader)
 
         return key, replacing
 
@@ -110,7 +114,7 @@ class RowType(Generic[Row]):
             if (completed := self._codec.completed(seen, computed)) == seen and not computed:
                 return row, data
             row = self._codec.read(completed, is_validated).value
-            return row, completed if is_validated else self._codec.encode(row, completed)
+            return row, completed if is_validated else self._codec.for_changes_of(completed).encode(row, completed)
 
     def check_form(self, name: str, rows: Sequence[tuple[bytes, bool]]) -> bool:
         """Raise Refused if the class serializes a field in another way than these rows have it.

@@ -3,6 +3,7 @@
 - `codec`           `Codec`: the default rule for writing and reading a value;
 - `rules`           the choice of an explicit rule: `exact` or `recomputed`;
 - `plain`           the JSON of msgspec and pydantic, without checks;
+- `unchecked`       stored values that their class refuses by now; `unchecked_models` has those of pydantic;
 - `nodes`           the parts of a value, each with its part of the JSON;
 - `losses`          the changes in which data would vanish;
 - `corrections`     the types, time zones and assignments that a class would not return;

@@ -6,7 +6,7 @@ Evidence: tests/client/test_codec.py, tests/releases/values.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from datetime import UTC, date, datetime
 from typing import Any, ClassVar, Final
@@ -47,7 +47,8 @@ class Codec:
     _keeps_assignments: ClassVar[bool] = True
 
     def __init__(self, annotation: Any, indexed: Collection[str] = (), key: Collection[str] = ()) -> None:
-        self._decode: Final = plain.decoder(annotation)
+        self._annotation: Final = annotation
+        self._decode: Final = self._decoder()
         self._types: Final = types_of(annotation)
         self._indexed: Final = indexed
         self._key: Final = key
@@ -59,6 +60,9 @@ class Codec:
         self._factories: Final = {field.stored_name for field in fields if field.has_factory}
         self._has_hooks: Final = any(map(hooks_of, records))
         self._has_derived: Final = self._needs_origins(records)
+
+    def _decoder(self) -> Callable[[bytes], Any]:
+        return plain.decoder(self._annotation)
 
     def _needs_origins(self, records: list[Any]) -> bool:
         return any(map(derived_fields, records))
@@ -73,6 +77,10 @@ class Codec:
         """
         data = self.encode_unchanged(value) or self._encode_changed(value, replacing)
         return data if replacing is None else self.with_unknown_fields(data, replacing, reader)
+
+    def for_changes_of(self, stored: bytes, reader: Codec | None = None) -> Codec:
+        """The codec that writes a value back after it was read from this JSON. `reader`: see `encode`."""
+        return self
 
     def encode_unchanged(self, value: Any) -> bytes | None:
         """The JSON of a value, if its class returns just this value from it. Raises TypeError or ValueError."""

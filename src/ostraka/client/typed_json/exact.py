@@ -6,13 +6,15 @@ Evidence: tests/client/test_value_rules.py.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import msgspec
 
-from ostraka.client.typed_json import plain
-from ostraka.client.typed_json.codec import Codec
+from ostraka.client.typed_json import plain, unchecked
+from ostraka.client.typed_json.codec import Codec, Decoded
 from ostraka.client.typed_json.corrections import without_corrections
 from ostraka.client.typed_json.losses import changes, is_loss
 from ostraka.client.typed_json.nodes import Node, node_of
@@ -22,9 +24,33 @@ from ostraka.model.shapes import set_field
 
 
 class ExactCodec(Codec):
-    """The class still runs, to check and parse the JSON. Then each field that it has changed gets its stored value."""
+    """The class still runs, to parse the JSON. Then each field that it has changed gets its stored value.
+
+    Its checks can refuse a write, but no read: they may depend on the clock or on settings, or be newer than the value.
+    """
 
     _guesses = False
+    _unchecked: UncheckedCodec | None = None
+
+    def read(self, data: bytes, is_validated: bool = True) -> Decoded:
+        try:
+            return super().read(data, is_validated)
+        except Exception:  # A validator may raise anything.
+            with suppress(TypeError, ValueError):  # If the types don't fit either, the class has the better message.
+                return self._without_checks().read(data)
+            raise
+
+    def for_changes_of(self, stored: bytes, reader: Codec | None = None) -> Codec:
+        """A value that already fails its checks must not stop a rewrite or a saga halfway."""
+        with suppress(Exception):
+            (reader or self)._validated(stored)
+            return self
+        return self._without_checks()
+
+    def _without_checks(self) -> UncheckedCodec:
+        if self._unchecked is None:
+            self._unchecked = UncheckedCodec(self._annotation, self._indexed, self._key)
+        return self._unchecked
 
     def _needs_origins(self, records: list[Any]) -> bool:
         return False
@@ -56,6 +82,20 @@ class ExactCodec(Codec):
         if not _agrees(node_of(record.value).parts[name], part.json):
             # A serializer has written this form, so only the class can parse it.
             set_field(record.value, name, part.value)
+
+
+class UncheckedCodec(ExactCodec):
+    """The same rule for values that need only have the right types."""
+
+    def _decoder(self) -> Callable[[bytes], Any]:
+        return partial(unchecked.decode, annotation=self._annotation)
+
+    def read(self, data: bytes, is_validated: bool = True) -> Decoded:
+        decoded = Codec.read(self, data, is_validated)
+        # A skipped validator may also have been a parser, such as one from cents to euros.
+        if not _agrees(node_of(decoded.value), without_corrections(msgspec.json.decode(data))):
+            raise ValueError("only a validator that refuses it can parse it")
+        return decoded
 
 
 def _outer_records(node: Node) -> Iterator[Node]:

@@ -1,0 +1,125 @@
+"""Decodes stored JSON that its model of pydantic refuses by now.
+
+`model_construct` parses nothing, so this module validates with a copy of the model's core schema. The copy has no
+constraints. Its validators still run, since they may parse what a serializer has written. One that raises is skipped.
+
+Evidence: tests/client/test_outdated_values.py.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import lru_cache, partial
+from importlib import import_module
+from typing import Any, Final
+
+Schema = dict[str, Any]
+
+_CONSTRAINTS: Final = {
+    *("gt", "ge", "lt", "le", "multiple_of", "max_digits", "decimal_places"),
+    *("min_length", "max_length", "str_min_length", "str_max_length", "pattern"),
+    *("now_op", "tz_constraint", "allowed_schemes", "version"),
+}
+_INNER: Final = {
+    *("schema", "items_schema", "keys_schema", "values_schema", "extras_schema", "arguments_schema"),
+    *("lax_schema", "strict_schema", "json_schema", "python_schema"),
+    *("fields", "choices", "steps", "definitions", "config"),
+}
+"""The keys of a schema that contain other schemas, or constraints for them."""
+_MODEL_SLOTS: Final = "__pydantic_fields_set__", "__pydantic_extra__", "__pydantic_private__"
+
+
+class _Blank:
+    """Stands in for each class in the copy. With the real class, pydantic would reuse the class's own validator."""
+
+    __slots__ = ("__dict__", *_MODEL_SLOTS)
+
+
+def decode_model(data: bytes, model: Any) -> Any:
+    """Raises ValueError if the JSON has other types than the model."""
+    return _validator(model).validate_json(data, by_alias=False, by_name=True)
+
+
+@lru_cache(maxsize=1024)
+def _validator(model: Any) -> Any:
+    return import_module("pydantic_core").SchemaValidator(_unchecked(model.__pydantic_core_schema__))
+
+
+def _unchecked(schema: Schema) -> Schema:
+    copy = {key: each for key, each in schema.items() if key not in _CONSTRAINTS and key != "ref"}
+    for key in _INNER.intersection(copy):
+        if key in ("fields", "choices") and isinstance(copy[key], dict):
+            copy[key] = {name: _all_unchecked(each) for name, each in copy[key].items()}
+        else:
+            copy[key] = _all_unchecked(copy[key])
+    match schema.get("type"):
+        case "function-before" | "function-after":
+            copy["function"] = _through(_call_or_keep, schema["function"])
+        case "function-wrap":
+            copy["function"] = _through(_call_or_continue, schema["function"])
+        case "function-plain" if "schema" in schema.get("serialization", ()):  # Only that has the declared type.
+            copy = _first_of(copy, _unchecked(schema["serialization"]["schema"]))
+        case "union":  # Checks may be all that tells its members apart.
+            copy = _first_of(schema, copy)
+        case "model" | "dataclass":
+            blank = copy | {"cls": _Blank, "custom_init": False, "slots": False}
+            blank.pop("post_init", None)
+            function = {"type": "no-info", "function": partial(_record, schema)}
+            copy = {"type": "function-after", "schema": blank, "function": function}
+        case "definitions":
+            copy["definitions"] += schema["definitions"]  # For the unions.
+    for key in {"ref", "schema_ref"}.intersection(schema):
+        copy[key] = f"unchecked {schema[key]}"
+    return copy
+
+
+def _all_unchecked(part: Any) -> Any:
+    if isinstance(part, list | tuple):
+        return type(part)(map(_all_unchecked, part))
+    return _unchecked(part) if isinstance(part, dict) else part
+
+
+def _first_of(checked: Schema, unchecked: Schema) -> Schema:
+    attempt = {"type": "function-wrap", "schema": checked, "function": {"type": "no-info", "function": _attempt}}
+    return {"type": "union", "mode": "left_to_right", "choices": [attempt, unchecked]}
+
+
+def _attempt(value: Any, handler: Callable[[Any], Any]) -> Any:
+    try:
+        return handler(value)
+    except Exception as error:  # A union tries its next member only after a ValueError.
+        raise ValueError(error) from error
+
+
+def _through(caller: Callable[..., Any], validator: Schema) -> Schema:
+    return validator | {"function": partial(caller, validator["function"])}
+
+
+def _call_or_keep(validator: Callable[..., Any], value: Any, *info: Any) -> Any:
+    with suppress(Exception):
+        return validator(value, *info)
+    return value
+
+
+def _call_or_continue(validator: Callable[..., Any], value: Any, handler: Callable[[Any], Any], *info: Any) -> Any:
+    with suppress(Exception):
+        return validator(value, handler, *info)
+    return handler(value)
+
+
+def _record(schema: Schema, blank: _Blank) -> Any:
+    record = object.__new__(schema["cls"])
+    if schema["type"] == "model":
+        for name in ("__dict__", *_MODEL_SLOTS):
+            if hasattr(blank, name):  # A root model has fewer.
+                object.__setattr__(record, name, getattr(blank, name))
+        with suppress(Exception):
+            record.model_post_init(None)
+    else:
+        for name, value in vars(blank).items():
+            object.__setattr__(record, name, value)
+        if schema.get("post_init"):
+            with suppress(Exception):
+                record.__post_init__()
+    return record

@@ -32,7 +32,7 @@ def examples():
         for path in (*PAGES, "examples/bank.py"):
             text = (ROOT / path).read_text() if version == "present" else read(version, path)
             for number, program in enumerate(BLOCK.findall(text) if path in PAGES else [text], 1):
-                if program and "ostraka.Node" not in program:  # tests/embed/example_runs.py runs that one.
+                if program and ".Node(" not in program:  # tests/embed runs those.
                     found.setdefault(program, f"{version}-{path}-{number}")
     return [pytest.param(program, name.startswith("present-"), id=name) for program, name in found.items()]
 

@@ -2,14 +2,31 @@
 
 from __future__ import annotations
 
+import runpy
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
+from fastapi import HTTPException
+
+from tests.embed.readme_service import SERVICE
 
 
 @pytest.mark.process
 def test_the_examples_run_and_survive_a_kill():
     command = [sys.executable, "-m", "tests.embed.example_runs"]
     subprocess.run(command, cwd=Path(__file__).parents[2], check=True, timeout=240)
+
+
+def test_the_service_of_the_readme_keeps_its_bookings_when_its_first_worker_ends(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("app.py").write_text(SERVICE.replace("shared=True", "shared=True, timeout=60"))
+    first, second = runpy.run_path("app.py"), runpy.run_path("app.py")
+    with closing(first["node"]), closing(second["node"]):
+        first["book"](first["Booking"](seat=7, guest="ann"))
+        first["node"].close()
+        with pytest.raises(HTTPException, match="409"):
+            second["book"](second["Booking"](seat=7, guest="bob"))
+        assert [each.seat for each in second["find"]("ann")] == [7]

@@ -4,6 +4,7 @@
 - `blocking`    the same for threads;
 - `marks`       the decorators `read` and `write`, and `Replicable`, which give types to calls;
 - `workers`     several processes that share one member;
+- `forks`       the locks and sockets that a forked child gives up;
 - `classes/`    the methods of a replicated class, and the fingerprint of its code;
 - `state/`      the stored attributes of an object;
 - `calling/`    the way of a call to the log, and of its result back;

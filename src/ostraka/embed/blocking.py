@@ -80,8 +80,7 @@ class Node:
         self._client: Client | None = None
 
     def __enter__(self) -> Self:
-        self.start()
-        return self
+        return self.start()
 
     def __exit__(self, *exception: object) -> None:
         try:
@@ -90,7 +89,7 @@ class Node:
         finally:
             self.close()
 
-    def start(self) -> None:
+    def start(self) -> Self:
         """See `ostraka.Node.start`."""
         thread = ThreadShare()
         try:
@@ -102,6 +101,7 @@ class Node:
         atexit.register(self.close)  # A clean stop saves the objects for the next code.
         for each in self._objects:
             each._thread = thread
+        return self
 
     def wait_until_ready(self) -> None:
         """See `ostraka.Node.wait_until_ready`."""
@@ -121,7 +121,7 @@ class Node:
     def client(self) -> Client:
         """The client of this member, over a Unix socket. It is closed with the node."""
         endpoints = self._wrapped.client().endpoints
-        self._client = self._client or Client(endpoints)
+        self._client = self._client or Client(endpoints, timeout=self._wrapped._client_timeout)
         return self._client
 
     @property

@@ -27,6 +27,7 @@ from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.levels import Level
 from ostraka.database.commands import UpdateMember, encode
 from ostraka.database.digest import TrackedTable
+from ostraka.embed import forks
 from ostraka.embed.calling.calls import Call, CallQueue, Queue
 from ostraka.embed.calling.remote import RemoteQueue
 from ostraka.embed.calling.service import ObjectService
@@ -52,6 +53,7 @@ Marked = TypeVar("Marked", bound=Replicable)
 
 COMPARISON_INTERVAL: Final = 60 * SECOND  # The time between two comparisons of the members' states.
 VERSION_INTERVAL: Final = 0.01  # Seconds between two checks of a member that starts or stops.
+MIN_CLIENT_TIMEOUT: Final = 5.0  # Seconds. A shorter `timeout` applies only to the calls of objects.
 LEARNER_INTERVAL: Final = 0.05  # Seconds between two checks that the last added member votes.
 
 log = logging.getLogger("ostraka.server")
@@ -199,8 +201,8 @@ class Node:
         `data_dir`: the directory of its data; by default `NAME.ostraka` in the current directory.
         `client_address`: a `host:port` for clients of other processes, such as etcdctl. Empty: there is none.
         `consensus`: raft, multipaxos or pbft. `join`: this member was added to a running cluster.
-        `timeout`: maximum seconds for a call of an object. `options`: other fields of `ServerConfig`. With
-        `peer_tls`, members use TLS.
+        `timeout`: maximum seconds for a call; those of `client` get at least 5.
+        `options`: other fields of `ServerConfig`. With `peer_tls`, members use TLS.
         `shared`: several processes start this node. One runs the member, and another takes over when it ends.
         `code`: a name for this version of the classes, in place of their fingerprint. `replay`: an earlier code whose
         last calls this one may repeat after a crash.
@@ -217,6 +219,7 @@ class Node:
         self._code: Final = code
         self._replay: Final = replay
         self._timeout: Final = in_seconds(timeout)
+        self._client_timeout: Final = max(self._timeout, MIN_CLIENT_TIMEOUT)
         self._scheme: Final = "https" if "peer_tls" in options else "http"
         self._address: Final = _checked_url("address", address, self._scheme) if address else ""
         self._config = self._configuration(name, peers, client_address, consensus, join, options)
@@ -277,15 +280,15 @@ class Node:
                 if each.change:
                     raise ConfigurationError(each.change)
 
-    async def start(self) -> None:
+    async def start(self) -> Self:
         """Start the member. If it is alone, it is ready afterwards. Others may still have to wait for a quorum.
 
-        Calls wait for it, too. Raises OstrakaError, OSError.
+        Calls wait for it, too. Returns this node. Raises OstrakaError, OSError.
         """
         if self._client is not None:
             raise NotExecuted("this node was started before: create another one")
         self._socket, self._process = f"{UNIX}{self._socket_path()}", os.getpid()
-        self._client = AsyncClient([self._socket])
+        self._client = AsyncClient([self._socket], timeout=self._client_timeout)
         _nodes.add(self)
         try:
             if self._is_shared:
@@ -302,9 +305,11 @@ class Node:
             await self.close()
             self._client = None
             raise
+        return self
 
     async def _start_member(self, secret: bytes = b"") -> CallQueue:
         """`secret`: calls that have it come from the program's other workers."""
+        forks.refuse_inherited(self.data_dir)
         loop = asyncio.get_running_loop()
         urls = (*self._config.listen_client_urls, self._socket)
         config = msgspec.structs.replace(self._config, listen_client_urls=urls)
@@ -540,6 +545,9 @@ _nodes: Final[weakref.WeakSet[Node]] = weakref.WeakSet()  # The running nodes of
 def _after_fork() -> None:
     for node in list(_nodes):
         node._forked()
+    for node in list(_nodes):
+        links = [] if node._server is None else node._server.network.link_addresses()
+        forks.release_member(node._config.directories, links)
 
 
 def _note_fork() -> None:

@@ -59,7 +59,7 @@ class Worker:
         self._client: Final = AsyncClient([socket], timeout=timeout)
         self._remote: Final = RemoteQueue(self._client._calls, self._secret)
         self._local: CallQueue | None = None  # Set while this process runs the member.
-        self.has_forks = False  # True if children may have inherited the files and ports of the member.
+        self.has_forks = False  # True if children may be forks, which can't take the member over.
         self._has_yielded = False  # True if it leaves the member to its children, until it makes a call itself.
         self._watching: asyncio.Task[None] | None = None
 
@@ -94,7 +94,7 @@ class Worker:
         self._lock.close()
 
     def forked(self) -> None:
-        """Only call the member from now on. This child may have the member's files and ports, but not its threads."""
+        """Only call the member from now on. This child lacks the member's threads."""
         self._local = None
         self._lock.close()
 

@@ -8,13 +8,17 @@ from __future__ import annotations
 import errno
 import os
 import socket
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
+from weakref import WeakSet
 
 from ostraka.transport.urls import UNIX
 
 ALL_ADDRESSES: Final = ("0.0.0.0", "::")
 BACKLOG: Final = 1024  # Connections that may wait until they are accepted.
+
+_bound: Final[WeakSet[socket.socket]] = WeakSet()
 
 
 def bind(host: str, port: int, shared: bool = False, listens: bool = True) -> socket.socket:
@@ -38,6 +42,16 @@ def bind(host: str, port: int, shared: bool = False, listens: bool = True) -> so
     return _listen(sock, address, listens)
 
 
+def listening_addresses() -> list[Any]:
+    """The addresses of all open results of `bind` in this process."""
+    addresses = []
+    for each in list(_bound):
+        with suppress(OSError):  # It is closed.
+            addresses.append(each.getsockname())
+    # Another thread may be about to bind its socket, which has no path or port yet.
+    return [each for each in addresses if (each[1] if isinstance(each, tuple) else each)]
+
+
 def _family_rank(found: tuple[Any, ...]) -> bool:
     return bool(found[0] != socket.AF_INET)
 
@@ -52,6 +66,7 @@ def _bind_path(path: str) -> socket.socket:
 
 def _listen(sock: socket.socket, address: Any, listens: bool = True) -> socket.socket:
     """Let the socket listen at this address, or close it. Raises OSError."""
+    _bound.add(sock)
     try:
         sock.bind(address)
         if listens:

@@ -1,0 +1,100 @@
+"""A forked child gives up the locks, ports, connections and files of its parent's members.
+
+Otherwise a process pool would keep them after its parent was killed. No other worker could take over, and callers and
+peers would wait at sockets that nobody reads.
+
+The child searches its own descriptors. A list in the parent would miss connections that the event loop has just
+accepted, and the files of RocksDB.
+
+Evidence: tests/embed/test_forks.py.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import stat
+from collections.abc import Collection
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any, Final
+
+from ostraka.errors import DirectoryInUse
+from ostraka.server.connections.sockets import ALL_ADDRESSES, listening_addresses
+from ostraka.storage.disk import LOCK
+from ostraka.storage.log.wal import SEGMENT_NAME
+from ostraka.storage.table.table import TABLE_DIRECTORY
+
+_inherited: Final[set[Path]] = set()  # The directories whose members were running when this process was forked.
+
+
+def release_member(directories: Collection[Path], links: Collection[tuple[Any, Any]]) -> None:
+    """Call this in a new child. `links`: both addresses of each connection to a peer."""
+    directories = [each.resolve() for each in directories]
+    listening = listening_addresses()
+    for descriptor, status in _open_descriptors().items():
+        if stat.S_ISSOCK(status.st_mode):
+            own, other = _addresses(descriptor)
+            if (own, other) in links or any(_is_served_at(each, own) for each in listening):
+                _release(descriptor)
+        elif stat.S_ISREG(status.st_mode):
+            locked = [each for each in directories if _is_lock(status, each)]
+            _inherited.update(locked)
+            if locked or _holds_data(descriptor, directories):
+                _release(descriptor)
+
+
+def refuse_inherited(directory: Path) -> None:
+    """Raise DirectoryInUse if this process has a copy of the directory's open table, which lacks its threads."""
+    if directory.resolve() in _inherited:
+        raise DirectoryInUse(f"{directory} was in use when this process was forked; start its member in a new process")
+
+
+def _open_descriptors() -> dict[int, os.stat_result]:
+    found = {}
+    for descriptor in map(int, os.listdir("/dev/fd")):
+        with suppress(OSError):  # The listing has had one, too.
+            found[descriptor] = os.fstat(descriptor)
+    return found
+
+
+def _release(descriptor: int) -> None:
+    """Replace it. If it were closed, its owner could later close another file with the same number."""
+    with open(os.devnull, "r+b", buffering=0) as nothing:
+        os.dup2(nothing.fileno(), descriptor, inheritable=False)
+
+
+def _addresses(descriptor: int) -> tuple[Any, Any]:
+    """The own and the other address of a stream socket; None for one that it lacks."""
+    own = other = None
+    timeout = socket.getdefaulttimeout()
+    # A timeout would make the socket non-blocking, also for the parent. So would gevent's `socket.socket`.
+    socket.setdefaulttimeout(None)
+    with suppress(OSError), closing(socket.SocketType(fileno=os.dup(descriptor))) as copy:
+        if copy.type == socket.SOCK_STREAM:
+            own = copy.getsockname()
+            other = copy.getpeername()
+    socket.setdefaulttimeout(timeout)
+    return own, other
+
+
+def _is_served_at(listening: Any, own: Any) -> bool:
+    """True for the own address of a listening socket, and of each connection that it has accepted."""
+    if isinstance(listening, tuple) and isinstance(own, tuple) and listening[0] in ALL_ADDRESSES:
+        return bool(own[1] == listening[1])
+    return bool(own == listening)
+
+
+def _is_lock(status: os.stat_result, directory: Path) -> bool:
+    with suppress(OSError):
+        return os.path.samestat(status, (directory / LOCK).stat())
+    return False
+
+
+def _holds_data(descriptor: int, directories: Collection[Path]) -> bool:
+    """True for a file of the log or the table, whose space a deletion must free. Only Linux tells the path."""
+    with suppress(OSError):
+        path = Path(f"/dev/fd/{descriptor}").readlink()
+        is_segment = path.parent in directories and SEGMENT_NAME.match(path.name) is not None
+        return is_segment or any(path.is_relative_to(each / TABLE_DIRECTORY) for each in directories)
+    return False

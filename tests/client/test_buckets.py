@@ -83,7 +83,7 @@ async def test_a_change_is_not_sent_to_a_member_that_is_paused(monkeypatch):
 async def test_a_refused_change_is_retried_as_a_first_attempt_until_its_timeout():
     ages = []
 
-    async def unary(path, request, timeout):
+    async def unary(path, request, timeout, **options):
         ages.append(request.age_ms)
         if len(ages) < 3:
             raise TooFewReplicas("W = 2 can't be reached")

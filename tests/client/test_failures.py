@@ -15,7 +15,7 @@ from ostraka.api import etcd
 from ostraka.client import AsyncClient
 from ostraka.client.connections import channel
 from ostraka.client.connections.endpoints import parse_endpoint
-from ostraka.errors import FutureRevision, NotExecuted, NotLeader, OutcomeUnknown, Overloaded, Unavailable
+from ostraka.errors import FutureRevision, NotExecuted, NotLeader, OutcomeUnknown, Unavailable
 from ostraka.transport.http2 import ErrorCode, Status
 from ostraka.transport.http2.server import ServerCall
 from tests.timeouts import NEVER_REACHED
@@ -122,14 +122,6 @@ async def test_a_member_without_a_leader_is_avoided_for_a_while() -> None:
             await client.put("k")
             await asyncio.sleep(0.1)
         assert len(cut_off.calls) > 5
-
-
-async def test_a_call_is_not_retried_on_an_overloaded_server() -> None:
-    too_many = fails(Status.RESOURCE_EXHAUSTED, "etcdserver: too many requests")
-    async with Server(put=too_many) as server, AsyncClient([server.endpoint]) as client:
-        with pytest.raises(Overloaded):
-            await client.put("k")
-        assert len(server.calls) == 1
 
 
 def advance_clock(seconds: float) -> None:

@@ -18,7 +18,7 @@ from ostraka.database.commands import (
     Reply,
     SessionBegun,
 )
-from ostraka.database.error_messages import SESSION_KEY_MISMATCH
+from ostraka.database.error_messages import SESSION_KEY_MISMATCH, TOO_MANY_REQUESTS
 from ostraka.errors import NotExecuted, NotSupported
 from ostraka.model.requests import Request
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys, read_node_key
@@ -159,3 +159,26 @@ def test_too_few_endpoints_are_refused_at_once(tmp_path):
     make_keys(tmp_path / "keys", NAMES)
     with pytest.raises(ValueError, match="more endpoints than 1"):
         AsyncClient(["127.0.0.1:2379"], cluster_keys=tmp_path / "keys" / CLUSTER_KEYS_FILE)
+
+
+async def test_a_request_is_repeated_until_overloaded_members_admit_it(tmp_path, monkeypatch):
+    execute = SigningMember.execute
+
+    def admit_later(member, call, message):
+        if asyncio.get_running_loop().time() < busy_until:
+            call.fail(TOO_MANY_REQUESTS.code, TOO_MANY_REQUESTS.message)
+        else:
+            execute(member, call, message)
+
+    monkeypatch.setattr(SigningMember, "execute", admit_later)
+    busy_until = asyncio.get_running_loop().time() + 2
+    async with Cluster(tmp_path, *[correct] * 4) as client:
+        assert (await client.put("k")).revision == 3
+
+
+async def test_an_agreed_refusal_for_overload_is_retried_under_a_new_number(tmp_path):
+    def busy(command, request):
+        return TOO_MANY_REQUESTS if request.number in (1, 2) else correct(command, request)
+
+    async with Cluster(tmp_path, *[busy] * 4) as client:
+        assert (await client.put("k")).revision == 3

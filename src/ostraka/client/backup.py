@@ -6,12 +6,14 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable, Mapping
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import BinaryIO, Final
 
 from ostraka.api import etcd
 from ostraka.api.services import LEFT_OUT, LEFT_OUT_BUCKETS, UNCONFIRMED
+from ostraka.client.connections.backoff import retry_overloaded
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.channel import Metadata
 from ostraka.client.connections.endpoints import Endpoint
@@ -56,9 +58,16 @@ async def download_backup(
     calls: Calls, file: BinaryIO, on_data: OnData = lambda size, remaining: None, metadata: Metadata = ()
 ) -> Mapping[str, str]:
     """Write a backup to an empty file, and return the server's metadata after it. Raises OstrakaError, OSError."""
+    # A member that sends too many backups refuses before it sends any data.
+    return await retry_overloaded(partial(_download_as_user, calls, file, on_data, metadata), calls.timeout)
+
+
+async def _download_as_user(
+    calls: Calls, file: BinaryIO, on_data: OnData, metadata: Metadata, timeout: float
+) -> Mapping[str, str]:
     tokens = Tokens(calls, SNAPSHOT)
     while True:
-        deadline = calls.loop.time() + calls.timeout
+        deadline = calls.loop.time() + timeout
         sent = calls.sign_call(SNAPSHOT, b"", (*await tokens.next(deadline), *metadata))
         try:
             return await _download(calls, file, await calls.endpoints.next(calls.loop, deadline), sent, on_data)

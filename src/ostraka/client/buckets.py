@@ -32,7 +32,7 @@ from ostraka.client.connections.calls import (
 )
 from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.operations import Key, ValueData, as_bytes
-from ostraka.errors import NotExecuted, OutcomeUnknown, Refused, TooFewReplicas
+from ostraka.errors import NotExecuted, OutcomeUnknown, Overloaded, Refused, TooFewReplicas
 
 GET: Final = "/ostraka.v1.Buckets/Get"
 CHANGE: Final = BUCKET_CHANGE
@@ -165,9 +165,10 @@ class AsyncBucket:
         while True:
             left = attempt_timeout(max(deadline - calls.loop.time(), FIRST_RETRY_PAUSE), may_repeat=True)
             try:
-                return await calls.unary(CHANGE, request, left)
+                return await calls.unary(CHANGE, request, left, retries_overloaded=False)
             except NotExecuted as error:
-                if not isinstance(error, TooFewReplicas) or calls.loop.time() + MIN_ATTEMPT_TIMEOUT >= deadline:
+                may_pass = isinstance(error, TooFewReplicas | Overloaded)
+                if not may_pass or calls.loop.time() + MIN_ATTEMPT_TIMEOUT >= deadline:
                     if unknown is not None:
                         raise unknown from error  # This attempt was refused, but an earlier one may have been executed.
                     raise

@@ -565,7 +565,7 @@ class AsyncObservation:
             try:
                 leader = await self._election.leader()
             except OstrakaError as error:
-                if not self._reported or not is_retryable(error) or self._watch.closed:
+                if not self._reported or not is_temporary(error) or self._watch.closed:
                     raise
                 await asyncio.sleep(RETRY_PAUSE)
                 continue

@@ -11,10 +11,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, Final, Self
 
 from ostraka.api import etcd
 from ostraka.client.connections import forks
+from ostraka.client.connections.backoff import retry_overloaded
 from ostraka.client.connections.calls import Calls, secrets
 from ostraka.client.durations import Seconds
 from ostraka.client.kv import AsyncKV
@@ -128,6 +130,10 @@ class AsyncSession(AsyncKV):
         return self._record(await self._calls.read(path, request, timeout, level))
 
     async def _write(self, path: str, request: Any, timeout: Seconds | None) -> Any:
+        # The cluster may store a refusal as the reply to its number, so the retry needs a new one.
+        return await retry_overloaded(partial(self._write_once, path, request), self._calls.seconds_for(timeout))
+
+    async def _write_once(self, path: str, request: Any, timeout: float) -> Any:
         session = self._session or await self._ensure_session(None, timeout)
         while True:
             await session.wait_for_room()
@@ -138,7 +144,9 @@ class AsyncSession(AsyncKV):
                     ("ostraka-acked", str(acked)),
                 )
                 try:
-                    reply = await self._calls.unary(path, request, timeout, repeatable=True, metadata=metadata)
+                    reply = await self._calls.unary(
+                        path, request, timeout, repeatable=True, metadata=metadata, retries_overloaded=False
+                    )
                     return self._record(reply)
                 except SessionExpired as error:
                     if error.__cause__ is not None:

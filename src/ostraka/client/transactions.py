@@ -343,7 +343,7 @@ class AsyncTransaction(AsyncBasicKV):
             request.success.add().request_range.key = key
         async with self._first_read if not self._snapshot else nullcontext():
             try:
-                reply = await self._calls.unary(TXN, request, writes=False)
+                reply = await self._calls.unary(TXN, request, writes=False, retries_overloaded=False)
             except (Refused, Overloaded):  # For example, `--max-txn-ops` is low, or the values are large.
                 return
             self._snapshot = self._snapshot or reply.header.revision

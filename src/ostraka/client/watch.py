@@ -28,7 +28,7 @@ from ostraka.client import results
 from ostraka.client.connections import forks
 from ostraka.client.connections.calls import Calls, StreamCall
 from ostraka.client.connections.login import Tokens, explain
-from ostraka.client.connections.outcomes import error_of, is_retryable, refusal_of
+from ostraka.client.connections.outcomes import error_of, is_retryable, is_temporary, refusal_of
 from ostraka.client.operations import Key, span
 from ostraka.client.results import KeyValue
 from ostraka.errors import (
@@ -223,7 +223,7 @@ class AsyncWatch(Generic[Item]):
                 try:
                     await self._receive(self._stream)
                 except OstrakaError as error:
-                    if not (is_retryable(error) or self._tokens.renew_once(error)) or self._calls.endpoints.closed:
+                    if not (is_temporary(error) or self._tokens.renew_once(error)) or self._calls.endpoints.closed:
                         raise explain(error, self._calls.login, WATCH, self._request) from None
         raise StopAsyncIteration
 
@@ -263,7 +263,7 @@ class AsyncWatch(Generic[Item]):
             try:
                 await self._create(deadline)
             except OstrakaError as error:
-                if not (is_retryable(error) or self._tokens.renew_once(error)) or self._calls.endpoints.closed:
+                if not (is_temporary(error) or self._tokens.renew_once(error)) or self._calls.endpoints.closed:
                     raise explain(error, self._calls.login, WATCH, self._request) from None
                 if deadline is not None and (isinstance(error, Unavailable) or loop.time() + pause >= deadline):
                     raise

@@ -15,7 +15,7 @@ from google.protobuf.message import DecodeError
 from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.client.bft.quorum_calls import QuorumCalls
-from ostraka.client.connections.outcomes import is_retryable
+from ostraka.client.connections.outcomes import is_temporary
 from ostraka.client.kv import RANGE
 from ostraka.client.lease import GRANT, AsyncLease
 from ostraka.client.locks import RETRY_PAUSE, AsyncQueuedKey
@@ -113,7 +113,7 @@ class Observer:
             except EventsLost:
                 continue  # Read the leader again.
             except OstrakaError as error:
-                if not is_retryable(error):
+                if not is_temporary(error):
                     self._call.fail(*refusal_of(self._calls, error))
                     return
                 await asyncio.sleep(RETRY_PAUSE)

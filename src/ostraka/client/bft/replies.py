@@ -19,6 +19,7 @@ from google.protobuf.message import DecodeError
 from ostraka.api import etcd
 from ostraka.api.services import SIGNED_EXECUTE
 from ostraka.client.bft.trusted_members import TrustedMembers, call_member
+from ostraka.client.connections.backoff import MAX_PAUSE
 from ostraka.client.connections.calls import Calls, attempt_timeout
 from ostraka.client.connections.endpoints import Endpoint
 from ostraka.client.connections.outcomes import error_of, is_retryable
@@ -27,7 +28,7 @@ from ostraka.database.commands import (
     decode_reply,
     encode,
 )
-from ostraka.errors import NotExecuted, OutcomeUnknown
+from ostraka.errors import NotExecuted, OutcomeUnknown, Overloaded
 from ostraka.model.requests import Request
 from ostraka.model.signing import reply_to_sign
 from ostraka.transport.http2.client import Outcome
@@ -133,6 +134,7 @@ class Answers:
     async def ask(self, endpoint: Endpoint, only_waits: bool = False) -> None:
         """Send the request to a member until it answers."""
         loop = asyncio.get_running_loop()
+        pause = RETRY_PAUSE
         while (left := self._deadline - loop.time()) > 0 and not self._calls.endpoints.closed:
             body = etcd.SignedRequest(request=encode(self._request), only_waits=only_waits).SerializeToString()
             outcome = await call_member(endpoint, SIGNED_EXECUTE, body, attempt_timeout(left, True))
@@ -140,11 +142,14 @@ class Answers:
                 await self._add(endpoint, outcome.body)
                 return
             self.failures[endpoint.name] = outcome.message or Status(outcome.status).name
-            if not is_retryable(error_of(endpoint.name, outcome, True, len(body))):
+            error = error_of(endpoint.name, outcome, True, len(body))
+            if isinstance(error, Overloaded):
+                pause = min(2 * pause, MAX_PAUSE)
+            elif not is_retryable(error):
                 self._refusals.append(outcome)
                 return
             only_waits = False
-            await asyncio.sleep(RETRY_PAUSE)
+            await asyncio.sleep(pause)
 
     async def _add(self, endpoint: Endpoint, body: bytes) -> None:
         members = self._members

@@ -17,6 +17,7 @@ from ostraka.api import etcd
 from ostraka.api.services import METHODS
 from ostraka.client import tracing
 from ostraka.client.connections import forks
+from ostraka.client.connections.backoff import retry_overloaded
 from ostraka.client.connections.endpoints import Endpoint, Endpoints
 from ostraka.client.connections.login import AUTHENTICATE, Login, Tokens, explain
 from ostraka.client.connections.outcomes import error_of, is_about_one_attempt, is_retryable
@@ -29,6 +30,7 @@ from ostraka.errors import (
     NotSupported,
     OstrakaError,
     OutcomeUnknown,
+    Overloaded,
     PermissionDenied,
     TlsError,
     Unauthenticated,
@@ -191,25 +193,41 @@ class Calls:
         writes: bool = True,
         repeatable: bool = False,
         metadata: Metadata = (),
+        retries_overloaded: bool = True,
     ) -> Any:
         """The reply to a request. `writes`: it may change data. `repeatable`: a second execution changes nothing.
 
         `timeout`: seconds for all attempts; None: the client's. Raises NotExecuted, OutcomeUnknown or a subclass.
+        `retries_overloaded`: False for callers that change their request after such a refusal.
         """
+        send = self._admitted_outcome if retries_overloaded else self._successful_outcome
         with self.span(path):
-            outcome = await self._successful_outcome(path, request, timeout, writes, repeatable, metadata)
+            outcome = await send(path, request, timeout, writes, repeatable, metadata)
         return METHODS[path].response.FromString(outcome.body)
 
     def span(self, operation: str) -> tracing.Span:
         """Begin the span of a call or a transaction. A lease's renewals belong to no trace."""
         return tracing.NO_SPAN if operation == KEEP_ALIVE else tracing.database_span(operation, self._keyspace)
 
+    def seconds_for(self, timeout: Seconds | None) -> float:
+        """The seconds for a call with this argument. Raises ValueError."""
+        return self.timeout if timeout is None else _positive(in_seconds(timeout))
+
+    async def _admitted_outcome(
+        self, path: str, request: Any, timeout: Seconds | None, writes: bool, repeatable: bool, metadata: Metadata
+    ) -> Outcome:
+        """Send a request until it succeeds, also after Overloaded. See `unary`."""
+        return await retry_overloaded(
+            lambda left: self._successful_outcome(path, request, left, writes, repeatable, metadata),
+            self.seconds_for(timeout),
+        )
+
     async def _successful_outcome(
         self, path: str, request: Any, timeout: Seconds | None, writes: bool, repeatable: bool, metadata: Metadata
     ) -> Outcome:
-        """Send a request until it succeeds. See `unary`."""
+        """Send a request until it succeeds. Raises Overloaded at once, if no attempt was executed."""
         loop, body = self.loop, request.SerializeToString()
-        deadline = loop.time() + (self.timeout if timeout is None else _positive(in_seconds(timeout)))
+        deadline = loop.time() + self.seconds_for(timeout)
         await self._wait_until_ready(path, deadline)
         may_repeat = repeatable or not writes
         unknown: OutcomeUnknown | None = None  # The error of an earlier attempt that may have been executed.
@@ -247,7 +265,9 @@ class Calls:
                 error = refusal
             if not outcome.answered or is_retryable(error):
                 endpoint.report_failure(loop.time(), loop.time() - began)
-            if not is_retryable(error) and not tokens.renew(error):
+            # Only the same request can find out the outcome of an earlier attempt.
+            must_ask_again = unknown is not None and isinstance(error, Overloaded)
+            if not (is_retryable(error) or must_ask_again or tokens.renew(error)):
                 if unknown is not None and is_about_one_attempt(error):
                     raise unknown  # An earlier attempt may still have been executed.
                 raise explain(error, self.login, path, request) from unknown
@@ -301,7 +321,7 @@ class Calls:
         if not metadata:
             return await self.unary(path, request, timeout, writes=False)
         with self.span(path):
-            outcome = await self._successful_outcome(path, request, timeout, False, False, metadata)
+            outcome = await self._admitted_outcome(path, request, timeout, False, False, metadata)
         level.read_trailers(outcome.trailers)
         return METHODS[path].response.FromString(outcome.body)
 
@@ -357,7 +377,7 @@ class Calls:
     ) -> tuple[Any, Mapping[str, str]]:
         """As `call`, but also returns the server's metadata after the reply."""
         with self.span(path):
-            outcome = await self._successful_outcome(path, request, timeout, path not in READS, False, metadata)
+            outcome = await self._admitted_outcome(path, request, timeout, path not in READS, False, metadata)
         return METHODS[path].response.FromString(outcome.body), outcome.trailers
 
     def in_background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

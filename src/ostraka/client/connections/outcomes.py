@@ -115,12 +115,12 @@ def after_effect(effect: str) -> Iterator[None]:
 
 
 def is_retryable(error: OstrakaError) -> bool:
-    """True if another endpoint, or a later attempt, may succeed."""
+    """True if another endpoint, or a later attempt, may succeed. For Overloaded, see `backoff`."""
     return type(error) in _RETRYABLE
 
 
 def is_temporary(error: OstrakaError) -> bool:
-    """True if work in the background should try again. Callers get these errors at once, unless `is_retryable`."""
+    """True if work in the background should try again. These are more errors than those of `is_retryable`."""
     return is_retryable(error) or isinstance(error, Overloaded | errors.TimedOut | errors.RecoveringLog)
 
 

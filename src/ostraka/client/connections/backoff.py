@@ -1,0 +1,43 @@
+"""Retries of calls that an overloaded cluster has refused. Nothing was executed, so even a write can be sent again."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from ostraka.errors import NotExecuted, Overloaded
+
+FIRST_PAUSE: Final = 0.02  # Seconds.
+MAX_PAUSE: Final = 1.0  # Seconds.
+
+T = TypeVar("T")
+
+
+async def retry_overloaded(attempt: Callable[[float], Awaitable[T]], timeout: float) -> T:
+    """Repeat an attempt with backoff while it raises Overloaded. It gets the seconds that are left of the timeout."""
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + timeout
+    left = timeout
+    pause = FIRST_PAUSE
+    refusal: Overloaded | None = None
+    while True:
+        try:
+            return await attempt(left)
+        except Overloaded as error:
+            refusal = error
+        except NotExecuted as error:
+            if refusal is not None and type(error) is NotExecuted:
+                raise refusal from error  # A read has run out of time, and the refusal has the reason.
+            raise
+
+        # The last tenth of the time gets no new attempt. A write that times out would have an unknown outcome.
+        seconds = pause * random.uniform(0.5, 1.0)
+        if loop.time() + seconds >= deadline - timeout / 10:
+            raise refusal
+        await asyncio.sleep(seconds)
+        pause = min(2 * pause, MAX_PAUSE, timeout / 10)
+        left = deadline - loop.time()
+        if left <= 0:  # The event loop was blocked.
+            raise refusal

@@ -79,6 +79,11 @@ def cpu_us(pid: int) -> int:
     return time.clock_gettime_ns(clock) // 1000
 
 
+def written_bytes(pid: int) -> int:
+    """The bytes that the process has written to disks, in whole pages."""
+    return int(re.findall(r"^write_bytes: (\d+)$", Path(f"/proc/{pid}/io").read_text(), re.MULTILINE)[0])
+
+
 def main_thread_cpu_us(pid: int) -> int:
     """User and system time of the main thread in microseconds. In a member of Ostraka, it runs the event loop."""
     return _stat_us(Path(f"/proc/{pid}/task/{pid}/stat"), 14)

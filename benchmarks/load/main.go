@@ -14,6 +14,7 @@
 //	watch   a fixed number of updates under three watches: see watches.go;
 //	careful, careless
 //	        a light load with locks, and one beyond the capacity: see neighbours.go;
+//	jobs    several programs side by side: see jobs.go;
 //	operation
 //	        a fixed amount of lists, locks or other work: see operations.go.
 //
@@ -60,9 +61,10 @@ func main() {
 
 func run() error {
 	var work workload
-	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, previous, transact, stm, lock, renew, watch, careful, careless or operation")
+	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, previous, transact, stm, lock, renew, watch, careful, careless, jobs or operation")
 	name := flag.String("operation", "", "for operation and careless: its name")
 	rate := flag.Float64("rate", 0, "for careless: calls per second; 0: a closed loop")
+	jobs := flag.String("jobs", "", "for jobs: their list, as JSON")
 	older := flag.Int64("older", 0, "for operation: the revision of older lists")
 	updates := flag.Int("updates", 8000, "for watch: the number of updates")
 	endpoints := flag.String("endpoints", "", "the nodes' client URLs, with commas between them; the first is used first")
@@ -102,6 +104,8 @@ func run() error {
 		result, err = careful(nodes, work)
 	case "careless":
 		result, err = careless(nodes, *name, *rate, work)
+	case "jobs":
+		result, err = runJobs(nodes, *jobs, work)
 	case "operation":
 		result, err = operate(nodes, *name, work.keyspace, *older)
 	default:

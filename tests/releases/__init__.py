@@ -3,6 +3,7 @@
 import os
 import re
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -36,6 +37,12 @@ def _answer(*arguments):
         return None
 
 
+def hash_of(name):
+    """The short hash of a commit, branch or tag; None if there is none."""
+    found = _answer("rev-parse", "--verify", "--short=8", f"{name}^{{commit}}")
+    return found and found.decode()
+
+
 def _expects_history():
     """True if the releases can be read. In CI, a whole clone must have them, so that no test is skipped."""
     if not (ROOT / ".git").exists():
@@ -64,3 +71,17 @@ def check_out(release, directory, *paths):
     """Write these files and folders of a release, or all, into a directory."""
     subprocess.run(["tar", "-x", "-C", directory], input=git("archive", release, *paths), check=True)
     return directory
+
+
+def install(release, compiled=False):
+    """Install a release below build/, unless it is there. Returns its Python."""
+    place = ROOT / "build" / f"released-{release}{'-compiled' if compiled else ''}"
+    python = place / "venv" / "bin" / "python"
+    if not (place / "installed").exists():
+        (place / "source").mkdir(parents=True, exist_ok=True)
+        source = check_out(release, place / "source")
+        subprocess.run([sys.executable, "-m", "venv", place / "venv"], check=True)
+        environment = {**os.environ, "HATCH_BUILD_HOOK_ENABLE_CUSTOM": "true"} if compiled else None
+        subprocess.run([python, "-m", "pip", "install", "--quiet", source], env=environment, check=True)
+        (place / "installed").touch()
+    return python

@@ -12,7 +12,6 @@ Command: `python -m tests.soak.upgrade`.
 from __future__ import annotations
 
 import argparse
-import subprocess
 import sys
 import tempfile
 import threading
@@ -31,7 +30,8 @@ from ostraka.client import Client, Put
 from ostraka.database.commands import COMMAND_VERSION
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Unavailable
 from ostraka.harness.cluster import SERVE, Cluster
-from tests.releases import RELEASES, ROOT, check_out, commit_of, since
+from tests import releases
+from tests.releases import RELEASES, commit_of, since
 
 WRITERS = 2  # For each kind of keyspace.
 PAUSE = 2.0  # Seconds of load before and after each upgrade of a member.
@@ -41,15 +41,7 @@ RETRY_TIMEOUT = 30.0  # Seconds within which a repeated write must succeed.
 
 def install(release: str) -> tuple[str, ...]:
     """Install a release below build/, unless it is there. Returns the command that serves it."""
-    place = ROOT / "build" / f"released-{release}"
-    python = place / "venv" / "bin" / "python"
-    if not (place / "installed").exists():
-        (place / "source").mkdir(parents=True, exist_ok=True)
-        source = check_out(release, place / "source")
-        subprocess.run([sys.executable, "-m", "venv", str(place / "venv")], check=True)
-        subprocess.run([str(python), "-m", "pip", "install", "--quiet", str(source)], check=True)
-        (place / "installed").touch()
-    return (str(python), "-P", "-m", "ostraka.cli", "serve")
+    return (str(releases.install(release)), "-P", "-m", "ostraka.cli", "serve")
 
 
 class DefaultKeyspace:

@@ -1,0 +1,80 @@
+"""Jobs: programs that run side by side, each with a fixed number of calls and without retries."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import msgspec
+
+from benchmarks.harness.driver import Driver, LoadFailed
+from ostraka.harness.cluster import MemberProcess
+
+
+@dataclass(frozen=True)
+class Job:
+    """One program. Its `call` is one of these:
+
+    put, get        one random key;
+    list            the keys of the prefix;
+    list-in-stream  the same, after the first part of a stream of these keys;
+    import          a Txn that puts the next `batch` keys;
+    scatter         a Txn that puts `batch` random keys;
+    update          the Txn with which Kubernetes changes a key;
+    lock            the Txn with which etcd's client takes a free mutex.
+    """
+
+    name: str
+    call: str
+    count: int
+    prefix: str = "/app/"
+    keys: int = 1000
+    size: int = 100  # Bytes in a value.
+    batch: int = 100
+    limit: int = 0  # Maximum keys in a list; 0: all.
+    watch: int = 0  # Its watches of the prefix.
+    callers: int = 1  # Each waits for its reply before its next call.
+    rate: float = 0  # Calls per second, whatever becomes of them. It replaces `callers`.
+    delay: float = 0  # Seconds before its first call.
+    timeout: float = 0  # Seconds; 0: none.
+    abandons: bool = False  # It cancels a call at the timeout, and sends no deadline, like an HTTP client.
+    connections: int = 1  # To the nodes in turn.
+    client: str = ""  # Jobs with the same name here share their connections.
+    address: int = 9  # It calls from 127.0.0.ADDRESS.
+    spread: bool = False  # Each connection has its own address.
+
+
+class JobResult(msgspec.Struct, frozen=True):
+    """The times of a job's calls in seconds, including the failed ones, and the count of each error."""
+
+    median: float
+    p99: float
+    seconds: float
+    errors: dict[str, int]
+
+    def __str__(self) -> str:
+        errors = "".join(f"; {count} failed: {text}" for text, count in self.errors.items())
+        return f"{self.seconds:.1f} s, median {1000 * self.median:.1f} ms, p99 {1000 * self.p99:.0f} ms{errors}"
+
+
+def run_jobs(driver: Driver, nodes: Sequence[MemberProcess], jobs: Sequence[Job]) -> dict[str, JobResult]:
+    """The result of each job, by its name. Raises LoadFailed."""
+    output = driver.ask(nodes, "jobs", f"-jobs={msgspec.json.encode(jobs).decode()}")
+    results = msgspec.json.decode(output, type=list[JobResult])
+    return {job.name: result for job, result in zip(jobs, results, strict=True)}
+
+
+@dataclass(frozen=True)
+class Data:
+    """Keys that exist before a load begins."""
+
+    prefix: str
+    keys: int
+    size: int  # Bytes in a value.
+
+    def store(self, driver: Driver, nodes: Sequence[MemberProcess]) -> None:
+        """Raises LoadFailed."""
+        job = Job("fill", "import", self.keys // Job.batch, self.prefix, self.keys, self.size, callers=6)
+        result = run_jobs(driver, nodes, [job])[job.name]
+        if result.errors:
+            raise LoadFailed(f"the keys of {self.prefix} were not stored: {result}")

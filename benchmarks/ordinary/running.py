@@ -1,0 +1,99 @@
+"""Runs one load on one build, and measures its costs."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from subprocess import PIPE
+
+from benchmarks.harness.cluster import DATA, Cluster
+from benchmarks.harness.driver import POSTPONED_WITHIN, Driver, LoadFailed
+from benchmarks.harness.jobs import run_jobs
+from benchmarks.harness.settings import KEYSPACE
+from benchmarks.harness.usage import await_idle, cpu_us, written_bytes
+from benchmarks.ordinary import quiet_object
+from benchmarks.ordinary.builds import Build
+from benchmarks.ordinary.loads import Load
+from benchmarks.ordinary.verdict import Run
+from ostraka.harness.cluster import MemberProcess
+
+THROTTLE_PERIOD = 0.05  # Seconds.
+
+
+class Meter:
+    """Counts the costs of some processes from now on."""
+
+    def __init__(self, pids: Sequence[int]) -> None:
+        self._pids = pids
+        self._cpu_us = sum(map(cpu_us, pids))
+        self._written = sum(map(written_bytes, pids))
+
+    def read(self) -> Run:
+        used_us = sum(map(cpu_us, self._pids)) - self._cpu_us
+        return Run(used_us / 1e6, sum(map(written_bytes, self._pids)) - self._written)
+
+
+def run_on_cluster(driver: Driver, load: Load, build: Build) -> Run:
+    """Raises ClusterFailed, LoadFailed."""
+    with Cluster(build.system, load.members) as cluster:
+        nodes, _ = driver.leader_first(cluster.nodes)
+        if load.splits:
+            cluster.create_sharded(KEYSPACE, len(load.splits) + 1, load.splits)
+            driver = replace(driver, options=(f"-keyspace={KEYSPACE}",))
+        for data in load.data:
+            data.store(driver, nodes)
+        await_idle(nodes, POSTPONED_WITHIN)
+        meter = Meter([node.process.pid for node in nodes])
+        with throttled(nodes, load.share):
+            results = run_jobs(driver, nodes, load.jobs)
+        cluster.check()
+        await_idle(nodes, POSTPONED_WITHIN)
+        return replace(meter.read(), jobs={job.name: results[job.name] for job in load.jobs if not job.abandons})
+
+
+@contextmanager
+def throttled(nodes: Sequence[MemberProcess], share: float) -> Iterator[None]:
+    """Let the nodes run only for this part of each period, as a container's CPU limit does."""
+    ended = threading.Event()
+
+    def throttle() -> None:
+        while share < 1 and not ended.wait(share * THROTTLE_PERIOD):
+            for node in nodes:
+                node.signal(signal.SIGSTOP)
+            time.sleep((1 - share) * THROTTLE_PERIOD)
+            for node in nodes:
+                node.signal(signal.SIGCONT)
+
+    thread = threading.Thread(target=throttle)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
+
+
+def run_quiet_object(build: Build) -> Run:
+    """Raises LoadFailed."""
+    with tempfile.TemporaryDirectory(dir=DATA) as directory:
+        command = [build.python, "-P", quiet_object.__file__, f"{directory}/data"]
+        with subprocess.Popen(command, stdin=PIPE, stdout=PIPE, bufsize=0) as program:
+            try:
+                _await_pause(program)
+                meter = Meter([program.pid])
+                program.stdin.write(b"\n")
+                _await_pause(program)
+                return meter.read()
+            finally:
+                program.kill()
+
+
+def _await_pause(program: subprocess.Popen[bytes]) -> None:
+    if not program.stdout.readline():
+        raise LoadFailed(f"the program has ended with code {program.wait()}")

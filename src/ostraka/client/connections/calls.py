@@ -265,9 +265,7 @@ class Calls:
                 error = refusal
             if not outcome.answered or is_retryable(error):
                 endpoint.report_failure(loop.time(), loop.time() - began)
-            # Only the same request can find out the outcome of an earlier attempt.
-            must_ask_again = unknown is not None and isinstance(error, Overloaded)
-            if not (is_retryable(error) or must_ask_again or tokens.renew(error)):
+            if not _repeats_request(error, unknown) and not tokens.renew(error):
                 if unknown is not None and is_about_one_attempt(error):
                     raise unknown  # An earlier attempt may still have been executed.
                 raise explain(error, self.login, path, request) from unknown
@@ -415,6 +413,11 @@ class Calls:
             task.cancel()
         if self._background:
             await asyncio.wait(self._background)
+
+
+def _repeats_request(error: OstrakaError, unknown: OutcomeUnknown | None) -> bool:
+    """True if the same request is sent again. Only that can find out the `unknown` outcome of an earlier attempt."""
+    return is_retryable(error) or (unknown is not None and isinstance(error, Overloaded))
 
 
 def attempt_timeout(left: float, may_repeat: bool) -> float:

@@ -133,7 +133,7 @@ peers:
 soak: install
 	@$(BIN)/python -m tests.soak.parts $(PARTS)
 
-# A selection of them that takes 45 minutes.
+# A selection of them that takes 55 minutes.
 release-check: install
 	@$(BIN)/python -m tests.soak.parts --release-check $(PARTS)
 

@@ -80,8 +80,11 @@ def cpu_us(pid: int) -> int:
 
 
 def written_bytes(pid: int) -> int:
-    """The bytes that the process has written to disks, in whole pages."""
-    return int(re.findall(r"^write_bytes: (\d+)$", Path(f"/proc/{pid}/io").read_text(), re.MULTILINE)[0])
+    """The bytes that the process has passed to write calls, for files and sockets.
+
+    The kernel's `write_bytes` has only files. It counts a whole folio, up to megabytes, for each small synced write.
+    """
+    return int(re.findall(r"^wchar: (\d+)$", Path(f"/proc/{pid}/io").read_text(), re.MULTILINE)[0])
 
 
 def main_thread_cpu_us(pid: int) -> int:

@@ -28,7 +28,7 @@ LOADS = {
     "lists": Load(
         "short lists, while the same caller runs four long ones",
         [
-            Job("long lists", "list", 60, PODS, callers=4, connections=4),
+            Job("long lists", "list", 32, PODS, callers=4, connections=4),
             Job("short lists", "list", 20, NODES, rate=5, timeout=5, delay=0.3),
         ],
         [Data(PODS, 50_000, 500), Data(NODES, 1000, 500)],
@@ -48,7 +48,7 @@ LOADS = {
     "poller": Load(
         "40 programs list without a deadline, beside an impatient poller at their address",
         [
-            Job("poller", "list", 200, PODS, timeout=0.02, abandons=True),
+            Job("poller", "list", 120, PODS, rate=30, connections=4, timeout=0.3, abandons=True),
             Job("lists", "list", 80, PODS, callers=40, connections=40, delay=0.3),
         ],
         [Data(PODS, 20_000, 500)],

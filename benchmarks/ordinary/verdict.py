@@ -8,8 +8,10 @@ from dataclasses import dataclass, field
 from benchmarks.harness.jobs import JobResult
 
 MAX_RATIO = 1.5
-# Smaller differences than these come from a member's timers alone.
+MAX_SLOWDOWN = 10  # Of a job's median. Latencies vary much more than costs.
+# Smaller differences than these can come from timers and other programs alone.
 CPU_NOISE = 0.1  # Seconds.
+LATENCY_NOISE = 0.1  # Seconds.
 WRITE_NOISE = 500_000  # Bytes.
 
 
@@ -42,6 +44,10 @@ def regressions(old: Run, new: Run) -> list[str]:
         found.append(f"{new.cpu:.2f} s of CPU time instead of {old.cpu:.2f}")
     if new.written >= max(MAX_RATIO * old.written, old.written + WRITE_NOISE):
         found.append(f"{new.written / 1e6:.2f} MB written instead of {old.written / 1e6:.2f}")
+    for job, result in new.jobs.items():
+        before = old.jobs[job].median
+        if result.median >= max(MAX_SLOWDOWN * before, before + LATENCY_NOISE):
+            found.append(f"{job}: a median of {1000 * result.median:.0f} ms instead of {1000 * before:.0f}")
     return found
 
 

@@ -2,11 +2,12 @@
 
 Each load is a fixed amount of work on a new cluster, by etcd's Go client without retries. The new build is worse if
 
-  - a program gets an error where it got none, or over 1.5 times as many errors; or
-  - the members use 1.5 times the CPU time, or write 1.5 times the bytes to their disks, until they are idle again.
+  - a program gets an error where it got none, or over 1.5 times as many errors;
+  - the members use 1.5 times the CPU time, or write 1.5 times the bytes to files and sockets; or
+  - a program's median latency is ten times as long.
 
-Costs don't count if the old build has completed fewer calls, or if they differ by less than 0.1 s or 0.5 MB. A load
-that fails is measured again, and two of three comparisons decide. Latencies are shown, but count only by the timeouts.
+Costs and latencies don't count if the old build has completed fewer calls, or if they differ by less than 0.1 s or
+0.5 MB. A load that fails is measured again, and two of three comparisons decide.
 
 A build is the `ostraka` program of a virtual environment, a commit, or `last` for the last release. A commit is
 installed below build/ once. It is compiled if the Ostraka of this Python is.

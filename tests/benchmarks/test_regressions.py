@@ -8,9 +8,9 @@ from benchmarks.ordinary.verdict import Run, judge, regressions
 from benchmarks.rows.regressions import compare
 
 
-def run(cpu=2.0, megabytes=10.0, lists=0, puts=0):
+def run(cpu=2.0, megabytes=10.0, lists=0, puts=0, median=0.03):
     """`lists` and `puts`: the failed calls of two jobs."""
-    jobs = {"lists": JobResult(0, 0, 0, {"refused": lists}), "puts": JobResult(0, 0, 0, {"refused": puts})}
+    jobs = {"lists": JobResult(median, 0, 0, {"refused": lists}), "puts": JobResult(0, 0, 0, {"refused": puts})}
     return Run(cpu, int(megabytes * 1e6), jobs)
 
 
@@ -24,6 +24,7 @@ def run(cpu=2.0, megabytes=10.0, lists=0, puts=0):
         (run(lists=9), run(puts=1), ["puts: 1 calls failed instead of 0"]),
         (run(lists=9), run(lists=14), ["lists: 14 calls failed instead of 9"]),
         (run(lists=9), run(cpu=9), []),
+        (run(), run(median=0.4), ["lists: a median of 400 ms instead of 30"]),
         (run(0.01, 0), run(0.05, 0.1), []),
     ],
 )

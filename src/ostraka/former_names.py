@@ -128,6 +128,10 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "ostraka.consensus.raft.messages": {
         "Claim": "PriorityClaim", "HardState.refilling": "recovering_log", "Refilling": "AnnounceLogRecovery",
     },
+    "ostraka.embed.replica.objects": {
+        "EXACT": "ostraka.database.call_journal.EXACT",
+        **{name: f"ostraka.embed.classes.program.{name}" for name in ("code_of", "fingerprint_of")},
+    },
     "ostraka.embed.state": {name: f"ostraka.embed.state.snapshots.{name}" for name in ("Snapshot", "StateFormat")},
     "ostraka.errors": {"Refilling": "RecoveringLog"},
     "ostraka.recipes.saga": {name: f"ostraka.recipes.saga_records.{name}" for name in ("RUNNING", "UNDOING")},

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from ostraka.database.commands import AnnounceCode, Fingerprint
 from ostraka.database.objects.choice import CodeChoice, edited_parts, version_of
 from ostraka.embed.classes.definition import Definition
-from ostraka.embed.replica.objects import fingerprint_of
+from ostraka.embed.classes.program import fingerprint_of
 from tests.embed.banks import load, source
 
 

@@ -12,7 +12,6 @@ from ostraka.database.commands import (
 )
 from ostraka.embed.deploying import checkpointer, comparison, deploys
 from ostraka.embed.deploying.deploy_context import DeployContext
-from ostraka.embed.replica import objects
 from ostraka.errors import NotSupported, TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.requests import Request
@@ -24,7 +23,7 @@ from tests.seeds import IS_SOAK
 
 @pytest.mark.parametrize("seed", range(100 if IS_SOAK else 2))
 def test_rolling_deploys_under_load_and_faults(seed, monkeypatch):
-    monkeypatch.setattr(objects, "ROW_BYTES", 300)
+    monkeypatch.setattr("ostraka.embed.replica.checkpoints.ROW_BYTES", 300)
     monkeypatch.setattr(checkpointer, "MAX_PASSIVE_BYTES", 3000)
     service = Service(seed, 5 if seed % 5 == 4 else 3, (Crashes, Partitions), ("raft", "multipaxos")[seed % 2])
     dice = service.dice("deploys")
@@ -89,7 +88,7 @@ def test_a_canary_is_not_taken_for_damaged_and_its_journal_is_limited(monkeypatc
     service.members[1].post(partial(canary.propose, Request(encode(CompareStates())), lambda *_: None))
     service.run_for(3 * SECOND)
     assert service.members[1].group is canary and not service.members[1].host.problems
-    assert service.queues[1].application.journal_size <= 1000
+    assert service.queues[1].application.journal.size <= 1000
     service.call(2, "pay", 1)
     service.deploy("", 1)
     service.check()
@@ -197,7 +196,7 @@ def test_a_new_method_waits_for_all_members_and_can_be_rolled_back(case, monkeyp
         service.wait_for_calls()
     service.check()
     service.compare_rows()
-    assert all(each.application.depends_on_stop == (case == "held pbft") for each in service.queues.values())
+    assert all(each.application.journal.depends_on_stop == (case == "held pbft") for each in service.queues.values())
 
 
 @pytest.mark.parametrize("case", WITHOUT_ACTIVE_CODE)
@@ -221,7 +220,7 @@ def test_members_report_it_if_an_edit_gives_them_different_objects(case, monkeyp
         for node in service.nodes:
             service.members[node].version = VERSION_15
         service.deploy("host 1: hidden fee", *service.nodes)
-        assert reporters() == {1, 2, 3} and service.queues[1].application.has_one_code
+        assert reporters() == {1, 2, 3} and service.queues[1].application.mode.has_one_code
 
 
 def test_members_that_start_together_can_call_a_new_method_at_once():
@@ -260,7 +259,7 @@ def test_objects_that_can_not_be_stored_do_not_depend_on_their_founder(others, m
         alone.setattr(Service, "wait_for_calls", lambda _: None)
         service = Service(edits=[f"{host}: unstorable" for host in ("host 1", *others)])
         assert any(service.call(1, "pay", 10) == 10 for _ in range(4))
-        assert service.queues[1].application.has_one_code
+        assert service.queues[1].application.mode.has_one_code
     service.wait_for_calls()
     service.check_without_each_member()
 
@@ -273,7 +272,7 @@ def test_a_stop_from_before_the_first_active_code_is_never_handed_over():
         service.members[node].version = VERSION_15
         service.crash(node)
     queues = service.queues.values()
-    assert service.run_until(lambda: sum(each.application.has_one_code for each in queues) == 3, 30 * SECOND)
+    assert service.run_until(lambda: sum(each.application.mode.has_one_code for each in queues) == 3, 30 * SECOND)
     service.deploy("new method", 2, 3)
     service.check()
 

@@ -234,10 +234,10 @@ def test_with_pbft_storing_never_changes_an_object_silently(tmp_path, padding, i
     async def run():
         async with Node(careless := replicate(Careless), **options) as node:
             await careless.keep(True, "x" * padding)
-            while not is_held and node._queue.application.is_unsaved:
+            while not is_held and node._queue.application.journal.is_unsaved:
                 await asyncio.sleep(0.01)
         async with Node(careless := replicate(Careless), **options) as node:
-            assert await careless.kept() == "{1}" and not node._queue.application.journal_size
+            assert await careless.kept() == "{1}" and not node._queue.application.journal.size
 
     with (
         pytest.raises(ConfigurationError, match=r"Careless.things changes when it is stored")

@@ -73,7 +73,9 @@ def keep_lying(service, dice, announces):
 def check_calls_and_checkpoints(service):
     queues = dict(service.queues)
     service.check()
-    assert service.run_until(lambda: not any(each.application.is_unsaved for each in queues.values()), 9 * SECOND)
+    assert service.run_until(
+        lambda: not any(each.application.journal.is_unsaved for each in queues.values()), 9 * SECOND
+    )
     assert service.queues == queues
 
 

@@ -10,7 +10,7 @@ from ostraka.database.commands import COMMAND_VERSION
 from ostraka.database.digest import TrackedTable
 from ostraka.embed import unchanged
 from ostraka.embed.classes.definition import Definition, encode
-from ostraka.embed.replica import objects as objects_module
+from ostraka.embed.replica.clean_stops import NO_POSITION
 from ostraka.embed.replica.objects import ReplicatedObjects, decode_replies
 from ostraka.errors import ConfigurationError, NewerFormat
 from tests.database.dict_table import DictTable
@@ -51,7 +51,7 @@ def test_a_restart_at_any_time_gives_the_same_state(version, longest):
 
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_smaller_checkpoint_replaces_all_rows_of_the_last_one(restarts, monkeypatch):
-    monkeypatch.setattr(objects_module, "ROW_BYTES", 10)
+    monkeypatch.setattr("ostraka.embed.replica.checkpoints.ROW_BYTES", 10)
     table = DictTable()
     objects = load(table, Notes, checkpoint_bytes=1)
     numbers = set()
@@ -240,3 +240,28 @@ def test_an_exception_with_the_mark_needs_no_rollback_unless_a_helper_raises_it(
     call(objects, "Stock", "mistaken")
     call(objects, "Stock", "take_two")
     assert stock.value.count == 1, "the effect of a wrong mark must not depend on a later rollback"
+
+
+def test_a_clean_stop_does_not_count_after_its_journal_was_replaced():
+    """A release that doesn't know the rows of a stop leaves them in place, and writes later checkpoints."""
+    objects = load(table := DictTable(), Counter)
+    call(objects, "Counter", "add", 1)
+    objects.save_at_stop((1,), NO_POSITION)
+    stop = {key: row for key, row in table.rows.items() if key.startswith(b"\0ws")}
+    for total in range(2, 9):
+        call(objects, "Counter", "add", 1)
+        assert load(DictTable(table.rows | stop), Counter).objects["Counter"].value.value == total
+    assert stop and objects.journal.checkpoint_size
+
+
+def test_a_clean_stop_keeps_the_checksum_of_replies_that_can_not_be_repeated():
+    numbers = iter(range(9))
+
+    class Clock:
+        def now(self):
+            return next(numbers)
+
+    objects = load(table := DictTable(), Clock)
+    call(objects, "Clock", "now")
+    objects.save_at_stop((1,), NO_POSITION)
+    assert load(table, Clock).executor.journal_checksum == objects.executor.journal_checksum

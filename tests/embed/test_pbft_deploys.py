@@ -15,7 +15,6 @@ from ostraka.database.commands import (
 )
 from ostraka.database.objects.transfer import ObjectTransfer
 from ostraka.embed.deploying import checkpointer, code_change, comparison, deploy_context
-from ostraka.embed.replica import objects
 from ostraka.errors import NotSupported, TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.node.flush_policy import FlushPolicy
@@ -32,7 +31,7 @@ seeds = pytest.mark.parametrize("seed", range(6) if IS_SOAK else [4])
 
 @pytest.mark.parametrize("seed", range(96) if IS_SOAK else [3, 4])
 def test_each_edit_is_deployed_and_rolled_back_under_load(seed, monkeypatch):
-    monkeypatch.setattr(objects, "ROW_BYTES", 1000)
+    monkeypatch.setattr("ostraka.embed.replica.checkpoints.ROW_BYTES", 1000)
     service = pbft(seed, nodes=7 if seed % 7 == 1 else 4, faults=(Crashes, Partitions) if seed % 3 == 0 else ())
     dice = service.dice("deploys")
     service.workload.run(80 * MILLISECOND)
@@ -150,7 +149,7 @@ def test_a_member_returns_with_other_code_after_it_has_missed_checkpoints(seed):
     service.deploy("constant", 4, crashes=True)
     for _ in range(2):
         service.credit()
-        assert service.run_until(lambda: not service.queues[1].application.is_unsaved, 9 * SECOND)
+        assert service.run_until(lambda: not service.queues[1].application.journal.is_unsaved, 9 * SECOND)
     service.resume()
     assert service.credit(4) == 100
     service.roll("", 4)
@@ -160,9 +159,9 @@ def test_a_member_returns_with_other_code_after_it_has_missed_checkpoints(seed):
 
 @seeds
 def test_checkpoints_of_many_parts_limit_the_journal_and_are_equal_after_restarts(seed, monkeypatch):
-    monkeypatch.setattr(objects, "ROW_BYTES", 300)
-    monkeypatch.setattr(objects, "LONG_JOURNAL_RATIO", 1)
-    monkeypatch.setattr(objects, "CONFIRMED_JOURNAL_FACTOR", 1)
+    monkeypatch.setattr("ostraka.embed.replica.checkpoints.ROW_BYTES", 300)
+    monkeypatch.setattr("ostraka.embed.replica.journal.LONG_JOURNAL_RATIO", 1)
+    monkeypatch.setattr("ostraka.embed.replica.journal.CONFIRMED_JOURNAL_FACTOR", 1)
     offers, add = {}, ObjectTransfer.add_offer
 
     def compare(transfer, offer):
@@ -178,14 +177,14 @@ def test_checkpoints_of_many_parts_limit_the_journal_and_are_equal_after_restart
         position = service.active(1).position
 
         def is_saved(position=position):
-            rows = {node: each.application.unsaved_requests for node, each in service.queues.items()}
+            rows = {node: each.application.journal.envelopes for node, each in service.queues.items()}
             return all(service.active(node).position - unsaved >= position for node, unsaved in rows.items())
 
         assert service.run_until(is_saved, 9 * SECOND)
     service.check()
     assert max(map(len, offers.values())) > 2
     for each in service.queues.values():
-        assert each.application.journal_size == sum(len(row) for _, row in each.application.codes.rows.journal())
+        assert each.application.journal.size == sum(len(row) for _, row in each.application.codes.rows.journal())
 
 
 def diverge(service, *nodes):
@@ -232,7 +231,7 @@ def test_objects_that_can_not_be_stored_keep_their_journal_until_they_are_correc
         service.deploy("corrected", *service.nodes, crashes=how == "crash")
     service.check()
     service.run_for(SECOND)
-    assert not any(each.application.journal_size for each in service.queues.values())
+    assert not any(each.application.journal.size for each in service.queues.values())
 
 
 @seeds

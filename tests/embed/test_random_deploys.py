@@ -2,7 +2,7 @@
 
 import pytest
 
-from ostraka.embed.replica.objects import code_of
+from ostraka.embed.classes.program import code_of
 from ostraka.model.ids import MILLISECOND, SECOND
 from tests.embed.simulated_service import Service, definition
 from tests.seeds import IS_SOAK

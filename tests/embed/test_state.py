@@ -20,11 +20,12 @@ from uuid import UUID
 import msgspec
 import pytest
 
+from ostraka.database.call_journal import EXACT
 from ostraka.database.commands import COMMAND_VERSION
 from ostraka.database.digest import TrackedTable
 from ostraka.embed.classes.definition import Definition, encode
 from ostraka.embed.replica import objects
-from ostraka.embed.replica.objects import EXACT, ReplicatedObjects, decode_replies
+from ostraka.embed.replica.objects import ReplicatedObjects, decode_replies
 from ostraka.errors import ConfigurationError
 from ostraka.model.tagged import decode_tagged
 from tests.database.dict_table import DictTable

@@ -10,6 +10,7 @@
 - `calling/`    the way of a call to the log, and of its result back;
 - `replica/`    the objects on one member: execution, journal and checkpoints;
 - `deploying/`  new code for the objects;
+- `pbft/`       checkpoints where members may lie;
 - `upgrading/`  rules that apply only during an unfinished upgrade of Ostraka.
 """
 

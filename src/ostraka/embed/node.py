@@ -33,8 +33,9 @@ from ostraka.embed.calling.remote import RemoteQueue
 from ostraka.embed.calling.service import ObjectService
 from ostraka.embed.classes.definition import Definition, Method
 from ostraka.embed.classes.fingerprint import digest_of
+from ostraka.embed.classes.program import code_of
 from ostraka.embed.marks import Replicable
-from ostraka.embed.replica.objects import ReplicatedObjects, code_of
+from ostraka.embed.replica.objects import ReplicatedObjects
 from ostraka.embed.replica.witness import Witness
 from ostraka.embed.workers import Worker
 from ostraka.errors import ConfigurationError, NotExecuted

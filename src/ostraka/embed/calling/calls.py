@@ -18,6 +18,7 @@ from operator import itemgetter
 from typing import Any, Final, Protocol
 
 from ostraka.database import error_messages
+from ostraka.database.call_journal import EXACT
 from ostraka.database.commands import (
     CallObjects,
     Calls,
@@ -45,7 +46,7 @@ from ostraka.embed.deploying.comparison import ObjectComparison
 from ostraka.embed.deploying.deploys import RETRY_PAUSE as RETRY_PAUSE
 from ostraka.embed.deploying.deploys import Deploys
 from ostraka.embed.replica.envelopes import Envelope
-from ostraka.embed.replica.objects import EXACT, ReplicatedObjects, decode_replies
+from ostraka.embed.replica.objects import ReplicatedObjects, decode_replies
 from ostraka.embed.replica.results import LocalResults, Results, copy_of, rebuilt_error, unfitting
 from ostraka.embed.replica.signals import is_from_signal
 from ostraka.embed.upgrading.methods import CommonMethods
@@ -231,7 +232,7 @@ class CallQueue:
         if not Feature.TYPED_CALLS.is_in(self._version) and self._may_have_types:
             self._version = self._group.query(ReadStatus()).cluster_version
             is_old = Feature.REPLICATED_OBJECTS.is_in(self._version) and not Feature.TYPED_CALLS.is_in(self._version)
-            self._is_plain = is_old or self.application.has_plain_calls
+            self._is_plain = is_old or self.application.executor.has_plain_calls
 
     def _fitted(self, method: Method, call: bytes) -> bytes:
         """The form of a call for this cluster. Reads need the same, or they would miss what writes have stored.
@@ -288,7 +289,7 @@ class CallQueue:
             reads, self._new_reads = _Request(self._new_reads, deadline), []
             self._reads[reads] = None
             self._ask_read_index(reads)
-        if self._new_calls and (reason := self.application.refusal):
+        if self._new_calls and (reason := self.application.storing.refusal):
             refused, self._new_calls = _Request(self._new_calls, deadline), []
             refused.fail(Refused(reason))
         if self._new_calls and len(self._requests) < MAX_OPEN_REQUESTS:
@@ -327,7 +328,7 @@ class CallQueue:
         request.attempts += 1
         command: Calls | CallObjects = Calls(calls)
         if self.deploys.is_on:
-            code = self.application.code
+            code = self.application.mode.code
             envelope = Envelope(calls, _parameters(request.calls), code, False, request.session, number, acked)
             command = CallObjects(envelope.packed())
         self._group.propose(Request(encode(command), request.session, number, acked), partial(self._answered, number))
@@ -361,7 +362,7 @@ class CallQueue:
             request.attempts = int(done.outcome_unknown)
             self._finish(number, Refused(done.message.removeprefix("ostraka: ")))
         elif self.application.executes:
-            self._finish(number, self.application.kept.get(request.session, number))
+            self._finish(number, self.application.executor.kept.get(request.session, number))
         else:
             spawn(self._host, self._fetch_results(number, request))
 

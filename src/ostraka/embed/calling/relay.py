@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 from ostraka.database.commands import AnswerObjects, AskObjects, encode
 from ostraka.database.objects.transfer import hash_of
 from ostraka.embed.deploying.deploys import Deploys
+from ostraka.embed.replica.decoding import MALFORMED
 from ostraka.embed.replica.envelopes import Envelope, unpack
-from ostraka.embed.replica.objects import MALFORMED
 from ostraka.embed.replica.results import Results, decode_results
 from ostraka.errors import TimedOut
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
@@ -91,8 +91,8 @@ class Relay:
     def _own_results(self, question: AskObjects) -> Results | None:
         objects = self._deploys.objects
         if question.reads:
-            return objects.read(unpack(question.reads))
-        return objects.kept.get(question.client, question.number)
+            return objects.executor.read(unpack(question.reads))
+        return objects.executor.kept.get(question.client, question.number)
 
     def _propose(self, command: AskObjects | AnswerObjects) -> None:
         self._group.propose(Request(encode(command)), lambda reply, error: None)  # A question is repeated.

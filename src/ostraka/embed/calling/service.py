@@ -72,7 +72,7 @@ class ObjectService:
     def _parse(self, ask: etcd.ObjectCallRequest) -> tuple[Envelope, str, ReadLevel]:
         """The call, the name of its object, and its level. Every member must be able to open the envelope."""
         has_types = Feature.TYPED_CALLS.works_with(self._member.group.byzantine)
-        is_plain = self._queue.application.has_plain_calls or not has_types
+        is_plain = self._queue.application.executor.has_plain_calls or not has_types
         encoded = ask.plain_call if ask.plain_call and is_plain else ask.call
         try:
             call = msgspec.msgpack.decode(encoded, type=RawCall)
@@ -105,15 +105,15 @@ class ObjectService:
         if not queue.relay.may_propose():
             raise _not_executed(queue.deploys.obstacle() or "this member is starting")
         objects = queue.application
-        if objects.refusal:
-            raise CallRefused((Status.FAILED_PRECONDITION, f"ostraka: {objects.refusal}"))
+        if objects.storing.refusal:
+            raise CallRefused((Status.FAILED_PRECONDITION, f"ostraka: {objects.storing.refusal}"))
         caller = member.access.identify(rpc.call) if key and member.access.enabled else NOBODY
         if not isinstance(caller, Caller):
             raise CallRefused(caller)
         # A call that doesn't fit is proposed, too: the earlier code may have executed its first attempt.
         is_permitted = not key or member.access.read_refusal(rpc.call, key) is None
-        if is_permitted and objects.can_decode(envelope):
-            envelope.code = objects.code
+        if is_permitted and objects.executor.can_decode(envelope):
+            envelope.code = objects.mode.code
         command = CallObjects(envelope.packed())
         if key:
             command = CallObjects(command.payload, caller.user, caller.revision, key)

@@ -42,9 +42,9 @@ class Checkpointer:
     def shorten_journal(self, active: ActiveCode) -> Waits[None]:
         """Take the next step of a member that executes the calls."""
         objects = self._context.objects
-        if active.is_saving and (objects.pending or objects.is_postponed):
+        if active.is_saving and (objects.confirmed.pending or objects.journal.is_postponed):
             yield from self._send_checkpoint(active)
-        elif objects.wants_checkpoint or self._is_idle(active):
+        elif objects.journal.wants_checkpoint or self._is_idle(active):
             yield from self._ask_for_checkpoint(active)
 
     def needs_state(self) -> bool:
@@ -52,17 +52,17 @@ class Checkpointer:
         objects = self._context.objects
         if self._context.group.byzantine or any(each.objection for each in objects.codes.counted().values()):
             return False
-        is_long = objects.journal_size > max(MAX_PASSIVE_BYTES, objects.checkpoint_size)
-        return is_long or isinstance(objects.failure, UnknownMethods)
+        is_long = objects.journal.size > max(MAX_PASSIVE_BYTES, objects.journal.checkpoint_size)
+        return is_long or isinstance(objects.executor.failure, UnknownMethods)
 
     def _is_idle(self, active: ActiveCode) -> bool:
         """True if the last calls are old enough for a checkpoint, and lack one."""
         objects, now = self._context.objects, self._context.host.clock.now()
         if self._idle[0] != active.position:
             self._idle = active.position, now
-        if not objects.is_unsaved or (objects.is_postponed and self._saved_position == active.position):
+        if not objects.journal.is_unsaved or (objects.journal.is_postponed and self._saved_position == active.position):
             return False
-        return now - self._idle[1] >= IDLE_TIME * (1 + objects.checkpoint_size // IDLE_BYTES)
+        return now - self._idle[1] >= IDLE_TIME * (1 + objects.journal.checkpoint_size // IDLE_BYTES)
 
     def _ask_for_checkpoint(self, active: ActiveCode) -> Waits[None]:
         if not self._context.transfer().has_voted(self._context.member):
@@ -70,11 +70,11 @@ class Checkpointer:
             self._saved_position = active.position
 
     def _send_checkpoint(self, active: ActiveCode) -> Waits[None]:
-        pending, transfer = self._context.objects.pending, self._context.transfer()
+        pending, transfer = self._context.objects.confirmed.pending, self._context.transfer()
         self._offer = self._offer or Offer(self._context.member, active.step, 0, pending.encoded if pending else b"")
         offers = transfer.offers()
         if len(offers) > 2 * self._context.liars and not any(map(transfer.is_confirmed, offers)):
             self._context.host.report("objects checkpoint", _DISAGREEMENT)
-            if pending is None or self._context.objects.journal_size > 2 * pending.journal_size:
+            if pending is None or self._context.objects.journal.size > 2 * pending.replaced.size:
                 yield from self._ask_for_checkpoint(active)
         yield from self._offer.send(self._context.transfer, self._context.proposal)

@@ -15,7 +15,8 @@ from ostraka.database.objects.choice import CodeVersion
 from ostraka.database.objects.code import ActiveCode
 from ostraka.embed.deploying.deploy_context import STEP_TIMEOUT, DeployContext
 from ostraka.embed.deploying.offers import Offer
-from ostraka.embed.replica.checkpoints import NO_POSITION, Checkpoint, Stop
+from ostraka.embed.replica.checkpoints import Checkpoint
+from ostraka.embed.replica.clean_stops import NO_POSITION, Stop
 from ostraka.embed.replica.objects import ReplicatedObjects
 from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
 from ostraka.model.ids import Instant
@@ -104,15 +105,15 @@ class CodeChange:
     def _saved_state(self, active: ActiveCode) -> Offer | None:
         """A state from the active code that the change can use. All members prefer the same one."""
         objects, stop = self._context.objects, self._last_stop(active)
-        position = active.position - objects.unsaved_requests
+        position = active.position - objects.journal.envelopes
         is_recent = position >= active.needed_position()
-        if is_recent and objects.checkpoint_code == active.code.name:
+        if is_recent and objects.journal.checkpoint_code == active.code.name:
             return self._offer_of(active, position, objects.codes.rows.checkpoint())
         if objects.executes:
             return self._exported(active, objects)
         if stop.position >= active.needed_position() and (stored := objects.stops.checkpoint()):
             return self._offer_of(active, stop.position, stored)
-        if is_recent and objects.checkpoint_code and not self._awaits_others(active):
+        if is_recent and objects.journal.checkpoint_code and not self._awaits_others(active):
             return self._offer_of(active, position, objects.codes.rows.checkpoint())  # The active code began with it.
         return None
 
@@ -124,10 +125,10 @@ class CodeChange:
         return Offer(self._context.member, active.step, position, stored, Checkpoint.decode(stored).outcome())
 
     def _exported(self, active: ActiveCode, objects: ReplicatedObjects) -> Offer | None:
-        if (stored := objects.exported()) is not None:
+        if (stored := objects.writer.exported()) is not None:
             return self._offer_of(active, active.position, stored)
         self.is_unstorable = True
-        self._object(f"the objects can't be handed to other code: {objects.mistakes()}")
+        self._object(f"the objects can't be handed to other code: {objects.storing.mistakes()}")
         return None
 
     def _may_replay(self, active: ActiveCode) -> bool:
@@ -149,7 +150,7 @@ class CodeChange:
     def _has_permission(self, active: ActiveCode) -> bool:
         """Objects that can't be stored have only their journal, which the corrected class must execute."""
         objects = self._context.objects
-        is_unstorable = active.is_unstorable or objects.is_postponed or self._last_stop(active).is_unstorable
+        is_unstorable = active.is_unstorable or objects.journal.is_postponed or self._last_stop(active).is_unstorable
         return is_unstorable or self._replay == active.code.name
 
     def _replayed_state(self, active: ActiveCode) -> Offer | None:
@@ -166,7 +167,7 @@ class CodeChange:
 
     def _trial_replay(self, active: ActiveCode) -> Offer | None:
         with suppress(Exception):  # This runs the user's `upgrade_state`.
-            if (stored := self._context.objects.replayed().exported()) is not None:
+            if (stored := self._context.objects.replayed().writer.exported()) is not None:
                 return self._offer_of(active, active.position, stored)
         return None
 
@@ -196,7 +197,7 @@ class CodeChange:
         newest = [each for each in transfer.offers() if each.position == active.position]
         if len(newest) > self._context.liars and not any(map(transfer.is_confirmed, newest)):
             way_out = "its members offer different states, so roll back, and check that its methods are deterministic"
-        self.failure = self._context.objects.failure or ConfigurationError(
+        self.failure = self._context.objects.executor.failure or ConfigurationError(
             f"only the earlier code {name} can repeat the last calls of the replicated objects, as after a crash: "
             f'{way_out}. If the new code gives those calls the same effect, start it with Node(…, replay="{name}") '
             "instead; no data was lost"
@@ -208,7 +209,7 @@ class CodeChange:
             return
         self.failure = None
         try:
-            self._context.objects.try_loading(b"".join(transfer.parts(offer)))
+            self._context.objects.executor.objects_in(Checkpoint.decode(b"".join(transfer.parts(offer))))
         except Exception as error:  # noqa: BLE001 - this runs the user's `upgrade_state`.
             self._refuse_objects(active, error)
         else:

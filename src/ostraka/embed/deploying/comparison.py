@@ -54,7 +54,7 @@ class ObjectComparison:
         self._own: dict[str, int] = {}
         self._reported: Final[set[int]] = set()
         self._differences: Final[dict[int, str]] = {}  # One attribute for each member whose last report differed.
-        if deploys.objects.signatures:
+        if deploys.objects.program.signatures:
             group.notice_observers.append(self._observe)
             Task(host, self._round, every=INTERVAL // 10).wake()
 
@@ -62,10 +62,10 @@ class ObjectComparison:
         return self._deploys.objects.executes and len(self._group.meta.members.everyone()) > 1
 
     def _interval(self) -> Duration:
-        return INTERVAL * (1 + self._deploys.objects.checkpoint_size // IDLE_BYTES)
+        return INTERVAL * (1 + self._deploys.objects.journal.checkpoint_size // IDLE_BYTES)
 
     def _round(self) -> Wait | None:
-        if self._deploys.objects.has_other_outcome:
+        if self._deploys.objects.executor.has_other_outcome:
             self._host.report("objects repeated", _OTHER_OUTCOME)
         if not self._is_possible():
             self._differences.clear()
@@ -78,11 +78,11 @@ class ObjectComparison:
     def _is_settled(self) -> bool:
         """True if no edit can have caused a difference since the members last agreed."""
         objects = self._deploys.objects
-        if not (objects.journal_size or objects.checkpoint_size):
+        if not (objects.journal.size or objects.journal.checkpoint_size):
             return True
         expected = self._host.connected.intersection(self._group.meta.members.voters)
         has_agreed = expected <= self._reported and not self._differences
-        return has_agreed and (objects.has_one_code or objects.checksum == self._replies)
+        return has_agreed and (objects.mode.has_one_code or objects.checksum == self._replies)
 
     def _proposal(self, command: CompareObjects | ReportObjects) -> Wait:
         return within(self._host.clock, STEP_TIMEOUT, proposal(self._group, command))

@@ -17,7 +17,7 @@ from ostraka.database.objects.code import ActiveCode
 from ostraka.embed.deploying.checkpointer import Checkpointer
 from ostraka.embed.deploying.code_change import CodeChange
 from ostraka.embed.deploying.deploy_context import DeployContext
-from ostraka.embed.replica.checkpoints import NO_POSITION
+from ostraka.embed.replica.clean_stops import NO_POSITION
 from ostraka.embed.replica.objects import ReplicatedObjects
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, Duration, Instant
@@ -92,7 +92,7 @@ class Deploys:
 
     def obstacle(self) -> str:
         """The reason why calls wait, with the way out; "" if it is not the code."""
-        if failure := self.failure or self.objects.failure:
+        if failure := self.failure or self.objects.executor.failure:
             return str(failure)
         active = self.objects.codes.active()
         if active is not None and active.next_code is not None:
@@ -168,7 +168,7 @@ class Deploys:
 
     def _observe(self, entry: Entry, outcome: Outcome) -> None:
         for notice in outcome.notices:
-            if isinstance(notice, SaveObjects) and not (self._group.byzantine and self.objects.checkpoint_code):
+            if isinstance(notice, SaveObjects) and not (self._group.byzantine and self.objects.journal.checkpoint_code):
                 # After a crash, other code could not write this checkpoint again. With PBFT it need not, but it would
                 # execute the calls from before the first active code.
                 self._host.flusher.flush_soon()
@@ -180,7 +180,7 @@ class Deploys:
     def _round(self) -> Waits[None]:
         codes = self.objects.codes
         active = codes.active()
-        if not self.is_on or not (active or self.objects.code or codes.announcements()):
+        if not self.is_on or not (active or self.objects.mode.code or codes.announcements()):
             return
         if active is not None:
             self._note(active)
@@ -217,7 +217,7 @@ class Deploys:
             log.warning(
                 "this member runs the code %s, and passes calls of replicated objects to those with the active code "
                 "%s; outside of a deploy, see the argument `code` of Node",
-                self.objects.code,
+                self.objects.mode.code,
                 code.name,
             )
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from ostraka.database.commands import Command, OfferObjects, SendObjects
 from ostraka.database.objects.transfer import ObjectTransfer, hash_of
-from ostraka.embed.replica.objects import parts_of
+from ostraka.embed.replica.checkpoints import parts_of
 from ostraka.node.tasks.steps import Wait, Waits
 
 

@@ -1,4 +1,4 @@
-"""The checkpoint of all replicated objects, and the state that a clean stop leaves for other code."""
+"""The checkpoint of all replicated objects: its format, and its conversion for other code."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from typing import Final
 
 import msgspec
 
-from ostraka.database.call_journal import OWN_ROWS
 from ostraka.database.objects.transfer import hash_of
 from ostraka.embed.classes.definition import Definition, encode
 from ostraka.embed.replica.results import Results
@@ -17,11 +16,9 @@ from ostraka.embed.state.fields import LostFields, Renamed, refuse_foreign_field
 from ostraka.embed.state.layouts import Layout
 from ostraka.embed.state.snapshots import Snapshot
 from ostraka.errors import ConfigurationError
-from ostraka.model.machine import Table
 
 _HEADER: Final = ""  # The header is stored like an object with this name.
-NO_POSITION: Final = -1
-"""The position of a stop without an active code. Later calls may be uncounted, so its state is never handed over."""
+ROW_BYTES: Final = 256 << 10  # Maximum size of a row of a checkpoint.
 
 log = logging.getLogger("ostraka.server")
 
@@ -36,29 +33,6 @@ class Header(msgspec.Struct, array_like=True):
     layouts: dict[str, Layout] = {}
     methods: dict[str, list[str]] = {}
     unchanged: dict[str, list[str]] = {}  # The attributes that hold no effect of any call.
-
-
-class Stop(msgspec.Struct, array_like=True):
-    """The last clean stop of a member that has executed the calls."""
-
-    runs: tuple[int, ...] = ()  # Also those before it, since the log may not know the last ones.
-    position: int = 0
-    checksum: int = 0
-    is_unstorable: bool = False
-    rows: int = 0  # The number of rows in the journal.
-    rows_checksum: int = 0  # Of the checkpoint and these rows. Their keys change in a restore.
-    journal_checksum: int = 0  # Of the replies to these rows.
-    code: str = ""  # The active code. With PBFT, these rows outlast it.
-
-
-class PendingCheckpoint(msgspec.Struct):
-    """A checkpoint that PBFT's members have yet to confirm, and the part of the journal that it will replace."""
-
-    encoded: bytes
-    size: int
-    journal_rows: int
-    journal_size: int
-    requests: int
 
 
 class Checkpoint(msgspec.Struct):
@@ -150,29 +124,5 @@ def with_foreign_fields(definition: Definition, saved: Snapshot, byzantine: bool
     return saved
 
 
-class StopRows:
-    """The rows of the last `Stop`, and of its checkpoint. Each member has its own."""
-
-    def __init__(self, table: Table, byzantine: bool) -> None:
-        self._table: Final = table
-        # PBFT's backups must have only certified rows.
-        self._key: Final = OWN_ROWS[0] + b"stop" if byzantine else b"\0ws"
-
-    def last(self) -> Stop:
-        row = self._table.get(self._key)
-        return Stop() if row is None else msgspec.msgpack.decode(row, type=Stop)
-
-    def checkpoint(self) -> bytes:
-        return b"".join([row for _, row in self._table.scan(self._key + b"\0", self._key + b"\xff")])
-
-    def write(self, stop: Stop, parts: Sequence[bytes]) -> None:
-        """It does not replace the journal: restoring changes the order of sets, which all members must do together."""
-        self.delete()
-        self._table.put(self._key, encode(stop))
-        for number, part in enumerate(parts):
-            self._table.put(self._key + number.to_bytes(4, "big"), part)
-
-    def delete(self) -> None:
-        if self._table.get(self._key) is not None:
-            for key in [key for key, _ in self._table.scan(self._key, self._key + b"\xff")]:
-                self._table.delete(key)
+def parts_of(checkpoint: bytes) -> list[bytes]:
+    return [checkpoint[start : start + ROW_BYTES] for start in range(0, len(checkpoint), ROW_BYTES)]

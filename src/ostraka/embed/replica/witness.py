@@ -10,7 +10,6 @@ Evidence: tests/embed/test_new_code.py.
 from __future__ import annotations
 
 import os
-from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -19,12 +18,9 @@ from zlib import crc32
 
 import msgspec
 
-from ostraka.database.commands import CallsDone, decode_reply
-from ostraka.database.sessions import Session, reply_and_user, reply_key
 from ostraka.embed.classes.definition import Definition, encode
 from ostraka.embed.state.snapshots import Snapshot
 from ostraka.errors import ConfigurationError
-from ostraka.model.machine import Table
 from ostraka.model.shapes import SCALARS, field_names
 
 
@@ -147,23 +143,6 @@ def _read(path: Path) -> bytes:
     stored = path.read_bytes()
     encoded = stored[12 : 12 + int.from_bytes(stored[:8])]
     return encoded if crc32(encoded) == int.from_bytes(stored[8:12]) else b""
-
-
-def contradicts_sessions(table: Table, index: bytes, replies: list[bytes]) -> bool:
-    """True if the sessions have other replies to the calls of this log entry, which was the last one with calls.
-
-    Earlier replies prove nothing, since the class may have been edited long before the upgrade.
-    """
-    stored = []
-    for key, row in table.scan(b"s", b"t"):
-        session = msgspec.msgpack.decode(row, type=Session)
-        if session.replies and session.last_used[0].to_bytes(8) == index:
-            last = table.get(reply_key(int.from_bytes(key[1:]), next(reversed(session.replies))))
-            done = decode_reply(reply_and_user(last)[0]) if last else None
-            if isinstance(done, CallsDone) and done.payload:
-                stored.append(Counter(done.payload))
-    # A list that was made from a set has another order in each process. A retry may belong to an earlier entry.
-    return bool(stored and replies) and not any(Counter(each) in stored for each in replies)
 
 
 def _values(objects: Mapping[str, Any]) -> dict[str, Any]:

@@ -26,7 +26,7 @@ class CommonMethods:
         self._host: Final = host
         self._group: Final = group
         self._deploys: Final = deploys
-        self._own: Final = deploys.objects.signatures
+        self._own: Final = deploys.objects.program.signatures
         self._is_announced = not self._own
         if self._own:
             Task(host, self._round, every=CHECK_INTERVAL, retry=RETRY_PAUSE).wake()

@@ -11,8 +11,9 @@ from typing import Final
 
 from msgspec import Raw
 
+from ostraka.database.call_journal import EXACT
 from ostraka.embed.classes.definition import Definition, Method, encode
-from ostraka.embed.replica.objects import EXACT, ReplicatedObjects
+from ostraka.embed.replica.objects import ReplicatedObjects
 from ostraka.simulation.judges import hash_orders
 from ostraka.simulation.judges.hash_orders import Checksums, checksums, differences, effects, new_replica
 

@@ -21,11 +21,12 @@ from typing import Any, Final, cast
 from msgspec import Raw, inspect, msgpack
 
 from ostraka.database import commands
+from ostraka.database.call_journal import EXACT
 from ostraka.database.features import Feature
 from ostraka.embed.calling.calls import Call, CallQueue
 from ostraka.embed.classes.definition import Definition, encode, error_of
 from ostraka.embed.replica.envelopes import unpack
-from ostraka.embed.replica.objects import EXACT, ReplicatedObjects, decode_replies
+from ostraka.embed.replica.objects import ReplicatedObjects, decode_replies
 from ostraka.embed.replica.results import LocalResults
 from ostraka.errors import NotExecuted, OutcomeUnknown
 from ostraka.model.differences import differences

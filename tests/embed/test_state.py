@@ -236,8 +236,8 @@ PROGRAM = """
 import pickle, sys
 from dataclasses import dataclass
 from ostraka.database.digest import TrackedTable
-from ostraka.embed.classes.definition import Definition, encode
-from ostraka.embed.replica.objects import ReplicatedObjects
+from ostraka.embed.definition import Definition, encode
+from ostraka.embed.objects import ReplicatedObjects
 from tests.database.dict_table import DictTable
 
 @dataclass

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from functools import partialmethod
 
@@ -29,4 +30,5 @@ def saver(tmp_path, monkeypatch):
     saver = Saver(tmp_path)
     monkeypatch.setattr(ClusterSave, "run", partialmethod(save_zeros, saver))
     monkeypatch.setattr(shutil, "disk_usage", saver.disk_usage)
+    monkeypatch.setattr(os, "fsync", lambda descriptor: None)
     return saver

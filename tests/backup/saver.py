@@ -3,11 +3,19 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
+from itertools import count
 from types import SimpleNamespace
 
+from msgspec.structs import replace
+
+from ostraka.admin import Catalog
 from ostraka.admin.backup.regular import save_regular
+from ostraka.backup.whole.locations import Directory
 from ostraka.backup.whole.manifest import Manifest, Origin, Part
-from ostraka.backup.whole.schedule import BackupJob
+from ostraka.backup.whole.schedule import BackupJob, read_record
+from ostraka.backup.whole.series import Writer, after_restore, next_save, rivals_of, with_earlier
+from ostraka.backup.whole.survey import survey
+from ostraka.database.commands import Series
 
 MIDNIGHT = datetime(2025, 1, 31, tzinfo=UTC)
 
@@ -19,13 +27,14 @@ class Saver:
         self.directory, self.place = directory, directory / "backups"
         self.keyspace, self.failure, self.is_empty = 1, None, False
         self.origin = Origin("a1")
+        self.meanwhile = []  # Functions that are called during the next save.
         self.keep, self.size, self.room = 2, 0, 100
 
-    def save(self, *hours, member="a", disk="disk", heard=()):
+    def save(self, *hours, member="a", disk="disk", heard=(), **fields):
         for hour in hours:
             self.time = MIDNIGHT + timedelta(hours=hour)
             own = self.keep, member, str(self.directory / disk), self.time.timestamp()
-            text = save_regular(BackupJob(str(self.place), *own, heard, "unix://never-called", ""))
+            text = save_regular(BackupJob(str(self.place), *own, heard, "unix://never-called", "", **fields))
         return text
 
     def disk_usage(self, path):
@@ -38,6 +47,49 @@ class Saver:
         return sorted(int(each.name.partition("T")[2][:2]) for each in self.place.glob(pattern))
 
 
+class Cluster:
+    """The record of a series, and the members' processes that write it."""
+
+    _numbers = count(1)
+
+    def __init__(self, saver, series=None, is_private=False):
+        self.saver, self.series, self.is_private = saver, series or Series(), is_private
+        self.inode = next(self._numbers)
+        self.restart()
+
+    def restart(self):
+        self.life = next(self._numbers)
+
+    def copy(self, of_blocks):
+        """A cluster on copies of this one's volumes, or of its files."""
+        twin = Cluster(self.saver, self.series, self.is_private)
+        if of_blocks:
+            twin.inode = self.inode
+        return twin
+
+    @classmethod
+    def restored(cls, saver, manifest="", **choice):
+        backup = Catalog(saver.place / manifest).choose(**choice)
+        return cls(saver, after_restore(backup._name, backup._manifest, (backup._last._name, backup._last._manifest)))
+
+    def save(self, *hours, member="a", heard=(), is_settled=True):
+        """Returns the name of the last backup."""
+        saver = self.saver
+        writer = Writer(f"{member}{self.life}", ord(member), self.inode, saver.keep, 3600, self.is_private)
+        for hour in hours:
+            found = survey(Directory(saver.place))
+            past = with_earlier(self.series, found.without_series(self.series.earlier, heard))
+            self.series = begun = next_save(past, writer, found)
+            saver.save(hour, member=member, disk=writer.id, series=begun, is_settled=is_settled)
+            name = read_record(saver.directory / writer.id, "").series.newest
+            if self.series is begun:
+                self.series = replace(begun, newest=name)
+        return name
+
+    def rivals(self):
+        return rivals_of(self.series, self.saver.origin.cluster, survey(Directory(self.saver.place)))
+
+
 def save_zeros(save, saver):
     def write(part, path):
         save._require_space(path.parent, saver.size)
@@ -47,6 +99,8 @@ def save_zeros(save, saver):
         return 41
 
     save._save(Part("default", "default", ""), write)
+    while saver.meanwhile:
+        saver.meanwhile.pop()()
     save._try(Part("keyspace", "orders", "", id=saver.keyspace), write)
     save.is_empty = saver.is_empty
     return Manifest(

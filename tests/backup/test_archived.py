@@ -17,16 +17,16 @@ def fail(monkeypatch):
     """A function that lets the manifest of an hour fail: always, or in its reading with this number."""
 
     def install(hour, error, only=0):
-        original, readings = Directory.reading, []
+        original, readings = Directory.read, []
 
-        def reading(self, name, on_bytes):
+        def reading(self, name):
             if f"T{hour:02}" in name and name.endswith(".json"):
                 readings.append(name)
                 if only in (0, len(readings)):
                     raise error("not now")
-            return original(self, name, on_bytes)
+            return original(self, name)
 
-        monkeypatch.setattr(Directory, "reading", reading)
+        monkeypatch.setattr(Directory, "read", reading)
 
     return install
 

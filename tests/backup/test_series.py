@@ -8,7 +8,7 @@ import pytest
 
 from ostraka.admin.backup import regular
 from ostraka.backup.whole.locations import Directory
-from ostraka.errors import NotExecuted, Refused
+from ostraka.errors import NotExecuted
 
 
 def test_the_last_backups_are_kept_and_all_other_files(saver):
@@ -35,8 +35,6 @@ def test_a_new_cluster_or_an_older_copy_keeps_the_backups_of_the_lost_one(saver,
         shutil.copy(tmp_path / "disk", tmp_path / "other")
     saver.save(1, 2)
     assert "never deletes 6 similar files" in saver.save(3, 4, 5, 6, disk="other")
-    with pytest.raises(Refused, match="its own --backup-dir"):
-        saver.save(6)
     assert saver.hours("*") == sorted([1, 2, 5, 6] * 3)
 
 

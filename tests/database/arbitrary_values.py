@@ -32,6 +32,10 @@ def any_value(kind: inspect.Type, dice: Random, depth: int = 0) -> Any:
             return dice.choice(TEXTS)
         case inspect.BytesType():
             return dice.choice(TEXTS).encode()
+        case inspect.LiteralType():
+            return dice.choice(kind.values)
+        case inspect.DictType():
+            return {any_value(kind.key_type, dice, depth + 1): any_value(kind.value_type, dice, depth + 1)}
         case _:
             assert isinstance(kind, inspect.NoneType), f"no values for {kind}"
             return None

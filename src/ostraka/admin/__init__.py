@@ -13,11 +13,22 @@ if TYPE_CHECKING:
     from ostraka.admin.backup.catalog import Backup, Catalog
     from ostraka.admin.backup.keyspaces import restore_keyspace
     from ostraka.admin.backup.restoring import restore_backup
+    from ostraka.admin.backup.retiring import retire_series
     from ostraka.admin.backup.saving import save_backup
     from ostraka.admin.reporter import Reporter
     from ostraka.admin.undo.planning import Undo, plan_undo
 
-__all__ = ["Backup", "Catalog", "Reporter", "Undo", "plan_undo", "restore_backup", "restore_keyspace", "save_backup"]
+__all__ = [
+    "Backup",
+    "Catalog",
+    "Reporter",
+    "Undo",
+    "plan_undo",
+    "restore_backup",
+    "restore_keyspace",
+    "retire_series",
+    "save_backup",
+]
 
 _MODULES: Final = {
     "Backup": "backup.catalog",
@@ -27,6 +38,7 @@ _MODULES: Final = {
     "plan_undo": "undo.planning",
     "restore_backup": "backup.restoring",
     "restore_keyspace": "backup.keyspaces",
+    "retire_series": "backup.retiring",
     "save_backup": "backup.saving",
 }
 

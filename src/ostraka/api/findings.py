@@ -34,6 +34,8 @@ KINDS: Final = {
     "certificate": "a certificate ends soon, or has ended",
     "backup_failed": "the last regular backup has failed",
     "backup_disk": "regular backups are on the disk of a member's data",
+    "backup_writer": "another cluster saves backups to the same location",
+    "backup_branches": "the location of backups has another branch, so a restore needs a choice",
     "backup_overdue": "a regular backup is overdue",
     "restore": "a restore is incomplete",
     "unrestored": "the cluster has begun empty, beside the backups of its lost data",

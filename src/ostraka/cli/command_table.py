@@ -181,7 +181,8 @@ _COMMANDS: Final[dict[str, Command | Group]] = {
         "save, verify and restore a whole cluster, in a directory or in S3",
         {
             "save": Command("backup.commands.save", "save all keyspaces, buckets, replicated objects and users"),
-            "list": Command("backup.commands.list_backups", "list the backups in a location, with their clusters"),
+            "list": Command("backup.commands.list_backups", "list the backups in a location, with their series"),
+            "retire": Command("backup.commands.retire", "let restores ignore a series of backups, or delete it"),
             "verify": Command("backup.commands.verify", "check that a backup can be restored"),
             "restore": Command("backup.commands.restore", "restore a backup into a running new cluster of any size"),
         },

@@ -12,7 +12,16 @@ from __future__ import annotations
 from enum import Enum, auto, unique
 from typing import Final
 
-from ostraka.database.commands import VERSION_11, VERSION_12, VERSION_13, VERSION_14, VERSION_15, Code, Failure
+from ostraka.database.commands import (
+    VERSION_11,
+    VERSION_12,
+    VERSION_13,
+    VERSION_14,
+    VERSION_15,
+    VERSION_16,
+    Code,
+    Failure,
+)
 
 _FIRST_FORMAT: Final = "its members certify the stored objects, which therefore keep their first format"
 
@@ -105,6 +114,8 @@ class Feature(Enum):
     BUCKET_SETTINGS = VERSION_15, "sloppy quorums, TTLs and updates of buckets", "they have no buckets"
     BUCKET_POLLS = VERSION_15, "batched messages, and the removal of old metadata in buckets"
     STUBS = VERSION_15, "tables of format 8"
+
+    BACKUP_SERIES = VERSION_16, "series of regular backups"
 
     def __init__(self, version: int, title: str, pbft: Pbft | str = "") -> None:
         self.version = version

@@ -8,7 +8,7 @@ and `z zf zg zt` to `state`.
 
 Rows that begin with a zero byte belong to the node, the rows `p` to `mirror`, `e x y` to `deletions`,
 `t` to `time_map`, `zd zi` to `lineage`, `zc zw` to `consent`, `zca` to `member_changes`, and `zx` to `expiry_reports`.
-The rows `zo` belong to `objects.code`.
+The rows `zo` belong to `objects.code`, and `zz` to `backup_series`.
 """
 
 from __future__ import annotations

@@ -5,8 +5,15 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
+from ostraka.backup.whole.manifest import Manifest, Part
 from ostraka.backup.whole.schedule import BackupRecord
+from ostraka.backup.whole.series import Writer, after_restore, next_save
+from ostraka.backup.whole.survey import Survey
+from ostraka.database.cluster import backup_series
+from ostraka.database.commands import Series, decode_command, encode
+from ostraka.database.digest import TrackedTable
 from ostraka.database.mirror.actions import MirrorState, Phase
 from ostraka.errors import NotLeader
 from ostraka.model.ids import SECOND
@@ -16,6 +23,8 @@ from ostraka.server.tasks import backup_schedule
 from ostraka.server.tasks.backup_schedule import BackupSchedule
 from ostraka.storage.identity import Identity
 from ostraka.storage.table.memory_store import MemoryStore
+from tests.backup.saver import MIDNIGHT
+from tests.database.dict_table import DictTable
 from tests.node.in_memory import make_node
 from tests.node.scripted import ManualDisk, ManualNetwork
 from tests.server.machines import Machines, ostraka, start, until
@@ -29,6 +38,7 @@ class Scheduled:
     """A member with a backup every 100 s, as far as the schedule sees it."""
 
     shares_disk = False
+    cluster_id = 7
 
     def __init__(self, cluster, number):
         self.id, self.cluster, self.failure = number, cluster, ""
@@ -37,30 +47,58 @@ class Scheduled:
         self.host = make_node(Identity(7, 1, 100), Members((1,)), {1: "http://1"}, *parts).host
         self.problems = self.host.problems
         self.group = SimpleNamespace(read_index=lambda ready: ready(None), query=self.query, byzantine=False)
+        self.group.supports, self.group.propose = lambda feature: cluster.is_upgraded, self.propose
         self.group.meta = SimpleNamespace(members=SimpleNamespace(everyone=lambda: cluster.members))
         self.fence, self.records = SimpleNamespace(alarms=()), SimpleNamespace(of={}, backups=None)
 
     def query(self, query):
-        return self.mirror
+        return self.cluster.series if isinstance(query, backup_series.ReadSeries) else self.mirror
+
+    def propose(self, request, answer):
+        answer(encode(backup_series.change(TrackedTable(self.cluster.table), decode_command(request.payload))))
+
+    def writer(self):
+        return Writer(f"w{self.id}", self.id, 0, 24, 100)
+
+    def survey(self, done):
+        done(self.cluster.survey())
 
     def record(self):
         return self.saved
 
-    def save(self, time, heard, done):
+    def save(self, time, heard, series, is_settled, done):
         self.cluster.attempts.append(self.id)
-        self.heard = heard
+        self.heard, self.is_settled = heard, is_settled
         if not self.failure:
             self.saved = BackupRecord("", newest=f"of {self.id}", saved_at=time, shares_disk=self.shares_disk)
+            if series:
+                self.saved.series = replace(series, newest=self.cluster.add(series))
         done(self.failure, "")
 
 
 class Cluster:
-    def __init__(self, size, saved_at=0):
+    def __init__(self, size, saved_at=0, is_upgraded=True):
+        self.table, self.manifests, self.is_upgraded = DictTable(), {}, is_upgraded
+        if saved_at:
+            backup_series.begin_restored(TrackedTable(self.table), Series("x", newest="earlier"))
         self.clock, self.attempts = SteppedClock(), []
         self.members = [Scheduled(self, number + 1) for number in range(size)]
         self.members[-1].saved.saved_at, offset = saved_at, EPOCH * SECOND - self.clock.now()
         for each in self.members:
             BackupSchedule(each, 100 * SECOND, lambda: offset + self.clock.now(), each).start()
+
+    @property
+    def series(self):
+        return backup_series.known(self.table)
+
+    def survey(self):
+        return Survey(set(self.manifests), dict(self.manifests), {})
+
+    def add(self, series):
+        """Put a backup into the location."""
+        name = f"{series.writer}-{series.number}"
+        self.manifests[name] = Manifest(3, MIDNIGHT, MIDNIGHT, [Part("default", "default", "")], series=series)
+        return name
 
     def run(self, seconds):
         """Returns the member of each attempt in this time."""
@@ -70,17 +108,69 @@ class Cluster:
             for member in running:
                 member.records.of = {each.id: SimpleNamespace(details=each.records) for each in running}
             self.clock.pass_time(SECOND)
-            self.clock.turn()
+            for _ in range(10):  # A save has several steps.
+                self.clock.turn()
         return self.attempts
 
 
-def test_one_member_saves_and_another_continues_when_it_dies():
-    cluster = Cluster(3)
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_one_member_saves_and_another_continues_when_it_dies(is_upgraded):
+    cluster = Cluster(3, is_upgraded=is_upgraded)
     assert cluster.run(150) == [1, 1]
     cluster.members[0].host.stopped = True
     assert cluster.run(40) == [] and cluster.run(150) == [2, 2]
     assert "of 1" in cluster.members[1].heard
     assert cluster.members[2].host.metrics.last_backup == cluster.members[1].saved.saved_at
+
+
+def test_a_series_begins_with_the_upgrade_and_records_its_newest_backup():
+    cluster = Cluster(1, is_upgraded=False)
+    assert cluster.run(20) == [1] and cluster.series == Series()
+    cluster.is_upgraded = True
+    assert cluster.run(20) == [1] and not cluster.members[0].is_settled
+    assert cluster.run(100) == [1] and cluster.members[0].is_settled
+    assert cluster.series.newest == "w1-2"
+
+
+def test_production_answers_a_drill_at_once_and_reports_it_until_its_backups_are_gone():
+    cluster = Cluster(2)
+    first, second = cluster.members
+    assert cluster.run(20) == [1]
+    [newest] = cluster.manifests.items()
+    drill = next_save(after_restore(*newest, newest), Writer("drill", 1, 0, 24, 10), cluster.survey())
+    name = cluster.add(drill)
+    assert len(cluster.survey().branches()) == 1
+    assert cluster.run(10) == [1] and len(cluster.survey().branches()) == 2
+    assert drill.id in first.problems["backup_writer"].what and "backup_writer" not in second.problems
+    assert cluster.run(80) == []
+    assert "backup_writer" not in first.problems and drill.id in first.problems["backup_branches"].what
+    del cluster.manifests[name]
+    assert cluster.run(5) == [] and "backup_branches" not in first.problems
+
+
+def test_no_save_begins_unless_it_is_recorded(caplog):
+    cluster = Cluster(1)
+    [member] = cluster.members
+    member.group.propose = lambda request, answer: member.propose(request, lambda reply: None)
+    assert cluster.run(30) == [] and "has not recorded" in caplog.text
+    member.group.propose = member.propose
+    assert cluster.run(30) == [1] and cluster.series.parent is None
+
+
+def test_a_late_record_does_not_replace_a_newer_one():
+    cluster, requests = Cluster(1), []
+    [member] = cluster.members
+    member.group.propose = lambda request, answer: (requests.append(request), member.propose(request, answer))
+    assert cluster.run(150) == [1, 1]
+    for each in requests[:3]:
+        member.propose(each, lambda reply: None)
+        assert cluster.series.newest == "w1-2"
+
+
+def test_another_member_saves_if_the_location_hangs(caplog):
+    cluster = Cluster(2)
+    cluster.members[0].survey = lambda done: None
+    assert cluster.run(150) == [2] and "has not answered" in caplog.text
 
 
 def test_the_next_member_repeats_a_failed_backup_soon():
@@ -148,7 +238,7 @@ def test_a_new_mirror_gets_time_to_report_its_lag(seconds, fails):
 
 
 def test_a_backup_that_a_restore_has_overtaken_is_repeated_and_is_no_finding():
-    def overtaken(time, heard, done):
+    def overtaken(time, heard, series, is_settled, done):
         del member.save
         member.mirror = MirrorState(Phase.FAILED_OVER, epoch=1)
         done("the restore is incomplete", "")

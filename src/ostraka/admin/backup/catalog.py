@@ -1,4 +1,4 @@
-"""The backups in a location, and the choice of one. A choice between clusters is never guessed.
+"""The backups in a location, and the choice of one. A choice between branches is never guessed.
 
 Evidence: tests/backup/test_choice.py. Design: docs/decisions/0064-a-backup-names-its-cluster.md.
 """
@@ -13,9 +13,10 @@ from typing import Final
 
 from ostraka.admin.backup.verifying import Contents, read_contents
 from ostraka.admin.reporter import LOG, Reporter
+from ostraka.backup.whole.branches import Branch, branches_of, of_series, past_of, retired_series, tips_of
 from ostraka.backup.whole.locations import Location, location_of
 from ostraka.backup.whole.manifest import MANIFEST, Manifest, Part, read_manifests, size_and_digest
-from ostraka.backup.whole.series import INCOMPLETE, WHOLE, time_of
+from ostraka.backup.whole.names import INCOMPLETE, WHOLE, backup_of, time_of
 from ostraka.errors import Corruption, Refused, StorageError
 from ostraka.model.printed_ids import UNSIGNED_IDS, read_id
 
@@ -30,6 +31,8 @@ class Backup:
         """The path or URL of its manifest."""
         self.cluster: Final[str] = manifest.origin.cluster if manifest.origin else ""
         """The hexadecimal id of the saved cluster; "" if a release before 0.5.0 has saved it."""
+        self.series: Final[str] = manifest.series_id
+        """The id of its series; "" unless it is a regular backup."""
         self.began: Final[datetime] = manifest.began
         """The backup has all writes that were acknowledged before this time."""
         self.ended: Final[datetime] = manifest.ended
@@ -42,7 +45,9 @@ class Backup:
         """True for a regular backup of a cluster that has never had data."""
         self._location: Final = location
         self._manifest: Final = manifest
-        self._name: Final = Path(path).name.removesuffix(WHOLE).removesuffix(INCOMPLETE)
+        self._file: Final = Path(path).name
+        self._name: Final = backup_of(self._file)
+        self._last = self  # The backup after which its restore continues. A choice passes over incomplete ones.
         self._contents: Contents | None = None
 
     def verify(self, *, incomplete: bool = False, reporter: Reporter = LOG) -> None:
@@ -57,6 +62,13 @@ class Backup:
     def _shown_end(self) -> str:
         """The backup's end for users. It is rounded up, so that this text chooses this backup."""
         return f"{self.ended + timedelta(microseconds=999_999):%Y-%m-%d %H:%M:%S} UTC"
+
+    def _shown_parent(self) -> str:
+        parent = self._manifest.past.parent
+        return f"{parent.cause} from {parent.series or parent.backup}" if parent else ""
+
+    def _shown_series(self) -> str:
+        return f" (series {', '.join(filter(None, [self.series, self._shown_parent()]))})" if self.series else ""
 
     def _incompleteness(self) -> str:
         return (
@@ -80,17 +92,6 @@ class Backup:
                 raise Corruption(f"{part.file} is damaged: its SHA-256 is wrong; copy it again, or use another backup")
             yield path
 
-    def _contradicts(self, other: Backup) -> bool:
-        """True if the two are of different clusters.
-
-        Clusters with equal flags have equal ids. But a member's backups descend from each other: see `series`.
-        After `--auto-restore` they also descend from those of the lost cluster, which may have had another id.
-        """
-        member, other_member = (each._name.rpartition("-")[0] for each in (self, other))
-        is_related = other._name in (self._manifest.earlier or ()) or self._name in (other._manifest.earlier or ())
-        has_other_id = "" != self.cluster != other.cluster != ""
-        return (has_other_id or (member == other_member and self._name != other._name)) and not is_related
-
 
 class Catalog:
     """The backups that a location has now. All methods raise OstrakaError, OSError."""
@@ -101,7 +102,8 @@ class Catalog:
         named = Path(text).name if names_manifest(text) else ""
         self._text: Final = text.removesuffix(named) or "."
         place = location_of(self._text)
-        names = sorted([name for name in place.names() if names_manifest(name) and named in ("", name)])
+        files = set(place.names())
+        names = sorted([name for name in files if names_manifest(name) and named in ("", name)])
         found, unreadable = read_manifests(place, names)
         self.backups: Final[list[Backup]] = [
             Backup(f"{self._text.rstrip('/')}/{name}", place, found[name]) for name in found
@@ -109,32 +111,73 @@ class Catalog:
         """The readable backups, the oldest first."""
         self.unreadable: Final[dict[str, StorageError]] = unreadable
         """The manifests that are damaged, archived, inaccessible or of a newer release, by their names."""
+        self.retired: Final[set[str]] = set() if named else retired_series(found, files)
+        """The series that `retire_series` has taken out of the choice."""
         self.backups.sort(key=lambda each: each.began)
         self._wanted: Final = named or MANIFEST
         self._is_series: Final = not named and any(name != MANIFEST for name in names)
 
-    def choose(self, *, cluster: str = "", before: datetime | None = None, reporter: Reporter = LOG) -> Backup:
-        """The newest whole backup, or else the newest incomplete one. Raises Refused if several clusters have some.
-
-        `cluster`: only those of the cluster with this hexadecimal id. `before`: only those that ended by this time.
-        """
-        return self._choose(cluster, before, None, reporter)
-
-    def _choose(
-        self, cluster: str, before: datetime | None, is_early: Callable[[Backup], bool] | None, reporter: Reporter
+    def choose(
+        self, *, cluster: str = "", series: str = "", before: datetime | None = None, reporter: Reporter = LOG
     ) -> Backup:
-        """Choose among the backups that are early enough. `is_early`: a further condition, which may be expensive."""
+        """The newest whole backup, or else the newest incomplete one. Raises Refused if there are several branches.
+
+        `cluster`: only those of the cluster with this hexadecimal id. `series`: only those of this series, and their
+        ancestors. `before`: only those that ended by this time.
+        """
+        return self._choose(self._branch(cluster, series), before, None, reporter)
+
+    def _branch(self, cluster: str, series: str) -> list[Backup]:
+        """The backups of the only branch that fits, the oldest first."""
         if not self.backups:
             for error in self.unreadable.values():
                 raise error
             raise Refused(f"this location has no {self._wanted}: it is no backup, or its save has not finished")
         number = read_id(cluster, {read_id(each.cluster, UNSIGNED_IDS) or 0 for each in self.backups})
-        own = self._of_cluster(f"{number:x}" if number else cluster.lower().lstrip("0"))
+        fitting = self._of_cluster(f"{number:x}" if number else cluster.lower().lstrip("0"))
+        if series:
+            fitting = self._of_series(series.lower(), fitting)
+        else:
+            fitting = [each for each in fitting if each.series not in self.retired] or fitting
+        branch, *others = branches_of({each._file: each._manifest for each in fitting})
+        by_file = {each._file: each for each in fitting}
+        if others:
+            raise Refused(self._describe([branch, *others], by_file))
+        return [by_file[name] for name in branch.manifests]
+
+    def _describe(self, branches: list[Branch], by_file: dict[str, Backup]) -> str:
+        tips = [by_file[each.newest] for each in branches]
+        options = ""
+        if len({each.series for each in tips}) > 1:
+            options += "--series ID, or "
+        if len({each.cluster for each in tips}) > 1:
+            options += "--from-cluster ID, or "
+        return (
+            f"{self._text} has backups of several clusters or branches, which end with "
+            f"{', and '.join([each._file + each._shown_series() for each in tips])}: see `ostraka backup list`, and "
+            f"give {options}the path of a manifest"
+        )
+
+    def _of_series(self, series: str, backups: list[Backup]) -> list[Backup]:
+        manifests = {each._file: each._manifest for each in backups}
+        names = {name for tip in tips_of(of_series(series, manifests)) for name in past_of(tip, manifests)}
+        if not names:
+            raise Refused(f"{self._text} has no backup with data of the series {series!r}: see `ostraka backup list`")
+        return [each for each in backups if each._file in names]
+
+    def _choose(
+        self, own: list[Backup], before: datetime | None, is_early: Callable[[Backup], bool] | None, reporter: Reporter
+    ) -> Backup:
+        """Choose among the backups that are early enough. `is_early`: a further condition, which may be expensive."""
         latest = datetime.now(UTC) + MAX_CLOCK_ERROR
         prefers_manual = before is None and is_early is None
 
-        def rank(each: Backup) -> tuple[bool, bool, bool, datetime]:
-            return prefers_manual and each._name == MANIFEST, not each.missing, each.began <= latest, each.began
+        def rank(each: Backup) -> tuple[bool, bool, int, bool, datetime]:
+            is_manual = each._name == MANIFEST
+            number = each._manifest.number
+            if is_manual:  # It has no number, so its time gives its place.
+                number = max(other._manifest.number for other in own if other.began <= each.began)
+            return prefers_manual and is_manual, not each.missing, number, each.began <= latest, each.began
 
         early = [each for each in own if before is None or each.ended <= before.astimezone()]
         chosen = next(filter(is_early, sorted(early, key=rank, reverse=True)), None)
@@ -142,18 +185,16 @@ class Catalog:
             raise Refused("no backup is old enough: all have a later revision than the given one")
         if chosen is None:
             raise Refused(f"no backup is old enough: the oldest one has ended at {own[0]._shown_end()}")
-        if rival := next((each for each in reversed(own) if each._contradicts(chosen)), None):
-            option = "" if rival.cluster == chosen.cluster else "--from-cluster ID, or "
-            raise Refused(
-                f"{self._text} has backups of several clusters, such as {chosen._name} and {rival._name}: see "
-                f"`ostraka backup list`, and give {option}the path of a manifest"
-            )
+        if all(each.missing for each in own[own.index(chosen) + 1 :]):
+            chosen._last = own[-1]
         self._require_readable(chosen, min(latest, (before or latest).astimezone()), reporter)
         if self._is_series or not prefers_manual:  # The chosen one may be much older than the time that was given.
             reporter.say(
-                f"using {Path(chosen.path).name}, which has ended at {chosen._shown_end()}; for another backup, give "
-                "the path of its manifest"
+                f"using {chosen._file}, which has ended at {chosen._shown_end()}{chosen._shown_series()}; for another "
+                "backup, give the path of its manifest"
             )
+        if chosen.series in self.retired:
+            reporter.warn(f"the series {chosen.series} is retired")
         self._report_newer(chosen, own, reporter)
         return chosen
 
@@ -164,7 +205,7 @@ class Catalog:
             return filled
         # A backup of an earlier release names no cluster. If there are later ones, they show whether it belongs.
         named = [each for each in self.backups if each.cluster == cluster]
-        ancestors = {name for each in named for name in each._manifest.earlier or ()}
+        ancestors = {name for each in named for name in each._manifest.past.earlier}
         unnamed = [each for each in self.backups if not each.cluster and (not named or each._name in ancestors)]
         if found := [each for each in filled if each in named or each in unnamed]:
             return found
@@ -179,13 +220,13 @@ class Catalog:
         is_last_resort = chosen.is_empty or chosen.began > end  # Then an older one is better, too.
         start = "" if is_last_resort else _stamp(chosen.began)
         for name, error in self.unreadable.items():
-            if name == MANIFEST or start < time_of(name.removesuffix(WHOLE)) <= _stamp(end):
+            if name == MANIFEST or start < time_of(name) <= _stamp(end):
                 raise error
         if self.unreadable:
             reporter.warn(f"{len(self.unreadable)} other manifests can't be read: see `ostraka backup list`")
 
     def _report_newer(self, chosen: Backup, own: list[Backup], reporter: Reporter) -> None:
-        if chosen._name == MANIFEST and own[-1] is not chosen:
+        if chosen._name == MANIFEST and own[-1].began > chosen.began:
             reporter.warn(f"{own[-1].path} is newer")
         elif own[-1].missing and own[-1] is not chosen:
             reporter.say(f"the newest incomplete backup is {own[-1].path}")

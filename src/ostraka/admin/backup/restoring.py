@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from ostraka.admin.backup.buckets import LIST, create_bucket, put_values
 from ostraka.admin.backup.catalog import Backup, Catalog
 from ostraka.admin.backup.keyspaces import KEYSPACES, ClosedKeyspace, load_keys, put_keys
+from ostraka.admin.clusters import cluster_of
 from ostraka.admin.reporter import LOG, Reporter
 from ostraka.api import etcd
 from ostraka.api.services import COPIER
@@ -27,6 +28,7 @@ from ostraka.backup.contents import lease_ttls
 from ostraka.backup.own_buckets import restored_objects
 from ostraka.backup.revisions import next_revision
 from ostraka.backup.whole.manifest import Part
+from ostraka.backup.whole.series import after_restore
 from ostraka.client import Client
 from ostraka.client.access import another_client, arguments_of, calls_of, wait_for
 from ostraka.database.access.auth import ROOT
@@ -61,7 +63,9 @@ def restore_backup(
 class Restore:
     """One attempt to restore a backup."""
 
-    def __init__(self, client: Client, backup: Backup, reporter: Reporter) -> None:
+    def __init__(self, client: Client, backup: Backup, reporter: Reporter, replaces: bool = False) -> None:
+        """`replaces`: this cluster takes the place of the saved one, even if it has another id."""
+        self._replaces: Final = replaces
         self._client: Final = client
         self._backup: Final = backup
         self._parts: Final = backup._manifest.parts
@@ -99,6 +103,7 @@ class Restore:
         try:
             if status.phase != Phase.NONE:
                 self._take_over()
+            self._begin_series()
             self._load_parts()
             self._send(actions.Restored(next_revision(self._contents.revisions[self._parts[0].title])))
         except (OstrakaError, OSError) as error:
@@ -132,6 +137,14 @@ class Restore:
         for each in self._call(LIST, etcd.BucketListRequest()).buckets:
             if each.name in saved:
                 self._call("/ostraka.v1.Buckets/Delete", etcd.BucketDeleteRequest(name=each.name))
+
+    def _begin_series(self) -> None:
+        if not Feature.BACKUP_SERIES.is_in(self._target.status.command_version):
+            return
+        backup = self._backup
+        continues = self._replaces or backup.cluster == cluster_of(self._client)
+        last = (backup._last._name, backup._last._manifest) if continues and backup.series else None
+        self._send(actions.BeginSeries(after_restore(backup._name, backup._manifest, last)))
 
     def _load_parts(self) -> None:
         """Load the users first, since they protect the keys. They get access to sharded keyspaces at the end."""

@@ -32,8 +32,8 @@ from ostraka.backup.whole.locations import Location, location_of
 from ostraka.backup.whole.manifest import (
     FORMAT,
     MANIFEST,
-    NEWEST_FORMAT,
     PART_FILE,
+    SECOND_FORMAT,
     Manifest,
     Origin,
     Part,
@@ -169,7 +169,7 @@ class ClusterSave:
             wait_for(client, holds.end())
         for each in client.call(LIST, etcd.BucketListRequest()).buckets:
             self._try(Part("bucket", each.name, "", id=each.id), partial(self._write_bucket, client, each))
-        version = NEWEST_FORMAT if self._missing else FORMAT
+        version = SECOND_FORMAT if self._missing else FORMAT
         origin.leader_zones = {
             name: each["leader_zones"] for name, each in self._settings.items() if "leader_zones" in each
         }

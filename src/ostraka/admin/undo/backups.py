@@ -26,17 +26,19 @@ class SavedKeys:
         self._reporter: Final = reporter
         self._candidates: list[Backup] = []  # If the newest backup was taken because no time was given: all.
 
-    def pairs(self, own_cluster: str, from_cluster: str, to: datetime | int | None) -> Iterator[Any]:
+    def pairs(self, own_cluster: str, from_cluster: str, series: str, to: datetime | int | None) -> Iterator[Any]:
         """The keys of the last backup that is not after `to`."""
         if Path(self._location).is_file() and not names_manifest(self._location):
             file = open_backup(Path(self._location))
-            if isinstance(to, datetime) or from_cluster:
-                raise Refused("a snapshot file has no time, and names no cluster: omit --to and --from-cluster")
+            if isinstance(to, datetime) or from_cluster or series:
+                raise Refused(
+                    "a snapshot file has no time, and names no cluster: omit --to, --series and --from-cluster"
+                )
             if to is not None and revision_of(file) > to:
                 raise Refused(f"the snapshot has the later revision {revision_of(file)}: give an older one")
             yield from newest_pairs(file)
             return
-        backup = self._choose(own_cluster, from_cluster, to)
+        backup = self._choose(own_cluster, from_cluster, series, to)
         yield from self._pairs_of(backup)
 
     def _pairs_of(self, backup: Backup) -> Iterator[Any]:
@@ -74,21 +76,22 @@ class SavedKeys:
                     yield len(saved.items() - later.items()), added, len(saved), backup
                 later = saved
 
-    def _choose(self, own_cluster: str, from_cluster: str, to: datetime | int | None) -> Backup:
+    def _choose(self, own_cluster: str, from_cluster: str, series: str, to: datetime | int | None) -> Backup:
         catalog = Catalog(self._location)
         # The path of a single backup is the user's own choice, as after a restore into a new cluster.
-        cluster = from_cluster or (own_cluster if catalog._is_series else "")
+        cluster = from_cluster or (own_cluster if catalog._is_series and not series else "")
         before, is_early = to if isinstance(to, datetime) else None, None
         if isinstance(to, int):
             is_early = partial(self._has_revision_up_to, to)
-        backup = catalog._choose(cluster, before, is_early, self._reporter)
+        branch = catalog._branch(cluster, series)
+        backup = catalog._choose(branch, before, is_early, self._reporter)
         if catalog._is_series and backup.is_empty:
             raise Refused(f"{backup.path} is from before the cluster had data, so all keys would be deleted")
         if backup.cluster != own_cluster:
             origin = f"is of the cluster {backup.cluster}" if backup.cluster else "does not name its cluster"
             self._reporter.warn(f"the backup {origin}, and this one is {own_cluster}")
         if to is None and catalog._is_series:
-            earlier = [each for each in catalog._of_cluster(backup.cluster) if each.began < backup.began]
+            earlier = branch[: branch.index(backup)]
             self._candidates = [*earlier, backup] if earlier else []
         return backup
 

@@ -88,6 +88,7 @@ def plan_undo(
     to: datetime | int | None = None,
     backup: str | os.PathLike[str] | None = None,
     from_cluster: str = "",
+    series: str = "",
     only_deleted: bool = False,
     reporter: Reporter = LOG,
 ) -> Undo:
@@ -100,6 +101,7 @@ def plan_undo(
     `backup`: take the state from the newest backup in this location that is not after `to`, or from a snapshot file.
     Without `to`, it raises Refused if older backups show a larger loss of these keys than the undo would repair.
     `from_cluster`: the hexadecimal id of the cluster whose regular backups count; default: that of the client.
+    `series`: the id of their series, if the location has several branches.
     `only_deleted`: only bring back missing keys.
     """
     if (to is None and backup is None) or (isinstance(to, int) and to < 1):
@@ -116,7 +118,7 @@ def plan_undo(
             _read_history(client, difference, to, reporter)
         else:
             saved = SavedKeys(str(backup), arguments_of(client)["keyspace"], reporter)
-            for pair in saved.pairs(undo._cluster, from_cluster, to):
+            for pair in saved.pairs(undo._cluster, from_cluster, series, to):
                 difference.add_earlier(pair)
         wait_for(client, difference.subtract_present(only_deleted))
         if saved is not None:

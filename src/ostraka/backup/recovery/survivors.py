@@ -26,7 +26,7 @@ from ostraka.consensus.engines import ENGINES
 from ostraka.database import lease
 from ostraka.database.access.users import ReadAuth
 from ostraka.database.call_journal import OBJECT_ROWS, CallRecorder
-from ostraka.database.cluster import buckets, catalog, keyspaces
+from ostraka.database.cluster import backup_series, buckets, catalog, keyspaces
 from ostraka.database.cluster.alarms import Alarms
 from ostraka.database.cluster.placement import known as known_placements
 from ostraka.database.commands import (
@@ -333,6 +333,7 @@ class Recovered:
             deletions.step()
             deletions.removed.clear()
             commit()
+        backup_series.begin_recovered(table)
         alarms = Alarms(TrackedTable(table))
         alarms.forget({member for _, member in alarms.raised})
         row = table.get(STATE_KEY)

@@ -45,6 +45,9 @@ class Location(Protocol):
     def names(self) -> list[str]: ...
     def delete(self, name: str) -> None: ...
 
+    def read(self, name: str) -> bytes:
+        """The content of a small file."""
+
     def reading(self, name: str, on_bytes: OnBytes) -> AbstractContextManager[Path]:
         """A local file with this file's content."""
 
@@ -74,6 +77,9 @@ class Directory:
 
     def delete(self, name: str) -> None:
         (self._path / name).unlink(missing_ok=True)
+
+    def read(self, name: str) -> bytes:
+        return (self._path / name).read_bytes()
 
     def reading(self, name: str, on_bytes: OnBytes) -> AbstractContextManager[Path]:
         return nullcontext(self._path / name)
@@ -132,6 +138,10 @@ class S3Prefix:
     def delete(self, name: str) -> None:
         with self._as_os_errors():
             self._store.delete_object(Bucket=self._bucket, Key=self._prefix + name)
+
+    def read(self, name: str) -> bytes:
+        with self._as_os_errors():
+            return bytes(self._store.get_object(Bucket=self._bucket, Key=self._prefix + name)["Body"].read())
 
     @contextmanager
     def reading(self, name: str, on_bytes: OnBytes) -> Iterator[Path]:

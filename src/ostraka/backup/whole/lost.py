@@ -9,8 +9,8 @@ from msgspec import UNSET
 
 from ostraka.backup.whole.locations import location_of
 from ostraka.backup.whole.manifest import Manifest, read_manifests
+from ostraka.backup.whole.names import INCOMPLETE, WHOLE
 from ostraka.backup.whole.schedule import ClusterFlags
-from ostraka.backup.whole.series import INCOMPLETE, WHOLE
 from ostraka.errors import StorageError
 
 _RANDOM_TOKEN: Final = re.compile("[0-9a-f]{16}")  # As `ostraka init` draws it.
@@ -32,7 +32,7 @@ def lost_backups(text: str, flags: ClusterFlags) -> LostBackups:
     # The id depends on the first members, so a cluster that has grown is known only by its token and its addresses.
     ids = {flags.cluster, *[each.origin.cluster for each in found.values() if each.origin and _has_flags(each, flags)]}
     own = [(name, each) for name, each in found.items() if each.origin and each.origin.cluster in ids]
-    own.sort(key=lambda pair: pair[1].began)
+    own.sort(key=lambda pair: (pair[1].number, pair[1].began))
     return LostBackups({name: each for name, each in own if not each.is_empty}, unreadable)
 
 

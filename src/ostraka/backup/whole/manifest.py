@@ -13,11 +13,13 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from ostraka.backup.whole.locations import Archived, Location
+from ostraka.database.commands import Series
 from ostraka.errors import Corruption, NewerFormat, StorageError
 from ostraka.text import decode_text
 
 FORMAT: Final = 1
-NEWEST_FORMAT: Final = 2  # Only for regular and incomplete backups, so that the last release reads all others.
+SECOND_FORMAT: Final = 2  # Only for regular and incomplete backups, so that earlier releases read all others.
+NEWEST_FORMAT: Final = 3  # Only for the backups of a series.
 MANIFEST: Final = "manifest.json"
 PART_FILE: Final = re.compile(r"ostraka-[0-9a-f]{16}-[a-z0-9._-]+\.(db|jsonl)(\.new)?(\.[0-9a-f]{12}\.part)?")
 """The names of the other files, also while they are written. The digits are random, and differ for each save."""
@@ -80,11 +82,31 @@ class Manifest(_Format):
     parts: Annotated[list[Part], msgspec.Meta(min_length=1)]
     sha256: str = ""
     missing: dict[str, str] | UnsetType = UNSET  # The reason for each part that could not be saved, by its title.
-    earlier: list[str] | UnsetType = UNSET  # See `series`.
+    earlier: list[str] | UnsetType = UNSET  # The ancestors of a regular backup without a series.
     is_empty: bool | UnsetType = UNSET  # True for a regular backup of a cluster that has never had data.
     origin: Origin | UnsetType = UNSET
     settings: SavedSettings | UnsetType = UNSET
     members: SavedMembers | UnsetType = UNSET
+    series: Series | UnsetType = UNSET
+
+    @property
+    def past(self) -> Series:
+        """The record of its series. A backup without one gets a record that has only its ancestors."""
+        return self.series or Series(earlier=tuple(self.earlier or ()))
+
+    @property
+    def series_id(self) -> str:
+        """The name of its series for users. A cluster's regular backups from before the upgrade count as one."""
+        if self.series:
+            return self.series.id
+        if self.earlier is UNSET:
+            return ""
+        return f"old-{self.origin.cluster}" if self.origin else "old"
+
+    @property
+    def number(self) -> int:
+        """Its place in its branch, whatever the clocks say. 0: only the time can tell."""
+        return self.series.number if self.series and not self.series.is_private else 0
 
     @property
     def failures(self) -> str:
@@ -119,8 +141,7 @@ def _digest(fields: msgspec.Struct) -> str:
 
 def read_manifest(location: Location, name: str) -> Manifest:
     """Raises Corruption, NewerFormat, OSError."""
-    with location.reading(name, lambda size: None) as path:
-        text = decode_text(path.read_bytes())
+    text = decode_text(location.read(name))
     try:
         if msgspec.json.decode(text, type=_Format).ostraka_backup > NEWEST_FORMAT:
             raise NewerFormat("a newer version of Ostraka has saved this backup: use that version")

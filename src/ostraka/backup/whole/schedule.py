@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from ostraka.database.commands import Series
 from ostraka.files import WholeFile
 
 JOB_VARIABLE: Final = "_OSTRAKA_BACKUP_JOB"  # Other users could read the token in a command line.
@@ -28,23 +29,26 @@ class BackupJob(msgspec.Struct, frozen=True):
     member: str  # The member's name.
     record: str  # The path of its `BackupRecord`. The file's name is the id of its data directory.
     time: float  # Seconds since 1970.
-    heard: list[str]  # The newest backup of each other member.
+    heard: list[str]  # Without a series: the newest backup of each other member.
     endpoint: str
     token: str
     flags: ClusterFlags | None = None
     founded_at: float = 0  # The time when this cluster began empty. 0: unknown, or a restore or mirror has filled it.
     restores: bool = False
+    series: Series | None = None  # The record of this save. None: the cluster is not upgraded.
+    is_settled: bool = True  # See `Retention.delete_old`.
 
 
 class BackupRecord(msgspec.Struct):
     """A member's memory of regular backups, in its data directory."""
 
     location: str
-    own: list[str] = []  # The names of the backups that are known to be of this cluster's past.
-    newest: str = ""  # The last one that this member has saved.
-    saved_at: float = 0.0  # The time of its last whole one.
+    own: list[str] = []  # The names of this cluster's backups from before its series.
+    newest: str = ""  # The last of those that this member has saved.
+    saved_at: float = 0.0  # The time of its last whole backup.
     shares_disk: bool = False  # True if it has saved the last one to the disk of its data.
     unrestored: str = ""  # The newest backup of a lost cluster, in whose place this one has begun empty.
+    series: Series = Series()  # After its last save. With PBFT, this is the only copy.
 
     def write(self, path: Path) -> None:
         with WholeFile(path) as new:
@@ -58,4 +62,4 @@ def read_record(path: Path, location: str) -> BackupRecord:
         record = msgspec.json.decode(path.read_bytes(), type=BackupRecord)
     except (OSError, ValueError):
         return BackupRecord(location)
-    return record if record.location == location else BackupRecord(location, record.own)
+    return record if record.location == location else BackupRecord(location, record.own, series=record.series)

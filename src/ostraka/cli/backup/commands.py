@@ -1,4 +1,4 @@
-"""The commands `ostraka backup save`, `list`, `verify` and `restore`: their options and output."""
+"""The commands `ostraka backup save`, `list`, `retire`, `verify` and `restore`: their options and output."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 
 from rich.filesize import decimal
 
-from ostraka.admin import Backup, Catalog, restore_backup, save_backup
+from ostraka.admin import Backup, Catalog, restore_backup, retire_series, save_backup
 from ostraka.api import etcd
 from ostraka.backup.whole.locations import Archived
 from ostraka.cli.backup import progress
@@ -53,12 +53,37 @@ def list_backups(arguments: Sequence[str]) -> int:
     catalog = Catalog(options.location)
     if not (catalog.backups or catalog.unreadable):
         raise Refused(f"{options.location} has no backup: check the location; its subfolders are not searched")
-    columns = ("ended", "cluster", "size", "state", "manifest")
-    rows = [(each._shown_end(), each.cluster, each.size, _state(each), each.path) for each in catalog.backups]
+    columns = ("ended", "cluster", "size", "state", "manifest", "series", "parent")
+    rows = [
+        (
+            each._shown_end(),
+            each.cluster,
+            each.size,
+            _state(each, catalog),
+            each.path,
+            each.series,
+            each._shown_parent(),
+        )
+        for each in catalog.backups
+    ]
     print_as(options.output or "table", [], columns, rows, [dict(zip(columns, row, strict=True)) for row in rows])
     for name, error in catalog.unreadable.items():
         TERMINAL.warn(f"{name} can't be read: {error.__cause__ or error}")
     return DONE if all(isinstance(each.__cause__, Archived) for each in catalog.unreadable.values()) else NOT_DONE
+
+
+def retire(arguments: Sequence[str]) -> int:
+    """Run `ostraka backup retire LOCATION`. Returns the exit code."""
+    description = "Let restores ignore a series of regular backups, unless it is named, or saves another backup."
+    parser = _offline_parser("retire", description, _LOCATION)
+    parser.add_argument("--series", required=True, metavar="ID", help="the series: see `ostraka backup list`")
+    parser.add_argument("--delete", action="store_true", help="also delete its backups")
+    options = parser.parse_args(arguments)
+    count = retire_series(options.location, options.series, delete=options.delete)
+    result = {"series": options.series, "backups": count, "state": "deleted" if options.delete else "retired"}
+    line = f"{options.location}: the series {options.series} is {result['state']}; backups: {count}"
+    print_as(options.output, [line], tuple(result), [tuple(result.values())], result)
+    return DONE
 
 
 def verify(arguments: Sequence[str]) -> int:
@@ -92,14 +117,17 @@ def restore(arguments: Sequence[str]) -> int:
     return _print_result(options, backup, "is restored")
 
 
-def add_cluster_option(parser: argparse.ArgumentParser) -> None:
+def add_branch_options(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--series", default="", metavar="ID", help="use the backups of this series: see `ostraka backup list`"
+    )
     parser.add_argument(
         "--from-cluster", default="", metavar="ID", help="use the backups of this cluster: see `ostraka backup list`"
     )
 
 
 def _add_choice_options(parser: argparse.ArgumentParser) -> None:
-    add_cluster_option(parser)
+    add_branch_options(parser)
     parser.add_argument(
         "--to", type=past_time, metavar="TIME", help="use the last backup before this time, such as 2h or 14:05"
     )
@@ -113,10 +141,14 @@ def _offline_parser(name: str, description: str, location: str) -> argparse.Argu
 
 
 def _chosen(options: argparse.Namespace) -> Backup:
-    return Catalog(options.location).choose(cluster=options.from_cluster, before=options.to, reporter=TERMINAL)
+    return Catalog(options.location).choose(
+        cluster=options.from_cluster, series=options.series, before=options.to, reporter=TERMINAL
+    )
 
 
-def _state(backup: Backup) -> str:
+def _state(backup: Backup, catalog: Catalog) -> str:
+    if backup.series in catalog.retired:
+        return "retired"
     return "incomplete" if backup.missing else "empty" if backup.is_empty else "whole"
 
 

@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from ostraka.database.commands.alarms import *
+from ostraka.database.commands.backups import *
 from ostraka.database.commands.base import *
 from ostraka.database.commands.base import Command, Reply, union_of
 from ostraka.database.commands.buckets import *

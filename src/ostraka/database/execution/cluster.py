@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from ostraka.database import commands
 from ostraka.database.call_journal import OBJECT_ROWS, PLAIN_CALLS
-from ostraka.database.cluster import buckets, keyspaces, lineage, members, settings
+from ostraka.database.cluster import backup_series, buckets, keyspaces, lineage, members, settings
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import Alarm, Command, Done, Failure, MemberInfo, Reply
 from ostraka.database.digest import TrackedTable
@@ -138,3 +138,7 @@ def delete_keyspace(context: Context, command: commands.DeleteKeyspace | command
         context.auth.forget_keyspace(command.name)
     context.notices.append(command)
     return Done()
+
+
+def set_series(context: Context, command: commands.SetSeries) -> Reply:
+    return backup_series.change(context.tracked, command)

@@ -168,6 +168,15 @@ declare(
     affects=Affects.NOTHING,
 )
 declare(
+    c.SetSeries,
+    reply=c.Done,
+    feature=Feature.BACKUP_SERIES,
+    handler=cluster.set_series,
+    rules=rules.UPKEEP,
+    pbft=byzantine.refused,  # Each member keeps its own record.
+    affects=Affects.NOTHING,
+)
+declare(
     c.MirrorStep,
     reply=c.Done,
     feature=Feature.MIRRORS,

@@ -6,7 +6,7 @@ from typing import Any
 
 from ostraka.database import commands, compaction, lease, mvcc, time_map, txn
 from ostraka.database.access.users import ReadAuth
-from ostraka.database.cluster import buckets, caps, keyspaces, member_changes, members, nodes, placement
+from ostraka.database.cluster import backup_series, buckets, caps, keyspaces, member_changes, members, nodes, placement
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.cluster.catalog import TakeWrittenKeys
 from ostraka.database.cluster.expiry_reports import ReadExpiryReports
@@ -142,6 +142,8 @@ def _size_error(context: Context, query: CheckSize) -> Failure | None:
 def _read_catalog(query: Any, table: Table) -> Any:
     """Answer a query about members, nodes, keyspaces or buckets."""
     match query:
+        case backup_series.ReadSeries():
+            return backup_series.known(table)
         case caps.ListCaps():
             return caps.known(table)
         case commands.ListMembers():

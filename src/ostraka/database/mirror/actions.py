@@ -9,7 +9,7 @@ from typing import Annotated, Final
 import msgspec
 
 from ostraka.database.access.users import Role, User
-from ostraka.database.commands import MAX_RAISED_REVISION, KeyValue, LeaseId, Unsigned
+from ostraka.database.commands import MAX_RAISED_REVISION, KeyValue, LeaseId, Series, Unsigned
 from ostraka.model.machine import Query
 
 MAX_ACTION_BYTES: Final = 256 << 20
@@ -205,6 +205,12 @@ class LoadObjects(Action, frozen=True, tag=20):
     rows: list[tuple[bytes, bytes]]
 
 
+class BeginSeries(Action, frozen=True, tag=22):
+    """Begin a new series of regular backups, whose parent is the restored backup. Since version 16."""
+
+    series: Series
+
+
 class Restored(Action, frozen=True, tag=21):
     """End the restore of a backup: accept writes, and continue at this revision."""
 
@@ -229,5 +235,6 @@ decode_action: Final[Callable[[bytes], Action]] = msgspec.msgpack.Decoder(
     | WithDeletions
     | NoteSettings
     | LoadObjects
+    | BeginSeries
     | Restored
 ).decode

@@ -16,7 +16,7 @@ from ostraka.database import error_messages, lease, mvcc
 from ostraka.database.access import revocations
 from ostraka.database.access.auth import ROOT, AuthState
 from ostraka.database.call_journal import OBJECT_ROWS
-from ostraka.database.cluster import buckets, keyspaces
+from ostraka.database.cluster import backup_series, buckets, keyspaces
 from ostraka.database.commands import (
     Deletion,
     Failure,
@@ -143,6 +143,8 @@ class DefaultMirror(MirrorSteps):
                 for key, row in action.rows:
                     self._table.table.put(key, row)
                 return Executed(has_new_objects=True)
+            case actions.BeginSeries() if state.restores and database.knows(Feature.BACKUP_SERIES):
+                backup_series.begin_restored(self._table, action.series)
             case actions.Restored() if state.restores:
                 return self._open_at(action.revision, now)
             case _:

@@ -18,9 +18,15 @@ import msgspec
 from msgspec.structs import replace
 
 from ostraka.backup.whole.schedule import JOB_VARIABLE, BackupJob, BackupRecord, ClusterFlags, read_record
+from ostraka.backup.whole.series import Writer
+from ostraka.backup.whole.survey import Survey
+from ostraka.database.commands import Series
 from ostraka.database.mirror.actions import ReadMirror
+from ostraka.errors import NotExecuted
+from ostraka.model.ids import SECOND
 from ostraka.server.connections.listener import Listener, ProtocolDetector
 from ostraka.server.process import founding
+from ostraka.server.process.backup_surveys import Surveyor
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.services.cluster.service import known_members
 from ostraka.server.tasks.backup_process import BackupProcess
@@ -44,12 +50,26 @@ class RegularBackups:
         self._record: Final = config.data_dir.absolute() / FOLDER / f"{listener.member.host.identity.disk:x}"
         self._task: asyncio.Task[None] | None = None
         self._opened: Final = ExitStack()
+        self._surveyor: Final = Surveyor(self._location, listener.loop)
+        self._inode: Final = (config.data_dir / BIRTH_FILE).stat().st_ino
 
     def record(self) -> BackupRecord:
         return read_record(self._record, self._location)
 
-    def save(self, time: float, heard: list[str], done: Callable[[str, str], None]) -> None:
-        self._task = self._listener.loop.create_task(self._run(self._job(time, heard), done))
+    def writer(self) -> Writer:
+        backups = self._config.backups
+        return Writer(
+            secrets.token_hex(8), self._listener.member.id, self._inode, backups.keep, backups.interval // SECOND
+        )
+
+    def survey(self, done: Callable[[Survey | NotExecuted], None]) -> None:
+        self._surveyor.survey(done)
+
+    def save(
+        self, time: float, heard: list[str], series: Series | None, is_settled: bool, done: Callable[[str, str], None]
+    ) -> None:
+        job = replace(self._job(time, heard), series=series, is_settled=is_settled)
+        self._task = self._listener.loop.create_task(self._run(job, done))
 
     def restore(self, done: Callable[[str, str], None]) -> None:
         self._task = self._listener.loop.create_task(self._run(replace(self._job(0, []), restores=True), done))

@@ -10,7 +10,9 @@ from typing import Final, NoReturn, Protocol
 import msgspec
 
 from ostraka.backup.whole.schedule import BackupRecord
-from ostraka.database.commands import COMMAND_VERSION, Node
+from ostraka.backup.whole.series import Writer
+from ostraka.backup.whole.survey import Survey
+from ostraka.database.commands import COMMAND_VERSION, Node, Series
 from ostraka.database.machine import MakeApplication
 from ostraka.errors import Corruption, NewerFormat, Removed, StorageError, WrongIdentity
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId, roll
@@ -304,9 +306,17 @@ class SimulatedBackups:
     def record(self) -> BackupRecord:
         return self._record
 
-    def save(self, time: float, heard: list[str], done: Callable[[str, str], None]) -> None:
+    def writer(self) -> Writer:
+        return Writer(f"{self._dice.getrandbits(64):x}", member=0, inode=0, keep=1, interval=0)
+
+    def survey(self, done: Callable[[Survey], None]) -> None:
+        done(Survey(set(), {}, {}))
+
+    def save(
+        self, time: float, heard: list[str], series: Series | None, is_settled: bool, done: Callable[[str, str], None]
+    ) -> None:
         def saved() -> None:
-            self._record = BackupRecord("", saved_at=time)
+            self._record = BackupRecord("", saved_at=time, series=Series(newest=str(time)))
             done("", "without contents")
 
         self._computer.count("a regular backup")

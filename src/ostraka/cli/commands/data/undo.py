@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from ostraka.admin import Undo, plan_undo
-from ostraka.cli.backup.commands import add_cluster_option
+from ostraka.cli.backup.commands import add_branch_options
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import open_client
 from ostraka.cli.paths import path_argument
@@ -57,7 +57,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         help="the state in a backup: a directory, s3://BUCKET/PREFIX or a snapshot. Of several backups, --to or "
         "--rev chooses the last one up to that time or revision",
     )
-    add_cluster_option(parser)
+    add_branch_options(parser)
     parser.add_argument("--only-deleted", action="store_true", help="only bring back missing keys, and keep all others")
     parser.add_argument("--dry-run", action="store_true", help="list all changes, and write none")
     parser.add_argument("--yes", action="store_true", help="write without asking")
@@ -65,8 +65,8 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     if bool(options.plan) == bool(options.rev or options.time or options.backup):
         parser.error("give the earlier state with --to, --rev or --backup; or only --continue")
-    if options.from_cluster and not options.backup:
-        parser.error("--from-cluster chooses among backups: add --backup")
+    if (options.from_cluster or options.series) and not options.backup:
+        parser.error("--series or --from-cluster chooses among backups: add --backup")
     if options.plan and (options.dry_run or options.only_deleted):
         parser.error("--continue writes its plan as it is: omit --dry-run and --only-deleted")
     if "" in (options.prefix, options.collection):  # As from a variable that is not set.
@@ -86,6 +86,7 @@ def _planned(client: Client, options: argparse.Namespace) -> Undo:
         to=options.time or options.rev or None,
         backup=options.backup or None,
         from_cluster=options.from_cluster,
+        series=options.series,
         only_deleted=options.only_deleted,
         reporter=TERMINAL,
     )

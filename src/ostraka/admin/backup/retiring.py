@@ -1,0 +1,44 @@
+"""Retires a series of regular backups: the operator's word that restores need not consider it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+from ostraka.backup.whole.branches import of_series, tips_of
+from ostraka.backup.whole.locations import location_of
+from ostraka.backup.whole.names import RETIRED, backup_of
+from ostraka.backup.whole.retention import delete_backup
+from ostraka.backup.whole.survey import survey
+from ostraka.errors import OutcomeUnknown, Refused
+
+
+def retire_series(location: str | Path, series: str, *, delete: bool = False) -> int:
+    """Let restores ignore a series unless it is named, or saves another backup. Returns the number of its backups.
+
+    `delete`: also delete them. Raises Refused, OSError, or OutcomeUnknown if it is interrupted: call it again.
+    """
+    place = location_of(str(location))
+    found = survey(place)
+    backups = of_series(series.lower(), found.manifests)
+    if not backups:
+        raise Refused(f"{location} has no backup of the series {series!r}: see `ostraka backup list`; nothing was done")
+    others = [each for name, each in found.unretired.items() if name not in backups]
+    has_data = not all(each.is_empty for each in backups.values())
+    if delete and has_data and all(each.is_empty or each.missing for each in others):
+        raise Refused(
+            f"no other series in {location} has a whole backup with data: wait for one, or omit --delete; nothing was "
+            "done"
+        )
+    try:
+        for name in tips_of(backups):
+            with suppress(FileExistsError):
+                place.create(backup_of(name) + RETIRED, b"Delete this file to undo `ostraka backup retire`.\n")
+        if delete:
+            found = survey(place, found)
+            # The tips go last, so the series stays retired if this is interrupted.
+            for name in sorted(backups, key=lambda name: (backups[name].past.number, backups[name].began)):
+                delete_backup(place, name, backups[name].parts, found)
+    except OSError as error:
+        raise OutcomeUnknown(f"{error}; correct that, and run the command again") from error
+    return len(backups)

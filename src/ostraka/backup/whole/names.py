@@ -1,0 +1,56 @@
+"""The names of regular backups. A backup with the name `MEMBER-20270131T235900Z` has these files:
+
+MEMBER-TIME.manifest.json          or MEMBER-TIME.incomplete.json, if it lacks a part
+MEMBER-TIME-REVISION.db            the default keyspace
+MEMBER@KEYSPACE-TIME-REVISION.db
+MEMBER@BUCKET-TIME.jsonl
+MEMBER-TIME.unfinished             during the save; it has the `Series`, or else the id of the member's data directory
+MEMBER-TIME.retired                if an operator has retired the series that ends with this backup
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from datetime import datetime
+from typing import Final
+from urllib.parse import quote
+
+from ostraka.backup.whole.manifest import Part
+
+WHOLE: Final = ".manifest.json"
+INCOMPLETE: Final = ".incomplete.json"
+UNFINISHED: Final = ".unfinished"
+RETIRED: Final = ".retired"
+
+_FILE: Final = re.compile(r"([^@]+)(?:@.+)?(-\d{8}T\d{6}Z)[-.].+")
+
+
+def backup_name(member: str, time: datetime) -> str:
+    return f"{quote(member, safe='')}-{time:%Y%m%dT%H%M%SZ}"
+
+
+def file_name(backup: str, part: Part, revision: int) -> str:
+    member, _, time = backup.rpartition("-")
+    stem = backup if part.kind == "default" else f"{member}@{part.name}-{time}"
+    return f"{stem}.jsonl" if part.kind == "bucket" else f"{stem}-{revision}.db"
+
+
+def backup_of(manifest: str) -> str:
+    """The name of the backup with this manifest file."""
+    return manifest.removesuffix(WHOLE).removesuffix(INCOMPLETE)
+
+
+def member_of(name: str) -> str:
+    return name.rpartition("-")[0]
+
+
+def time_of(name: str) -> str:
+    return backup_of(name).rpartition("-")[2]
+
+
+def files_by_backup(names: Iterable[str]) -> dict[str, list[str]]:
+    files: dict[str, list[str]] = {}
+    for match in filter(None, map(_FILE.fullmatch, names)):
+        files.setdefault(match[1] + match[2], []).append(match[0])
+    return files

@@ -1,0 +1,60 @@
+"""Reads the regular backups in a location, whoever has saved them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from ostraka.backup.whole.branches import Branch, branches_of, retired_series
+from ostraka.backup.whole.locations import Archived, Location
+from ostraka.backup.whole.manifest import Manifest, read_manifests
+from ostraka.backup.whole.names import INCOMPLETE, WHOLE, backup_of
+from ostraka.errors import StorageError
+
+
+class Survey:
+    """The content of a location at one time. All keys are names of files."""
+
+    def __init__(self, names: set[str], manifests: dict[str, Manifest], unreadable: dict[str, StorageError]) -> None:
+        self.names: Final = names
+        self.manifests: Final = manifests
+        self.unreadable: Final = unreadable
+        retired = retired_series(manifests, names)
+        self.unretired: Final = {name: each for name, each in manifests.items() if each.series_id not in retired}
+        self._branches: Final = branches_of({name: each for name, each in self.unretired.items() if not each.is_empty})
+
+    def branches(self) -> list[Branch]:
+        """The histories with data among which a restore must choose."""
+        return self._branches
+
+    def without_series(self, recorded: Iterable[str], heard: Iterable[str]) -> list[str]:
+        """A cluster's backups from before its series, with their ancestors. Raises OSError.
+
+        `recorded`: those that this member remembers. `heard`: the newest of each other member.
+        """
+        known = {*recorded, *heard}
+        for name in [backup + suffix for backup in known.difference(recorded) for suffix in (WHOLE, INCOMPLETE)]:
+            cause = self.unreadable[name].__cause__ if name in self.unreadable else None
+            if isinstance(cause, OSError) and not isinstance(cause, Archived):
+                raise cause  # A passing error must not cut the line of descent for good.
+            if name in self.manifests:
+                known.update(self.manifests[name].earlier or ())
+        present = [*self.unreadable, *[name for name, each in self.manifests.items() if not each.series]]
+        return sorted(known.intersection(map(backup_of, present)))
+
+
+def survey(location: Location, before: Survey | None = None) -> Survey:
+    """Read a location. `before`: an earlier result, whose manifests are not read again. Raises OSError."""
+    names = set(location.names())
+    before = before or Survey(set(), {}, {})
+    known = {name: each for name, each in before.manifests.items() if name in names}
+    archived = {
+        name: error
+        for name, error in before.unreadable.items()
+        if name in names and isinstance(error.__cause__, Archived)
+    }
+    wanted = sorted([name for name in names.difference(known, archived) if name.endswith((WHOLE, INCOMPLETE))])
+    if names == before.names and not wanted:
+        return before
+    found, unreadable = read_manifests(location, wanted)
+    return Survey(names, known | found, archived | unreadable)

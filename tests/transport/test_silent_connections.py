@@ -20,6 +20,7 @@ from tests.transport.pairs import RecordingReceiver, hello, listening
 from ostraka.client import AsyncClient
 from ostraka.errors import OutcomeUnknown
 from ostraka.transport import wire
+from ostraka.transport.join_query import ask_roster
 from ostraka.transport.network import Channel
 from ostraka.transport.resolver import connect_tcp
 from ostraka.transport.tcp import TcpNetwork
@@ -180,3 +181,27 @@ def test_the_addresses_of_a_name_are_tried_until_one_is_reached(lookups, attempt
         return await asyncio.gather(connect_tcp(asyncio.Protocol, "live.invalid", 1), return_exceptions=True)
 
     assert asyncio.run(scene()) == [attempts[decisive]]
+
+
+@pytest.mark.parametrize("silence", ["drops packets", "accepts"])
+def test_peers_reach_the_second_address_of_a_name(monkeypatch, silence):
+    found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (each, 0)) for each in ("127.0.0.2", "127.0.0.1")]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *arguments, **options: found)
+
+    async def scene(mute):
+        loop = asyncio.get_running_loop()
+        connect = loop.create_connection
+
+        async def create_connection(make, host, port):
+            if host == "127.0.0.1":
+                return await connect(make, host, port)
+            return await (connect(make, *mute.getsockname()) if silence == "accepts" else loop.create_future())
+
+        loop.create_connection = create_connection
+        async with members("two.example.com") as (one, two, _):
+            two.tell_roster = lambda send: send(wire.Roster(()))
+            answer, _ = await ask_roster(one.members[2], hello(3), one.credentials)
+            assert answer.member == 2
+
+    with listening() as mute:
+        asyncio.run(scene(mute))

@@ -7,21 +7,22 @@ import errno
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from ostraka.errors import ConfigurationError
-from ostraka.transport.resolver import Protocol, connect_tcp
+from ostraka.transport.resolver import Protocol, connect_tcp, race_addresses
 from ostraka.transport.tls import Credentials, uses_tls
 from ostraka.transport.tls_acceptor import SHUTDOWN_TIMEOUT
 from ostraka.transport.urls import UNIX, endpoint, server_name
 
 
 async def dial(
-    url: str, credentials: Credentials, make: Callable[[], Protocol], ip: str = ""
+    url: str, credentials: Credentials, make: Callable[[], Protocol], ip: str
 ) -> tuple[asyncio.Transport, Protocol]:
     """Connect to the member at this URL. The caller must still ask `Credentials.find_objection`. Raises OSError.
 
-    `ip`: the address to use for the URL's host. The certificate must still have the URL's name.
+    `ip`: the address to use for the URL's host: see `race_addresses`. The certificate must still have the URL's name.
     """
     return await _connect(url, credentials.client_context() if uses_tls(url) else None, make, ip)
 
@@ -33,12 +34,13 @@ async def show_certificate(url: str, credentials: Credentials, timeout: float) -
     """
     with suppress(OSError, ConfigurationError):
         async with asyncio.timeout(timeout):
-            transport, _ = await _connect(url, credentials.unverifying_context(), asyncio.Protocol)
+            attempt = partial(_connect, url, credentials.unverifying_context(), asyncio.Protocol)
+            transport, _ = await race_addresses(endpoint(url)[0], attempt, lambda made: made[0].abort())
             transport.close()
 
 
 async def _connect(
-    url: str, context: ssl.SSLContext | None, make: Callable[[], Protocol], ip: str = ""
+    url: str, context: ssl.SSLContext | None, make: Callable[[], Protocol], ip: str
 ) -> tuple[asyncio.Transport, Protocol]:
     loop = asyncio.get_running_loop()
     host, port = endpoint(url)
@@ -47,7 +49,7 @@ async def _connect(
         tls = {"ssl": context, "server_hostname": server_name(url), "ssl_shutdown_timeout": SHUTDOWN_TIMEOUT}
     if host.startswith(UNIX):
         return await loop.create_unix_connection(make, host.removeprefix(UNIX), **tls)
-    return await connect_tcp(make, ip or host, port, **tls)
+    return await connect_tcp(make, ip, port, **tls)
 
 
 def is_refusal(error: Exception) -> bool:

@@ -13,6 +13,7 @@ import msgspec
 from ostraka.model.ids import NodeId
 from ostraka.transport import wire
 from ostraka.transport.dialing import dial
+from ostraka.transport.resolver import race_addresses
 from ostraka.transport.staggered import first_connection
 from ostraka.transport.tls import Credentials
 from ostraka.transport.tls_acceptor import explain
@@ -66,16 +67,25 @@ async def _greeted(
     url: str, hello: Hello, credentials: Credentials, ip: str = ""
 ) -> AsyncIterator[tuple[Hello, asyncio.StreamReader, asyncio.Transport]]:
     """A connection whose peer has accepted this hello, with its answer. An error closes it, and becomes an OSError."""
-    reader = asyncio.StreamReader()
+
+    async def attempt(address: str) -> tuple[Hello, asyncio.StreamReader, asyncio.Transport]:
+        reader = asyncio.StreamReader()
+        transport, _ = await dial(url, credentials, lambda: asyncio.StreamReaderProtocol(reader), address)
+        try:
+            if reason := credentials.find_objection(transport):
+                raise ConnectionRefusedError(reason)
+            frame = wire.encode(hello)
+            transport.write(len(frame).to_bytes(wire.LENGTH_BYTES, "big") + frame)
+            return wire.decode_hello(await _read_frame(reader)), reader, transport
+        except BaseException:
+            transport.close()
+            raise
+
     try:
         async with asyncio.timeout(ANSWER_TIMEOUT):
-            transport, _ = await dial(url, credentials, lambda: asyncio.StreamReaderProtocol(reader), ip)
+            host = ip or endpoint(url)[0]
+            answer, reader, transport = await race_addresses(host, attempt, lambda greeted: greeted[2].abort())
             try:
-                if reason := credentials.find_objection(transport):
-                    raise ConnectionRefusedError(reason)
-                frame = wire.encode(hello)
-                transport.write(len(frame).to_bytes(wire.LENGTH_BYTES, "big") + frame)
-                answer = wire.decode_hello(await _read_frame(reader))
                 if reason := answer.refusal or wire.find_mismatch(
                     answer, msgspec.structs.replace(hello, cluster=answer.cluster)
                 ):

@@ -7,15 +7,17 @@ the retries for one dead name would fill the pool. Here each name has at most on
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import socket
 import ssl
 import threading
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from typing import Any, Final, TypeVar
 
-from ostraka.transport.urls import ip_address
+from ostraka.transport.staggered import Connection, first_connection
+from ostraka.transport.urls import UNIX, ip_address
 
 Protocol = TypeVar("Protocol", bound=asyncio.BaseProtocol)
 
@@ -30,17 +32,51 @@ async def connect_tcp(
     `rotation`: the number of addresses that move from the start of the list to its end.
     """
     errors: list[OSError] = []
-    addresses = [host] if ip_address(host) else await asyncio.wrap_future(_shared_lookup(host))
-    first = rotation % len(addresses)
-    for address in addresses[first:] + addresses[:first]:
+    for address in await _addresses(host, rotation):
         try:
             return await asyncio.get_running_loop().create_connection(make, address, port, **tls)
         except (ssl.SSLError, ConnectionResetError):  # The server was reached.
             raise
         except OSError as error:
             errors.append(error)
-    # A closed port says more than an address without a route, such as one of IPv6.
-    raise next((error for error in errors if isinstance(error, ConnectionRefusedError)), errors[0])
+    raise _most_telling(errors)
+
+
+async def race_addresses(
+    host: str, attempt: Callable[[str], Awaitable[Connection]], discard: Callable[[Connection], None], rotation: int = 0
+) -> Connection:
+    """`first_connection` with one attempt for each address of a host. Raises as `connect_tcp`."""
+    addresses = await _addresses(host, rotation)
+    if len(addresses) == 1:
+        return await attempt(addresses[0])
+    errors: list[OSError] = []
+
+    async def noting_errors(address: str) -> Connection:
+        try:
+            return await attempt(address)
+        except OSError as error:
+            errors.append(error)
+            raise
+
+    try:
+        return await first_connection(map(noting_errors, addresses), discard)
+    except OSError:
+        raise _most_telling(errors) from None
+
+
+async def _addresses(host: str, rotation: int) -> list[str]:
+    if ip_address(host) or host.startswith(UNIX):
+        return [host]
+    addresses = await asyncio.wrap_future(_shared_lookup(host))
+    first = rotation % len(addresses)
+    return addresses[first:] + addresses[:first]
+
+
+def _most_telling(errors: list[OSError]) -> OSError:
+    """A server's answer says more than a closed port, and that more than an address without a route, as of IPv6."""
+    reached = [each for each in errors if isinstance(each, ssl.SSLError | ConnectionError)]
+    answered = [each for each in reached if each.errno != errno.ECONNREFUSED]
+    return (answered or reached or errors)[0]
 
 
 def _shared_lookup(host: str) -> Future[list[str]]:

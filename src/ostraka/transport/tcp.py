@@ -29,9 +29,10 @@ from ostraka.transport.network import Channel, Gate, PeerKeys, Receiver, Refusal
 from ostraka.transport.peer_connection import MAX_UNIDENTIFIED, PEER_TIMEOUT, PeerConnection
 from ostraka.transport.peer_network import TellRoster, TunnelOpened
 from ostraka.transport.peer_traffic import PeerTraffic
+from ostraka.transport.resolver import race_addresses
 from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
 from ostraka.transport.tls_acceptor import TlsAcceptor, explain, is_of_unknown_authority
-from ostraka.transport.urls import with_tls
+from ostraka.transport.urls import endpoint, with_tls
 from ostraka.transport.wire import Hello
 
 MIN_RETRY_DELAY: Final = 0.05  # Seconds before a lost connection is opened again. Doubled after each failure.
@@ -91,6 +92,7 @@ class TcpNetwork:
         self._servers: list[asyncio.AbstractServer | TlsAcceptor] = []
         self._links: dict[tuple[NodeId, Channel], PeerConnection] = {}  # Connections after the handshake.
         self._connecting: dict[tuple[NodeId, Channel], asyncio.Task[None]] = {}  # The tasks that keep links open.
+        self._rotations: Final[dict[NodeId, int]] = {}  # Of the addresses of each peer: see `connect_tcp`.
         self.redials: Final[dict[NodeId, asyncio.Task[None]]] = {}
         self._unreported: Final[dict[NodeId, asyncio.TimerHandle]] = {}  # Lost links that the receiver doesn't know of.
         self._call_last: Final = call_last or loop.call_soon
@@ -333,14 +335,26 @@ class TcpNetwork:
 
     async def _open_connection(self, member: NodeId, channel: Channel, url: str) -> PeerConnection:
         self._check_scheme(url)
-        connection = PeerConnection(self, channel, expected=member)
-        async with asyncio.timeout(PEER_TIMEOUT):
+        rotation = self._rotations.get(member, 0)
+
+        async def attempt(ip: str) -> PeerConnection:
+            connection = PeerConnection(self, channel, expected=member)
             try:
-                await dial(url, self.credentials, lambda: connection)
+                await dial(url, self.credentials, lambda: connection, ip)
             except asyncio.CancelledError as error:
                 connection.abandon()
                 raise error
-        return connection
+            return connection
+
+        def rotate_unless_established(_: object) -> None:
+            if not winner.established:
+                self._rotations[member] = rotation + 1
+
+        # The hellos are no part of the race: if two addresses lead to one peer, the loser would replace the link there.
+        async with asyncio.timeout(PEER_TIMEOUT):
+            winner = await race_addresses(endpoint(url)[0], attempt, PeerConnection.abandon, rotation)
+        winner.closed.add_done_callback(rotate_unless_established)
+        return winner
 
     def link_addresses(self) -> list[tuple[object, object]]:
         """Both addresses of each connection to a peer."""

@@ -44,6 +44,7 @@ KINDS: Final = {
     "lost": "a keyspace has lost too many replicas",
     "replicas": "replicas are missing",
     "placement": "replicas can't be placed as they should be",
+    "replacement": "an empty member is not replaced, since its former disk may be needed",
     "hot_range": "a range gets much more load than the others",
     "buckets": "the copies of buckets are not in step",
     "history": "the nodes disagree on the cluster's lineage",

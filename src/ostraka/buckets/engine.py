@@ -108,6 +108,14 @@ class BucketEngine(BucketReplica):
             unreachable=tuple([each for each in self.ring_members() if not self.is_reachable(each)]),
         )
 
+    def has_whole_copy(self, number: Count) -> bool:
+        """True if this replica can answer reads in all partitions of a bucket that were handed over to it."""
+        bucket = self.buckets.get(number)
+        if bucket is None:
+            return False
+        owned = [each for each in range(PARTITIONS) if self.id in self.owners(bucket, each).coordinators]
+        return all(self.knowledge(number, each).whole for each in owned)
+
     def has_seen(self, session: Session) -> bool:
         """True if this replica has all writes of a session, which may be invented, and name unknown buckets."""
         return all(

@@ -150,7 +150,7 @@ class Probes:
             return TIMED_OUT[1]
 
     async def replicas(self, keyspace: str) -> str:
-        """Check that this node's replicas have caught up, so that an update may stop the next node."""
+        """Check that this node has all data that it should hold, so that an update may stop the next node."""
         served = self._find(keyspace)
         return lag(self.member) if served is None else served.lag()
 

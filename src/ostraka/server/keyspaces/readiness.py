@@ -12,14 +12,17 @@ from ostraka.server.rpc.member import Member
 
 
 def lag(member: Member) -> str:
-    """The reason why the other replicas can't rely on this node's yet; "" once all have caught up since its start."""
+    """The reason why the cluster can't rely on this node yet, so that the next one must not stop; "" if it can."""
     if member.is_stopping:
         return "this node stops"
     if not member.host.connected and _has_data_port(member):  # Its catalog may lack replicas, too.
         return "this node reaches no other node"
     if len(member.keyspaces.open()) < len(member.keyspaces.known()):
         return "this node has not opened all keyspaces yet"
-    return next(filter(None, [keyspace.lag() for keyspace in member.served.all()]), "")
+    for keyspace in member.served.all():
+        if reason := keyspace.lag():
+            return reason
+    return member.awaited_copies.reason()
 
 
 def confirm_node(member: Member, done: Callable[[str], None]) -> None:

@@ -12,18 +12,17 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from ostraka.buckets.ring_changes import drop
-from ostraka.database.commands import ChangeRing
 from ostraka.errors import ConfigurationError
 from ostraka.model.ids import NodeId
 from ostraka.node.tasks.runner import spawn
-from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal
+from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.server.assembly.platform import Platform
 from ostraka.server.process import members_file
 from ostraka.server.process.config import parse_urls
 from ostraka.server.process.identity import added_member_id
+from ostraka.server.process.replacement import remove_lost
 from ostraka.server.rpc.member import Member
-from ostraka.server.services.cluster.member_changes import MemberAdd, MemberRemove
+from ostraka.server.services.cluster.member_changes import MemberAdd
 from ostraka.server.services.cluster.service import known_members
 from ostraka.transport import wire
 from ostraka.transport.join_query import lacks_data
@@ -99,27 +98,8 @@ class AutoJoin:
             self._refuse(urls, refusal[1])
 
     def _remove(self, urls: tuple[str, ...], old: NodeId) -> Waits[None]:
-        member, known = self._member, self._member.buckets.known()
-        running = member.host.connected | {member.id}
-        if old in running:
-            return
-        if known.ring is not None and old in known.ring.holders and old not in known.ring.lost:
-            # The disk may only be unmounted. If it may have the last copy of a write, the operator must decide.
-            # A dropped member counts until the handover has replaced its copies.
-            nodes = {each.member for each in (*known.ring.members, *known.ring.before)}
-            absent = len(nodes - running.difference(known.ring.lost))
-            if endangered := [each.name for each in known.buckets if each.fewest_copies <= absent]:
-                self._refuse(
-                    urls,
-                    f"its former disk may have the last copy of a write to the bucket {endangered[0]}: mount that "
-                    f"disk, or, if it is lost, run `ostraka bucket ring --drop {old:x}`",
-                )
-                return
-            yield proposal(member.group, ChangeRing(drop(known.ring, old)))
-        change = MemberRemove(member.host, member.group, old)
-        change.obstacle = partial(member.buckets.removal_refusal, old)
-        if refusal := (yield from change.run(member.request_timeout // 50)):
-            self._refuse(urls, refusal[1])
+        if refusal := (yield from remove_lost(self._member, old)):
+            self._refuse(urls, refusal)
 
     def _refuse(self, urls: tuple[str, ...], reason: str) -> None:
         if len(self._logged) > MAX_APPLICANTS:

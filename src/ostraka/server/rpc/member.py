@@ -16,6 +16,7 @@ from ostraka.node.host import Host
 from ostraka.node.metrics import Histogram
 from ostraka.server.admission.gates import Gates
 from ostraka.server.auth.access import AccessControl
+from ostraka.server.keyspaces.copies import AwaitedCopies
 from ostraka.server.keyspaces.interface import ServedKeyspaces, requires_leader
 from ostraka.server.monitoring.records import Records
 from ostraka.server.rpc.backpressure import UnreadReplies
@@ -66,6 +67,7 @@ class Member:
 
     served: ServedKeyspaces  # All keyspaces. Set by `router_of`.
     is_stopping = False  # True once `stop` was called.
+    is_departing = False  # True just before its removal: see `services.cluster.departure`.
     has_leader = True  # False if none was known for `leader_timeout`.
     raises_alarms = True  # False on a data node, which only reports its lack of space: see `DiskSpaceMonitor`.
     disk_headroom = 0  # Bytes by which the state can grow before the disk is full: see `DiskSpaceMonitor`.
@@ -114,7 +116,6 @@ class Member:
         self._admitted: list[tuple[ServerCall, int]] = []  # Calls that count for the quota, with their sizes.
         self.on_quota_reached: Final[list[Callable[[int], None]]] = []  # Called with bytes that may not fit.
         self.is_founding = False  # True until `tasks.auto_restore` has ended.
-        self.is_departing = False  # True just before its removal: see `services.cluster.departure`.
         self.access: Final = AccessControl(host, group)
         self.id: Final = host.identity.member
         self.cluster_id: Final = host.identity.cluster
@@ -124,6 +125,7 @@ class Member:
         self.keyspaces = keyspaces  # The groups of the sharded keyspaces, and their placement.
         self.watches: Final[list[Watch]] = []  # One for each keyspace that was watched.
         self.buckets = buckets
+        self.awaited_copies: Final = AwaitedCopies(host, group, keyspaces, buckets)
         self.on_stop: Final[list[Callable[[], None]]] = []  # Called by `stop`, to end streams.
         self.tallies: Final[dict[str, Tally]] = {}
         self.records: Final = Records(host.timeline.name)  # `Monitor` fills them.

@@ -269,7 +269,7 @@ class ShardedKeyspace(ServedKeyspace):
         for group in self.replicas():
             if (group.read_waiters.is_behind or group.log_damage) and self.member.id in self._opened.nodes_of(group.id):
                 return f"the replica of group {group.id} of the keyspace {self.name} has not caught up"
-        return ""
+        return self.member.awaited_copies.reason_in(self.name)
 
     def confirm(self, done: Callable[[str], None], whole: bool = False) -> None:
         groups = self._opened.keyspace.groups if whole else (self._ledger,)

@@ -2,10 +2,8 @@
 # Clients use http://localhost:2379, :2378 or :2377.
 
 x-member: &member
-  build:
-    context: ..
-    dockerfile: deploy/Containerfile
   image: ostraka
+  pull_policy: never
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
@@ -21,6 +19,9 @@ x-environment: &environment
 services:
   n1:
     <<: *member
+    build:  # For all members. Several builds of one name would collide.
+      context: ..
+      dockerfile: deploy/Containerfile
     environment:
       <<: *environment
       OSTRAKA_NAME: n1

@@ -35,11 +35,20 @@ def procedure(title: str) -> list[list[str]]:
     return [shlex.split(line) for line in text.splitlines() if line.startswith("    ")]
 
 
-def with_config_maps(container, find) -> list[str]:
-    """A container's arguments, with its variables from ConfigMaps expanded. `find` returns a ConfigMap by name."""
-    arguments = container.get("args", [])
+def config_map_variables(container, find) -> dict[str, str]:
+    """A container's variables from ConfigMaps. `find` returns a ConfigMap by name."""
+    variables = {}
     for variable in container.get("env", ()):
         if source := variable.get("valueFrom", {}).get("configMapKeyRef"):
-            value = find(source["name"])["data"][source["key"]]
-            arguments = [each.replace(f"$({variable['name']})", value) for each in arguments]
+            data = find(source["name"]).get("data", {})
+            if source["key"] in data or not source.get("optional"):
+                variables[variable["name"]] = data[source["key"]]
+    return variables
+
+
+def with_config_maps(container, find) -> list[str]:
+    """A container's arguments, with those variables expanded."""
+    arguments = container.get("args", [])
+    for name, value in config_map_variables(container, find).items():
+        arguments = [each.replace(f"$({name})", value) for each in arguments]
     return arguments

@@ -28,7 +28,14 @@ from ostraka.cli.__main__ import main
 from ostraka.cli.serve.command import configure
 from ostraka.client import Client
 from tests.certificates import Authority
-from tests.deploy.shipped import image_command, image_instructions, image_variables, procedure, with_config_maps
+from tests.deploy.shipped import (
+    config_map_variables,
+    image_command,
+    image_instructions,
+    image_variables,
+    procedure,
+    with_config_maps,
+)
 from tests.process.recorder import until
 from tests.timeouts import WHILE_STARTING
 
@@ -345,8 +352,8 @@ def test_an_upgrade_removes_nodes_first_and_refuses_what_would_not_start(upgrade
     for settings, shrinks in (("replicaCount=1,dataNodes=1", True), ("dataNodes=0", True), ("dataNodes=2", False)):
         job = str(upgrade("dataNodes=1", settings)["Job", "db-trim"])
         assert ("pre-upgrade" in job) == shrinks != ("--if-resolves" in job) and "pre-rollback" in job
-    assert "data-db-2 is left from a removed node" in upgrade("replicaCount=1", "replicaCount=3", "data-db-2")
-    assert "data-db-data-0 is left from a removed node" in upgrade("dataNodes=0", "dataNodes=1", "data-db-data-0")
+    assert upgrade("replicaCount=1", "replicaCount=3", "data-db-2")["StatefulSet", "db"]["spec"]["replicas"] == 3
+    assert ("StatefulSet", "db-data") in upgrade("dataNodes=0", "dataNodes=1", "data-db-data-0")
     assert "would found another cluster" in upgrade("replicaCount=1", "initialClusterState=new")
     assert "other values of `ostraka init`" in upgrade("init.secret=files", "replicaCount=3")
 
@@ -371,6 +378,53 @@ def test_a_wrong_value_is_reported(setting: str, reason: str) -> None:
     with pytest.raises(subprocess.CalledProcessError) as failure:
         rendered("--set", setting)
     assert reason in failure.value.stderr
+
+
+def only(kind: str, settings: str) -> Any:
+    [found] = [each for each in rendered("--set", settings) if each["kind"] == kind]
+    return found
+
+
+def test_a_changed_job_has_another_name() -> None:
+    changes = "", "image.tag=next", "replicaCount=1", "userId=7", f"fullnameOverride={'x' * 60}"
+    names = {only("Job", each)["metadata"]["name"] for each in changes}
+    assert len(names) == len(changes) and max(map(len, names)) <= 63
+
+
+def test_the_hook_passes_before_any_other_object_exists(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    pod = only("Job", "init.secret=files,joinSecret=login")["spec"]["template"]["spec"]
+    [container] = pod["containers"]
+    sources = [source for each in container["env"] for source in each.get("valueFrom", {}).values()]
+    sources += [each["secret"] for each in pod["volumes"] if "secret" in each]
+    assert [each["optional"] for each in sources] == [True] * 4
+    for has_surplus_pod in (False, True):
+        monkeypatch.setattr("ostraka.cli.commands.admin.trim._resolves", lambda _, found=has_surplus_pod: found)
+        assert bool(main([*container["args"], f"--cacert={tmp_path}/missing"])) == has_surplus_pod
+
+
+@pytest.mark.parametrize(
+    ("applied", "trims"),
+    [
+        ("replicaCount=3", False),
+        ("replicaCount=1", False),
+        ("replicaCount=11", True),
+        ("dataNodes=1", True),
+        ("", True),
+    ],
+)
+def test_the_job_removes_nodes_only_before_lower_numbers_are_applied(applied: str, trims: bool, tmp_path: Path) -> None:
+    [container] = only("Job", "replicaCount=3")["spec"]["template"]["spec"]["containers"]
+    config_map = only("ConfigMap", applied) if applied else {}
+    (tmp_path / "ostraka").symlink_to("/bin/echo")
+    variables = config_map_variables(container, lambda _: config_map) | {"PATH": f"{tmp_path}:{os.defpath}"}
+    printed = subprocess.check_output(container["command"] + container["args"], env=variables, text=True)
+    assert printed.startswith("node trim db=3 db-data=0") == trims
+
+
+def test_compose_builds_one_image_for_all_members() -> None:
+    services = yaml.safe_load((ROOT / "deploy" / "compose.yaml").read_text())["services"].values()
+    assert sum("build" in each for each in services) == 1
+    assert {(each["image"], each["pull_policy"]) for each in services} == {("ostraka", "never")}
 
 
 def test_values_that_earlier_charts_have_ignored_are_only_a_warning() -> None:

@@ -18,13 +18,15 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
+import yaml
+
 from ostraka import __version__
 from ostraka.harness.cluster import Cluster
 from tests.backup.etcd_tools import ETCD
 from tests.deploy.shipped import ROOT, procedure
 from tests.releases import check_out
 from tests.soak.chart.kubelet import Kubelet, shell
-from tests.soak.chart.stories import RELEASE, RELEASE_TAG, STORIES
+from tests.soak.chart.stories import RELEASES, STORIES
 from tests.soak.kubernetes import PREFIX, ApiServer
 
 PACKAGES = "kubernetes-server", "kubernetes-client", "kubernetes-helm"
@@ -66,6 +68,27 @@ class Kubernetes:
     def upgrade(self, settings, fails=""):
         self.run(f"helm upgrade db deploy/helm/ostraka --namespace data --reuse-values --wait --set {settings}", fails)
 
+    def render(self, settings, chart="deploy/helm/ostraka"):
+        text = self.run(f"helm template db {chart} --namespace data -f cluster/values.yaml --set {settings}")
+        return [each for each in yaml.safe_load_all(text) if each]
+
+    def apply(self, objects):
+        Path("objects.yaml").write_text(yaml.safe_dump_all(objects))
+        self.run("kubectl apply --namespace data -f objects.yaml")
+
+    def sync(self, objects):
+        """Apply in the order of Argo CD: each sync, even the first, begins with Helm's pre-upgrade hooks."""
+        hooks = [each for each in objects if "helm.sh/hook" in each["metadata"].get("annotations", {})]
+        for each in hooks:
+            assert "pre-upgrade" in each["metadata"]["annotations"]["helm.sh/hook"]
+            self.apply([each])
+            self.await_jobs()
+            self.run("kubectl delete --namespace data -f objects.yaml")
+        self.apply([each for each in objects if each not in hooks])
+
+    def await_jobs(self):
+        self.run("kubectl wait --namespace data --for=condition=complete --timeout=3m job --all")
+
     def create(self, kind, name, **fields):
         described = {"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, **fields}
         Path("object.json").write_text(json.dumps(described))
@@ -96,11 +119,12 @@ def configure_tools(server, directory):
 def run_story(name, directory):
     """Run as the first process of new namespaces, whose end stops all others."""
     shell("ip link set lo up")
-    sources = {__version__: ROOT / "src"}
-    if name == "upgrade":
+    sources = dict.fromkeys((__version__, "next"), ROOT / "src")
+    if name in RELEASES:
+        commit, tag = RELEASES[name]
         (directory / "release").mkdir()
-        check_out(RELEASE, directory / "release", "src", "deploy")
-        sources[RELEASE_TAG] = directory / "release/src"
+        check_out(commit, directory / "release", "src", "deploy")
+        sources[tag] = directory / "release/src"
     for each in sources.values():  # Pods can't write there.
         compileall.compile_dir(each, quiet=1)
     os.chdir(directory)

@@ -15,7 +15,7 @@ from contextlib import closing, suppress
 from http.client import HTTPConnection, HTTPException
 from itertools import count
 
-from tests.deploy.shipped import ROOT, image_command, image_variables, with_config_maps
+from tests.deploy.shipped import ROOT, config_map_variables, image_command, image_variables, with_config_maps
 
 NETWORK = "198.51.100"  # Reserved for documentation.
 OBJECTS = "/api/v1/namespaces/data"
@@ -40,6 +40,12 @@ class Pod:
         self._mounts = mounts | {each: each for each in (*PROGRAMS, self._source) if os.path.exists(each)}
         self._process, self._start_at, self._kill_at = None, 0, None
         self._failed_probes = 0
+        self._variables = {}
+        for each in self.container.get("env", ()):
+            if "value" in each:
+                self._variables[each["name"]] = self._expanded(each["value"])
+            elif each.get("valueFrom", {}).get("fieldRef", {}).get("fieldPath") == "metadata.uid":
+                self._variables[each["name"]] = described["metadata"]["uid"]
         shell(f"""
             ip netns add {self._network}
             ip link add name {self._network} master pods up type veth peer name eth0 netns {self._network}
@@ -59,10 +65,9 @@ class Pod:
         steps += [["mount", "-o", "remount,ro", root]]
         steps += [["exec", "chroot", f"--userspec={user}:{user}", root, *map(self._expanded, words)]]
         script = "\n".join(shlex.join(map(str, each)) for each in steps)
-        own = {each["name"]: self._expanded(each["value"]) for each in self.container.get("env", ()) if "value" in each}
         paths = {"PATH": f"{sys.prefix}/bin:{os.environ['PATH']}", "PYTHONPATH": str(self._source)}
         command = "nsenter", f"--net=/run/netns/{self._network}", "unshare", "--mount", "sh", "-ec", script
-        return subprocess.Popen(command, env=image_variables() | paths | own, **options)
+        return subprocess.Popen(command, env=image_variables() | paths | self._variables, **options)
 
     def run(self, find_config_map):
         """Start the container if it is due, and probe it. Returns the pod's phase."""
@@ -72,6 +77,7 @@ class Pod:
                 return "Failed" if self._process.returncode else "Succeeded"
             self._process, self._start_at = None, time.monotonic() + RESTART_DELAY
         if self._process is None and time.monotonic() >= self._start_at:
+            self._variables |= config_map_variables(self.container, find_config_map)
             words = self.container.get("command", image_command()[:1]) + with_config_maps(
                 self.container, find_config_map
             )
@@ -186,10 +192,10 @@ class Kubelet(threading.Thread):
                 if "uid" not in claim or "deletionTimestamp" in claim:
                     return None
                 folder = folder.with_name(f"{claim['name']}-{claim['uid']}")
-            elif "secret" in volume and not (
-                files := self._get(f"secrets/{volume['secret']['secretName']}").get("data")
-            ):
-                return None
+            elif "secret" in volume:
+                files = self._get(f"secrets/{volume['secret']['secretName']}").get("data", {})
+                if not files and not volume["secret"].get("optional"):
+                    return None
             folder.mkdir(parents=True, exist_ok=True)
             for name, text in files.items():
                 (folder / name).write_bytes(b64decode(text))

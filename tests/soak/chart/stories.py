@@ -2,6 +2,7 @@
 
 import re
 import threading
+from contextlib import closing, contextmanager
 from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
@@ -12,9 +13,10 @@ from ostraka.cli.init.cluster import members_of
 from ostraka.client import Client
 from ostraka.errors import OstrakaError
 from tests.certificates import Authority
+from tests.soak.repairs.kit import BUCKET, SHARDED, Application
 
-RELEASE = "93dfc5ba"
-RELEASE_TAG = "0.5.0"
+RELEASES = {"upgrade": ("93dfc5ba", "0.5.0"), "applied": ("8b6a9973", "0.6.0"), "rollback": ("8b6a9973", "0.6.0")}
+"""The commit and the image's tag with which a story begins."""
 SHOP = {"config": "cluster/shop/client.yaml"}
 
 
@@ -114,8 +116,9 @@ def data_nodes(cluster):
         assert ("--max-txn-ops=300" in cluster.kubelet.named("db-data-0").container["args"]) == has_restarted
     cluster.upgrade("dataNodes=0")
     assert "db-data-0" not in cluster.ostraka("nodes")
-    cluster.upgrade("dataNodes=1", fails="left from a removed node")
-    load.check("an update and the removal of a data node", 1)
+    cluster.upgrade("dataNodes=1")
+    assert "db-data-0" in cluster.ostraka("nodes")
+    load.check("an update, the removal and the return of a data node", 1)
     load.stop()
 
 
@@ -167,15 +170,100 @@ def upgrade(cluster):
     load = Load(cluster, endpoints="https://db.data.svc:2379", ca_cert=authority.ca_file, cert=cert, cert_key=key)
     objects = "kubectl get -n data statefulset,service,pvc,pdb -o custom-columns=:metadata.name,:metadata.uid"
     before = cluster.run(objects)
-    assert RELEASE_TAG in cluster.ostraka("status")
+    _, tag = RELEASES["upgrade"]
+    assert tag in cluster.ostraka("status")
     cluster.upgrade("replicaCount=5", fails="first upgrade with the same replicaCount")
     cluster.upgrade("backups.autoRestore=true")
     assert cluster.run(objects) == before and __version__ in cluster.ostraka("status")
-    load.check(f"the upgrade from {RELEASE_TAG}", 3)
+    load.check(f"the upgrade from {tag}", 3)
     cluster.follow("A lost volume")
     cluster.await_ready(3)
     load.check("the loss of a volume after it", 3)
     load.stop()
 
 
-STORIES = {each.__name__: each for each in (scaling, refusals, data_nodes, losses, recovery, upgrade)}
+@contextmanager
+def loaded(cluster):
+    """Create a keyspace and a bucket on the only member, and write to all. Yields a check for a number of members."""
+
+    def check(members):
+        cluster.await_ready(members)
+        cluster.until(lambda: not cluster.kubelet.named(f"db-{members}"), "no further pod is left")
+        application.check()
+        with Client(config="cluster/admin/client.yaml", timeout=60) as client:
+            assert [each.isLearner for each in members_of(client)] == [False] * members
+        assert "draining" not in cluster.ostraka("nodes")
+        print(f"ok: {members} members, {len(application.acknowledged())} writes, errors: {dict(application.errors)}")
+
+    cluster.await_ready(1)
+    cluster.ostraka(f"keyspace create {SHARDED} --sharded --groups 1")
+    cluster.ostraka(f"bucket create {BUCKET} --type set")
+    with closing(Application()) as application:
+        application.start()
+        yield check
+
+
+def synced(cluster):
+    cluster.run("ostraka init --kubernetes data/db")
+    cluster.sync(cluster.render("replicaCount=1"))
+    with loaded(cluster) as check:
+        cluster.sync(cluster.render("replicaCount=3"))
+        check(3)
+        for number in range(3):
+            cluster.lose(number)
+            cluster.await_ready(3)
+        check(3)
+        cluster.ostraka(f"keyspace update {SHARDED} --replicas 1")
+        cluster.sync(cluster.render("replicaCount=1"))
+        check(1)
+
+
+def applied(cluster):
+    """`helm template | kubectl apply`, which knows no hooks."""
+    cluster.run("env PYTHONPATH=release/src ostraka init --kubernetes data/db")
+    cluster.apply(cluster.render("replicaCount=1", "release/deploy/helm/ostraka"))
+    with loaded(cluster) as check:
+        for settings in ("replicaCount=1", "replicaCount=1,image.tag=next"):
+            cluster.apply(cluster.render(settings))
+            cluster.run("kubectl rollout status --namespace data --timeout=3m statefulset/db")
+        one, three = (cluster.render(f"replicaCount={size},image.tag=next") for size in (1, 3))
+        cluster.apply(three)
+        check(3)
+        cluster.run("kubectl delete --namespace data job --all")  # As their time to live does.
+        cluster.apply(one)
+        cluster.await_jobs()
+        cluster.until(lambda: not any(map(cluster.kubelet.named, ("db-1", "db-2"))), "the quorum is gone")
+        cluster.apply(three)
+        check(3)
+        cluster.ostraka(f"keyspace update {SHARDED} --replicas 1")
+        cluster.follow("Fewer members without a hook")
+        logs = Path("pods/db-1.log"), Path("pods/db-2.log")
+        cluster.until(lambda: all("another --rejoin-id" in each.read_text() for each in logs), "restarts are refused")
+        cluster.apply(one)
+        check(1)
+
+
+def rollback(cluster):
+    cluster.run("env PYTHONPATH=release/src ostraka init --kubernetes data/db")
+    cluster.run(
+        "helm install db release/deploy/helm/ostraka -n data --wait -f cluster/values.yaml --set replicaCount=1"
+    )
+    with loaded(cluster) as check:
+        cluster.upgrade("replicaCount=3")
+        check(3)
+        cluster.ostraka(f"keyspace update {SHARDED} --replicas 1")
+        cluster.upgrade("replicaCount=1")
+        check(1)
+        cluster.run("helm rollback db --namespace data --wait")
+        check(3)
+        assert len([*Path("pods/volumes").glob("*/member.removed-1/identity")]) == 2
+        cluster.run("helm upgrade db deploy/helm/ostraka -n data --reuse-values --no-hooks --set replicaCount=1")
+        cluster.until(lambda: not any(map(cluster.kubelet.named, ("db-1", "db-2"))), "the quorum is gone")
+        cluster.upgrade("replicaCount=3")
+        check(3)
+
+
+STORIES = {
+    each.__name__: each
+    for each in (scaling, refusals, data_nodes, losses, recovery, upgrade, synced, applied, rollback)
+}

@@ -107,6 +107,10 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.name
+        - name: OSTRAKA_REJOIN_ID
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.uid
         {{- /* After `--reuse-values`, a release of an older chart lacks the defaults of newer settings. */}}
         {{- $zoneField := dig "zoneField" "metadata.labels['topology.kubernetes.io/zone']" .Values.AsMap }}
         {{- if and (int .Values.dataNodes) $zoneField }}

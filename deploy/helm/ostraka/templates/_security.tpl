@@ -62,6 +62,9 @@ init: {secret: {{ quote . }}, path: /tls/init}
 - name: {{ $name }}
   secret:
     secretName: {{ quote $each.secret }}
+    {{- if $.isHook }}
+    optional: true  # A hook may run before the Secret exists.
+    {{- end }}
 {{- end }}
 {{- end }}
 

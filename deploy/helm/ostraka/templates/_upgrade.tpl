@@ -45,9 +45,7 @@ members
 {{- range $number := untilStep (include "ostraka.installedSize" . | int) (include "ostraka.size" . | int) 1 }}
 {{- $claim := printf "data-%s-%d" (include "ostraka.name" $) $number }}
 {{- $exists := and $set (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim) }}
-{{- if and $exists $joinsByItself }}
-{{- fail (printf "the volume claim %s is left from a removed node, which can't start again: delete it first. If `ostraka nodes` still lists that node, use `helm rollback` instead; nothing was changed" $claim) }}
-{{- else if and $set (eq $.Values.initialClusterState "new") (not (or $exists $.data)) }}
+{{- if and $set (eq $.Values.initialClusterState "new") (not (or $exists $.data)) }}
 {{- fail "new members would found another cluster: first upgrade with initialClusterState=auto; nothing was changed" }}
 {{- else if and $set (not (or $exists $joinsByItself $.data)) }}
 {{- fail "the members of an earlier chart add no new ones: first upgrade with the same replicaCount; nothing was changed" }}

@@ -6,7 +6,11 @@ metadata:
   name: {{ include "ostraka.hosts" . }}
   labels:
     {{- include "ostraka.labels" . | nindent 4 }}
-data:  # During the switch to peer TLS, pods need either scheme.
+data:
+  # For the hook of the next change.
+  replicaCount: {{ int .Values.replicaCount | quote }}
+  dataNodes: {{ int .Values.dataNodes | quote }}
+  # During the switch to peer TLS, pods need either scheme.
   {{- range $scheme := list "http" "https" }}
   {{- $members := list }}
   {{- range $number := until (int $.Values.replicaCount) }}

@@ -147,6 +147,7 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
         join=_optional_urls(settings, "join"),
         requires_users=text.get("require-users") in TRUE,
         config_file=Path(text["config-file"]).absolute() if text.get("config-file") else None,
+        rejoin_id=text.get("rejoin-id", ""),
         auto_join=text.get("auto-join") in TRUE,
         auto_restore=text.get("auto-restore") in TRUE,
         holds_version=text.get("hold-command-version") in TRUE,

@@ -304,6 +304,13 @@ _MEMBERSHIP = (
         "      Give it to all members. --initial-cluster-state new then means auto.",
     ),
     Flag(
+        "rejoin-id",
+        T,
+        "",
+        "An id that restarts keep, such as a pod's. A removed node that starts with another one renames its data\n"
+        "      directory, and joins as a new node. A member also needs --auto-join.",
+    ),
+    Flag(
         "strict-reconfig-check",
         B,
         "true",

@@ -336,6 +336,11 @@ def refuse_removed(config: ServerConfig) -> None:
         log.warning("%s is ignored, since it rests on one member's word: the other members are asked again", note)
         note.unlink()
         return
+    if config.may_rejoin:
+        raise Removed(
+            f"{config.data_dir}: {reason}; to let it join as a new node, start it with another --rejoin-id: with the "
+            "chart, delete its pod"
+        )
     again = "let it join again" if config.is_data_node else "add it as a new member with `ostraka member add`"
     raise Removed(
         f"{config.data_dir}: {reason}, and never comes back under its old id; {deletion_advice(config)}; then {again}"

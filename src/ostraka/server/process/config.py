@@ -95,6 +95,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     strict_reconfig_check: bool = True  # False: members can be added while too few others are running.
     existing: bool = False  # True for a member that joins a running cluster: it never starts a new one.
     discovers: bool = False  # True if `discovery` decides whether a member without data founds or joins.
+    rejoin_id: str = ""  # See `rejoining`.
     auto_join: bool = False  # See `auto_join`.
     auto_restore: bool = False  # See `tasks.auto_restore`.
     peer_tls_upgrade: bool = False  # True if members with http:// URLs are called, and these URLs change to https://.
@@ -160,6 +161,11 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     def inherits_retention(self) -> bool:
         """True for a data node without --auto-compaction-retention: it compacts as the members do."""
         return self.is_data_node and self.retention.only_when_full
+
+    @property
+    def may_rejoin(self) -> bool:
+        """True if `rejoin_id` applies: this node would join by itself if it were empty."""
+        return bool(self.rejoin_id) and self.process == 1 and (self.auto_join or self.is_data_node)
 
     @property
     def directories(self) -> tuple[Path, ...]:

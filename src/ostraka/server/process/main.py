@@ -27,6 +27,7 @@ from ostraka.errors import (
 from ostraka.server.process import bootstrap
 from ostraka.server.process.allocator import release_unused_memory
 from ostraka.server.process.config import ServerConfig
+from ostraka.server.process.rejoining import set_aside_if_wanted_back
 from ostraka.server.process.server import MakeDashboard, Server, full_disk_advice, hello_of
 from ostraka.server.process.systemd import SystemdNotifier
 from ostraka.server.process.version import BUILD_NAME
@@ -126,6 +127,7 @@ def _cancel_or_repeat(finding: asyncio.Task[Any], number: int) -> None:
 
 async def _find_cluster(config: ServerConfig, join: Join | None) -> bootstrap.JoinInfo | None:
     """The running cluster that this member joins; None if it has data, or founds a cluster. Raises OstrakaError."""
+    set_aside_if_wanted_back(config)
     if join is not None:
         return await join() if bootstrap.is_new(config) else None
     if config.asks_before_start and bootstrap.is_new(config):

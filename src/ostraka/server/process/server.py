@@ -22,7 +22,7 @@ from ostraka.errors import (
 )
 from ostraka.model.ids import SECOND, NodeId
 from ostraka.node.host_core import Problem
-from ostraka.node.tasks.runner import spawn
+from ostraka.node.tasks.runner import Task, spawn
 from ostraka.server.assembly.node import ServerNode
 from ostraka.server.connections.listener import Listener
 from ostraka.server.connections.ports import Ports
@@ -37,6 +37,7 @@ from ostraka.server.process.logs import ready_log
 from ostraka.server.process.loop_clock import LoopClock
 from ostraka.server.process.platform import ServerPlatform
 from ostraka.server.process.regular_backups import RegularBackups
+from ostraka.server.process.rejoining import record_rejoin_id
 from ostraka.server.process.resources import connections_allowed
 from ostraka.server.process.sync_watchdog import Watched
 from ostraka.server.process.systemd import SystemdNotifier
@@ -178,6 +179,9 @@ class Server:
     async def run(self) -> str:
         """Serve until `stop` is called. Returns the reason; "" for an orderly stop."""
         self.node.start()
+        if self.config.may_rejoin:
+            record = partial(record_rejoin_id, self.member, self.config, self.platform)
+            Task(self.host, record, retry=self.config.settings.heartbeat).start()
         if (unused := self.config.unused_data_dir) is not None and self.config.process == 1:
             used = self.config.data_dir
             what = f"an earlier image has put its data into {used} instead of {unused}, so it may be on no volume"

@@ -10,7 +10,7 @@ import re
 import socket
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import Any, Final
 
 from ostraka.api import etcd
@@ -41,8 +41,9 @@ def trim(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     surplus: list[Any] = []
     try:
-        with open_client(options) as client:
+        with ExitStack() as stack:
             try:
+                client = stack.enter_context(open_client(options))  # Before the installation, its files are missing.
                 nodes = _nodes(client, options.timeout)
             except OstrakaError:  # The upgrade that mends a broken cluster must pass.
                 if not options.if_resolves or any(map(_resolves, options.if_resolves)):

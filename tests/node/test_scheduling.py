@@ -8,9 +8,10 @@ from ostraka.model import effects
 from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.node import group
 from ostraka.node.scheduling import accounts
-from ostraka.node.scheduling.accounts import ADDRESS, USER, Accounts, Flow
-from ostraka.node.scheduling.fair_queue import MAX_OVERTAKES, FairQueue
-from ostraka.node.scheduling.scheduler import LONG_TURN_TIME, SHORT_TURN_TIME, TIME_SLICE, Scheduler
+from ostraka.node.scheduling.accounts import ADDRESS, MAX_DEBT, USER, Accounts, Flow
+from ostraka.node.scheduling.fair_queue import FairQueue
+from ostraka.node.scheduling.scheduler import ROWS_PER_TURN, SLICE_TIME, TURN_TIME, Scheduler
+from ostraka.node.tasks.runner import rest, spawn
 from tests.node.scripted import Scene, Word, entry
 from tests.server.scripted import SteppedClock
 
@@ -29,6 +30,19 @@ class Loop:
         source = Source(self.clock, parts, takes)
         self.scheduler.enqueue(flow, source)
         return source
+
+    def add_read(self, flow, slices=10**6, takes=SLICE_TIME, then=list):
+        read = Source(self.clock, slices, takes)
+
+        def piece():
+            self.scheduler.count_rows(ROWS_PER_TURN)
+            if read.process_next():
+                self.scheduler.run(flow, piece, (slices - read.parts) * takes)
+            else:
+                then()
+
+        self.scheduler.run_later(flow, piece)
+        return read
 
     def turn(self):
         """Run one turn, and return the time of its work."""
@@ -60,10 +74,9 @@ def loop():
 
 def test_a_lone_caller_gets_long_turns_and_all_the_time(loop):
     flow = loop.flow("a")
-    loop.scheduler.note_call(flow, loop.clock.time)
     loop.add_input(flow)
     loop.run(SECOND // 10)
-    assert flow.account.time > 0.98 * SECOND / 10 and loop.turn() == LONG_TURN_TIME
+    assert flow.account.time > 0.98 * SECOND / 10 and loop.turn() == TURN_TIME
 
 
 def test_more_connections_give_no_larger_part(loop):
@@ -71,76 +84,136 @@ def test_more_connections_give_no_larger_part(loop):
     _, *sources = [loop.add_input(each) for each in (one, *many)]
     loop.run(SECOND // 5)
     assert 0.9 < one.account.time / many[0].account.time < 1.1
-    assert max(each.parts for each in sources) - min(each.parts for each in sources) <= 1
+    assert max(each.parts for each in sources) - min(each.parts for each in sources) <= SLICE_TIME // PART_TIME
 
 
-@pytest.mark.parametrize("address", ["heavy", "other"])
-def test_a_light_flow_overtakes_heavy_ones_also_behind_the_same_proxy(loop, address):
-    heavy, light = [loop.flow("heavy") for _ in range(100)], loop.flow(address)
+def test_the_connections_of_a_caller_get_equal_parts(loop):
+    busy = loop.flow("proxy")
+    for _ in range(20):
+        loop.add_read(busy)
+    read = loop.add_read(loop.flow("proxy"), 50)
+    loop.run(110 * SLICE_TIME)
+    assert read.parts == 0
+
+
+def test_longer_pieces_give_no_larger_part(loop):
+    short, long = loop.flow("short"), loop.flow("long")
+    loop.add_read(short)
+    loop.add_read(long, takes=5 * SLICE_TIME)
+    loop.run(SECOND // 5)
+    assert 0.9 < short.account.time / long.account.time < 1.1
+
+
+@pytest.mark.parametrize("shares", ["node", "address", "connection"])
+def test_a_short_call_overtakes_long_ones(loop, shares):
+    heavy = [loop.flow(str(number) if shares == "node" else "a") for number in range(20)]
     for each in heavy:
-        loop.add_input(each)
+        loop.add_read(heavy[0] if shares == "connection" else each)
     loop.run(SECOND // 10)
-    loop.scheduler.note_call(light, loop.clock.time)
-    source = loop.add_input(light, 1, 1000)
-    assert loop.turn() <= SHORT_TURN_TIME + PART_TIME and source.parts == 0
-    assert [loop.scheduler.may_run_now(each, loop.clock.time) for each in (light, heavy[0])] == [True, False]
-
-
-@pytest.mark.parametrize(("interval", "least", "most"), [(MILLISECOND // 10, 0.2, 0.3), (10 * MILLISECOND, 0.8, 0.95)])
-def test_heavy_work_keeps_a_quarter_beside_many_small_calls_and_more_beside_few(loop, interval, least, most):
-    heavy, light = loop.flow("heavy"), loop.flow("light")
-    loop.add_input(heavy)
-    loop.run(SECOND // 10)
-    began, before = loop.clock.time, heavy.account.time
-    while loop.clock.time < began + SECOND // 5:
-        loop.scheduler.note_call(light, loop.clock.time)
-        loop.run(interval)
-    assert least < (heavy.account.time - before) / (loop.clock.time - began) < most
-
-
-def test_heavy_work_keeps_a_quarter_beside_a_crowd_of_new_connections(loop):
-    heavy = loop.flow("heavy")
-    loop.add_input(heavy, takes=SHORT_TURN_TIME)
-    loop.run(SECOND // 10)
-    began, before = loop.clock.time, heavy.account.time
-    crowd = [loop.add_input(loop.flow("crowd"), 1, SHORT_TURN_TIME) for _ in range(200)]
-    while crowd[-1].parts:
-        loop.scheduler.note_call(loop.flow("light"), loop.clock.time)
+    for _ in range(3):
+        read = loop.add_read(heavy[0] if shares == "connection" else loop.flow("a"), 1)
         loop.turn()
-    assert 0.2 < (heavy.account.time - before) / (loop.clock.time - began) < 0.3
+        assert read.parts == 0
+        loop.run(47 * SLICE_TIME)
+
+
+def test_an_idle_caller_saves_up_no_claim(loop):
+    early = loop.add_read(loop.flow("early"), 210)
+    loop.run(200 * SLICE_TIME)
+    loop.add_read(loop.flow("late"))
+    loop.run(40 * SLICE_TIME)
+    assert early.parts == 0
+
+
+@pytest.mark.parametrize("reconnects", [False, True])
+def test_a_stream_of_short_calls_does_not_starve_a_long_one(loop, reconnects):
+    flow = loop.flow("a")
+
+    def call():
+        loop.add_read(loop.flow("a") if reconnects else flow, 1, then=call)
+
+    long = loop.add_read(flow, 10)
+    call()
+    loop.run(100 * SLICE_TIME)
+    assert long.parts == 0
+
+
+def test_a_read_gets_as_much_time_as_the_work_that_passes_the_queue(loop):
+    flow = loop.flow("a")
+    loop.add_read(flow)
+    loop.clock.time += 4 * SLICE_TIME
+    assert [loop.turn(), loop.turn()] == [4 * SLICE_TIME, SLICE_TIME]
+
+
+def test_a_flow_does_not_pay_for_a_pause_of_the_process(loop):
+    unlucky = loop.add_read(loop.flow("a"), 2, SECOND)
+    loop.add_read(loop.flow("b"))
+    loop.turn()
+    loop.run(2 * TURN_TIME)
+    assert unlucky.parts == 0
+
+
+def test_a_cap_slows_a_running_read_but_no_input(loop):
+    loop.accounts.set_caps({(ADDRESS, "a"): 0.1})
+    flow = loop.flow("a")
+    loop.add_read(flow)
+    loop.run(SECOND // 5)
+    assert 19 * MILLISECOND < flow.account.time < 32 * MILLISECOND
+    flow.account.charge(SECOND, loop.clock.time)
+    assert flow.account.capped_until == loop.clock.time + MAX_DEBT
+    renewal = loop.add_input(flow, 1)
+    loop.turn()
+    assert renewal.parts == 0
+
+
+def test_background_work_is_one_more_caller():
+    scene = Scene()
+
+    def work():
+        for _ in range(3):
+            yield from rest(scene.host)
+            scene.clock.time += SLICE_TIME
+
+    spawn(scene.host, work())
+    scene.clock.run()
+    assert scene.host.scheduler.background.account.time == 3 * SLICE_TIME
 
 
 def test_a_short_message_is_completed_before_the_next_one(loop):
-    sources = [loop.add_input(loop.flow("a"), 10, TIME_SLICE // 10) for _ in range(100)]
+    sources = [loop.add_input(loop.flow("a"), 10, SLICE_TIME // 10) for _ in range(100)]
     loop.turn()
     assert {each.parts for each in sources} == {0, 10}
 
 
 def test_much_small_input_fills_a_turn_and_nested_time_is_charged_once(loop):
     scheduler, outer, inner = loop.scheduler, loop.flow("outer"), loop.flow("inner")
-    assert scheduler.may_run_now(outer, loop.clock.time)
+    assert scheduler.may_run_now()
     began = scheduler.begin()
     scheduler.run(inner, Source(loop.clock, 1, PART_TIME).process_next)
-    loop.clock.time += LONG_TURN_TIME
+    loop.clock.time += TURN_TIME
     scheduler.finish(outer, began)
-    assert (outer.account.time, inner.account.time) == (LONG_TURN_TIME, PART_TIME)
-    assert not scheduler.may_run_now(inner, loop.clock.time)
+    assert (outer.account.time, inner.account.time) == (TURN_TIME, PART_TIME)
+    assert not scheduler.may_run_now()
     loop.turn()
-    assert scheduler.may_run_now(inner, loop.clock.time)
+    assert scheduler.may_run_now()
 
 
-def test_light_work_does_not_starve_heavy_work(loop):
-    queue = FairQueue()
+def test_a_lane_that_is_not_ready_is_skipped_and_saves_up_no_claim(loop):
+    queue, flow, served = FairQueue(), loop.flow("a"), []
     for number in range(100):
-        queue.add(loop.flow(str(number)), number, number > 0)
-    assert 0 in [queue.take() for _ in range(MAX_OVERTAKES + 1)]
+        queue.add(flow, number % 2, number)
+    for _ in range(30):
+        served.append(queue.first(lambda number: number % 2 or len(served) >= 20))
+        queue.take(served[-1])
+        queue.charge(1)
+    assert served[:20] == list(range(1, 40, 2)) and sum(each % 2 for each in served[20:]) in (4, 5)
 
 
 def test_idle_accounts_are_closed_and_their_caps_stay(loop, monkeypatch):
     monkeypatch.setattr(accounts, "MAX_ACCOUNTS", 8)
     loop.accounts.set_caps({(USER, "idle"): 0.5})
     idle, busy = loop.accounts.of(USER, "idle"), loop.flow("busy")
-    busy.charge(MILLISECOND, SECOND)
+    busy.account.charge(MILLISECOND, SECOND)
     for number in range(100):
         loop.flow(str(number))
     assert len(loop.accounts.open) <= 8 and idle.is_closed and not busy.account.is_closed

@@ -34,7 +34,7 @@ from ostraka.node.reads.waiting import ReadWaiters, Ready
 from ostraka.node.recovery.log_damage import has_quorum_without
 from ostraka.node.refresher import Refresher
 from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE, rejection_error, stopped_error, stranded_error
-from ostraka.node.scheduling.scheduler import LONG_TURN_TIME
+from ostraka.node.scheduling.scheduler import TURN_TIME
 from ostraka.node.signing import GroupSigner
 from ostraka.node.snapshots.group_snapshots import GroupSnapshots
 from ostraka.node.snapshots.log_retention import LogRetention
@@ -61,7 +61,7 @@ TABLE_CACHE_BYTES: Final = 32 << 20
 KEYSPACE_CACHE_BYTES: Final = 8 << 20
 """The same for each group of a sharded keyspace, since a member may have many of them."""
 
-MAX_APPLY_TIME = LONG_TURN_TIME  # After this time, applying pauses before the next entry.
+MAX_APPLY_TIME = TURN_TIME  # After this time, applying pauses before the next entry.
 MAX_PAUSED_ENTRIES: Final = 1024
 MAX_PAUSED_BYTES: Final = 8 << 20
 """Applying does not pause before more than this. The engine would accept further entries, and they would pile up."""
@@ -544,7 +544,7 @@ class Group(Driver):
             ended = clock.now()
             self.unflushed_time += ended - began
             # Now, because the replies of all entries together may not fit into memory.
-            self._answer(callers, outcome, ended - began, ended)
+            self._answer(callers, outcome, ended - began)
             began = clock.now() if callers and entry is not effect.entries[-1] else ended
         self.read_waiters.serve(self.applied)
         if self._uncommitted > STORE_BATCH_BYTES:  # Not in this call, so that the answers are sent first.
@@ -577,7 +577,7 @@ class Group(Driver):
             self.on_members_changed()
         return outcome
 
-    def _answer(self, callers: dict[int, tuple[Token, ...]], outcome: Outcome, took: Duration, now: Instant) -> None:
+    def _answer(self, callers: dict[int, tuple[Token, ...]], outcome: Outcome, took: Duration) -> None:
         """Pass an entry's replies to their callers, each with its part of the time for which the entry was applied.
 
         `callers`: their tokens, by the position of their batch.
@@ -585,9 +585,6 @@ class Group(Driver):
         costs, efforts = self._host.apply_costs, outcome.efforts
         requests = sum(map(len, outcome.replies))
         self._host.metrics.proposals_applied += requests
-        costs.note_entry(took, requests, now)
-        if not callers and not efforts and outcome.changes and self.id == DEFAULT_GROUP:
-            costs.foreign_write_at = now
         unit = took // max(requests + (sum(efforts.values()) if efforts else 0), 1)
         for batch, tokens in callers.items():
             position = sum(map(len, outcome.replies[:batch])) if efforts else 0

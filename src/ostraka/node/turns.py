@@ -35,7 +35,6 @@ class Turns:
         self._scheduled[driver.log_id] = driver
         if not self._turn_is_due and self._host.started:
             self._turn_is_due = True
-            self._host.scheduler.give_way()
             self._host.clock.call_soon(self._turn)
 
     def _turn(self) -> None:

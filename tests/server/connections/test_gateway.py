@@ -11,7 +11,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.errors import NotLeader
 from ostraka.model.requests import Members
-from ostraka.server.admission import gates
+from ostraka.server.admission import large_requests
 from ostraka.server.connections import gateway
 from ostraka.server.connections.browsers import BrowserRules
 from ostraka.server.connections.gateway import MAX_HELD_BYTES
@@ -233,14 +233,14 @@ async def test_an_incomplete_body_times_out(monkeypatch):
 
 @in_loop
 async def test_large_requests_wait_for_one_another_and_are_not_read_meanwhile(monkeypatch):
-    monkeypatch.setattr(gates, "MAX_LARGE_REQUEST_BYTES", 20_000)
+    monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
     monkeypatch.setattr(gateway, "BODY_TIMEOUT", 1.0)
     body = json.dumps({"key": "aw==", "value": base64.b64encode(bytes(20_000)).decode()})
     async with a_port() as port:
         clients = [await http(port) for _ in range(3)]
         for client in clients[:2]:
             client.begin("/v3/kv/put", body)
-        await port.until(lambda: port.world.member.gates.large_requests.queue.size and port.world.engine.proposed)
+        await port.until(lambda: port.world.member.gates.large_requests.waiters and port.world.engine.proposed)
         assert len(port.world.engine.proposed) == 1
         clients[2].begin("/v3/kv/put", None)
         for part in (body[:20_000], body[20_000:], ""):
@@ -257,7 +257,7 @@ async def test_large_requests_wait_for_one_another_and_are_not_read_meanwhile(mo
 
 @in_loop
 async def test_a_large_grpc_request_is_served_while_the_gateway_always_has_large_ones(monkeypatch):
-    monkeypatch.setattr(gates, "MAX_LARGE_REQUEST_BYTES", 20_000)
+    monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
     body = json.dumps({"key": "aw==", "value": base64.b64encode(bytes(20_000)).decode()})
     async with a_port() as port:
 
@@ -268,7 +268,7 @@ async def test_a_large_grpc_request_is_served_while_the_gateway_always_has_large
                 await client.answer()
 
         putting = [asyncio.create_task(put_for_ever()) for _ in range(4)]
-        await port.until(lambda: port.world.member.gates.large_requests.queue.size)
+        await port.until(lambda: port.world.member.gates.large_requests.waiters)
         grpc = await port.grpc()
         answered = asyncio.create_task(grpc.answered(grpc.send(PUT, LARGE_PUT)))
         while not answered.done():

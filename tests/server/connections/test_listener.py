@@ -14,7 +14,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.client import AsyncClient
 from ostraka.errors import NotLeader, StorageError
-from ostraka.server.admission import gates
+from ostraka.server.admission import large_requests
 from ostraka.server.connections.listener import FIRST_BYTES_TICKS, GrpcProtocol
 from ostraka.transport.http2 import PREFACE, Status
 from ostraka.transport.http2.client import ClientConnection, Outcome
@@ -217,7 +217,7 @@ async def test_a_slow_reader_gets_limited_memory():
 
 @in_loop
 async def test_large_values_wait_for_one_another_and_none_is_refused(monkeypatch):
-    monkeypatch.setattr(gates, "MAX_LARGE_REQUEST_BYTES", 300_000)
+    monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 300_000)
     async with a_port() as port:
         client = await port.grpc()
         request = etcd.PutRequest(key=b"k", value=bytes(100_000)).SerializeToString()
@@ -251,7 +251,7 @@ async def one_large_value_waits(port: Port) -> Grpc:
 @in_loop
 async def test_small_requests_never_wait_for_large_ones(monkeypatch):
     """Some clients end each request with an empty frame, so that it comes in several frames."""
-    monkeypatch.setattr(gates, "MAX_LARGE_REQUEST_BYTES", 20_000)
+    monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
     async with a_port() as port:
         for client in (await one_large_value_waits(port), await port.grpc()):
             outcomes: list[Outcome] = []
@@ -267,7 +267,7 @@ async def test_small_requests_never_wait_for_large_ones(monkeypatch):
 
 @in_loop
 async def test_a_large_request_in_small_parts_is_not_read_while_others_wait(monkeypatch):
-    monkeypatch.setattr(gates, "MAX_LARGE_REQUEST_BYTES", 20_000)
+    monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
     async with a_port() as port:
         await one_large_value_waits(port)
         slow = await port.grpc()
@@ -288,7 +288,7 @@ async def test_a_large_request_in_small_parts_is_not_read_while_others_wait(monk
 @in_loop
 async def test_no_large_value_waits_without_a_leader(monkeypatch):
     """The group refuses each one after a while. One after the other, that would take minutes."""
-    monkeypatch.setattr(gates, "MAX_LARGE_REQUEST_BYTES", 20_000)
+    monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
     async with a_port() as port:
         client = await one_large_value_waits(port)
         port.world.group.leader = 0
@@ -300,7 +300,7 @@ async def test_no_large_value_waits_without_a_leader(monkeypatch):
 
 @in_loop
 async def test_large_values_do_not_wait_for_candidates(monkeypatch):
-    monkeypatch.setattr(gates, "MAX_LARGE_REQUEST_BYTES", 20_000)
+    monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
     async with a_port() as port:
         client = await port.grpc()
         campaign = etcd.CampaignRequest(name=b"n", value=bytes(20_000))

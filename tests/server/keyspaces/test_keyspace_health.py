@@ -8,7 +8,7 @@ from ostraka.api import etcd
 from ostraka.consensus.engines import ENGINES
 from ostraka.database import commands as c
 from ostraka.node.catalog.registration import publish_keyspace_urls
-from ostraka.server.admission import gates
+from ostraka.server.admission import large_requests
 from ostraka.server.keyspaces.readiness import confirm_node, lag
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.counters import Activity, Traffic
@@ -191,7 +191,7 @@ def test_the_limit_and_the_metrics_of_watches_cover_all_keyspaces(monkeypatch):
 
 
 def test_large_requests_wait_for_each_other_without_the_members(monkeypatch):
-    monkeypatch.setattr(gates, "MAX_LARGE_REQUEST_BYTES", 1)
+    monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 1)
     cluster = Placed()
     cluster.cut((4,), MEMBERS)
     cluster.wait(6)
@@ -200,7 +200,7 @@ def test_large_requests_wait_for_each_other_without_the_members(monkeypatch):
     port.server.on_large_request = gate.handle
     for _ in range(2):
         port.call("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"a", value=bytes(20_000)))
-    assert gate.used and gate.queue.size == 1
+    assert gate.used and gate.waiters == 1
 
 
 def test_the_disk_is_checked_after_large_writes_to_a_sharded_keyspace():

@@ -11,7 +11,7 @@ import pytest
 
 from ostraka.api import etcd
 from ostraka.database.commands import Put
-from ostraka.server.kv.ranges import SHORT_TURN_TIME
+from ostraka.server.kv.ranges import SLICE_TIME
 from ostraka.storage.table import prefetch
 from ostraka.storage.table.rocks_store import RocksStore
 from tests.server import scripted
@@ -93,7 +93,7 @@ def test_a_range_from_a_slow_disk_takes_many_turns(world, usage, method, is_cold
     keys = [b"k%03d" % number for number in range(200)]
     do(world, *[Put(key, b"") for key in keys])
     usage.ru_inblock += is_cold
-    world.clock.now = partial(next, count(step=SHORT_TURN_TIME))
+    world.clock.now = partial(next, count(step=SLICE_TIME))
     stream = world.stream(KV + method, get(b"k", range_end=b"l", serializable=True))
     stream.call.half_close()
     turn(world, 20)

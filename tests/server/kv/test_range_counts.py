@@ -36,7 +36,7 @@ class Compared:
         self.compacted = 0
         self.change(*[Put(self.key()) for _ in range(50)])
         looks = count()
-        self.world.clock.now = lambda: next(looks) * ranges.SHORT_TURN_TIME  # type: ignore[method-assign]
+        self.world.clock.now = lambda: next(looks) * ranges.SLICE_TIME  # type: ignore[method-assign]
 
     def key(self) -> bytes:
         return b"%03d" % self.chance.randrange(200)

@@ -11,7 +11,7 @@ import pytest
 from ostraka.api import etcd
 from ostraka.database.commands import DeleteRange, Put, encode
 from ostraka.model.requests import Members, Request
-from ostraka.server.admission.gates import MAX_LONG_READS
+from ostraka.server.admission.reads import MAX_LONG_READS
 from ostraka.server.kv import ranges
 from ostraka.server.kv.ranges import CLIENT_BYTES_PER_TURN, ROWS_PER_TURN
 from ostraka.server.process.counters import Activity, Traffic
@@ -40,7 +40,7 @@ def with_keys() -> World:
             propose(made, Put(b"k%05d" % number, b"%d" % version))
     made.engine.decide()
     looks = count()
-    made.clock.now = lambda: next(looks) * ranges.SHORT_TURN_TIME  # type: ignore[method-assign]
+    made.clock.now = lambda: next(looks) * ranges.SLICE_TIME  # type: ignore[method-assign]
     return made
 
 

@@ -10,7 +10,7 @@ from ostraka.api import etcd
 from ostraka.database.commands import Compact, DeleteRange, Put, encode
 from ostraka.errors import StorageError
 from ostraka.model.requests import Request
-from ostraka.server.admission.gates import MAX_LONG_READS
+from ostraka.server.admission.reads import MAX_LONG_READS
 from ostraka.server.kv import ranges
 from ostraka.server.kv.ranges import ROWS_PER_CALL, ROWS_PER_TURN
 from ostraka.sharding import read_memory
@@ -36,7 +36,7 @@ def quick() -> World:
 def world(quick: World) -> World:
     """A member like `quick`, but its clock advances so fast that every turn reaches its time limit."""
     looks = count()
-    quick.clock.now = lambda: next(looks) * ranges.SHORT_TURN_TIME  # type: ignore[method-assign]
+    quick.clock.now = lambda: next(looks) * ranges.SLICE_TIME  # type: ignore[method-assign]
     return quick
 
 
@@ -90,7 +90,7 @@ def test_a_range_without_a_revision_ends_although_each_turn_has_a_compaction(wor
 
 
 def test_the_number_of_long_reads_is_limited(world):
-    waiting = [world.call(RANGE, all_keys(serializable=True)) for _ in range(8 * MAX_LONG_READS)]
+    waiting = [world.call(RANGE, all_keys(serializable=True, limit=KEYS + n)) for n in range(8 * MAX_LONG_READS)]
     for _ in range(8 * MAX_LONG_READS):
         world.clock.turn()
     # One deletion could fall between the end of a read and the begin of the next.

@@ -221,16 +221,15 @@ def test_a_move_that_cannot_keep_up_ends_because_writers_at_other_nodes_are_slow
     assert not port.member.host.backlogs.write_gaps
 
 
-def test_writes_beyond_the_rate_are_refused_without_effect_and_reads_do_not_wait():
+def test_writes_beyond_the_rate_wait_and_reads_do_not():
     cluster = Cluster()
     cluster.create(data_groups=2)
     port = Port(cluster, 1)
     port.ask(PUT, key=b"a")
     port.member.host.backlogs.update([], [Pressure("move", "orders", 2, SECOND)])
-    turns = port.member.request_timeout // 4 // SECOND + 1
-    calls = [port.call(PUT, etcd.PutRequest(key=b"k%d" % number)) for number in range(turns + 1)]
+    calls = [port.call(PUT, etcd.PutRequest(key=b"k%d" % number)) for number in range(3)]
     assert port.ask(RANGE, key=b"a").count == 1 and not calls[1]
     assert Port(cluster, 1, "").ask(PUT, key=b"a").header and not calls[1]
     port.until(lambda: all(calls))
-    assert [each.message for [each] in calls] == [""] * turns + ["there is no connection available"]
-    assert port.ask(RANGE, key=b"k", range_end=b"l").count == turns
+    assert [each.message for [each] in calls] == [""] * len(calls)
+    assert port.ask(RANGE, key=b"k", range_end=b"l").count == len(calls)

@@ -7,10 +7,10 @@ from ostraka.api import etcd
 from ostraka.api.monitoring import CALLERS, CAP, Callers, Usage
 from ostraka.cli.serve.command import configure
 from ostraka.database.cluster import catalog
-from ostraka.database.commands import ClusterVersion, InitialMembers
+from ostraka.database.commands import ClusterVersion, InitialMembers, ReadStatus
 from ostraka.model.ids import SECOND
-from ostraka.node.scheduling.accounts import Flow
 from ostraka.server.monitoring.callers import FINDING_TIME
+from ostraka.server.monitoring.changes import Changes
 from ostraka.server.monitoring.records import MAX_CALLERS, SAMPLE_SECONDS, Records, Report
 from ostraka.server.monitoring.status import node_statuses
 from tests.server.ports import PUT, RANGE
@@ -157,9 +157,11 @@ def test_caps_reach_the_accounts_and_the_data_nodes(world):
 def test_a_capped_caller_is_refused_and_logged_but_can_lift_its_cap(world):
     assert not set_cap(world, "user", "root", 1)
     view(world)
-    Flow(world.host.accounts.of("user", "root")).charge(10 * SECOND, world.clock.time)
+    world.host.accounts.of("user", "root").charge(10 * SECOND, world.clock.time)
     world.now = world.clock.time
-    outcomes = world.call(RANGE, etcd.RangeRequest(**LIST), token=world.root)
+    outcomes, ask = [], etcd.RangeRequest(**LIST).SerializeToString()
+    world.client.unary(RANGE, ask, outcomes.append, world.now, world.now + SECOND // 2, [("token", world.root)])
+    world.deliver()
     for _ in range(100):
         world.clock.pass_time(SECOND // 10)
         world.settle()
@@ -180,3 +182,13 @@ def test_the_cap_of_an_address_binds_its_users(world):
 @pytest.mark.parametrize("cap", [("user", "anne", 1), ("user", "ann", 101), ("role", "ab", 1), ("address", "a:80", 1)])
 def test_a_cap_that_could_not_work_is_refused(world, cap):
     assert "nothing was done" in set_cap(world, *cap) and not view(world).caps
+
+
+def test_a_cap_has_events(world):
+    changes, events = Changes(world.member), []
+    world.host.timeline.observers.append(lambda kind, text, _: events.append((kind, text)))
+    for percent in (0, 10, 0):
+        assert not set_cap(world, "user", "ann", percent)
+        changes.check([], world.member.query(ReadStatus()))
+    texts = [text for kind, text in events if kind == "cap"]
+    assert texts == [f"the cap of 10 % on the user 'ann' {end}" for end in ("is active", "has ended")]

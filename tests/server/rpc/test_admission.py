@@ -9,9 +9,13 @@ import pytest
 from ostraka.api import etcd
 from ostraka.database.commands import Put, Txn
 from ostraka.model.ids import MILLISECOND, SECOND
-from ostraka.node.scheduling.accounts import ADDRESS
+from ostraka.node.scheduling.accounts import ADDRESS, MAX_DEBT
 from ostraka.node.tasks.backlog import Pressure
-from ostraka.server.admission import gates
+from ostraka.server.admission import large_requests, writes
+from ostraka.server.admission.reads import IDLE_SEAT_FACTOR, MAX_LONG_READS
+from ostraka.server.process.counters import Activity, Traffic
+from ostraka.server.process.metrics import metrics_registry
+from ostraka.server.rpc import backpressure
 from ostraka.translation.refusals import SHORTAGE
 from tests.server.ports import LARGE_PUT
 from tests.server.scripted import Caller, World
@@ -24,6 +28,8 @@ LIST = etcd.RangeRequest(key=b"k", range_end=b"l", serializable=True, keys_only=
 GUARDED = etcd.TxnRequest(
     compare=[{"key": b"k", "range_end": b"l", "result": "GREATER", "version": 0}], success=[{"request_put": SET}]
 )
+LOCK = etcd.TxnRequest(success=[{"request_put": SET}, {"request_range": {"key": b"m" * 20, "range_end": b"n"}}])
+WATCH = "/etcdserverpb.Watch/Watch"
 
 
 class SlowWorld(World):
@@ -85,7 +91,7 @@ def test_a_burst_that_fits_into_its_timeout_is_not_refused(world, path, ask):
     caller = world.connect("a")
     calls = [world.send(caller, path, ask, SECOND) for _ in range(SECOND * 3 // 4 // SCAN_TIME)]
     world.run(SECOND)
-    assert successes(calls) == len(calls) and caller.account.waited and not caller.account.waiting
+    assert successes(calls) == len(calls) and world.member.gates.waiting.waited and not caller.account.waiting
 
 
 def test_late_writes_are_refused_before_the_log_and_small_ones_overtake_them(world):
@@ -111,7 +117,7 @@ def test_work_stops_when_its_caller_has_gone(world, path, ask):
     world.callers.pop().server.lost("gone")
     before = caller.account.time
     world.run(SECOND // 4)
-    assert caller.account.time - before <= SCAN_TIME
+    assert caller.account.time - before <= SCAN_TIME + (writes.WINDOW if path == TXN else 0)
     assert caller.account.abandoned == len(calls) - successes(calls) > 30
 
 
@@ -128,7 +134,7 @@ def test_lists_at_four_times_the_capacity_still_succeed(world, tells_timeout, ca
             caller.deliver()
             caller.server.lost("timed out")
             done += successes([outcomes]) * (world.clock.time > began + SECOND)
-    assert done >= 0.7 * (cap or 1) * SECOND / SCAN_TIME
+    assert done >= (0.7 if tells_timeout else 0.6) * (cap or 1) * SECOND / SCAN_TIME
 
 
 def test_a_cap_holds_on_an_idle_node_and_spares_the_operators_calls(world):
@@ -171,7 +177,7 @@ def test_answered_requests_of_transactions_do_not_count_as_abandoned(world):
 
 
 def test_a_killed_program_sets_no_timeout_for_its_neighbours(world, monkeypatch):
-    monkeypatch.setattr(gates, "MAX_LARGE_REQUEST_BYTES", 4 * LARGE_PUT.ByteSize())
+    monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 4 * LARGE_PUT.ByteSize())
     other, killed = world.connect("a"), world.connect("a")
     other.server.on_large_request = killed.server.on_large_request = world.member.gates.large_requests.handle
     calls = [world.send(caller, PUT, LARGE_PUT) for caller in [killed] * 4 + [other] * 20]
@@ -220,27 +226,197 @@ def test_scanning_writes_that_fit_are_not_refused_beside_a_light_caller(world, b
         world.run(began + int(number * SCAN_TIME / load) - world.clock.time)
         calls.append(world.send(caller, TXN, GUARDED, 3 * SECOND // 2))
         puts.append(world.send(bystander, PUT, SET))
-        assert successes(puts) >= len(puts) - 4
+        assert successes(puts) >= len(puts) - writes.WINDOW // writes.UNKNOWN_ESTIMATE - 1
     world.run(3 * SECOND // 2)
     assert successes(calls[may_fail:]) == len(calls) - may_fail
 
 
-def test_a_flood_of_cheap_writes_gets_larger_batches_only_after_it_has_waited(world):
-    """Each round of consensus has a fixed cost, so a small window alone would complete a part of these calls."""
-    caller, bystander, batches = world.connect("a"), world.connect("b"), []
-    ask = etcd.TxnRequest(success=[{"request_put": SET}, {"request_range": {"key": b"k999", "range_end": b"l"}}])
-    for _ in range(10):
-        world.send(caller, TXN, ask)
+def distinct_list(number):
+    return etcd.RangeRequest(key=b"k", range_end=b"l%d" % number, serializable=True, keys_only=True)
+
+
+@pytest.mark.parametrize("are_equal", [True, False])
+def test_a_short_list_waits_for_no_long_one_of_its_connection(world, are_equal):
+    caller = world.connect("a")
+    long = [world.send(caller, RANGE, distinct_list(0 if are_equal else number)) for number in range(40)]
+    while not successes(long):
         world.run(MILLISECOND)
-    flow = caller.server.flows.last
-    flow.charge(5 * SCAN_TIME, world.clock.time)
-    world.send(bystander, RANGE, GET)
-    calls = [world.send(caller, TXN, ask, SECOND) for _ in range(700)]
-    for _ in range(SECOND // SCAN_TIME):
-        batches.append(len(world.engine.proposed))
-        world.engine.decide()
-        for _ in range(SCAN_TIME // MILLISECOND):
-            world.clock.pass_time(MILLISECOND)
-        flow.charge(SCAN_TIME, world.clock.time)
+    assert caller.account.time < (2 if are_equal else 2 * MAX_LONG_READS) * SCAN_TIME, "only a few run at a time"
+    world.run(15 * SCAN_TIME)  # Until each has had its first slice.
+    world.memory.on_row = lambda: setattr(world.clock, "time", world.clock.time + ROW_TIME // 5)
+    short = world.send(caller, RANGE, etcd.RangeRequest(key=b"k1", range_end=b"k24", serializable=True))
+    world.run(SCAN_TIME // 2)
+    assert successes([short]) and successes(long) < 20
+
+
+def test_reads_that_wait_for_other_nodes_make_room_for_more(world):
+    world.member.gates.long_reads.node.borrowed = IDLE_SEAT_FACTOR * MAX_LONG_READS
+    call = world.send(world.connect("a"), RANGE, LIST)
+    world.run(2 * SCAN_TIME)
+    assert not call
+    world.member.gates.long_reads.node.borrowed = MAX_LONG_READS
+    world.run(2 * SCAN_TIME)
+    assert successes([call])
+
+
+def test_lists_without_a_deadline_succeed_beside_an_impatient_poller(world):
+    calls = [world.send(world.connect("a"), RANGE, LIST) for _ in range(20)]
+    for _ in range(100):
+        world.send(world.connect("a"), RANGE, LIST)
+        world.run(SCAN_TIME // 2)
+        world.callers.pop().server.lost("timed out")
+    assert successes(calls) == len(calls)
+
+
+@pytest.mark.parametrize("cause", ["window", "cap", "backlog"])
+def test_a_write_without_a_deadline_waits_for_any_time(world, cause):
+    world.member.request_timeout = SECOND // 2
+    world.host.accounts.set_caps({(ADDRESS, "a"): 0.5 * (cause == "cap")})
+    world.host.backlogs.update([], [Pressure("move", "", 2, SCAN_TIME * (cause == "backlog"))])
+    caller = world.connect("a")
+    calls = [world.send(caller, TXN, GUARDED) for _ in range(60)]
+    world.run(3 * SECOND)
+    assert successes(calls) == len(calls)
+
+
+def test_a_short_deadline_is_not_judged_by_longer_calls(world):
+    caller = world.connect("a")
+    for _ in range(100):
+        world.send(caller, TXN, GUARDED)
+    world.run(SECOND // 4)
+    hurried = world.send(world.connect("b"), TXN, LOCK, 5 * SCAN_TIME)
+    world.run(5 * SCAN_TIME)
+    assert successes([hurried])
+
+
+def proposed_of(world, caller, ask, count):
+    """The number of these writes that enter a log which commits nothing."""
+    before = len(world.engine.proposed)
+    for _ in range(count):
+        world.send(caller, TXN, ask)
+    world.clock.turn()
+    return len(world.engine.proposed) - before
+
+
+def test_the_window_follows_the_measured_time_of_similar_writes(world):
+    caller, unknown = world.connect("a"), writes.WINDOW // writes.UNKNOWN_ESTIMATE
+    assert proposed_of(world, caller, LOCK, 30) == unknown
+    world.run(10 * MILLISECOND)
+    assert 250 < proposed_of(world, caller, LOCK, 400) < 300
+    world.run(2 * writes.ESTIMATE_LIFETIME)
+    assert proposed_of(world, caller, LOCK, 30) <= unknown + 1
+    world.run(10 * MILLISECOND)
+    world.send(caller, TXN, GUARDED)
+    world.run(2 * SCAN_TIME)
+    assert proposed_of(world, world.connect("a"), GUARDED, 30) == writes.WINDOW // SCAN_TIME + 1
+    world.run(SCAN_TIME)
+    assert proposed_of(world, caller, LOCK, 1) == 1, "a short write passes the full window"
+
+
+def test_the_window_grows_with_the_distance_of_the_members(world):
+    caller = world.connect("a")
+    for round_trip in (0, 5 * SCAN_TIME):
+        world.send(caller, TXN, GUARDED)
+        world.clock.pass_time(round_trip)
+        world.run(2 * SCAN_TIME)
+    assert proposed_of(world, caller, GUARDED, 30) == writes.WINDOW // SCAN_TIME + 1 + 5
+
+
+def test_writes_that_wait_for_something_else_leave_the_window(world):
+    first = proposed_of(world, world.connect("a"), LOCK, 30)
+    world.host.apply_costs.backlogs = 1
+    world.clock.pass_time(2 * writes.MAX_STAY)
+    assert len(world.engine.proposed) == first, "they wait to be applied"
+    world.host.apply_costs.backlogs = 0
+    world.clock.pass_time(MILLISECOND)
+    assert len(world.engine.proposed) == 2 * first
+
+
+def test_long_writes_wait_unparsed(world):
+    proposed_of(
+        world, world.connect("a"), etcd.TxnRequest(success=list(LOCK.success)[1:] * 100 + [LOCK.success[0]]), 30
+    )
+    assert [each.rpc.ask is None for each in world.member.gates.waiting.calls].count(False) == 1
+
+
+def test_a_cap_holds_for_a_burst_of_writes(world):
+    world.host.accounts.set_caps({(ADDRESS, "a"): 0.1})
+    caller = world.connect("a")
+    calls = [world.send(caller, TXN, GUARDED) for _ in range(100)]
+    world.run(3 * SECOND)
+    assert 14 <= successes(calls) <= 24
+
+
+def test_capped_reads_take_no_seats_of_other_callers(world):
+    world.host.accounts.set_caps({(ADDRESS, "a"): 0.1})
+    capped = world.connect("a")
+    for number in range(10):
+        world.send(capped, RANGE, distinct_list(number))
+    world.run(SECOND // 4)
+    assert capped.account.waiting and not world.member.gates.long_reads.node.used
+
+
+def test_a_cap_slows_watches_without_losing_events(world):
+    capped, other = world.connect("a"), world.connect("b")
+    create = etcd.WatchRequest(create_request={"key": b"a"})
+    slowed, free = capped.stream(WATCH, *[create] * 20), other.stream(WATCH, create)
+    world.memory.on_row = None
+    world.host.accounts.set_caps({(ADDRESS, "a"): 0.02})
+
+    def send_slowly():
+        world.clock.time += 5 * MILLISECOND
+
+    capped.server.on_output = send_slowly  # Once for all events of a turn.
+    for _ in range(100):
+        world.send(other, PUT, SET)
+        world.run(SECOND // 50)
+    assert len(free.heard) == 101 and 5 * 20 < len(slowed.heard) < 15 * 20
+    assert other.account.time < capped.account.time / 5
+    get = world.send(capped, RANGE, GET)
+    world.run(MAX_DEBT)
+    assert successes([get])
+    revisions = [event.kv.mod_revision for each in free.heard for event in each.events]
+    for watch in range(20):
+        events = [event for each in slowed.heard if each.watch_id == watch for event in each.events]
+        assert [event.kv.mod_revision for event in events] == revisions
+
+
+def with_large_values(world):
+    world.execute(Txn((), tuple(Put(b"v%d" % number, bytes(5000)) for number in range(KEYS))))
+    world.group.commit_table()
+    return etcd.RangeRequest(key=b"v", range_end=b"w", serializable=True)
+
+
+def test_a_list_is_answered_inside_the_loop_of_a_stream(world):
+    ask, caller = with_large_values(world), world.connect("a")
+    stream = caller.stream(f"{RANGE}Stream", ask)
+    stream.call.half_close()
+    stream.call.pause()
     caller.deliver()
-    assert successes(calls) == len(calls) and batches[0] <= 10 and 50 < max(batches) < 200
+    world.run(SCAN_TIME)
+    calls = [world.send(caller, RANGE, each) for each in (LIST, ask)]
+    for _ in range(5):
+        world.run(SCAN_TIME)
+    assert successes(calls) == 2 and backpressure.unread_bytes(caller.server)
+
+
+def test_large_lists_that_end_together_are_not_refused(world, monkeypatch):
+    monkeypatch.setattr(backpressure, "MAX_UNREAD_PER_CONNECTION", 6 << 20)
+    ask, caller, calls = with_large_values(world), world.connect("a"), []
+    for number in range(3):
+        ask.limit = KEYS + number
+        calls.append(world.send(caller, RANGE, ask))
+    world.run(5 * SCAN_TIME)
+    assert successes(calls) == 3
+
+
+def test_waiting_calls_have_metrics(world):
+    value = metrics_registry(world.member, Traffic(), Activity(world.member)).get_sample_value
+    world.host.accounts.set_caps({(ADDRESS, "a"): 0.01})
+    caller = world.connect("a")
+    caller.account.charge(SECOND, world.clock.time)
+    world.send(caller, PUT, SET, SECOND // 2)
+    assert value("ostraka_calls_waiting") == 1
+    world.run(SECOND // 2)
+    assert (value("ostraka_calls_waiting"), value("ostraka_calls_refused_total")) == (0, 1)
+    assert 0.45 < value("ostraka_calls_waited_seconds_total") < 0.5

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 from ostraka.server.rpc.backpressure import (
     DISCONNECT_THRESHOLD_BYTES,
+    MAX_PAUSED_COUNTS,
     MAX_READ_COUNTS,
     MAX_STALLED_COUNTS,
     MAX_UNREAD_PER_CONNECTION,
@@ -19,11 +20,11 @@ QUARTER_BYTES = DISCONNECT_THRESHOLD_BYTES // 4
 def test_the_largest_of_the_clients_that_read_nothing_is_disconnected() -> None:
     unread: UnreadReplies[str] = UnreadReplies()
     held = {"most": 3 * QUARTER_BYTES, "some": QUARTER_BYTES + 1, "reads": 2 * QUARTER_BYTES}
-    for time in range(MAX_STALLED_COUNTS):
+    for time in range(MAX_PAUSED_COUNTS):
         assert unread.update(held, {"most": 7, "some": 7, "reads": time * QUARTER_BYTES}) == []
-    assert unread.update(held, {"most": 7, "some": 7, "reads": MAX_STALLED_COUNTS * QUARTER_BYTES}) == ["most"]
+    assert unread.update(held, {"most": 7, "some": 7, "reads": MAX_PAUSED_COUNTS * QUARTER_BYTES}) == ["most"]
     assert unread.total == 3 * QUARTER_BYTES + 1
-    for _ in range(2 * MAX_STALLED_COUNTS):
+    for _ in range(2 * MAX_PAUSED_COUNTS):
         assert unread.update({"some": QUARTER_BYTES + 1}, {"some": 7}) == [], "the total is below the threshold"
 
 
@@ -39,9 +40,9 @@ def test_a_client_that_reads_almost_nothing_is_disconnected() -> None:
                 "reads": time // 4 * 4 * (DISCONNECT_THRESHOLD_BYTES // MAX_READ_COUNTS + 1),
             },
         )
-        for time in range(2 * MAX_STALLED_COUNTS)
+        for time in range(2 * MAX_PAUSED_COUNTS)
     ]
-    assert gone[:MAX_STALLED_COUNTS] == [[]] * MAX_STALLED_COUNTS and gone[MAX_STALLED_COUNTS] == ["trickles"]
+    assert gone[:MAX_PAUSED_COUNTS] == [[]] * MAX_PAUSED_COUNTS and gone[MAX_PAUSED_COUNTS] == ["trickles"]
     assert not any("reads" in each for each in gone)
 
 
@@ -63,7 +64,7 @@ def test_a_slow_reader_of_a_large_reply_is_not_disconnected() -> None:
     """New replies may keep its backlog constant. With HTTP/1.1, only the size of the backlog is known."""
     unread: UnreadReplies[str] = UnreadReplies()
     a_bit = 10 * DISCONNECT_THRESHOLD_BYTES // MAX_READ_COUNTS + 1
-    for time in range(10 * MAX_STALLED_COUNTS):
+    for time in range(MAX_READ_COUNTS - 1):
         assert (
             unread.update(
                 {"slow": 10 * DISCONNECT_THRESHOLD_BYTES, "http": 10 * DISCONNECT_THRESHOLD_BYTES - time * a_bit},
@@ -79,3 +80,18 @@ def test_a_new_reply_does_not_use_up_the_time_of_a_reader() -> None:
     held = {"stuck": 2 * DISCONNECT_THRESHOLD_BYTES, "reads": 36}
     assert unread.update(held, {"stuck": 0, "reads": 0}) == []
     assert unread.update(held, {"stuck": 0, "reads": -(1 << 20)}) == []
+
+
+def test_a_client_may_pause_for_long_unless_memory_is_short() -> None:
+    """An API server stands still while it decodes a large list."""
+    unread: UnreadReplies[int] = UnreadReplies()
+    for _ in range(10 * MAX_STALLED_COUNTS):
+        assert unread.update({0: MAX_UNREAD_PER_CONNECTION}, {}) == []
+    assert unread.update(dict.fromkeys(range(3), MAX_UNREAD_PER_CONNECTION), {}) == [0]
+
+
+def test_small_replies_on_their_way_are_no_pause() -> None:
+    unread: UnreadReplies[int] = UnreadReplies()
+    for _ in range(2 * MAX_PAUSED_COUNTS):
+        unread.update({0: 100}, {0: 0})
+    assert unread.update({0: MAX_UNREAD_PER_CONNECTION}, {0: 0}) == []

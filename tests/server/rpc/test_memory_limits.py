@@ -38,7 +38,7 @@ def with_values(keys: int) -> World:
     """A member whose clock advances so fast that each turn does one piece of a read."""
     world, looks = World(), count()
     execute(world, *(Put(b"k%02d" % number, bytes(MB)) for number in range(keys)))
-    world.clock.now = lambda: next(looks) * ranges.SHORT_TURN_TIME
+    world.clock.now = lambda: next(looks) * ranges.SLICE_TIME
     return world
 
 

@@ -13,7 +13,7 @@ from ostraka.database.commands import CreateKeyspace, ForUser, InKeyspace, Put, 
 from ostraka.errors import NotLeader, OutcomeUnknown, StorageError, TimedOut
 from ostraka.model.requests import Members, Request
 from ostraka.node.sharding.reservations import RESERVATION_TIMEOUT
-from ostraka.server.admission import gates
+from ostraka.server.admission import large_requests
 from ostraka.server.rpc.options import OPENING_CHECK_INTERVAL
 from ostraka.server.rpc.router import MAX_OPENING_CHECKS, port_router
 from ostraka.sharding import read_memory
@@ -571,7 +571,7 @@ def test_a_stream_for_transactions_answers_reads_and_commits_in_order(world):
 
 
 def test_large_commits_on_streams_wait_for_other_large_requests(world, monkeypatch):
-    monkeypatch.setattr(gates, "MAX_LARGE_REQUEST_BYTES", 20_000)
+    monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
     world.server.on_large_request = world.member.gates.large_requests.handle
 
     def large_commit(number: int) -> Any:
@@ -619,7 +619,7 @@ def test_the_timeout_of_a_request_on_a_stream_begins_after_the_response_to_the_o
 
 
 def test_the_timeout_of_a_large_request_begins_after_it_has_waited(world, monkeypatch):
-    monkeypatch.setattr(gates, "MAX_LARGE_REQUEST_BYTES", 20_000)
+    monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
     world.server.on_large_request = world.member.gates.large_requests.handle
     write = {"key": b"k", "value": bytes(20_000)}
     steps = [etcd.RunRequest(commit={"request": each * 16, "writes": [write]}) for each in (b"1", b"2")]
@@ -802,7 +802,7 @@ def test_a_herd_of_long_reads_waits_for_seats_and_gets_whole_answers(world, monk
         alone = world.finish(world.call(path, request, **ORDERS))
         herd = [world.call(path, request, **ORDERS) for _ in range(12)]
         assert not alone.status and {world.finish(each).body for each in herd} == {alone.body}
-    assert not world.member.gates.long_reads.used and not world.host.read_memory.used
+    assert not world.member.gates.long_reads.node.used and not world.host.read_memory.used
 
 
 def test_a_long_read_stops_when_its_caller_has_gone(world, monkeypatch):

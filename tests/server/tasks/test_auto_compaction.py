@@ -94,6 +94,7 @@ def test_the_removal_pauses_while_clients_write() -> None:
     scene.engine.decide()
     assert scene.status.is_sweeping and not scene.engine.proposed
     scene.wait(SECOND)
+    scene.wait(1)  # For the scheduler's turn.
     assert not scene.status.is_sweeping
 
 

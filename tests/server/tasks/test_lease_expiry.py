@@ -79,6 +79,7 @@ def test_many_leases_end_in_several_entries(monkeypatch: pytest.MonkeyPatch) -> 
         scene.engine.decide()
         assert not scene.engine.proposed
         scene.wait(scene.clock.time + PAUSE_BETWEEN_ENTRIES)
+        scene.clock.turn()  # That of the scheduler.
     assert sizes == [4, 4, 2]
 
 

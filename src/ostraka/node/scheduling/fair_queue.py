@@ -1,86 +1,126 @@
-"""The order in which callers get anything that is scarce.
+"""The order of all waiting work: what has used the least goes next, first by caller, then by connection, then by lane.
 
-Follows:  FQ-CoDel (RFC 8290 §4.2): a rotation of flows, which sparse flows overtake.
-Departs:  accounts rotate, and the flows rotate within each. So more connections don't give a caller a larger part.
+A *lane* has a connection's calls of similar length, in the order of their arrival. So a short call overtakes long ones,
+but many short calls can't starve a long one.
+
+Follows:  hierarchical start-time fair queuing (Goyal, Vin and Cheng, SIGCOMM '96).
+Departs:  serving a newcomer also advances the virtual time. Otherwise a stream of new connections would stop it.
+Evidence: tests/node/test_scheduling.py.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Callable
-from typing import Final, Generic, TypeVar
+from heapq import heappop, heappush, heapreplace
+from typing import Any, Final, Generic, TypeVar
 
-from ostraka.node.scheduling.accounts import Account, Flow
-
-MAX_OVERTAKES: Final = 16  # Light items in a row, after which a heavy one comes first.
+from ostraka.node.scheduling.accounts import Flow
 
 Item = TypeVar("Item")
 
 
-class Rotation(Generic[Item]):
-    """A queue for each flow. Accounts take turns, and so do the flows of an account."""
+class _Branch:
+    """The whole queue, or the part of a caller, of a connection, or of a lane. Only a lane has `items`."""
 
-    def __init__(self) -> None:
-        self.size = 0
-        self.accounts: Final[dict[Account, dict[Flow, deque[Item]]]] = {}
+    def __init__(self, key: object, used: float) -> None:
+        self.key: Final = key
+        self.used = used  # In its parent's virtual time.
+        self.is_new = True
+        self.size = 0  # The number of items in it and below it.
+        self.items: Final[OrderedDict[Any, None]] = OrderedDict()
+        self.children: Final[dict[object, _Branch]] = {}
+        self._virtual_time = 0.0  # New children begin here, so nobody saves up a claim while it is idle.
+        self._heap: Final[list[tuple[float, bool, int, _Branch]]] = []
+        self._entries = 0
 
-    def add(self, flow: Flow, item: Item, in_front: bool = False) -> None:
-        flows = self.accounts.setdefault(flow.account, {})
-        if flow not in flows:
-            flows[flow] = deque()
-        if in_front:
-            flows[flow].appendleft(item)
-        else:
-            flows[flow].append(item)
-        self.size += 1
+    def child(self, key: object) -> _Branch:
+        child = self.children.get(key)
+        if child is None:
+            child = self.children[key] = _Branch(key, self._virtual_time)
+            heappush(self._heap, self._entry(child))
+        return child
 
-    def take(self, choose: Callable[[dict[Flow, deque[Item]]], Flow | None] | None = None) -> Item | None:
-        """Remove the next item. `choose` gets an account's queues, and returns the first that may be served, if any."""
-        for flows in self.accounts.values():
-            flow = next(iter(flows)) if choose is None else choose(flows)
-            if flow is not None:
-                return self._take_from(flow)
-        return None
+    def charge(self, child: _Branch, amount: int) -> None:
+        self._virtual_time = max(self._virtual_time, child.used)
+        if child.is_new:
+            child.is_new = False
+            rivals = min(len(self.children), self.size)
+            self._virtual_time += amount / (rivals + 1)
+        child.used += amount
 
-    def take_all(self) -> list[Item]:
-        """Remove all items. Adding them again restores their order."""
-        items = [item for flows in self.accounts.values() for queue in flows.values() for item in queue]
-        self.accounts.clear()
-        self.size = 0
-        return items
+    def first(self, is_ready: Callable[[Any], bool] | None) -> Any:
+        if self.items:
+            item = next(iter(self.items))
+            return item if is_ready is None or is_ready(item) else None
+        heap = self._heap
+        found: Any = None
+        skipped: list[_Branch] = []
+        while heap and found is None:
+            used, _, _, child = heap[0]
+            if used != child.used:
+                heapreplace(heap, self._entry(child))
+            elif not child.size:
+                # An empty child stays until its turn. If it left at once, it could return without its charges.
+                heappop(heap)
+                del self.children[child.key]
+            else:
+                found = child.first(is_ready)
+                if found is None:
+                    heappop(heap)
+                    skipped.append(child)
+        for child in skipped:
+            child.used = max(child.used, self._virtual_time)
+            heappush(heap, self._entry(child))
+        return found
 
-    def _take_from(self, flow: Flow) -> Item:
-        flows = self.accounts.pop(flow.account)
-        queue = flows.pop(flow)
-        item = queue.popleft()
-        self.size -= 1
-        if queue:
-            flows[flow] = queue
-        if flows:
-            self.accounts[flow.account] = flows
-        return item
+    def _entry(self, child: _Branch) -> tuple[float, bool, int, _Branch]:
+        self._entries += 1
+        return child.used, not child.is_new, self._entries, child
 
 
 class FairQueue(Generic[Item]):
-    """Two rotations. The light one comes first, but can't starve the heavy one."""
+    """Distinct items that wait for one resource. Serve one with `first`, `take` and `charge`."""
 
     def __init__(self) -> None:
-        self.light: Final[Rotation[Item]] = Rotation()
-        self.heavy: Final[Rotation[Item]] = Rotation()
-        self._overtakes = 0
+        self._root: Final = _Branch(None, 0.0)
+        self._paths: Final[dict[Item, list[_Branch]]] = {}
+        self._taken: list[_Branch] = []
 
     @property
     def size(self) -> int:
-        return self.light.size + self.heavy.size
+        return self._root.size
 
-    def add(self, flow: Flow, item: Item, is_light: bool) -> None:
-        (self.light if is_light else self.heavy).add(flow, item)
+    def items(self) -> list[Item]:
+        return list(self._paths)
 
-    def take(self, choose: Callable[[dict[Flow, deque[Item]]], Flow | None] | None = None) -> Item | None:
-        """Remove the next item: see `Rotation.take`."""
-        if self._overtakes < MAX_OVERTAKES and (light := self.light.take(choose)) is not None:
-            self._overtakes += 1
-            return light
-        self._overtakes = 0
-        heavy = self.heavy.take(choose)
-        return self.light.take(choose) if heavy is None else heavy
+    def add(self, flow: Flow, lane: int, item: Item) -> None:
+        caller = self._root.child(flow.account)
+        connection = caller.child(flow)
+        path = self._paths[item] = [self._root, caller, connection, connection.child(lane)]
+        path[-1].items[item] = None
+        for branch in path:
+            branch.size += 1
+
+    def first(self, is_ready: Callable[[Item], bool] | None = None) -> Item | None:
+        """The next item. A lane is skipped if its first item is not ready."""
+        found: Item | None = self._root.first(is_ready)
+        return found
+
+    def take(self, item: Item) -> None:
+        """Remove an item in order to serve it."""
+        self._taken = self._paths[item]
+        self.discard(item)
+
+    def charge(self, amount: int) -> None:
+        """Report how much of the resource the last taken item has used."""
+        path = self._taken
+        for level in range(1, len(path)):
+            path[level - 1].charge(path[level], max(amount, 1))
+
+    def discard(self, item: Item) -> None:
+        path = self._paths.pop(item, None)
+        if path is not None:
+            del path[-1].items[item]
+            for branch in path:
+                branch.size -= 1

@@ -18,7 +18,7 @@ from ostraka.node.group import Group
 from ostraka.node.host import Host
 from ostraka.node.reads.cold import KeyLoader
 from ostraka.node.reads.waiting import Ready
-from ostraka.node.scheduling.scheduler import ROWS_PER_CALL, ROWS_PER_TURN, SHORT_TURN_TIME, Scheduler
+from ostraka.node.scheduling.scheduler import ROWS_PER_CALL, ROWS_PER_TURN, SLICE_TIME, Scheduler
 from ostraka.node.sharding.backup_holds import BackupHolds
 from ostraka.node.sharding.calls import NO_REPLICA, Respond
 from ostraka.node.sharding.reservations import Reservations
@@ -39,6 +39,8 @@ from ostraka.sharding.commands import (
 )
 from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.remote_steps import QUERY_DECODERS, Action, Fate, RemoteResult, RemoteStep, decode_step
+
+BUSY_PAGE_FACTOR: Final = 16  # A replica is busy with pages if one follows another within this multiple of its time.
 
 
 class _EntriesLost(NotExecuted):
@@ -63,6 +65,7 @@ class LocalReplica:
         self._digest = b""  # That of `_ranges`.
         self._snapshot: Snapshot | None = None
         self._without_ranges = b""  # `_snapshot`, encoded.
+        self._busy_until = 0
         self._page_time: Duration = 0  # The time of the last page for another node.
         self._reservations: Final = Reservations(host.clock)
         group.notice_observers.append(self._reservations.applied)
@@ -200,16 +203,17 @@ class LocalReplica:
 
     def _offer_page(self, step: RemoteStep, query: ReadAt, respond: Respond) -> None:
         """The page is read only when it can be sent. So this turn counts the time of the last one."""
-        self._host.scheduler.count_rows(ROWS_PER_TURN * self._page_time // SHORT_TURN_TIME)
+        self._host.scheduler.count_rows(ROWS_PER_TURN * self._page_time // SLICE_TIME)
         respond(partial(self._page, step, query))
 
     def _page(self, step: RemoteStep, query: ReadAt) -> bytes:
         scheduler = self._host.scheduler
         began = scheduler.begin()
         # Short pages need more round trips, so they are used only if this node is busy with them.
-        is_busy = not scheduler.peers.is_light(self._host.clock.now())
+        is_busy = self._host.clock.now() < self._busy_until
         page = self._answer(step, shortened(query, scheduler) if is_busy else query, None)
         self._page_time = scheduler.finish(scheduler.peers, began)
+        self._busy_until = self._host.clock.now() + BUSY_PAGE_FACTOR * self._page_time
         return page
 
     def _answer(self, step: RemoteStep, query: Any, error: OstrakaError | None) -> bytes:

@@ -106,6 +106,11 @@ class StepRunner:
         for run in list(self._running):
             run.time_out()
 
+    def renew(self, run: _Run) -> None:
+        """Let a work's time limit begin again."""
+        if self._running.pop(run, None) is not None:
+            self._running[run] = self.clock.now() + self._timeout
+
     def ended(self, run: _Run) -> None:
         """Forget a work that has ended."""
         self._running.pop(run, None)
@@ -143,6 +148,7 @@ class _Run(Resumable):
         self._runner = runner
         self._done = done
         self._timed_out = is_late or runner.is_stopped
+        self._root: _Run | None = None  # For a child: the work that has the time limit.
         self._children: list[_Run] = []  # The works of the present `Together`.
 
     def time_out(self) -> None:
@@ -187,6 +193,8 @@ class _Run(Resumable):
         self._runner.host.scheduler.count_rows(rows_in(found))
 
     def _wait_for_turn(self, payer: Payer) -> Any:
+        if payer.only_reads and self._is_long:  # Other callers or a cap may slow it, but it makes progress.
+            self._runner.renew(self._root or self)
         self._has_turn = True
         payer.take_turn(self._is_long, partial(self.resume, self.number))
         return MUST_WAIT
@@ -309,6 +317,7 @@ class _Run(Resumable):
             _Run(self._runner, work, partial(done, at), self._abort, self._payer) for at, work in enumerate(works)
         ]
         for child in self._children:
+            child._root = self._root or self
             child.resume(0)
 
     # Results of steps.

@@ -199,7 +199,7 @@ def _with_key(host: HostCore, steps: Waits[Any] | Wait, key: object) -> Waits[No
 def rest(host: HostCore, pause: Duration = 0, share: int = 1) -> Waits[None]:
     """Wait between two pieces of long work: for `pause`, but longer while other tasks rest, too, or the store stalls.
 
-    `share` shortens the wait by this factor: see `backlog`.
+    `share` shortens the wait by this factor: see `backlog`. The next piece then waits in the scheduler.
     """
     pause = max(pause, MIN_REST * host.resting_tasks) // share
     host.resting_tasks += 1
@@ -209,3 +209,4 @@ def rest(host: HostCore, pause: Duration = 0, share: int = 1) -> Waits[None]:
         host.resting_tasks -= 1
     if host.store.stalled():
         yield Wait(host.unless_stalled)
+    yield Wait(partial(host.scheduler.run_later, host.scheduler.background))

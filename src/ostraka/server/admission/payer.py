@@ -8,7 +8,6 @@ from typing import Any, Final
 
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.ids import Duration
-from ostraka.node.scheduling.scheduler import CHEAP_CALL_TIME
 from ostraka.node.sharding.step_runner import Payer
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.steps import Steps, Wait
@@ -27,17 +26,18 @@ class CallPayer(Payer):
         self._rpc: Final = rpc
         self._query: Final = query
         self._is_waiting = False
+        self._has_begun = False
         self._on_seat: Callable[..., None] | None = None
 
     def charge(self, began: int, applied: Duration) -> None:
         rpc = self._rpc
         rpc.cost += rpc.member.host.scheduler.finish(rpc.flow, began) + applied
         if applied:
-            rpc.flow.charge(applied, rpc.tally.now())
+            rpc.flow.account.charge(applied, rpc.tally.now())
 
     def take_turn(self, is_long: bool, resume: Callable[[Any, OstrakaError | None], None]) -> None:
         rpc = self._rpc
-        rpc.member.host.scheduler.run(rpc.flow, partial(self._resume, is_long, resume), rpc.cost > CHEAP_CALL_TIME)
+        rpc.member.host.scheduler.run(rpc.flow, partial(self._resume, is_long, resume), rpc.cost)
 
     def wait_for_seat(self, lacks_memory: bool) -> Steps[None]:
         """Wait after `NoSeat` or `Overloaded`. If the gate refuses the call, this never returns."""
@@ -55,8 +55,12 @@ class CallPayer(Payer):
         if self.only_reads and rpc.call.over:
             resume(None, NotExecuted("the caller has gone"))
             return
-        if query is not None and not self._is_waiting and (is_long or gate.is_known(query)):
-            self._is_waiting = not gate.admit(rpc, query, self._seated)
+        if query is not None and not self._is_waiting:
+            if is_long:
+                self._is_waiting = not gate.may_continue(rpc, query, self._seated)
+            elif not self._has_begun:
+                self._is_waiting = not gate.may_begin(rpc, query, self._seated)
+            self._has_begun = not self._is_waiting
         resume(None, NoSeat("other long reads come first") if self._is_waiting else None)
 
     def _when_seated(self, done: Callable[..., None]) -> None:

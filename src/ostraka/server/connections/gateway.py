@@ -28,7 +28,7 @@ from ostraka.api.json_mapping import ObjectReader
 from ostraka.api.services import Method
 from ostraka.model.ids import Instant
 from ostraka.node.scheduling.accounts import Flow
-from ostraka.node.scheduling.scheduler import ROWS_PER_CALL, ROWS_PER_TURN
+from ostraka.node.scheduling.scheduler import ROWS_PER_CALL, ROWS_PER_TURN, SLICE_TIME
 from ostraka.server.process.loop_clock import now
 from ostraka.server.rpc.backpressure import unread_bytes
 from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
@@ -220,7 +220,6 @@ class Exchange:
         self._receive: Final = receive
         self._send: Final = send
         self._call: ClientCall
-        self._arrived: Final = gateway.now()
         self._more_body = True
         self._begun = False  # True once the response has begun.
         self._messages: Final[deque[bytes]] = deque()
@@ -418,7 +417,7 @@ class Exchange:
         if self._outcome.status or not self._messages:
             await self._send_error(self._outcome)
             return
-        parts, began = self._parts_of(self._messages.popleft()), self.gateway.now()
+        parts = self._parts_of(self._messages.popleft())
         first, second = await self._convert(parts, 2)
         fields = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in self._outcome.trailers.items()]
         if second is None:
@@ -429,8 +428,6 @@ class Exchange:
         while part is not None:
             await self._send_part(part)
             [part] = await self._convert(parts, 1)
-        abandoned = self._arrived if self._disconnected else None
-        self.gateway.member.gates.long_reads.note_stay(self._flow.account, began, abandoned)
         await self._send({"type": "http.response.body", "body": b""})
 
     async def _answer_stream(self) -> None:
@@ -468,9 +465,11 @@ class Exchange:
         scheduler, flow = self.gateway.member.host.scheduler, self._flow
         converted: asyncio.Future[list[str | None]] = asyncio.get_running_loop().create_future()
         is_long = count == 1  # The first two parts show if a reply is long.
+        seats = self.gateway.member.gates.long_reads.node  # Otherwise, replies would pile up before their conversion.
+        takes_seat = is_long and not flow.account.cap
 
         def convert() -> None:
-            flow.account.conversions -= is_long
+            seats.borrowed -= takes_seat
             if converted.cancelled():
                 return
             try:
@@ -481,8 +480,8 @@ class Exchange:
                 scheduler.count_rows(ROWS_PER_CALL if texts[-1] is None else ROWS_PER_TURN)
                 converted.set_result(texts)
 
-        flow.account.conversions += is_long
-        scheduler.run(flow, convert, is_long)
+        seats.borrowed += takes_seat
+        scheduler.run(flow, convert, SLICE_TIME if is_long else 0)
         return await converted
 
     async def _send_error(self, outcome: Outcome) -> None:

@@ -28,6 +28,7 @@ from ostraka.errors import NotExecuted
 from ostraka.model.certificates import ClientCertificate
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
 from ostraka.node.scheduling.accounts import ADDRESS, USER, Flow
+from ostraka.node.scheduling.scheduler import SLICE_TIME
 from ostraka.server.connections.decompression import DecompressionQueue
 from ostraka.server.connections.eviction import IDLE_SECONDS, ConnectionTable, Evictable, Use
 from ostraka.server.connections.first_request import FirstRequest
@@ -62,7 +63,6 @@ MAX_EARLY_BYTES: Final = 64 << 10  # Bytes that are read from a gRPC client befo
 PENALTY_TICKS: Final = 10  # Ticks before a connection with a protocol error is closed. It is not read meanwhile.
 IMMEDIATE_READ_BYTES: Final = 2 << 10  # Input up to this size is processed at once, and larger input in parts.
 QUEUED_READ_BYTES: Final = 128 << 10  # Input above this size is always queued.
-IMMEDIATE_TIME: Final = MILLISECOND // 2  # Larger input is processed for this time, and the rest of it is queued.
 PART_TIME: Final = MILLISECOND // 4
 MIN_PART_BYTES: Final = 256  # The smallest part in which queued input is processed.
 MAX_PART_BYTES: Final = 4 << 10  # The largest part. Parts shrink if one takes longer than `PART_TIME`.
@@ -670,7 +670,7 @@ class GrpcProtocol(asyncio.Protocol):
             not self._input
             and len(connection.streams) <= MAX_IMMEDIATE_CALLS
             and len(data) <= QUEUED_READ_BYTES
-            and self._listener.scheduler.may_run_now(self.flow, moment)
+            and self._listener.scheduler.may_run_now()
         )
         must_wait = connection.incomplete_bytes and self._listener.large_requests.must_wait(self, self.flow)
         if at_once and len(data) <= IMMEDIATE_READ_BYTES and not must_wait:
@@ -679,7 +679,7 @@ class GrpcProtocol(asyncio.Protocol):
         if self._input or len(data) > MAX_PART_BYTES:
             self.transport.pause_reading()
         self._input, self._processed = self._input[self._processed :] + data, 0
-        end = now() + IMMEDIATE_TIME if at_once else 0
+        end = now() + SLICE_TIME if at_once else 0
         while at_once and now() < end:
             at_once = self.process_next()
         if self._input:
@@ -698,7 +698,6 @@ class GrpcProtocol(asyncio.Protocol):
         flow = self.flow
         took = scheduler.finish_input(flow, began, MILLISECOND)
         if connection.batched_calls:
-            scheduler.note_call(flow, moment)
             flow.account.calls += connection.batched_calls
             connection.batched_calls = 0
         if flow.account.cap:

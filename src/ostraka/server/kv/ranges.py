@@ -1,7 +1,7 @@
 """The default keyspace's range reads, in small pieces so that other requests don't have to wait.
 
 The node's scheduler runs the pieces. Each reads the next page at the same revision. A read with more than one piece
-needs a seat at the gate `LongReads`.
+may need a seat: see `admission.reads`.
 
 A client gets no further long reply until it has read the previous one. So further requests cost almost nothing until
 the client reads. All reads share one `ReadMemory`, until their replies are sent.
@@ -42,10 +42,10 @@ from ostraka.errors import Overloaded, StorageError
 from ostraka.model.ids import MILLISECOND, Instant
 from ostraka.model.machine import TableView
 from ostraka.model.queue_items import COUNT_ITEMS
-from ostraka.node.scheduling.scheduler import CHEAP_CALL_TIME, ROWS_PER_CALL, ROWS_PER_TURN, SHORT_TURN_TIME
+from ostraka.node.scheduling.scheduler import ROWS_PER_CALL, ROWS_PER_TURN, SLICE_TIME
 from ostraka.server.auth.access import AccessControl, refusal_of
 from ostraka.server.process.allocator import MAX_UNUSED_BYTES, release_unused_memory
-from ostraka.server.rpc.backpressure import CLIENT_BYTES_PER_TURN, has_unread_reply, note_long_reply
+from ostraka.server.rpc.backpressure import CLIENT_BYTES_PER_TURN, note_long_reply
 from ostraka.server.rpc.calls import CANCELLED, Rpc
 from ostraka.server.rpc.runner import answer
 from ostraka.server.rpc.steps import CallRefused
@@ -144,14 +144,14 @@ class _RangeRead:
 
     def schedule(self) -> None:
         """Do the next piece, now or in a later turn."""
-        self._member.host.scheduler.run(self._rpc.flow, self._take_turn, self._rpc.cost > CHEAP_CALL_TIME)
+        self._member.host.scheduler.run(self._rpc.flow, self._take_turn, self._rpc.cost)
 
     def _take_turn(self) -> None:
         member, rpc = self._member, self._rpc
-        if not self._is_long and not self.call.over and not self._may_begin():
+        if not self.call.over and not self._may_go_on():
             return
         began = member.host.clock.now()
-        self._until = began + SHORT_TURN_TIME
+        self._until = began + SLICE_TIME
         has_more = False
         try:
             has_more = self._do_piece()
@@ -163,7 +163,7 @@ class _RangeRead:
             self.call.abort(error)
         took = member.host.clock.now() - began
         rpc.cost += took
-        member.host.scheduler.count_rows(self.cost if took < SHORT_TURN_TIME else ROWS_PER_TURN)
+        member.host.scheduler.count_rows(self.cost if took < SLICE_TIME else ROWS_PER_TURN)
         if self.succeeded is not None and not isinstance(self, _TxnRead):
             member.count_ranges(rpc.cost, self.succeeded)
         if has_more:
@@ -171,32 +171,31 @@ class _RangeRead:
         else:
             _release_when_sent(rpc, self.share)
 
-    def _may_begin(self) -> bool:
-        gate = self._member.gates.long_reads
-        if has_unread_reply(self.call.connection):
-            gate.leave(self.call)
-        elif not gate.is_known(self._subject):
+    def _may_go_on(self) -> bool:
+        reads = self._member.gates.long_reads
+        if not self._is_long:
+            return reads.may_begin(self._rpc, self._subject, self.schedule)
+        if reads.may_continue(self._rpc, self._subject, self.schedule):
             return True
-        return gate.admit(self._rpc, self._subject if gate.is_known(self._subject) else None, self.schedule)
+        self.restart()
+        return False
 
-    def _continue(self, has_begun: bool = False) -> None:
+    def _continue(self) -> None:
         """Go on after a piece, as soon as the client has read the sent parts, and this read has a seat."""
-        call, gate = self.call, self._member.gates.long_reads
+        call = self.call
         self._is_long = True
         # If parts can be very large, a stream waits after each.
         max_unread = CLIENT_BYTES_PER_TURN if self._member.max_request_bytes <= MAX_UNSENT_BYTES // 2 else 0
         if self.sent > max_unread and call.unsent:
             self.restart()
-            gate.leave(call)
+            self._member.gates.long_reads.leave(self._rpc, self._subject)
             call.on_drained, call.on_cancel = self._drained, self.cancel
-        elif gate.admit(self._rpc, self._subject, self.schedule, has_begun):
+        elif self._may_go_on():
             self.schedule()
-        else:
-            self.restart()
 
     def _drained(self) -> None:
         self.call.on_cancel = None
-        self._member.host.clock.call_soon(partial(self._continue, True))
+        self._member.host.clock.call_soon(self._continue)
 
     def _do_piece(self) -> bool:
         """Do one piece of the read. Returns False if the read is finished. Raises as `Share.add`."""

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from ostraka.database import commands
 from ostraka.database.cluster.alarms import AlarmKind
+from ostraka.database.cluster.caps import ListCaps
 from ostraka.database.commands import DatabaseStatus, Node, NodeState
 from ostraka.database.deletions.events import MIN_KEYS_FOR_EVENT, KeysDeleted, event_text
 from ostraka.model.ids import Epoch, GroupId, NodeId
@@ -141,6 +142,9 @@ class Changes:
         for kind, node in status.alarms:
             alarm = f"the alarm {AlarmKind(kind).name}" + (f" of {self._timeline.name(node)}" if node else "")
             yield Fact("alarm", f"{alarm} is active", f"{alarm} has ended", warning=True)
+        for caller, name, percent in member.query(ListCaps()) or ():
+            cap = f"the cap of {percent} % on the {caller} {name!r}"
+            yield Fact("cap", f"{cap} is active", f"{cap} has ended")
         keyspaces = member.keyspaces.known()
         buckets = member.buckets.known().buckets
         for what in [f"keyspace {each.name}" for each in keyspaces] + [f"bucket {each.name}" for each in buckets]:

@@ -269,6 +269,10 @@ class NodeCollector(Collector):
         yield _counter("etcd_network_client_grpc_sent_bytes", "Bytes sent to gRPC clients.", self.traffic.sent)
         yield _counter("etcd_network_client_grpc_received_bytes", "Bytes from gRPC clients.", self.traffic.received)
         yield _gauge("ostraka_client_connections", "Clients' open connections.", self.traffic.connections)
+        waiting = self.member.gates.waiting
+        yield _gauge("ostraka_calls_waiting", "Calls that wait for admission.", len(waiting.calls))
+        yield _counter("ostraka_calls_waited_seconds", "Time of finished waits for admission.", waiting.waited / 1e9)
+        yield _counter("ostraka_calls_refused", "Calls that were refused while they waited.", waiting.refused)
         yield _histograms("ostraka_loop_lateness_seconds", "Delay of timers.", [], [([], [self.traffic.lateness])])
 
     def _peers(self) -> Iterator[Metric]:

@@ -18,7 +18,8 @@ CLIENT_BYTES_PER_TURN: Final = 1 << 20  # Bytes of long replies to one client in
 MAX_UNREAD_PER_CONNECTION: Final = 64 << 20  # Bytes of large replies that one connection may leave unread.
 MAX_UNREAD_TOTAL = 256 << 20  # Bytes of replies that all connections together may leave unread.
 DISCONNECT_THRESHOLD_BYTES = 24 << 20  # With more unread replies, clients that read nothing are disconnected.
-MAX_STALLED_COUNTS = 5  # Calls of `update` (0.1 s apart) during which a client may read nothing.
+MAX_PAUSED_COUNTS = 300  # Calls of `update` (0.1 s apart) during which a client may read nothing.
+MAX_STALLED_COUNTS = 10  # The same while half of `MAX_UNREAD_TOTAL` is used.
 MAX_READ_COUNTS: Final = 600  # Calls of `update` (one minute) in which a client must read all its replies.
 
 Client = TypeVar("Client")
@@ -32,7 +33,7 @@ class UnreadReplies(Generic[Client]):
     def __init__(self) -> None:
         self.total = self._total_at_update = 0  # `total`: unread bytes now, estimated.
         self.measure: Callable[[], Mapping[Client, int]] = dict  # Counts the unread bytes of each client.
-        # For each client: the bytes that it has read, and the number of further calls of `update` without reading.
+        # For each client: the bytes that it has read, and the calls of `update` by which its reading is behind.
         self._clients: dict[Client, tuple[int, int]] = {}
         self._waiting: dict[ServerCall, Callable[[], None]] = {}  # Streams that wait for room.
 
@@ -44,13 +45,15 @@ class UnreadReplies(Generic[Client]):
         last, self._clients = self._clients, {}
         for client, size in held.items():
             now = read.get(client, -size)
-            before, patience = last.get(client, (now, MAX_STALLED_COUNTS + 1))
+            before, behind = last.get(client, (now, -1))
             progress = max(now - before, 0)  # A new reply lowers `now`, which is no fault of the client.
-            self._clients[client] = now, max(patience - 1, 0) + progress * MAX_READ_COUNTS // max(size, 1)
+            if size > SMALL_REPLY_BYTES:  # A busy connection always has a few bytes on their way.
+                self._clients[client] = now, behind + 1 - progress * MAX_READ_COUNTS // size
         self._sum_up(held)
         gone = []
-        for client in sorted(held, key=held.__getitem__, reverse=True):
-            if self.total > DISCONNECT_THRESHOLD_BYTES and self._clients[client][1] <= 0:
+        for client in sorted(self._clients, key=held.__getitem__, reverse=True):
+            patience = MAX_STALLED_COUNTS if self.total > MAX_UNREAD_TOTAL // 2 else MAX_PAUSED_COUNTS
+            if self.total > DISCONNECT_THRESHOLD_BYTES and self._clients[client][1] >= patience:
                 self.total -= min(held[client], MAX_UNREAD_PER_CONNECTION)
                 gone.append(client)
         return gone
@@ -58,15 +61,18 @@ class UnreadReplies(Generic[Client]):
     def _sum_up(self, held: Mapping[Client, int]) -> None:
         self.total = self._total_at_update = sum([min(size, MAX_UNREAD_PER_CONNECTION) for size in held.values()])
 
-    def has_room(self, call: ServerCall, size: int) -> bool:
-        """True if a reply of this size may be sent now. Above `MAX_UNREAD_TOTAL`, large replies are refused."""
+    def has_room(self, call: ServerCall, size: int, had_seat: bool = False) -> bool:
+        """True if a reply of this size may be sent now. Above `MAX_UNREAD_TOTAL`, large replies are refused.
+
+        `had_seat`: it began when its client had read all earlier replies, so the connection's limit does not apply.
+        """
         if self.total + size > MAX_UNREAD_TOTAL and self.total - self._total_at_update > MAX_UNREAD_TOTAL // 4:
             self._sum_up(self.measure())  # Clients may have read much since the last exact count.
         scarce = self.total > 0 and self.total + size > MAX_UNREAD_TOTAL
         unread = unread_bytes(call.connection) if scarce or size > LARGE_REPLY_BYTES else 0
         if scarce and (unread or size > LARGE_REPLY_BYTES):
             return False
-        return not unread or unread + size <= MAX_UNREAD_PER_CONNECTION
+        return had_seat or not unread or unread + size <= MAX_UNREAD_PER_CONNECTION
 
     def admit_message(self, call: ServerCall, size: int, retry: Callable[[], None]) -> bool:
         """True if a stream may send a message of this size now. Otherwise `retry_streams` calls `retry`.
@@ -92,8 +98,12 @@ def unread_bytes(connection: Connection[ServerCall]) -> int:
 
 
 def note_long_reply(call: ServerCall) -> None:
-    """Record that the client has not read this long reply yet. It gets no other long reply until it has."""
-    if call.unsent:
+    """Record that the client has not read this long reply yet. It gets no other long reply until it has.
+
+    A program may make other calls before it reads on in a stream. So a stream delays them only if memory is short.
+    """
+    is_stream = call.head.path.endswith("/RangeStream")
+    if call.unsent and (not is_stream or unread_bytes(call.connection) > MAX_UNREAD_PER_CONNECTION // 2):
         call.connection.last_large_reply = call
 
 

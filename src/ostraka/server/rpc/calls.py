@@ -26,7 +26,7 @@ from ostraka.node.clock import Clock
 from ostraka.node.group import Answer
 from ostraka.node.metrics import Histogram
 from ostraka.server.keyspaces.interface import ServedKeyspace
-from ostraka.server.rpc.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES
+from ostraka.server.rpc.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES, note_long_reply
 from ostraka.server.rpc.flows import flows_of
 from ostraka.server.rpc.steps import CallRefused
 from ostraka.translation.refusals import (
@@ -99,10 +99,11 @@ class Rpc:
         "call",
         "cost",
         "flow",
+        "has_met_window",
+        "is_applied",
         "is_long_read",
         "keyspace",
         "level",
-        "may_be_costly",
         "member",
         "mirror_loaded",
         "size",
@@ -122,7 +123,9 @@ class Rpc:
         self.ask: Any = None  # The parsed request of a unary call, once its handler has it.
         self.flow = flows_of(call.server, member.host.accounts).of(call, member.access)
         self.cost: Duration = 0  # The time that was charged for its pieces, and for applying it.
-        self.is_long_read = self.may_be_costly = False  # The gates set these, to learn the cost of such calls.
+        self.is_long_read = False  # True once it has asked for a seat.
+        self.has_met_window = False
+        self.is_applied = False  # True once a write has its reply, so that `cost` is complete.
         self.flow.account.calls += 1
         self.flow.account.received += size
         tally.started += 1
@@ -155,7 +158,7 @@ class Rpc:
     def reply(self, message: bytes, now: Instant = 0) -> None:
         """End the call with its reply. `now`: the time, if the caller has just read the clock."""
         call, tally, size, unread = self.call, self.tally, len(message), self.member.unread
-        if (unread.total or size > LARGE_REPLY_BYTES) and not unread.has_room(call, size):
+        if (unread.total or size > LARGE_REPLY_BYTES) and not unread.has_room(call, size, self.is_long_read):
             if not self.writes:
                 self.refuse(TOO_MANY_REQUESTS)
                 return
@@ -167,13 +170,15 @@ class Rpc:
         took = now - call.started
         tally.successes.observe(took * 1e-9)
         self.flow.account.sent += size
-        if self.writes or self.is_long_read:
+        if self.writes:
             self._settle(now)
-        self.flow.last_cost = self.cost
+            self.is_applied = True
         self._end(0, took)
         call.reply(message)
         if size > SMALL_REPLY_BYTES or call.outbox is not None:
             unread.total += size
+            if self.is_long_read:
+                note_long_reply(call)
 
     def refuse(self, refusal: Refusal, detail: str = "", error: str = "") -> None:
         """End the call with an error: see `refuse`."""
@@ -192,15 +197,10 @@ class Rpc:
         self.refuse(SHORTAGE, f"nothing was done: {reason}; try again later, and see `ostraka top`", error.__name__)
 
     def _settle(self, now: Instant) -> None:
-        """Charge the time of applying a write, and remember the cost for the flow's next calls."""
-        if self.writes:
-            applied = self.member.host.apply_costs.take_for(self.size)
-            self.flow.charge(applied, now)
-            self.cost += applied
-            if self.may_be_costly:
-                self.flow.note_write(self.cost, now)
-        else:
-            self.flow.read_time = self.cost
+        """Charge the time of applying a write."""
+        applied = self.member.host.apply_costs.take_for(self.size)
+        self.flow.account.charge(applied, now)
+        self.cost += applied
 
     def _end(self, status: int, took: Duration) -> None:
         if self.call.over:

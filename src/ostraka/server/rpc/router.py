@@ -25,7 +25,7 @@ from google.protobuf.message import DecodeError
 from ostraka.api.services import KEYSPACE, KEYSPACE_PORT, METHODS
 from ostraka.database.mirror.steps import FINISHED
 from ostraka.node.tasks.backlog import MAX_WRITE_GAP
-from ostraka.server.admission.gate import Applicant, Gate
+from ostraka.server.admission.writes import MAX_EARLY_PARSE_BYTES
 from ostraka.server.auth.guard import Guard
 from ostraka.server.keyspaces.interface import requires_leader
 from ostraka.server.rpc.calls import CANCELLED, Rpc, malformed
@@ -72,8 +72,6 @@ DATA_METHODS: Final = (
 )
 """The methods that a cap delays. Renewals, probes and the operator's calls are not among them."""
 
-MAX_EARLY_PARSE_BYTES: Final = 1 << 10  # Parsing longer requests would make their refusal costly.
-
 MAX_OPENING_CHECKS: Final = 150
 """Maximum number of checks if a keyspace is open, before a call is refused. They take three seconds."""
 
@@ -98,7 +96,7 @@ class Methods:
         """Register a method with one request. `served_by` may depend on the call and its parsed request.
 
         `parse` replaces protobuf's parser. It raises DecodeError or CallRefused. `may_be_costly` gets the parsed
-        request, and says if it must pass the gate `CostlyWrites`.
+        request, and says if it must pass the `WriteWindow`.
         """
         self.pipelines[path] = Pipeline(self.member, path, handler, served_by, parse, recall, may_be_costly)
         self.router.unary(path, self.pipelines[path].serve)
@@ -181,8 +179,7 @@ class Pipeline:
         return found.refusal() or (restore_refusal(rpc) if found.sharded.may_be_restoring else None)
 
     def _is_slowed(self, rpc: Rpc) -> bool:
-        """Tell the scheduler of a call. True if it may have to wait for its caller's cap, or for background work."""
-        self._member.host.scheduler.note_call(rpc.flow, rpc.call.started)
+        """True if a call may have to wait for its caller's cap, or for background work."""
         if self._backlogs is not None and (self._backlogs.write_gaps or self._backlogs.space_returns):
             return True
         return rpc.flow.account.cap > 0
@@ -197,10 +194,10 @@ class Pipeline:
         self._parse_early(rpc, message)
         member, backlogs = self._member, self._backlogs
         if rpc.flow.account.cap:
-            yield Wait(partial(_pass, member.gates.capped_calls, rpc), has_timeout=False)
+            yield Wait(partial(member.gates.pass_cap, rpc), has_timeout=False)
         if backlogs is not None:
             if rpc.keyspace.name in backlogs.write_gaps:
-                yield Wait(partial(_pass, member.gates.slowed_writes(rpc.keyspace.name), rpc), has_timeout=False)
+                yield Wait(partial(member.gates.pass_backlog, rpc), has_timeout=False)
             deadline = member.host.clock.now() + member.request_timeout // 2
             while backlogs.space_returns and member.nears_quota(len(message)) and member.host.clock.now() < deadline:
                 yield Pause(MAX_WRITE_GAP)
@@ -249,12 +246,12 @@ class Pipeline:
         try:
             if rpc.call.head.has_options and has_levels(rpc):
                 rpc.level = level_of(self._member.cluster_id, rpc.call.head)
-            may_be_costly = None if rpc.may_be_costly else self._may_be_costly
-            if may_be_costly and self._member.gates.costly_writes.expects(rpc) and self._must_wait(rpc, message):
+            may_be_costly = None if rpc.has_met_window else self._may_be_costly
+            if may_be_costly and self._member.gates.window.expects(rpc) and self._must_wait(rpc, message):
                 return
             rpc.ask = ask = self._parse(message) if rpc.ask is None else rpc.ask
             self._admit(rpc, ask)
-            if not (may_be_costly and not rpc.may_be_costly and may_be_costly(ask) and self._must_wait(rpc, message)):
+            if not (may_be_costly and may_be_costly(ask) and self._must_wait(rpc, message)):
                 answer(rpc, self._handler(rpc, ask))
         except DecodeError as error:
             rpc.refuse(malformed(error))
@@ -262,7 +259,7 @@ class Pipeline:
             rpc.refuse(refused.refusal, refused.detail, refused.error)
 
     def _must_wait(self, rpc: Rpc, message: bytes) -> bool:
-        return not self._member.gates.costly_writes.admit(rpc, partial(self._check_again, rpc, message))
+        return not self._member.gates.window.admit(rpc, partial(self._check_again, rpc, message))
 
     def _handle_stream(self, rpc: Rpc, stream: _WaitingStream) -> None:
         self._admit(rpc, None)
@@ -278,11 +275,6 @@ class Pipeline:
             refusal = self._member.admission_refusal(rpc.call.head, rule(rpc, ask) if callable(rule) else rule)
             if refusal is not None:
                 raise CallRefused(refusal)
-
-
-def _pass(gate: Gate, rpc: Rpc, passed: Callable[[], None]) -> None:
-    if gate.enter(Applicant(rpc.call, rpc.flow, passed, rpc.refuse_for_shortage, 0)):
-        passed()
 
 
 def _may_be_closed(rpc: Rpc) -> bool:

@@ -343,7 +343,7 @@ def coordinate(
     """
     access, is_current = rpc.member.access, False
     may_wait = not rpc.writes and rpc.tally.path.startswith("/etcdserverpb.KV/")
-    payer = CallPayer(rpc, (rpc.keyspace.name, needs()) if may_wait else None)
+    payer = CallPayer(rpc, needs() if may_wait else None)
     while True:
         must_wait = lacks_memory = False
         refusal = access.command_refusal(rpc.call, needs(), rpc.keyspace.name) if access.enabled else None

@@ -24,15 +24,13 @@ def stream_pages(rpc: Rpc, packer: Packer, query: Range, snapshot: Snapshot) -> 
     revision = snapshot.timestamp
     listing = Listing(query, revision, packs=True)
     fetcher = PageFetcher(rpc.sharded.keyspace.ledger, snapshot, max(query.revision, 0) or revision)
-    has_begun = False
     while not listing.is_complete:
-        yield Wait(partial(_take_seat, rpc, query, has_begun), has_timeout=False)
-        has_begun = True
+        yield Wait(partial(_take_seat, rpc, query), has_timeout=False)
         yield from _add_page(rpc, fetcher, listing)
         if refusal := rpc.member.access.command_refusal(rpc.call, query, rpc.sharded.keyspace.name):
             return refusal  # The user has lost the permission since the call began.
         if send_part(rpc, listing) and rpc.call.unsent:
-            rpc.member.gates.long_reads.leave(rpc.call)
+            rpc.member.gates.long_reads.leave(rpc, query)
             yield Wait(partial(_when_read, rpc.call), has_timeout=False)
     for _ in listing.pack(packer.header(revision)):
         yield Pause(0)
@@ -62,8 +60,8 @@ def _add_page(rpc: Rpc, fetcher: PageFetcher, listing: Listing) -> Steps[Page]:
     return page
 
 
-def _take_seat(rpc: Rpc, query: Range, has_begun: bool, then: Callable[[], None]) -> None:
-    if rpc.member.gates.long_reads.admit(rpc, (rpc.keyspace.name, query), then, has_begun):
+def _take_seat(rpc: Rpc, query: Range, then: Callable[[], None]) -> None:
+    if rpc.member.gates.long_reads.may_continue(rpc, query, partial(_take_seat, rpc, query, then)):
         then()
 
 

@@ -1,6 +1,6 @@
 """The workload `overload`: a careful program beside a careless one, on computers whose work takes time.
 
-The careless program sends one kind of request to one member, at four times the rate at which that can read its keys.
+The careless program sends one kind of request to one member, at four times the rate at which that can do its work.
 The seed chooses the kind. With faults, or with a limit for the careless calls, the run checks only what all runs check.
 """
 
@@ -19,7 +19,9 @@ from ostraka.api.services import KEYSPACE
 from ostraka.client import AsyncClient
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Instant, NodeId, roll
-from ostraka.simulation.cluster.computer import MICROSECOND
+from ostraka.model.machine import Outcome
+from ostraka.model.requests import Entry
+from ostraka.simulation.cluster.computer import MICROSECOND, Computer
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import PlannedFault
 from ostraka.simulation.faults.faults import Fault
@@ -32,6 +34,8 @@ SHARDED: Final = "k"
 KEYS: Final = 3000
 ROW_TIME: Final[Duration] = 5 * MICROSECOND  # For each row that a scan reads.
 SCAN_TIME: Final[Duration] = KEYS * ROW_TIME
+ENTRY_TIME: Final[Duration] = 100 * MICROSECOND  # For applying an entry, and for each of its bytes.
+BYTE_TIME: Final[Duration] = MICROSECOND
 OVERLOAD_FACTOR: Final = 4
 CARELESS_TIMEOUT: Final[Duration] = 600 * MILLISECOND
 SETTLING_TIME: Final[Duration] = 3 * SECOND  # For the preferred leaders to take over.
@@ -39,8 +43,10 @@ USUAL_TIME: Final[Duration] = 2 * SECOND  # The time in which the usual latency 
 ONSET_TIME: Final[Duration] = SECOND  # The queues fill in this time, so it does not count for medians and throughput.
 JUDGED_TIME: Final[Duration] = 2 * SECOND
 CALL_TIMEOUT: Final = 2.0  # Seconds.
+CALL_INTERVAL: Final = 0.03  # Average seconds between two careful calls.
 LOCK_TTL: Final = 2  # Seconds.
-MAX_SLOWDOWN: Final = 5  # Of the careful program's medians.
+MAX_DELAY_BY_READS: Final[Duration] = 10 * MILLISECOND  # Added to the careful program's medians: a slice in each turn.
+MAX_DELAY_BY_WRITES: Final[Duration] = 160 * MILLISECOND  # The same: a window of writes at each member on its way.
 
 
 class Carelessness(NamedTuple):
@@ -51,22 +57,30 @@ class Carelessness(NamedTuple):
     method: str
     request: Any
     min_throughput: float  # The calls that must succeed in each `SCAN_TIME`.
-    call_interval: float = 0.03  # Average seconds between two careful calls.
+    max_delay: Duration = MAX_DELAY_BY_READS
 
 
 _ALL: Final[dict[str, Any]] = {"key": b"p/", "range_end": b"p0"}
 _PUT: Final = {"request_put": {"key": b"p/0"}}
 _COUNTED: Final = etcd.TxnRequest(success=[_PUT, {"request_range": {**_ALL, "count_only": True}}])
 _GUARDED: Final = etcd.TxnRequest(compare=[{**_ALL, "result": "GREATER", "version": 0}], success=[_PUT])
+_IMPORT: Final = etcd.TxnRequest(
+    success=[{"request_put": {"key": b"q/%d" % n, "value": bytes(740)}} for n in range(20)]
+)
 KINDS: Final = (
     Carelessness("lists", "", "Range", etcd.RangeRequest(**_ALL), 0.7),
     Carelessness("sharded lists", SHARDED, "Range", etcd.RangeRequest(**_ALL), 0.7),
     Carelessness("puts with a count", "", "Txn", _COUNTED, 0.9 * OVERLOAD_FACTOR),
-    # See `LONG_REST_FACTOR`. A third of the careful calls meets such a put, so a median needs more samples.
-    Carelessness("puts that compare a range", "", "Txn", _GUARDED, 0.15, 0.005),
+    Carelessness("puts that compare a range", "", "Txn", _GUARDED, 0.4, MAX_DELAY_BY_WRITES),
     Carelessness("lists in a Txn", "", "Txn", etcd.TxnRequest(success=[{"request_range": _ALL}]), 0.7),
     Carelessness("sharded puts with a count", SHARDED, "Txn", _COUNTED, 0.9 * OVERLOAD_FACTOR),
+    Carelessness("imports", "", "Txn", _IMPORT, 0.4, MAX_DELAY_BY_WRITES),
+    Carelessness("sharded imports", SHARDED, "Txn", _IMPORT, 0.4, MAX_DELAY_BY_WRITES),
 )
+
+
+def _charge_entry(computer: Computer, entry: Entry, outcome: Outcome) -> None:
+    computer.work(ENTRY_TIME + entry.size() * BYTE_TIME)
 
 
 class _CarelessCall(PlainCall):
@@ -114,6 +128,8 @@ class Overload(Programs):
             plain.insist("KV/Txn", etcd.TxnRequest(success=puts), self.kind.keyspace)
         for member in world.members.values():
             member.store.on_row = partial(member.computer.work, ROW_TIME)
+            for group in member.host.groups.values() if member.host else ():
+                group.observers.append(partial(_charge_entry, member.computer))
         self._is_set_up = True
         world.run_for(USUAL_TIME)
         self._judged_from = world.now + ONSET_TIME
@@ -147,7 +163,7 @@ class Overload(Programs):
             while not self.world.faults_ended:
                 kind, node = next(turns)
                 tasks.create_task(self._call(at[node], node, kind))
-                await asyncio.sleep(self.kind.call_interval * (50 + roll(self.dice, 100)) / 100)
+                await asyncio.sleep(CALL_INTERVAL * (50 + roll(self.dice, 100)) / 100)
 
     async def _call(self, client: AsyncClient, node: NodeId, kind: str) -> None:
         called, error = self.world.now, ""
@@ -184,7 +200,7 @@ class Overload(Programs):
             slowed = median([each.lasted for each in calls if self._is_judged(each.called)])
             text = f"a {kind} at n{node} takes {slowed / MILLISECOND:.1f} ms, and usually {usual / MILLISECOND:.1f} ms"
             self.world.note(text)
-            assert slowed <= MAX_SLOWDOWN * usual, f"{beside}, {text}"
+            assert slowed <= usual + self.kind.max_delay, f"{beside}, {text}"
         done = len([each for each in self._careless if each.replies and self._is_judged(each.replies[0])])
         needed = int(self.kind.min_throughput * JUDGED_TIME / SCAN_TIME)
         self.world.note(f"{done} careless {self.kind.name} have succeeded, of {needed} that are needed")

@@ -9,6 +9,7 @@ read holds a bounded number of bytes.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from enum import Enum, auto
 from functools import partial
 from typing import Final
 
@@ -46,7 +47,7 @@ from ostraka.model.machine import Change, Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.clock import Timer
 from ostraka.node.scheduling.accounts import Flow
-from ostraka.node.scheduling.scheduler import ROWS_PER_TURN
+from ostraka.node.scheduling.scheduler import ROWS_PER_TURN, TURN_TIME
 from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.backpressure import MAX_UNREAD_TOTAL
 from ostraka.server.rpc.calls import abort_all, parse_message, refuse
@@ -93,6 +94,8 @@ class Watch:
         self.pinned: Final[dict[range, Pinned]] = {}
         self._turn_is_due = False
         self.payer: Flow | None = None  # The last receiver of a turn pays for it. Over many turns, that is fair.
+        self.deliveries = 0  # Those of this turn, including refused ones.
+        self.capped: Final[dict[WatchStream, int]] = {}  # The same for each capped stream, which pays its exact part.
         self._observe()
         member.access.on_change.append(self._permissions_changed)
         member.on_stop.append(self._stop)
@@ -135,6 +138,9 @@ class Watch:
             has_more = self.member.failed is None and self.watchers.turn()
         except Exception as error:  # noqa: BLE001
             self._failed(error)
+        if self.capped:
+            self._charge_capped(scheduler.begin() - began)
+        self.deliveries = 0
         payer, self.payer = self.payer, None
         if payer is not None:
             scheduler.finish(payer, began)
@@ -145,6 +151,13 @@ class Watch:
             self.schedule()
         while self.pinned and not self.watchers.may_read((oldest := next(iter(self.pinned)))[-1]):
             self.pinned.pop(oldest).release()
+
+    def _charge_capped(self, took: Duration) -> None:
+        scheduler = self.member.host.scheduler
+        for stream, deliveries in self.capped.items():
+            scheduler.finish(stream.flow, scheduler.begin() - took * deliveries // self.deliveries)
+            stream.end_turn()
+        self.capped.clear()
 
     def _further_turn(self) -> None:
         self.member.host.scheduler.count_rows(ROWS_PER_TURN)
@@ -255,6 +268,15 @@ class StreamWatch(Watcher):
         self.quiet = True  # True if the watch got no event since the last progress check.
 
 
+class _Cap(Enum):
+    """The state of a stream whose caller has a cap."""
+
+    OPEN = auto()  # It gets events unless the cap is used up.
+    WAITING = auto()  # It waits in the scheduler.
+    GRANTED = auto()  # It gets events in any case. Otherwise, reading the history might use up the cap each time.
+    SERVED = auto()  # The same, until the end of this turn.
+
+
 class WatchStream:
     """One client's stream. Implements `Receiver` for the client's requests, and `Sink` for events of the watches."""
 
@@ -265,10 +287,11 @@ class WatchStream:
         self._member: Final = service.member
         self._keyspace: Final = service.keyspace
         self.call: Final = call
-        self._flow: Final = flows_of(call.server, service.member.host.accounts).of(call, service.member.access)
+        self.flow: Final = flows_of(call.server, service.member.host.accounts).of(call, service.member.access)
         self._next_id = 0
         self._timer: Timer | None = None
         self._ended = False
+        self._cap = _Cap.OPEN
 
     # The client's requests.
 
@@ -290,7 +313,7 @@ class WatchStream:
                 self._service.schedule()
             case _:
                 return
-        if self.full:
+        if self._must_read():
             self.call.pause()  # The client sends requests, but does not read the responses.
 
     def on_half_close(self) -> None:
@@ -401,6 +424,29 @@ class WatchStream:
 
     @property
     def full(self) -> bool:
+        """True if the stream gets no events now. It later reads them from the history."""
+        return self._must_read() or (self.flow.account.cap > 0 and self._waits_for_cap())
+
+    def _waits_for_cap(self) -> bool:
+        """Count a delivery to a capped caller, and return True if it must wait."""
+        service, scheduler = self._service, self._member.host.scheduler
+        service.deliveries += 1
+        service.capped[self] = service.capped.get(self, 0) + 1
+        if self._cap is _Cap.OPEN and scheduler.must_wait_for_cap(self.flow.account):
+            self._cap = _Cap.WAITING
+            scheduler.run_later(self.flow, self.call.guarded(self._grant_turn), TURN_TIME)
+        return self._cap is _Cap.WAITING
+
+    def _grant_turn(self) -> None:
+        self._cap = _Cap.GRANTED
+        self._watchers.resume(self)
+        self._service.schedule()
+
+    def end_turn(self) -> None:
+        if self._cap is _Cap.SERVED:
+            self._cap = _Cap.OPEN
+
+    def _must_read(self) -> bool:
         """True if the client must read before it gets more events.
 
         If all clients together have too many unread bytes, every stream with unread bytes counts as full.
@@ -413,6 +459,13 @@ class WatchStream:
     def deliver(self, watcher: Watcher, batch: ChangeBatch) -> int | None:
         """Send changes to a watch. Return the number of bytes, or None if the client must read first."""
         assert isinstance(watcher, StreamWatch), "a stream gets events only for its own watches"
+        if not self.flow.account.cap:
+            self._service.deliveries += 1
+            self._service.payer = self.flow
+        elif self._waits_for_cap():
+            return None
+        else:
+            self._cap = _Cap.SERVED
         try:
             return self._send_events(watcher, batch)
         except Exception as error:  # noqa: BLE001
@@ -433,13 +486,12 @@ class WatchStream:
             return 0
         start = header + pack_watch_id(watcher.id)
         size = len(start) + len(packed)
-        if call.unsent and (self.full or size > MAX_QUEUED_RESPONSE_BYTES):
+        if call.unsent and (self._must_read() or size > MAX_QUEUED_RESPONSE_BYTES):
             return None
         if not self._member.unread.admit_message(call, size, self.on_drained):
             return None
         watcher.quiet = False
-        self._service.payer = self._flow
-        self._flow.account.sent += size
+        self.flow.account.sent += size
         self._service.events_sent += len(batch.changes) if batch.long is None else batch.long.count
         if watcher.fragment and size >= self._member.max_message_bytes:
             parts = split_watch_response(start, _events(batch, view), self._member.max_message_bytes)

@@ -1,0 +1,95 @@
+"""The limit for the memory of large requests that are in progress."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final, Protocol
+
+from ostraka.model.engine import Settings
+from ostraka.model.ids import Instant
+from ostraka.node.scheduling.accounts import Account, Flow
+from ostraka.server.admission.gate import Applicant, Gate, WaitingCalls
+from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.flows import flows_of
+from ostraka.transport.http2.frames import DEFAULT_FRAME_SIZE
+from ostraka.transport.http2.server import ServerCall
+
+if TYPE_CHECKING:
+    from ostraka.server.rpc.member import Member
+
+MAX_LARGE_REQUEST_BYTES = 8 << 20
+"""Total size in bytes of the large requests in progress. When it is reached, further ones wait."""
+assert Settings().max_uncommitted >= 8 * MAX_LARGE_REQUEST_BYTES, "the leader also gets the other members' requests"
+
+
+class Reader(Protocol):
+    """A connection that can stop reading its input."""
+
+    def continue_reading(self) -> None: ...
+
+
+class LargeRequests(Gate):
+    """Requests of more than one frame. Without a limit, they would fill the log's queue, which then refuses others."""
+
+    def __init__(self, member: Member, waiting: WaitingCalls) -> None:
+        super().__init__(waiting, "this node gets more large requests than it can finish in time")
+        self.scale = 1.0  # Factor for the limit. Below 1 on small volumes, which large requests could fill.
+        self._member: Final = member
+        self._readers: Final[dict[Reader, Flow]] = {}  # Connections that are not read while requests wait.
+        self._waiters_of: Final[dict[Account, int]] = {}
+
+    def handle(self, call: ServerCall, message: bytes) -> None:
+        """Handle this request now, or later if it is large and too many bytes are in progress."""
+        if len(message) > DEFAULT_FRAME_SIZE:  # Some clients end each request with a frame of its own.
+            flow = flows_of(call.server, self.host.accounts).of(call, self._member.access)
+            applicant = Applicant(call, flow, partial(call.handle, message), partial(self._deny, call), len(message))
+            if not self.enter(applicant):
+                return
+        call.handle(message)
+
+    def must_wait(self, reader: Reader, flow: Flow) -> bool:
+        """True if a connection with an incomplete request must not be read, until its `continue_reading` is called."""
+        must_wait = self._is_crowded(flow)
+        if must_wait:
+            self._readers[reader] = flow
+        return must_wait
+
+    def forget(self, reader: Reader) -> None:
+        """Forget a connection that has ended."""
+        self._readers.pop(reader, None)
+
+    def has_room(self, applicant: Applicant, now: Instant) -> bool:
+        return True  # The limit depends on the caller.
+
+    def is_ready(self, applicant: Applicant) -> bool:
+        """Without any leader, none waits, since each is refused."""
+        limit = MAX_LARGE_REQUEST_BYTES * self.scale
+        if self.used < limit:
+            return True
+        # The requests with seats may wait for their caller's cap, which must not stop other callers.
+        account = applicant.flow.account
+        if self.used < 1.5 * limit and all(each.flow.account is not account for each in self.seats.values()):
+            return True
+        return not (self._member.has_leader or any(each.has_leader() for each in self._member.served.all()))
+
+    def wait(self, applicant: Applicant) -> None:
+        super().wait(applicant)
+        account = applicant.flow.account
+        self._waiters_of[account] = self._waiters_of.get(account, 0) + 1
+
+    def end_wait(self, applicant: Applicant) -> None:
+        super().end_wait(applicant)
+        account = applicant.flow.account
+        self._waiters_of[account] -= 1
+        if not self._waiters_of[account]:
+            del self._waiters_of[account]
+            for reader in [each for each, flow in self._readers.items() if not self._is_crowded(flow)]:
+                del self._readers[reader]
+                reader.continue_reading()
+
+    def _is_crowded(self, flow: Flow) -> bool:
+        """Waiters take memory. So a caller can add one only if it has none, and if at most one other caller has."""
+        return flow.account in self._waiters_of or len(self._waiters_of) > 1
+
+    def _deny(self, call: ServerCall, reason: str) -> None:
+        Rpc(self._member, self._member.tally(call.path), call, 0).refuse_for_shortage(reason)

@@ -1,0 +1,147 @@
+"""Seats for reads of more than one slice, in any keyspace.
+
+If many long reads shared the time, all would end as late as the last, and hold their keys until then. So only a few run
+at a time. The others drop their keys, and begin again when they have a seat.
+
+A read's length is not known in advance. But equal reads are equally long, and a read is short as long as it has used a
+small part of the time of the long ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from ostraka.model.ids import Duration, Instant
+from ostraka.node.scheduling.scheduler import lane_of
+from ostraka.server.admission.gate import CHECK_INTERVAL, Applicant, Gate, WaitingCalls
+from ostraka.server.rpc.backpressure import has_unread_reply
+from ostraka.server.rpc.calls import Rpc
+from ostraka.sharding.read_memory import ReadMemory
+from ostraka.transport.http2.server import ServerCall
+
+MAX_LONG_READS: Final = 8  # The seats of a node. A caller's equal reads share one of them.
+IDLE_SEAT_FACTOR: Final = 4  # An idle node has this many times the seats, since its reads wait for other nodes.
+SHORT_READ_DIVISOR: Final = 16  # A read needs no seat before it has used this part of a long one's time.
+
+
+class _Read(Applicant):
+    def __init__(self, rpc: Rpc, begin: Callable[[], None]) -> None:
+        super().__init__(rpc.call, rpc.flow, begin, rpc.refuse_for_shortage)
+        self.rpc: Final = rpc
+        self.lane = lane_of(rpc.cost)
+
+
+class _Seats(Gate):
+    """A number of seats."""
+
+    def __init__(self, waiting: WaitingCalls, count: int, on_empty: Callable[[], object] | None = None) -> None:
+        super().__init__(waiting, "this node has more long reads than it can finish in time")
+        self.borrowed = 0  # Seats of work that has no call any more.
+        self._count: Final = count
+        self._on_empty: Final = on_empty
+        self._last_admitted: Instant = 0
+        self._last_cost: Duration = 0
+
+    def longest(self) -> Duration:
+        """The most time that a seated read has used, or the last one that has left."""
+        return max([self._last_cost, *[each.rpc.cost for each in self.seats.values() if isinstance(each, _Read)]])
+
+    def has_room(self, applicant: Applicant, now: Instant) -> bool:
+        taken = self.used + self.borrowed
+        if taken < self._count:
+            return True
+        is_idle = self.host.scheduler.is_idle and now - self._last_admitted >= CHECK_INTERVAL
+        return is_idle and taken < IDLE_SEAT_FACTOR * self._count and not applicant.flow.account.cap
+
+    def is_ready(self, applicant: Applicant) -> bool:
+        return not has_unread_reply(applicant.call.connection)
+
+    def admitted(self, applicant: Applicant, now: Instant) -> None:
+        self._last_admitted = now
+
+    def released(self, applicant: Applicant, stay: Duration) -> None:
+        assert isinstance(applicant, _Read)
+        self._last_cost = applicant.rpc.cost
+        self._report_if_empty()
+
+    def end_wait(self, applicant: Applicant) -> None:
+        super().end_wait(applicant)
+        self._report_if_empty()
+
+    def _report_if_empty(self) -> None:
+        if self._on_empty is not None and not (self.seats or self.waiters):
+            self._on_empty()
+
+
+class _Memory(Gate):
+    """Reads that wait for memory, and then begin one by one. If all began at once, they would fill it again."""
+
+    def __init__(self, waiting: WaitingCalls, shortage: str, is_full: Callable[[ServerCall], bool]) -> None:
+        super().__init__(waiting, shortage)
+        self._is_full: Final = is_full
+
+    def has_room(self, applicant: Applicant, now: Instant) -> bool:
+        return True
+
+    def is_ready(self, applicant: Applicant) -> bool:
+        return not self._is_full(applicant.call) and all(
+            each.flow is not applicant.flow for each in self.seats.values()
+        )
+
+
+class LongReads:
+    """The reads of one node. A read that must wait gets `begin` later, and then asks again."""
+
+    def __init__(self, waiting: WaitingCalls, memory: ReadMemory) -> None:
+        self.node: Final = _Seats(waiting, MAX_LONG_READS)
+        self._waiting: Final = waiting
+        self._single: Final[dict[object, _Seats]] = {}  # One seat for each `_key`, and for each capped account.
+        self._unread: Final = _Memory(
+            waiting, "this client has not read its earlier replies", lambda call: has_unread_reply(call.connection)
+        )
+        self._scarce: Final = _Memory(waiting, "other reads fill this node's memory", lambda _: memory.is_scarce)
+
+    def may_begin(self, rpc: Rpc, query: object, begin: Callable[[], None]) -> bool:
+        """True if a read may have its first slice."""
+        self._unread.leave(rpc.call)
+        if self._single and _key(rpc, query) in self._single:
+            return self.may_continue(rpc, query, begin)
+        if has_unread_reply(rpc.call.connection):
+            self.leave(rpc, query)
+            self._unread.wait(_Read(rpc, begin))
+            return False
+        return True
+
+    def may_continue(self, rpc: Rpc, query: object, begin: Callable[[], None]) -> bool:
+        """True if a read may have a further slice."""
+        if rpc.call in self.node.seats or rpc.call.over:
+            return True
+        rpc.is_long_read = True
+        if not self._single_seat(_key(rpc, query)).enter(_Read(rpc, begin)):
+            return False
+        # A cap makes reads slow, so they must not hold the seats of other callers.
+        account = rpc.flow.account
+        seats = self._single_seat(account) if account.cap else self.node
+        return SHORT_READ_DIVISOR * rpc.cost < seats.longest() or seats.enter(_Read(rpc, begin))
+
+    def _single_seat(self, key: object) -> _Seats:
+        if key not in self._single:
+            self._single[key] = _Seats(self._waiting, 1, partial(self._single.pop, key, None))
+        return self._single[key]
+
+    def leave(self, rpc: Rpc, query: object) -> None:
+        """Free the seats of a read that waits for something else."""
+        for gate in (self.node, self._scarce, self._single.get(_key(rpc, query)), self._single.get(rpc.flow.account)):
+            if gate is not None:
+                gate.leave(rpc.call)
+
+    def wait_for_memory(self, rpc: Rpc, begin: Callable[[], None]) -> None:
+        """Let a read wait until other large ones have ended. It keeps its seat, so that no new one takes the memory."""
+        self._scarce.leave(rpc.call)
+        self._scarce.wait(_Read(rpc, begin))
+
+
+def _key(rpc: Rpc, query: object) -> object:
+    return rpc.flow.account, rpc.keyspace.name, query

@@ -1,0 +1,120 @@
+"""The window of writes: it bounds the time that a node's writes in the log will take to apply.
+
+In the log, nothing can overtake a write, not even a renewal. So writes wait before it, in a fair order. Writes of a few
+single keys are not counted: applying one takes about as long as reading its request, which the scheduler shares.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
+from ostraka.node.scheduling.accounts import MAX_DEBT, SimilarWrites
+from ostraka.server.admission.gate import CHECK_INTERVAL, Applicant, Gate, WaitingCalls
+from ostraka.server.rpc.calls import Rpc
+
+WINDOW: Duration = 32 * MILLISECOND  # A smaller one gives smaller batches, in which each write costs more.
+MIN_ESTIMATE: Final[Duration] = WINDOW // 256  # Bounds the number of writes, if they suddenly take much longer.
+UNKNOWN_ESTIMATE: Final[Duration] = WINDOW // 8  # The least estimate without a recent measurement.
+ESTIMATE_LIFETIME: Final[Duration] = SECOND
+MAX_STAY: Final[Duration] = 250 * MILLISECOND  # After this time, a write waits for something else, such as a lock.
+MAX_EARLY_PARSE_BYTES: Final = 1 << 10  # Parsing longer requests before their wait would make a refusal costly.
+
+
+class _Write(Applicant):
+    def __init__(self, rpc: Rpc, begin: Callable[[], None]) -> None:
+        super().__init__(rpc.call, rpc.flow, begin, rpc.refuse_for_shortage)
+        self.rpc: Final = rpc
+        self.lane = rpc.size.bit_length()
+        self.similar: Final = rpc.flow.writes.setdefault(self.lane, SimilarWrites())
+
+    def estimate(self, now: Instant) -> Duration:
+        similar = self.similar
+        if similar.measured_at is None:
+            return max(self.flow.account.write_time, UNKNOWN_ESTIMATE)
+        is_recent = now - similar.measured_at < ESTIMATE_LIFETIME
+        return max(similar.time, MIN_ESTIMATE if is_recent else UNKNOWN_ESTIMATE)
+
+    def measure(self, now: Instant) -> None:
+        similar, took = self.similar, self.rpc.cost
+        similar.time = took if similar.measured_at is None else (3 * similar.time + took) // 4
+        similar.measured_at = now
+        self.flow.account.write_time = similar.time
+
+
+class WriteWindow(Gate):
+    """The size of a seat is the estimated time of its write."""
+
+    def __init__(self, waiting: WaitingCalls) -> None:
+        super().__init__(waiting, "this node gets more writes than it can apply in time")
+        self._round_trip: Duration = MAX_STAY  # The time of a write that no other delays.
+        self._limit: Duration = WINDOW
+        self._lone: Applicant | None = None  # A write that has had the window to itself so far.
+
+    def admit(self, rpc: Rpc, begin: Callable[[], None]) -> bool:
+        """True if the write may go on. Otherwise it waits for `begin`, or is refused."""
+        rpc.has_met_window = True
+        return self.enter(_Write(rpc, begin))
+
+    def expects(self, rpc: Rpc) -> bool:
+        """True if a long request is similar to writes in the full window. It waits unparsed, in less memory."""
+        if not self.waiters or rpc.size <= MAX_EARLY_PARSE_BYTES:
+            return False
+        similar = rpc.flow.writes.get(rpc.size.bit_length())
+        return similar is not None and similar.in_window > 0
+
+    def is_ready(self, applicant: Applicant) -> bool:
+        """A write is charged when it ends. So a burst passes its caller's cap, and must be slowed here."""
+        account = applicant.flow.account
+        return not account.cap or account.capped_until < self.host.clock.now() + MAX_DEBT // 2
+
+    def has_room(self, applicant: Applicant, now: Instant) -> bool:
+        assert isinstance(applicant, _Write)
+        applicant.size = min(applicant.estimate(now), self._limit)
+        self._release_blocked(now)
+        is_small = applicant.similar.in_window + applicant.size <= UNKNOWN_ESTIMATE
+        return self.used < self._limit * (2 if is_small else 1)
+
+    def _release_blocked(self, now: Instant) -> None:
+        while self.used >= self._limit and not self.host.apply_costs.backlogs:
+            oldest = next(iter(self.seats.values()))
+            assert isinstance(oldest, _Write)
+            if now - oldest.since < MAX_STAY + 4 * oldest.estimate(now):
+                return
+            self.leave(oldest.call)
+
+    def admitted(self, applicant: Applicant, now: Instant) -> None:
+        assert isinstance(applicant, _Write)
+        applicant.similar.in_window += applicant.size
+        self._lone = None if self.seats or self.waiters else applicant
+
+    def released(self, applicant: Applicant, stay: Duration) -> None:
+        assert isinstance(applicant, _Write)
+        applicant.similar.in_window -= applicant.size
+        if applicant.rpc.is_applied:
+            applicant.measure(applicant.since + stay)
+            self._note_round_trip(max(stay - applicant.rpc.cost, 0), applicant is self._lone)
+        self._lone = None
+
+    def _note_round_trip(self, took: Duration, was_alone: bool) -> None:
+        """Writes on their way to distant members delay nobody, so the window grows by the time of that way."""
+        if was_alone or took < self._round_trip:
+            self._round_trip = min(took, MAX_STAY)
+        self._limit = WINDOW + self._round_trip
+
+
+class SlowedWrites(Gate):
+    """The writes to a keyspace whose background work falls behind: see `node.tasks.backlog`."""
+
+    def __init__(self, waiting: WaitingCalls, keyspace: str) -> None:
+        super().__init__(waiting, "background work must catch up with the writes")
+        self._keyspace: Final = keyspace
+        self._free_at: Instant = 0
+
+    def has_room(self, applicant: Applicant, now: Instant) -> bool:
+        return self._free_at <= now
+
+    def admitted(self, applicant: Applicant, now: Instant) -> None:
+        gap = self.host.backlogs.write_gaps.get(self._keyspace, 0)
+        self._free_at = max(self._free_at, now - CHECK_INTERVAL) + gap

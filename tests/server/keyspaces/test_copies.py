@@ -1,5 +1,7 @@
 """A starting node is ready once the next one may go, and no ordinary state keeps it waiting."""
 
+import asyncio
+
 import pytest
 
 from ostraka.buckets.requests import DataLost
@@ -9,10 +11,13 @@ from ostraka.model.buckets import ValueType
 from ostraka.model.ids import BUCKETS
 from ostraka.model.requests import Members
 from ostraka.node.tasks.runner import spawn
+from ostraka.node.tasks.steps import proposal
 from ostraka.server.keyspaces.readiness import lag
+from ostraka.server.process.platform import NEWCOMER_FILE
 from tests.node.bucket_requests import ring
 from tests.node.interventions import change_default_group
 from tests.node.small_cluster import Cluster
+from tests.server.machines import Machines, until
 
 
 def unready(cluster, number):
@@ -78,7 +83,7 @@ def test_a_new_node_waits_for_a_repair_elsewhere_and_a_serving_one_does_not():
     group = place(cluster, 1, 2, 3)
     spare = cluster.join(7)
     spare.host.network.deaf_groups.add(group)
-    spawn(spare.host, spare.server.member.awaited_copies.follow())
+    spawn(spare.host, spare.server.member.awaited_copies.follow(lambda: None))
     lose_third_member(cluster)
     cluster.until(lambda: group in spare.host.groups)
     cluster.join(8)
@@ -139,3 +144,24 @@ def test_all_running_nodes_get_ready_after_a_full_restart(state):
     for number, image in images.items():
         cluster.start_from(number, image).default.catch_up()
     await_ready(cluster)
+
+
+def test_after_a_restart_only_a_node_that_was_never_ready_waits_for_a_repair(tmp_path, monkeypatch):
+    monkeypatch.setattr("ostraka.node.placement.placer.plan", lambda overview: [])
+
+    async def scene():
+        async with Machines(tmp_path) as machines:
+            [member] = await machines.found(1)
+            old = await machines.join("old", member)
+            await until(lambda: not (old.directory / NEWCOMER_FILE).exists())
+            command = c.CreatePlacedKeyspace("orders", (), 3, ((member.id,),))
+            spawn(member.server.host, proposal(member.server.group, command))
+            await until(old.server.member.keyspaces.known)
+            new = await machines.join("new", member)
+            for each in (old, new):
+                await each.kill()
+                await each.start()
+            await until(lambda: "lacks a replica" in lag(new.server.member))
+            await until(lambda: old.server.member.keyspaces.known() and not lag(old.server.member))
+
+    asyncio.run(scene())

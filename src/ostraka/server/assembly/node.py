@@ -304,7 +304,8 @@ class ServerNode:
         self.host.start(self._directory)
         self.monitor.start(config.name)
         spawn(self.host, mark_times(member, platform.wall_clock))
-        spawn(self.host, member.awaited_copies.follow())
+        member.awaited_copies.is_newcomer = platform.is_newcomer
+        spawn(self.host, member.awaited_copies.follow(platform.record_readiness))
         LeaseExpiry(self.host, self.group, config.settings.election_timeout).start()
         start_sweeper(self.host, self.group)
         compaction = AutoCompaction(member, config.retention, config.inherits_retention)

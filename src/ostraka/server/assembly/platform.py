@@ -40,6 +40,7 @@ class Platform:
         self.jitter: Callable[[], float] = lambda: 1.0  # A factor for the interval of a timer that takes samples.
         self.run_in_thread: RunInThread = run_at_once
         self.version = COMMAND_VERSION  # The newest commands that the installed program knows.
+        self.is_newcomer = True  # See `AwaitedCopies`. Without a record, each start counts as the first.
         self.signer: Signer | None = None  # Only for engines that sign.
         self.make_application: MakeApplication | None = None  # For the objects of a program that embeds the node.
         self.metrics = NodeMetrics()
@@ -82,6 +83,9 @@ class Platform:
     def mark_damaged(self, reason: str) -> StorageError:
         """Make the next start replace the table. Returns the error to stop with."""
         return Corruption(reason)
+
+    def record_readiness(self) -> None:
+        """Let later starts know that this node is no newcomer."""
 
     def record_removal(self, reason: str) -> None:
         """Prevent further starts of a removed node."""

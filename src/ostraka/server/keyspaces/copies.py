@@ -1,16 +1,17 @@
 """The copies of data that a starting node waits for, so that "ready" means that the next node may go.
 
-It waits for its own copies, and for each missing copy that it could hold. The catalog shows that a copy is missing
-before the planner has chosen a node for it, and until that node has all data. Moves that only balance are ignored.
+Each node waits for its own copies. A *newcomer*, which has joined and has never been ready, also waits for each missing
+copy that it could hold. The catalog shows that a copy is missing before the planner has chosen a node for it, and until
+that node has all data. Moves that only balance are ignored.
 
-The wait ends once and for all. Otherwise one removal or update would take all nodes out of their load balancer.
+Other nodes don't wait for missing copies, or one repair would take all nodes out of their load balancer.
 
 Evidence: tests/server/keyspaces/test_copies.py. Design: docs/decisions/0083.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from ostraka.database.cluster.buckets import candidates
@@ -35,12 +36,14 @@ class AwaitedCopies:
         self._keyspaces: Final = keyspaces
         self._buckets: Final = buckets
         self._has_ended = False
+        self.is_newcomer = True
 
-    def follow(self) -> Waits[None]:
+    def follow(self, ended: Callable[[], None]) -> Waits[None]:
         """End the wait in time, even if nobody probes this node."""
         while not self._has_ended:
             yield Pause(self._catalog.engine.settings.election_timeout)
             self.reason()
+        ended()
 
     def reason(self) -> str:
         """The first copy that this node waits for, or ""."""
@@ -89,9 +92,9 @@ class AwaitedCopies:
         return replica is not None and self._id in replica.status().members.voters
 
     def _could_complete(self, placement: Placement, wanted: int, nodes: dict[NodeId, Node]) -> bool:
-        """True if this group lacks a replica that this node could hold."""
+        """True if this group lacks a replica that this newcomer could hold."""
         own = nodes.get(self._id)
-        if own is None or own.state is not NodeState.ACTIVE or self._is_learner():
+        if not self.is_newcomer or own is None or own.state is not NodeState.ACTIVE or self._is_learner():
             return False
         machines = [nodes[each].machine for each in placement.source if each in nodes]
         if 2 * len(machines) <= len(placement.source):
@@ -109,7 +112,7 @@ class AwaitedCopies:
             for bucket in known.buckets:
                 if driver is None or not driver.replica.has_whole_copy(bucket.number):
                     return f"this node still fetches the bucket {bucket.name} from its other owners, which must all run"
-        elif candidates([nodes[self._id]], self._catalog.meta.members.voters):
+        elif self.is_newcomer and candidates([nodes[self._id]], self._catalog.meta.members.voters):
             has_lost_owner = any(each in ring.lost or each not in nodes for each in owners)
             for bucket in known.buckets:
                 if has_lost_owner or len(owners) < max(bucket.replicas, bucket.wanted_replicas):

@@ -19,6 +19,7 @@ from ostraka.errors import (
     Corruption,
     StorageError,
 )
+from ostraka.files import sync_directory
 from ostraka.model.requests import Members as Configuration
 from ostraka.node.flush_policy import small_volume_policy, staggered_policy
 from ostraka.node.recovery.log_damage import has_quorum_without
@@ -52,6 +53,8 @@ from ostraka.storage.table.rocks import MEMTABLE_BYTES, MEMTABLES_PER_VOLUME
 from ostraka.storage.table.rocks_store import RocksStore
 from ostraka.storage.table.table import TABLE_DIRECTORY, Store
 from ostraka.transport.revoked_keys import merge_revoked, read_revoked
+
+NEWCOMER_FILE: Final = "newcomer"  # In the data directory, from joining a cluster until the node is first ready.
 
 log = logging.getLogger("ostraka.server")
 
@@ -88,6 +91,7 @@ class ServerPlatform(Platform):
         self.flush_policy = small_volume_policy(self.scale) if self.scale < 1 else staggered_policy(self.dice.random())
         self.reserves = disk_space.Reserves(config.directories, self.data_disk.run_later)
         self.vitals = Vitals(time.process_time, resident_bytes, min(map(disk_space.volume_bytes, config.directories)))
+        self.is_newcomer = (config.data_dir / NEWCOMER_FILE).exists()
         self.event_file = EventFile(config.data_dir, self.data_disk.run_later)
         self.start_backup = partial(start_export, self._table)
         thread = PasswordThread(loop.call_soon_threadsafe)
@@ -176,6 +180,20 @@ class ServerPlatform(Platform):
 
     def mark_damaged(self, reason: str) -> StorageError:
         return mark_damaged(self._table, reason)
+
+    def record_newcomer(self) -> None:
+        """Mark the directory of a node that joins a running cluster. Raises OSError."""
+        (self._config.data_dir / NEWCOMER_FILE).touch(0o600)
+        sync_directory(self._config.data_dir)
+        self.is_newcomer = True
+
+    def record_readiness(self) -> None:
+        def delete() -> None:
+            with suppress(OSError):  # Then the next start only waits again.
+                (self._config.data_dir / NEWCOMER_FILE).unlink()
+
+        if self.is_newcomer:
+            self.data_disk.run_later(delete)
 
     def record_removal(self, reason: str) -> None:
         bootstrap.record_removal(self._config, reason)

@@ -118,6 +118,8 @@ class Server:
         )
         platform.vitals.ports = [Renewals(each, urls) for each, urls in secured if each is not None]
         identity, birth = bootstrap.load_or_create_identity(config, platform.disk, platform.secrets, joined, keys)
+        if joined is not None:
+            platform.record_newcomer()
         store = platform.open_store(identity, birth)
         self.network = network = TcpNetwork(
             loop, hello_of(config, *identity), ports.peers, clock.call_last, credentials

@@ -79,7 +79,7 @@ class Cluster:
         for hour in hours:
             found = survey(Directory(saver.place))
             past = with_earlier(self.series, found.without_series(self.series.earlier, heard))
-            self.series = begun = next_save(past, writer, found)
+            self.series = begun = next_save(past, writer, found, dict.fromkeys(b"abc", self.inode))
             saver.save(hour, member=member, disk=writer.id, series=begun, is_settled=is_settled)
             name = read_record(saver.directory / writer.id, "").series.newest
             if self.series is begun:

@@ -40,7 +40,7 @@ def assert_needs_choice(saver):
 @pytest.mark.parametrize("start", ["empty", "restored", "copied"])
 def test_staging_deletes_nothing_of_production(saver, production, start):
     staging = {"empty": Cluster(saver), "restored": Cluster.restored(saver), "copied": production.copy(False)}[start]
-    staging.save(3, 4, 5, 6)
+    staging.save(3, 4, 5, 6, member="b")
     assert saver.hours("*") == sorted([1, 2, 5, 6] * 3)
     assert production.rivals().hide_own == (start != "empty")
     production.save(7, 8)

@@ -45,8 +45,6 @@ class World:
         else:
             new, past = source.copy(kind == "volumes"), set(self.past[source])
         self.past[new] = past
-        if kind == "files" and past:
-            self.save(new, chr(source.series.member))
         for owners in self.owners.values():
             if kind == "volumes" and past and source in owners:
                 owners.add(new)
@@ -70,10 +68,10 @@ class World:
             self.save(cluster)
         cluster.restart()
 
-    def save(self, cluster, member=""):
+    def save(self, cluster):
         before = self.present()
         with suppress(Killed):
-            cluster.save(self.hours.pop(), member=member or self.dice.choice("aab"))
+            cluster.save(self.hours.pop(), member=self.dice.choice("aab"))
             self.check_retention(cluster)
         after = self.present()
         for name in after - before:

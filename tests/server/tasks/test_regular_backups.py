@@ -47,8 +47,10 @@ class Scheduled:
         self.host = make_node(Identity(7, 1, 100), Members((1,)), {1: "http://1"}, *parts).host
         self.problems = self.host.problems
         self.group = SimpleNamespace(read_index=lambda ready: ready(None), query=self.query, byzantine=False)
-        self.group.supports, self.group.propose = lambda feature: cluster.is_upgraded, self.propose
-        self.group.meta = SimpleNamespace(members=SimpleNamespace(everyone=lambda: cluster.members))
+        self.group.supports, self.group.propose = lambda feature: feature.is_in(cluster.version), self.propose
+        self.group.meta = SimpleNamespace(
+            members=SimpleNamespace(everyone=lambda: [each.id for each in cluster.members])
+        )
         self.fence, self.records = SimpleNamespace(alarms=()), SimpleNamespace(of={}, backups=None)
 
     def query(self, query):
@@ -58,7 +60,7 @@ class Scheduled:
         answer(encode(backup_series.change(TrackedTable(self.cluster.table), decode_command(request.payload))))
 
     def writer(self):
-        return Writer(f"w{self.id}", self.id, 0, 24, 100)
+        return Writer(f"w{self.id}", self.id, 10 * self.id, 24, 100)
 
     def survey(self, done):
         done(self.cluster.survey())
@@ -77,8 +79,8 @@ class Scheduled:
 
 
 class Cluster:
-    def __init__(self, size, saved_at=0, is_upgraded=True):
-        self.table, self.manifests, self.is_upgraded = DictTable(), {}, is_upgraded
+    def __init__(self, size, saved_at=0, version=16):
+        self.table, self.manifests, self.version = DictTable(), {}, version
         if saved_at:
             backup_series.begin_restored(TrackedTable(self.table), Series("x", newest="earlier"))
         self.clock, self.attempts = SteppedClock(), []
@@ -113,9 +115,9 @@ class Cluster:
         return self.attempts
 
 
-@pytest.mark.parametrize("is_upgraded", [False, True])
-def test_one_member_saves_and_another_continues_when_it_dies(is_upgraded):
-    cluster = Cluster(3, is_upgraded=is_upgraded)
+@pytest.mark.parametrize("version", [15, 16])
+def test_one_member_saves_and_another_continues_when_it_dies(version):
+    cluster = Cluster(3, version=version)
     assert cluster.run(150) == [1, 1]
     cluster.members[0].host.stopped = True
     assert cluster.run(40) == [] and cluster.run(150) == [2, 2]
@@ -124,12 +126,19 @@ def test_one_member_saves_and_another_continues_when_it_dies(is_upgraded):
 
 
 def test_a_series_begins_with_the_upgrade_and_records_its_newest_backup():
-    cluster = Cluster(1, is_upgraded=False)
+    cluster = Cluster(1, version=15)
     assert cluster.run(20) == [1] and cluster.series == Series()
-    cluster.is_upgraded = True
+    cluster.version = 16
     assert cluster.run(20) == [1] and not cluster.members[0].is_settled
     assert cluster.run(100) == [1] and cluster.members[0].is_settled
     assert cluster.series.newest == "w1-2"
+
+
+def test_the_first_backup_of_a_new_cluster_begins_its_series_and_knows_all_directories():
+    cluster = Cluster(2, version=0)
+    assert cluster.run(6) == []
+    cluster.version = 16
+    assert cluster.run(20) == [1] and cluster.series.inodes == {1: 10, 2: 20}
 
 
 def test_production_answers_a_drill_at_once_and_reports_it_until_its_backups_are_gone():
@@ -137,7 +146,7 @@ def test_production_answers_a_drill_at_once_and_reports_it_until_its_backups_are
     first, second = cluster.members
     assert cluster.run(20) == [1]
     [newest] = cluster.manifests.items()
-    drill = next_save(after_restore(*newest, newest), Writer("drill", 1, 0, 24, 10), cluster.survey())
+    drill = next_save(after_restore(*newest, newest), Writer("drill", 1, 0, 24, 10), cluster.survey(), {})
     name = cluster.add(drill)
     assert len(cluster.survey().branches()) == 1
     assert cluster.run(10) == [1] and len(cluster.survey().branches()) == 2

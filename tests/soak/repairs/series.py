@@ -9,11 +9,13 @@ from pathlib import Path
 import pytest
 
 from ostraka.admin import Catalog
+from ostraka.admin.backup.restoring import Restore
+from ostraka.admin.reporter import LOG
 from ostraka.cli.__main__ import main
 from ostraka.errors import Refused
 from tests.backup.minio import running_minio
 from tests.process.recorder import until
-from tests.process.secured import address, init, run
+from tests.process.secured import address, client_at, init, run
 from tests.soak.repairs.kit import Application, await_ready, found, lose
 
 OFTEN = "--backup-interval=5s", "--backup-keep=2"
@@ -65,7 +67,10 @@ def assert_is_restored(nodes, folders, application, location):
     stored = application.stored()
     await_backup(location)
     lose(nodes, *folders)
-    start(nodes, folders, f"--backup-dir={location}", "--auto-restore")
+    for each in folders:
+        nodes.launch(each, f"--backup-dir={location}", "--auto-restore=false")
+    assert run(f"backup restore {location}") == 0
+    await_ready(*folders)
     application.check()
     assert application.stored() == stored
 
@@ -87,7 +92,8 @@ def test_staging_starts_from_the_files_of_production(nodes, application, locatio
     with closing(Application("staging", "staging")) as other:
         other.start()
         first = await_backup(location)
-        await_backup(location, lambda each: (each.began - first.ended).total_seconds() > 40)  # Its writer has settled.
+        while (await_backup(location).began - first.ended).total_seconds() < 40:  # Until its writer has settled.
+            other.await_progress()
     nodes.kill(*copies)
     assert first.series != own and paths_of(location, own) == saved
 
@@ -101,8 +107,9 @@ def test_staging_starts_from_the_files_of_production(nodes, application, locatio
     assert_is_restored(nodes, folders, application, location)
 
 
-@pytest.mark.parametrize("location", ["directory", "s3"], indirect=True)
-def test_a_drill_runs_between_two_backups_of_production(nodes, application, location, capfd):
+@pytest.mark.parametrize(("location", "replaces"), [("directory", False), ("s3", True)], indirect=["location"])
+def test_a_drill_runs_between_two_backups_of_production(nodes, application, location, capfd, replaces):
+    """`replaces`: it is restored as under production's cluster id, which would need the same addresses."""
     flag = f"--backup-dir={location}"
     folders = found(nodes, flag, *OFTEN, size=1)
     application.start()
@@ -113,12 +120,14 @@ def test_a_drill_runs_between_two_backups_of_production(nodes, application, loca
 
     init(f"{address()} --dir drill")
     start(nodes, ["drill/n1"], "--backup-dir=drill/own")
-    assert run(f"backup restore {location}", "drill") == 0
+    with client_at("drill/n1") as client:
+        Restore(client, Catalog(location).choose(), LOG, replaces).run()
     nodes.kill("drill/n1")
     start(nodes, ["drill/n1"], flag, *OFTEN)
     drill = [await_backup(location, lambda each: each.series != own) for _ in range(3)][-1]
     until(lambda: rival_findings(capfd) == {"backup_writer"}, "the other writer is reported")
     assert drill._manifest.series.parent.series == own and paths_of(location, own) >= saved
+    until(lambda: len(paths_of(location, own)) == len(saved) + replaces, "production has a branch")
     with pytest.raises(Refused, match="--series ID"):
         Catalog(location).choose()
     Catalog(location).choose(series=own).verify()
@@ -141,8 +150,23 @@ def test_the_saver_loses_its_volume(nodes, application, location, capfd):
         nodes.kill(each)
         start(nodes, [each], "--backup-dir=")
     assert await_backup(location).series == first.series
-    until(lambda: len(Catalog(location).backups) == 2, "the old backups are deleted")
-    assert first.path not in paths_of(location, first.series) and not rival_findings(capfd)
+    await_backup(location)
+    until(lambda: first.path not in paths_of(location, first.series), "the old backups are deleted")
+    assert not rival_findings(capfd)
     assert_is_restored(nodes, folders, application, location)
     await_backup(location, lambda each: each.series != first.series, since=first.began)
     assert Catalog(location).choose().series != first.series and not rival_findings(capfd)
+
+
+def test_a_recovered_cluster_begins_another_branch(nodes, application, location, capfd):
+    flags = f"--backup-dir={location}", *OFTEN
+    [folder] = found(nodes, *flags, size=1)
+    application.start()
+    own = await_backup(location).series
+    application.stop()
+    nodes.kill(folder)
+    Path(folder, "data").rename("old")
+    assert main(["recover", "old", f"--data-dir={folder}/data", "--save-keyspaces=saved"]) == 0
+    start(nodes, [folder], *flags)
+    assert await_backup(location)._shown_parent() == f"recovered from {own}"
+    until(lambda: rival_findings(capfd) == {"backup_branches"}, "the other branch is reported")

@@ -27,8 +27,8 @@ def retire_series(location: str | Path, series: str, *, delete: bool = False) ->
     has_data = not all(each.is_empty for each in backups.values())
     if delete and has_data and all(each.is_empty or each.missing for each in others):
         raise Refused(
-            f"no other series in {location} has a whole backup with data: wait for one, or omit --delete; nothing was "
-            "done"
+            f"no other series in {location} has a whole backup with data: wait for one, or omit --delete. If it lacks "
+            "room, delete the files of the oldest backups yourself; nothing was done"
         )
     try:
         for name in tips_of(backups):

@@ -9,7 +9,7 @@ Evidence: tests/backup/test_series_model.py. Design: docs/decisions/0081-a-serie
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from hashlib import sha256
 from typing import Final, NamedTuple
 
@@ -35,12 +35,16 @@ class Writer(NamedTuple):
     is_private: bool = False
 
 
-def next_save(stored: Series, writer: Writer, found: Survey) -> Series:
-    """The record with which a writer begins a save. `stored` must be at least as recent as `found`."""
+def next_save(stored: Series, writer: Writer, found: Survey, inodes: Mapping[int, int]) -> Series:
+    """The record with which a writer begins a save. `stored` must be at least as recent as `found`.
+
+    `inodes`: those of the present members, since any of them may be the first to save in a copy. 0: it is not known.
+    """
     series = stored
     if parent := _branching_point(stored, writer, found):
-        series = replace(stored, id="", parent=parent, newest="")
+        series = replace(stored, id="", parent=parent, newest="", inodes={})
     number = series.number + 1
+    known = {member: inode or series.inodes.get(member, 0) for member, inode in inodes.items()}
     recent = sorted(series.writers, key=series.writers.__getitem__)[-RECENT_WRITERS:]
     needed = {*recent, *[each.series.writer for each in found.manifests.values() if each.series]}
     return replace(
@@ -50,7 +54,7 @@ def next_save(stored: Series, writer: Writer, found: Survey) -> Series:
         number=number,
         writer=writer.id,
         member=writer.member,
-        inode=writer.inode,
+        inodes=known | {writer.member: writer.inode},
         keep=writer.keep,
         interval=writer.interval,
         is_private=writer.is_private,
@@ -61,7 +65,7 @@ def _branching_point(stored: Series, writer: Writer, found: Survey) -> SeriesPar
     """The parent of a new series if another cluster may have the stored one, too."""
     if not stored.id:
         return None
-    if writer.member == stored.member and writer.inode != stored.inode:
+    if stored.inodes.get(writer.member, 0) not in (0, writer.inode):
         return SeriesParent(stored.id, stored.newest, "copied")
     for each in found.manifests.values():
         if each.series and each.series.id == stored.id and not stored.includes(each.series):

@@ -34,7 +34,7 @@ class Series(msgspec.Struct, frozen=True, omit_defaults=True):
     number: Unsigned = 0  # It rises with each attempt, and continues that of the parent.
     writer: str = ""
     member: Unsigned = 0
-    inode: Unsigned = 0  # Of a file in that member's data directory. In a copy of the files, it is another one.
+    inodes: dict[Unsigned, Unsigned] = {}  # Of a file in each member's data directory. A copy of it has another one.
     keep: Unsigned = 0
     interval: Unsigned = 0  # Seconds.
     is_private: bool = False  # True with PBFT, where each member has its own series.

@@ -41,6 +41,7 @@ class BackupState(msgspec.Struct, frozen=True):
     saved_at: Time
     failed_at: Time = 0  # 0: its last attempt has not failed.
     is_saving: bool = False
+    inode: int = 0  # See `Series`.
 
 
 class Details(msgspec.Struct, frozen=True):

@@ -46,6 +46,7 @@ USUAL_MIRROR_LAG: Final[Duration] = 60 * SECOND  # A mirror with this lag is cur
 WATCH_INTERVAL: Final[Duration] = 2 * SECOND  # Time between two listings of a directory.
 S3_WATCH_INTERVAL: Final[Duration] = 10 * SECOND  # Each listing costs money there.
 MAX_PROPOSALS: Final = 3  # Attempts to record a save. One may be lost in an election.
+VERSION_TIMEOUT: Final[Duration] = 10 * SECOND
 SURVEY_TIMEOUT: Final[Duration] = 120 * SECOND
 SETTLING_TIME: Final[Duration] = 3 * S3_WATCH_INTERVAL  # The time for a twin to notice a writer, and to begin a save.
 
@@ -101,7 +102,7 @@ class BackupSchedule:
         Task(self._member.host, self._check, every=CHECK_INTERVAL).start(MILLISECOND if is_alone else START_DELAY)
 
     def _publish(self, state: BackupState) -> None:
-        self._member.records.backups = self._states[self._member.id] = state
+        self._member.records.backups = self._states[self._member.id] = replace(state, inode=self._writer.inode)
 
     def _check(self) -> None:
         member, host, now = self._member, self._member.host, self._wall_clock() / SECOND
@@ -200,6 +201,13 @@ class BackupSchedule:
             yield Pause(READ_RETRY_INTERVAL)
         raise NotExecuted("this member can't reach a majority, so its data may be stale")
 
+    def _await_version(self) -> Waits[None]:
+        """Give a new cluster time to agree on its command version, so that its first backup begins its series."""
+        for _ in range(VERSION_TIMEOUT // CHECK_INTERVAL):
+            if self._member.group.supports(Feature.USERS):  # The first feature of any agreed version.
+                return
+            yield Pause(CHECK_INTERVAL)
+
     def _await_mirror_lag(self) -> Waits[None]:
         """Give a new mirror time to report its first lag. A failure would delay its first backup by minutes."""
         for _ in range(USUAL_MIRROR_LAG // CHECK_INTERVAL):
@@ -220,6 +228,7 @@ class BackupSchedule:
 
     def _begin(self) -> Waits[Series | None]:
         """Record the next save, if the cluster has a series. Raises OstrakaError."""
+        yield from self._await_version()
         yield from self._await_mirror_lag()
         if self._stored() is None:
             yield from self._require_good_data()
@@ -228,11 +237,16 @@ class BackupSchedule:
         for _ in range(MAX_PROPOSALS):
             yield from self._require_good_data()
             stored = self._past(found)
-            series = next_save(stored, self._writer._replace(is_private=self._member.group.byzantine), found)
+            series = self._next_save(stored, found)
             if (yield from self._store(stored.number, series)):
                 self._report_rivals(series, found)
                 return series
         raise NotExecuted("the cluster has not recorded the start of the backup: see `ostraka status`")
+
+    def _next_save(self, stored: Series, found: Survey) -> Series:
+        group, states = self._member.group, self._states
+        inodes = {node: states[node].inode if node in states else 0 for node in group.meta.members.everyone()}
+        return next_save(stored, self._writer._replace(is_private=group.byzantine), found, inodes)
 
     def _store(self, expected: int, series: Series) -> Waits[bool]:
         """Replace the replicated record. False: another save came first, or the outcome is unknown."""

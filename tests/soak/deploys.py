@@ -1,4 +1,4 @@
-"""A web service with a replicated object, under real web servers. Run it with pytest."""
+"""Web services with a replicated object or with collections, under real web servers. Run it with pytest."""
 
 import http.client
 import itertools
@@ -12,13 +12,14 @@ import threading
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.embed.addresses import free_addresses
 from tests.embed.banks import EDITS, source
+from tests.soak import booking_service
 
 SERVICE = """
 import json, os
@@ -193,7 +194,7 @@ class Load:
                 assert state.get(name) == (result if outcome == "done" else None), (name, outcome, result)
 
 
-def cluster(kind, directory):
+def cluster(kind, directory, make=Computer):
     """`kind`: an engine, or "settings" for Raft members that each have their own fingerprint."""
     names = "abcd" if kind == "pbft" else "abc"
     addresses = iter(free_addresses(2 * len(names)))
@@ -203,7 +204,7 @@ def cluster(kind, directory):
         options |= {"consensus": "pbft", "cluster_keys": str(directory / CLUSTER_KEYS_FILE)}
     for name in names:
         key = {"node_key": str(directory / f"{name}.key")} if kind == "pbft" else {}
-        computer = Computer(directory / name, next(addresses), name=name, **options, **key)
+        computer = make(directory / name, next(addresses), name=name, **options, **key)
         if kind == "settings":
             computer.setting = f"\n    def _host(self):\n        return NAME\n\nNAME = {name!r}\n"
         yield computer
@@ -276,3 +277,87 @@ def test_one_computer_with_several_processes(server, tmp_path):
         computer.check_log()
     finally:
         computer.kill()
+
+
+class BookingComputer(Computer):
+    """It runs the README's service."""
+
+    def write(self, edit):
+        files, limit = booking_service.VERSIONS[edit]
+        for each in self.directory.glob("*.py"):
+            each.unlink()
+        for name, text in files.items():
+            (self.directory / name).write_text(text)
+        self.environment |= {"LIMIT": str(limit), "GUNICORN_CMD_ARGS": "-k uvicorn.workers.UvicornWorker"}
+
+    def ask(self, method, path, body=None):
+        """The status and the reply; status 0 without a reply."""
+        with closing(http.client.HTTPConnection(self.address, timeout=60)) as connection:
+            try:
+                connection.request(method, path, json.dumps(body), {"Content-Type": "application/json"})
+                response = connection.getresponse()
+                return response.status, json.load(response)
+            except (OSError, http.client.HTTPException):
+                return 0, None
+
+
+class BookingLoad(Load):
+    """Guests compete for seats, and tip for those that they get."""
+
+    def __init__(self):
+        super().__init__()
+        self.attempts, self.tips = itertools.count(), {}
+
+    def run(self, computer, seed):
+        while not self.ended.wait(0.05):
+            if computer.ask("GET", "/bookings?guest=nobody")[0] == 200:
+                seat, guest = divmod(next(self.attempts), 2)
+                self.replies[seat, str(guest)], _ = computer.ask(
+                    "POST", "/bookings", {"seat": seat, "guest": str(guest)}
+                )
+                if self.replies[seat, str(guest)] == 200:
+                    self.tips[seat] = computer.ask("POST", f"/tips/{seat}?amount=300")
+                    self.done[computer] += 1
+
+    def check(self, rows):
+        seats = {row["seat"]: row for row in rows}
+        assert len(seats) == len(rows) and all((row["seat"], row["guest"]) in self.replies for row in rows)
+        for (seat, guest), status in self.replies.items():
+            owner = seats.get(seat, {}).get("guest")
+            is_right = {200: owner == guest, 409: owner not in (guest, None), 503: owner != guest, 504: True, 0: True}
+            assert is_right[status], (seat, guest, status)
+        for seat, (status, row) in self.tips.items():
+            assert status in (200, 503, 504, 0)
+            assert status != 200 or row.items() <= seats[seat].items(), (row, seats[seat])
+            assert status != 503 or not seats[seat]["tip"]
+        assert {row["tip"] for row in rows} - {0} == {limit for _, limit in booking_service.VERSIONS.values()}
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("kind", ["raft", "pbft"])
+def test_a_service_with_collections_changes_its_settings_classes_and_modules(kind, tmp_path):
+    computers, load, dice = list(cluster(kind, tmp_path, BookingComputer)), BookingLoad(), random.Random(kind)
+    with ThreadPoolExecutor(2 * len(computers)) as threads, ExitStack() as stack:
+        stack.callback(load.ended.set)
+        for each in computers:
+            stack.callback(each.kill)
+            each.start()
+        callers = [threads.submit(load.run, each, seed) for seed, each in enumerate(2 * computers)]
+        load.wait(computers)
+        for version in ("setting", "class", "", "module"):
+            for each in dice.sample(computers, len(computers)):
+                dice.choice([each.stop, each.kill])()
+                each.start(version)
+                load.wait(computers)
+            dice.choice(computers).kill_member()
+            load.wait(computers)
+        load.ended.set()
+        for each in callers:
+            each.result()
+        states = [[row for guest in "01" for row in it.ask("GET", f"/bookings?guest={guest}")[1]] for it in computers]
+        for each, rows in zip(computers, states, strict=True):
+            assert rows == states[0]
+            assert each.ask("GET", "/tips/50")[1] == sum(row["tip"] == 50 for row in rows)
+            each.check_log()
+        load.check(states[0])
+    print("bookings", Counter(load.replies.values()), "tips", Counter(status for status, _ in load.tips.values()))

@@ -14,7 +14,9 @@ from ostraka.node.host_core import Problem
 from ostraka.node.tasks.steps import Waits
 
 IDLE_TIME: Duration = SECOND  # Without calls for this time, the objects are saved, so that a crash leaves no journal.
-IDLE_BYTES: Final = 256 << 10  # Each of these in the objects adds `IDLE_TIME`, so saving takes at most 5% of the time.
+IDLE_BYTES: Final = 256 << 10  # Each of these in the objects adds `IDLE_TIME`, since calls wait for a checkpoint.
+FREE_IDLE_BYTES: Final = 32 << 10  # A checkpoint of this size costs little more than the flush after it.
+IDLE_BYTES_PER_SECOND: Final = 1 << 10  # The budget for the rest of the checkpoints of idle objects.
 MAX_PASSIVE_BYTES = 64 << 20  # A member that can't execute a journal of this size asks for a checkpoint.
 
 _DISAGREEMENT: Final = Problem(
@@ -31,9 +33,12 @@ class Checkpointer:
         self._offer: Offer | None = None
         self._idle: tuple[int, Instant] = (-1, 0)  # The last position, and the time at which it was first seen.
         self._saved_position = -1  # A checkpoint that has failed is not tried again before the next call.
+        self._step: tuple[int, Instant] = (-1, 0)  # The same as `_idle` for the step, which each `SaveObjects` ends.
 
     def note_step(self, active: ActiveCode) -> None:
         """Forget the work of earlier steps."""
+        if self._step[0] != active.step:
+            self._step = active.step, self._context.host.clock.now()
         if self._offer is not None and self._offer.command.step != active.step:
             self._offer = None
         if not active.is_saving:
@@ -44,7 +49,7 @@ class Checkpointer:
         objects = self._context.objects
         if active.is_saving and (objects.confirmed.pending or objects.journal.is_postponed):
             yield from self._send_checkpoint(active)
-        elif objects.journal.wants_checkpoint or self._is_idle(active):
+        elif objects.wants_checkpoint or (self._is_idle(active) and self._is_affordable(active)):
             yield from self._ask_for_checkpoint(active)
 
     def needs_state(self) -> bool:
@@ -63,6 +68,19 @@ class Checkpointer:
         if not objects.journal.is_unsaved or (objects.journal.is_postponed and self._saved_position == active.position):
             return False
         return now - self._idle[1] >= IDLE_TIME * (1 + objects.journal.checkpoint_size // IDLE_BYTES)
+
+    def _is_affordable(self, active: ActiveCode) -> bool:
+        """True if the time and the calls since the last checkpoint have paid for the next.
+
+        Idleness alone would save a large object after each of its rare calls.
+        """
+        objects = self._context.objects
+        elapsed = self._context.host.clock.now() - self._step[1]
+        budget = FREE_IDLE_BYTES + IDLE_BYTES_PER_SECOND * elapsed // SECOND
+        if objects.is_postponed:  # A failed attempt leaves the journal, which must not pay twice.
+            return objects.checkpoint_size + objects.journal_size <= budget
+        is_first = objects.checkpoint_code != active.code.name
+        return is_first or objects.checkpoint_size <= budget + objects.journal_size
 
     def _ask_for_checkpoint(self, active: ActiveCode) -> Waits[None]:
         if not self._context.transfer().has_voted(self._context.member):

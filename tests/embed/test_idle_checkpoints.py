@@ -1,0 +1,22 @@
+"""The checkpoints of idle objects have a budget."""
+
+import pytest
+
+from ostraka.embed.deploying import checkpointer
+from ostraka.model.ids import SECOND
+from tests.embed.simulated_service import SOURCES, Service, source
+
+
+@pytest.mark.usefixtures("quick_deploys")
+@pytest.mark.parametrize(("engine", "nodes"), [("raft", 3), ("pbft", 4)])
+def test_rare_calls_do_not_each_save_a_large_object(engine, nodes, monkeypatch):
+    size = checkpointer.FREE_IDLE_BYTES + 5 * checkpointer.IDLE_BYTES_PER_SECOND
+    monkeypatch.setitem(SOURCES, "large", source().replace("credits = {}", f"credits = {{'x' * {size}: 0}}"))
+    service = Service(engine=engine, nodes=nodes, edits=nodes * ["large"])
+    objects = service.queues[1].application
+    assert service.run_until(lambda: not objects.is_unsaved, 6 * SECOND)
+    for calls in (1, 2, 3):
+        service.call(1, "pay", 10)
+        service.run_for(SECOND)
+        assert objects.unsaved_requests == calls
+    assert service.run_until(lambda: not objects.is_unsaved, 3 * SECOND)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
 import os
 import threading
 from contextlib import AsyncExitStack
@@ -12,7 +11,7 @@ import pytest
 import uvloop
 
 from ostraka.consensus.engines import ENGINES
-from ostraka.embed import Node, read, replicate
+from ostraka.embed import Node, replicate
 from ostraka.embed.calling import calls
 from ostraka.errors import (
     ConfigurationError,
@@ -23,8 +22,6 @@ from ostraka.errors import (
     TimedOut,
     TooLarge,
 )
-from ostraka.model.ids import SECOND
-from ostraka.server.process.config import CorruptionChecks
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from ostraka.transport.tls import TlsConfig
 from tests.embed.addresses import free_addresses
@@ -222,42 +219,6 @@ def test_a_new_cluster_needs_all_members_for_the_first_call(tmp_path):
             async with c:
                 await ready
                 assert await counters[1].add(1) == 1
-
-    asyncio.run(run())
-
-
-class Faulty:
-    """On one of three replicas, its method returns another result."""
-
-    executions = itertools.count(1)
-
-    def __init__(self):
-        self.value = False
-
-    def change(self) -> bool:
-        self.value = next(self.executions) == 2
-        return self.value
-
-    @read
-    def get(self) -> bool:
-        return self.value
-
-
-def test_a_member_with_another_state_stops(tmp_path):
-    async def run():
-        objects = [replicate(Faulty) for _ in range(3)]
-        async with AsyncExitStack() as stack:
-            checks = CorruptionChecks(interval=SECOND // 10)
-            await start_members(stack, tmp_path, objects, corruption_checks=checks)
-            await objects[0].change()
-            while True:
-                try:
-                    for each in objects:
-                        await each.at("eventual").get()
-                except NotExecuted as error:
-                    assert "differs from that of 2 other members" in str(error)
-                    return
-                await asyncio.sleep(0.05)
 
     asyncio.run(run())
 

@@ -116,6 +116,7 @@ class Feature(Enum):
     STUBS = VERSION_15, "tables of format 8"
 
     BACKUP_SERIES = VERSION_16, "series of regular backups"
+    CHECKS_WITHOUT_OBJECTS = VERSION_16, "corruption checks that leave out replicated objects"
 
     def __init__(self, version: int, title: str, pbft: Pbft | str = "") -> None:
         self.version = version

@@ -33,6 +33,7 @@ from ostraka.embed.calling.remote import RemoteQueue
 from ostraka.embed.calling.service import ObjectService
 from ostraka.embed.classes.definition import Definition, Method
 from ostraka.embed.classes.fingerprint import digest_of
+from ostraka.embed.classes.outside_inputs import warn_of_outside_inputs
 from ostraka.embed.classes.program import code_of
 from ostraka.embed.marks import Replicable
 from ostraka.embed.replica.objects import ReplicatedObjects
@@ -323,6 +324,8 @@ class Node:
         queue = CallQueue(server.host, server.group, int(self._timeout * SECOND), self._replay)
         if self._objects:
             server.member.call_object = ObjectService(server.member, queue, secret).call
+        if self._server is None:
+            warn_of_outside_inputs(each.cls for each in self._definitions)
         self._server, self._queue = server, queue
         self._previous_handler = loop.get_exception_handler()
         loop.set_exception_handler(self._on_exception)

@@ -1,15 +1,14 @@
-"""The comparison of the members' objects: after each start, and regularly while there is no active code.
+"""The comparison of the members' objects: after each start, and regularly while there are calls.
 
-The corruption check covers only replies, and a changed method may return nothing. A difference is reported, but not
-repaired: during a deploy, the majority changes, and callers have got answers from both sides.
+A difference is reported, and stops nothing. It is not repaired either: during a deploy, the majority changes, and
+callers have got answers from both sides.
 
 Design:   docs/decisions/0076-deploys-without-an-active-code.md.
-Evidence: tests/embed/test_deploys.py.
+Evidence: tests/embed/test_deploys.py, tests/embed/test_different_objects.py.
 """
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Final
 from zlib import crc32
 
@@ -28,6 +27,7 @@ from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Wait, proposal, within
 
 INTERVAL: Duration = 10 * SECOND  # Each `IDLE_BYTES` in the objects add this again, which bounds the share of CPU time.
+ROUTINE_FACTOR: Final = 6  # The interval is this much longer if all members run one code, and have agreed last time.
 
 _ADVICE: Final = (
     "an edit has changed the effect of a method, or a method is not deterministic. Pause the calls, and see "
@@ -71,18 +71,20 @@ class ObjectComparison:
             self._differences.clear()
             self._report()
             return None
-        if self._is_settled() or self._host.clock.now() < (self._began or self._started) + self._interval():
+        if not self._is_due():
             return None
         return self._proposal(CompareObjects(self._host.identity.member))
 
-    def _is_settled(self) -> bool:
-        """True if no edit can have caused a difference since the members last agreed."""
+    def _is_due(self) -> bool:
         objects = self._deploys.objects
-        if not (objects.journal.size or objects.journal.checkpoint_size):
-            return True
+        if not (objects.journal_size or objects.checkpoint_size):
+            return False
         expected = self._host.connected.intersection(self._group.meta.members.voters)
         has_agreed = expected <= self._reported and not self._differences
-        return has_agreed and (objects.mode.has_one_code or objects.checksum == self._replies)
+        if has_agreed and objects.checksum == self._replies:
+            return False
+        factor = ROUTINE_FACTOR if has_agreed and objects.has_one_code else 1
+        return self._host.clock.now() >= (self._began or self._started) + factor * self._interval()
 
     def _proposal(self, command: CompareObjects | ReportObjects) -> Wait:
         return within(self._host.clock, STEP_TIMEOUT, proposal(self._group, command))
@@ -130,7 +132,9 @@ def _checksums(objects: ReplicatedObjects) -> dict[str, int]:
     """The checksum of each attribute. Those of different state versions can't be compared."""
     found = {}
     for owner, each in objects.objects.items():
-        with suppress(Exception):  # It can't be stored, which is logged elsewhere.
+        try:
             for name, encoded in each.definition.encoded_attributes(each.value).items():
                 found[f"{owner}.{name} (version {each.definition.version})"] = crc32(encoded)
+        except Exception:  # noqa: BLE001 - it can't be stored, which is logged elsewhere.
+            found["the checksum of all results"] = objects.checksum
     return found

@@ -16,6 +16,7 @@ from functools import partial
 from typing import Final
 from zlib import crc32
 
+from ostraka.database.call_journal import CHECKSUM
 from ostraka.database.commands import (
     CompareStates,
     ReadApplication,
@@ -128,16 +129,23 @@ class ReplicaComparison:
                 self._note(notice.member, notice.hash)
 
     def _has_all_rows(self) -> bool:
-        """False for a member that doesn't execute the calls of objects, and so lacks the checksum of their replies."""
+        """False if the checksum of the objects' replies counts, and this member doesn't execute their calls."""
         application = self.group.query(ReadApplication()) if self.group.id == DEFAULT_GROUP else None
-        return application is None or application.executes
+        return application is None or application.executes or self._skips_replies()
+
+    def _skips_replies(self) -> bool:
+        """Objects that differ are the program's mistake, and must not stop the keys. Older members hash that row."""
+        return self.group.id == DEFAULT_GROUP and self.group.supports(Feature.CHECKS_WITHOUT_OBJECTS)
 
     def _hash(self) -> Waits[None]:
         """Hash the rows of the present state, and report the hash."""
         host, group, index, own = self._host, self.group, self.index, self.group.ids.own
+        skipped = CHECKSUM if self._skips_replies() else None
         pinned, crc, count, size = group.pin(), 0, 0, 0
         try:
             for key, row in pinned.scan(b"\x01", None) if group.id == DEFAULT_GROUP else pinned.scan(*SHARDED_ROWS):
+                if key == skipped:
+                    continue
                 crc, count, size = crc32(row, crc32(key, crc)), count + 1, size + len(row)
                 if count == ROWS_PER_STEP or size >= BYTES_PER_STEP:
                     count = size = 0

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from zlib import crc32
 
 from ostraka.api import etcd
+from ostraka.database.call_journal import CHECKSUM
 from ostraka.database.commands import (
     LastCompaction,
     ReadLastCompaction,
@@ -78,7 +79,8 @@ class Hashing:
 def hash_state(rpc: Rpc) -> Steps[KeyspaceHash]:
     """Hash all replicated rows of the default group."""
     overview = rpc.member.read(ReadStatus())
-    crc = yield from _hash_rows(rpc, b"\x01", None, _add_row)
+    add = _add_unless_replies if overview.knows(Feature.CHECKS_WITHOUT_OBJECTS) else _add_row
+    crc = yield from _hash_rows(rpc, b"\x01", None, add)
     return KeyspaceHash(crc, overview.revision, overview.compact_revision)
 
 
@@ -128,6 +130,10 @@ def _hash_rows(rpc: Rpc, start: bytes, stop: bytes | None, add: Add) -> Steps[in
 
 def _add_row(crc: int, row: Pair, pinned: Pinned) -> int:
     return crc32(row[1], crc32(row[0], crc))
+
+
+def _add_unless_replies(crc: int, row: Pair, pinned: Pinned) -> int:
+    return crc if row[0] == CHECKSUM else _add_row(crc, row, pinned)
 
 
 def _add_change(table: Table, compacted: int, crc: int, row: Pair, pinned: Pinned) -> int:

@@ -1,6 +1,7 @@
 """Objects that differ between members are reported, and never stop the keys."""
 
 import itertools
+from dataclasses import dataclass
 from types import SimpleNamespace
 
 import pytest
@@ -19,6 +20,17 @@ pytestmark = pytest.mark.usefixtures("quick_deploys")
 OUTSIDE = SimpleNamespace(numbers=itertools.count(), is_late=False)
 
 
+def check_deadline():
+    if OUTSIDE.is_late:
+        raise ValueError("too late")
+
+
+@dataclass
+class Ticket:
+    def __post_init__(self):
+        assert not OUTSIDE.is_late
+
+
 class Lottery:
     def __init__(self):
         self.number = 0
@@ -30,15 +42,24 @@ class Lottery:
         self.number = next(OUTSIDE.numbers)
         return self.number
 
-    def enter(self, name: str) -> None:
-        if OUTSIDE.is_late:
-            raise ValueError("too late")
+    def show(self, name: str, ticket: Ticket) -> None: ...
+
+    def enter(self, name: str) -> int:
+        check_deadline()
+        self.number += 1
+        return self.number
 
 
 class Unstorable(Lottery):
     def draw(self, name: str) -> int:
         self.drum = object()
         return super().draw(name)
+
+
+class Unrestorable(Lottery):
+    def __setstate__(self, state):
+        check_deadline()
+        vars(self).update(state)
 
 
 @pytest.fixture
@@ -90,3 +111,24 @@ def test_until_an_upgrade_ends_members_hash_the_same_rows_as_earlier_ones(start)
     check_keys(service)
     service.call(1, "draw")
     assert verdicts(service) == 3 * [Verdict.NO_MAJORITY]
+
+
+@pytest.mark.parametrize("engine", ["raft", "pbft"])
+@pytest.mark.parametrize("cls", [Lottery, Unrestorable])
+def test_a_rollback_that_can_not_repeat_the_past_stops_no_member(start, cls, engine):
+    service = start(cls, engine)
+    assert service.call(1, "enter") == 1
+    OUTSIDE.is_late = True
+    assert isinstance(service.call(1, "enter"), ValueError)
+    assert service.run_until(lambda: f"objects rollback {cls.__name__}" in service.members[1].host.problems, SECOND)
+    OUTSIDE.is_late = False
+    assert service.call(1, "enter") == 2
+    check_keys(service)
+
+
+def test_an_argument_that_expires_on_its_way_stops_no_member(start):
+    service = start(Lottery, "raft")
+    service.send(1, "show", Ticket())
+    OUTSIDE.is_late = True
+    check_keys(service)
+    assert not service.executing()

@@ -14,9 +14,9 @@ def test_rare_calls_do_not_each_save_a_large_object(engine, nodes, monkeypatch):
     monkeypatch.setitem(SOURCES, "large", source().replace("credits = {}", f"credits = {{'x' * {size}: 0}}"))
     service = Service(engine=engine, nodes=nodes, edits=nodes * ["large"])
     objects = service.queues[1].application
-    assert service.run_until(lambda: not objects.is_unsaved, 6 * SECOND)
+    assert service.run_until(lambda: not objects.journal.is_unsaved, 6 * SECOND)
     for calls in (1, 2, 3):
         service.call(1, "pay", 10)
         service.run_for(SECOND)
-        assert objects.unsaved_requests == calls
-    assert service.run_until(lambda: not objects.is_unsaved, 3 * SECOND)
+        assert objects.journal.envelopes == calls
+    assert service.run_until(lambda: not objects.journal.is_unsaved, 3 * SECOND)

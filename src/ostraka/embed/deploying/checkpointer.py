@@ -49,7 +49,7 @@ class Checkpointer:
         objects = self._context.objects
         if active.is_saving and (objects.confirmed.pending or objects.journal.is_postponed):
             yield from self._send_checkpoint(active)
-        elif objects.wants_checkpoint or (self._is_idle(active) and self._is_affordable(active)):
+        elif objects.journal.wants_checkpoint or (self._is_idle(active) and self._is_affordable(active)):
             yield from self._ask_for_checkpoint(active)
 
     def needs_state(self) -> bool:
@@ -77,10 +77,10 @@ class Checkpointer:
         objects = self._context.objects
         elapsed = self._context.host.clock.now() - self._step[1]
         budget = FREE_IDLE_BYTES + IDLE_BYTES_PER_SECOND * elapsed // SECOND
-        if objects.is_postponed:  # A failed attempt leaves the journal, which must not pay twice.
-            return objects.checkpoint_size + objects.journal_size <= budget
-        is_first = objects.checkpoint_code != active.code.name
-        return is_first or objects.checkpoint_size <= budget + objects.journal_size
+        if objects.journal.is_postponed:  # A failed attempt leaves the journal, which must not pay twice.
+            return objects.journal.checkpoint_size + objects.journal.size <= budget
+        is_first = objects.journal.checkpoint_code != active.code.name
+        return is_first or objects.journal.checkpoint_size <= budget + objects.journal.size
 
     def _ask_for_checkpoint(self, active: ActiveCode) -> Waits[None]:
         if not self._context.transfer().has_voted(self._context.member):

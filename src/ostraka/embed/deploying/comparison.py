@@ -33,6 +33,7 @@ _ADVICE: Final = (
     "an edit has changed the effect of a method, or a method is not deterministic. Pause the calls, and see "
     "docs/use/deploying.md#if-members-differ"
 )
+_ROLLBACK_ADVICE: Final = "check the object's state, and see docs/use/embedding.md#rules-for-replicated-classes"
 _OTHER_OUTCOME: Final = Problem(
     "this member has repeated answered calls of replicated objects with another outcome",
     "that is harmless if a method returns the time, for example. If you have changed a class or a setting, check the "
@@ -67,6 +68,7 @@ class ObjectComparison:
     def _round(self) -> Wait | None:
         if self._deploys.objects.executor.has_other_outcome:
             self._host.report("objects repeated", _OTHER_OUTCOME)
+        self._report_rollbacks()
         if not self._is_possible():
             self._differences.clear()
             self._report()
@@ -75,15 +77,21 @@ class ObjectComparison:
             return None
         return self._proposal(CompareObjects(self._host.identity.member))
 
+    def _report_rollbacks(self) -> None:
+        for name, each in self._deploys.objects.objects.items():
+            if each.rollback_error:
+                what = f"a failed call of {name} was not rolled back: repeating its past raised {each.rollback_error}"
+                self._host.report(f"objects rollback {name}", Problem(what, _ROLLBACK_ADVICE))
+
     def _is_due(self) -> bool:
         objects = self._deploys.objects
-        if not (objects.journal_size or objects.checkpoint_size):
+        if not (objects.journal.size or objects.journal.checkpoint_size):
             return False
         expected = self._host.connected.intersection(self._group.meta.members.voters)
         has_agreed = expected <= self._reported and not self._differences
         if has_agreed and objects.checksum == self._replies:
             return False
-        factor = ROUTINE_FACTOR if has_agreed and objects.has_one_code else 1
+        factor = ROUTINE_FACTOR if has_agreed and objects.mode.has_one_code else 1
         return self._host.clock.now() >= (self._began or self._started) + factor * self._interval()
 
     def _proposal(self, command: CompareObjects | ReportObjects) -> Wait:

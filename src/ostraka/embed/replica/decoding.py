@@ -31,8 +31,9 @@ class CallDecoder:
         try:
             return self.decode(encoded)
         except BaseException as error:
-            # Decoding runs the user's `__post_init__`, on arguments that a faulty member may have chosen.
-            is_bad_argument = self._mode.byzantine and not (isinstance(error, MemoryError) or is_from_signal(error))
+            # Decoding runs the user's `__post_init__`, which may read the clock, or get a faulty member's arguments.
+            can_continue = self._mode.byzantine or bool(self._mode.active_code)
+            is_bad_argument = can_continue and not (isinstance(error, MemoryError) or is_from_signal(error))
             if not (is_bad_argument or isinstance(error, MALFORMED)):
                 raise
             unknown = UnknownMethods(

@@ -24,6 +24,7 @@ class ReplicatedObject:
         self.refused: Final[set[tuple[int, int]]] = set()  # The same for those that needed no rollback.
         self.repeated = 0  # The number of calls that failures have decoded again since then.
         self.mistake = ""  # The last reason why the object could not be stored.
+        self.rollback_error = ""  # The name of the last exception that has prevented a rollback.
         self.change = ""  # The error message, if storing changes the object or has changed it.
 
     def stored(self, is_exact: bool) -> tuple[Snapshot, Any] | None:

@@ -97,13 +97,29 @@ class Instances:
 
     def _roll_back(self, target: ReplicatedObject, present: list[Any], failed: int, is_exact: bool) -> list[Any]:
         """See `_undo`. Returns `present` if the next failure can use it, too."""
-        self._undo(target, present, failed)
-        is_due = not is_exact or target.repeated > MAX_REPEATED_CALLS
+        is_undone = self._try_undo(target, present, failed)
+        is_due = not (is_undone and is_exact) or target.repeated > MAX_REPEATED_CALLS
         if is_due and (stored := target.stored(is_exact)) is not None:
             target.continue_with(stored, (len(self._executed) - 1, failed + 1))
             return present
         target.failed.add((len(self._executed) - 1, failed))
         return []  # The next failure repeats the same calls.
+
+    def _try_undo(self, target: ReplicatedObject, present: list[Any], failed: int) -> bool:
+        """False if the class refuses its own past, as after a deadline. Then the object stays as it is.
+
+        Stopping would take the keys down on all members at once, and skipping a call would lose its answered effect.
+        """
+        value = target.value
+        try:
+            self._undo(target, present, failed)
+        except BaseException as error:
+            if isinstance(error, MemoryError) or is_from_signal(error):
+                raise
+            target.value = value
+            target.rollback_error = type(error).__name__
+            return False
+        return True
 
     def _undo(self, target: ReplicatedObject, present: list[Any], failed: int) -> None:
         """Restore the state of an object before a failed call: its position in the `present` list of calls."""

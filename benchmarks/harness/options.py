@@ -17,6 +17,13 @@ def positive(text: str) -> float:
     return value
 
 
+def fraction(text: str) -> float:
+    value = float(text)
+    if not 0 < value <= 1:
+        raise argparse.ArgumentTypeError(f"{text} is not above 0 and at most 1")
+    return value
+
+
 def positive_int(text: str) -> int:
     value = int(text)
     if value < 1:

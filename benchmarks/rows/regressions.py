@@ -21,7 +21,7 @@ from dataclasses import replace
 from functools import partial
 
 from benchmarks.harness import driver
-from benchmarks.harness.options import new_parser
+from benchmarks.harness.options import fraction, new_parser
 from benchmarks.ordinary.builds import Build, find_build
 from benchmarks.ordinary.loads import LOADS
 from benchmarks.ordinary.running import run_on_cluster, run_quiet_object
@@ -64,10 +64,8 @@ def main() -> int:
     parser.add_argument("--new", default=sys.executable, metavar="BUILD", help="by default the Ostraka of this Python")
     loads = "\n".join(f"{name:13} {summary}" for name, summary in SUMMARIES.items())
     parser.add_argument("--only", nargs="+", choices=SUMMARIES, default=SUMMARIES, metavar="LOAD", help=loads)
-    parser.add_argument("--share", type=float, default=1, help="the part of the time in which servers run, such as 0.2")
+    parser.add_argument("--share", type=fraction, default=1, help="the part of the time in which servers run")
     options = parser.parse_args()
-    if not 0 < options.share <= 1:
-        parser.error("--share must be above 0, and at most 1")
     old = find_build(options.old)
     new = find_build(options.new)
     print(f"Old: {old}.\nNew: {new}.")

@@ -56,7 +56,7 @@ LOADS = {
     ),
     "burst": Load(
         "700 Txns at once without a deadline, with a fifth of a core",
-        [replace(IMPORT, count=700, callers=700), BYSTANDER],
+        [replace(IMPORT, count=700, callers=700, size=20), BYSTANDER],
         share=0.2,
     ),
     "stream": Load(

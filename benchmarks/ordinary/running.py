@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from subprocess import PIPE
 
-from benchmarks.harness.cluster import DATA, Cluster
+from benchmarks.harness.cluster import DATA, MAX_WAIT, Cluster
 from benchmarks.harness.driver import POSTPONED_WITHIN, Driver, LoadFailed
 from benchmarks.harness.jobs import run_jobs
 from benchmarks.harness.settings import KEYSPACE
@@ -21,6 +21,8 @@ from benchmarks.ordinary import quiet_object
 from benchmarks.ordinary.builds import Build
 from benchmarks.ordinary.loads import Load
 from benchmarks.ordinary.verdict import Run
+from ostraka.api import etcd
+from ostraka.client import Client
 from ostraka.harness.cluster import MemberProcess
 
 THROTTLE_PERIOD = 0.05  # Seconds.
@@ -53,8 +55,17 @@ def run_on_cluster(driver: Driver, load: Load, build: Build) -> Run:
         with throttled(nodes, load.share):
             results = run_jobs(driver, nodes, load.jobs)
         cluster.check()
+        if not load.data:  # With data, this would mostly measure their rewriting.
+            flush(nodes)
         await_idle(nodes, POSTPONED_WITHIN)
         return replace(meter.read(), jobs={job.name: results[job.name] for job in load.jobs if not job.abandons})
+
+
+def flush(nodes: Sequence[MemberProcess]) -> None:
+    """Let the nodes write their tables. Each has random limits, so only some would do it by themselves."""
+    for node in nodes:
+        with Client([node.endpoint], timeout=MAX_WAIT) as client:
+            client.call("/etcdserverpb.Maintenance/Defragment", etcd.DefragmentRequest())
 
 
 @contextmanager

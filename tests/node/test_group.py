@@ -481,6 +481,7 @@ def test_a_table_error_during_a_snapshot_stops_the_node(frame: wire.AskChunk | s
         follower.group.snapshots._pull.table._write_pending = broken  # type: ignore[misc]
         data = wire.encode(frames(source, wire.Chunk)[0])
     scene.host.links.received(1, data)
+    scene.clock.run()
     assert scene.failures == [scene.host.failed] and scene.host.failed is not None
 
 

@@ -129,6 +129,24 @@ def test_a_source_limits_the_pieces_of_a_request(monkeypatch: pytest.MonkeyPatch
     assert [each.more for each in answers(source, msgspec.structs.replace(ask, pieces=-1))] == [False]
 
 
+def test_pieces_are_charged_as_background_work() -> None:
+    source = holding(chunk_bytes=1)
+
+    def send_slowly(*_: object) -> None:
+        source.clock.time += 1000
+
+    source.network.send = send_slowly  # type: ignore[method-assign, assignment]
+    answers(source, msgspec.structs.replace(question(pulling()), pieces=3))
+    assert source.host.scheduler.background.account.time == 3000
+
+
+def test_a_snapshot_may_be_released_while_its_piece_waits() -> None:
+    source = holding(chunk_bytes=1)
+    scheduler = source.host.scheduler
+    scheduler.run_later(scheduler.background, source.group.snapshots.release)
+    assert [type(each) for each in answers(source, question(pulling()))] == [wire.NoChunk]
+
+
 def test_useless_bytes_delay_a_repetition_only_for_a_limited_time() -> None:
     follower = pulling()
     follower.host.connected.add(1)

@@ -25,7 +25,7 @@ from ostraka.node.snapshots.pull_guard import PullGuard
 from ostraka.node.snapshots.state_location import APPLIED, decode_meta, store_descriptor, stored_descriptor
 from ostraka.node.snapshots.transfer import PULL_TIMEOUT, CertifiedPull, HeldSnapshot, SnapshotPull
 from ostraka.node.tasks.runner import Task, spawn
-from ostraka.node.tasks.steps import Pause, Waits
+from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.transport import wire
 from ostraka.transport.network import Channel
 
@@ -103,20 +103,23 @@ class GroupSnapshots:
     # Snapshots for other members.
 
     def _answer(self, sender: NodeId, ask: wire.AskChunk) -> Waits[None]:
-        """Send the requested pieces, one in each turn of the event loop, until their receiver makes another request."""
+        """Send the requested pieces as background work, until their receiver makes another request."""
         host, rest = self._host, ask
         while self._asked[sender] is ask and host.runs(self._group):
             held = self.held_at(ask.index)
             if held is None or held.meta.epoch != ask.epoch:
                 host.network.send(sender, wire.encode(wire.NoChunk(ask.group, ask.pull)), Channel.BULK)
                 return
+            yield Wait(partial(host.scheduler.run_later, host.scheduler.background))
+            if held not in self._held or not host.runs(self._group):
+                continue  # It was released during the wait.
             chunk, following = held.chunk_and_rest(rest, host.clock.now())
             chunk = replace(chunk, allows_stubs=host.store.allows_stubs())
             host.network.send(sender, wire.encode(chunk), Channel.BULK)
             if following is None:
                 return
             rest = following
-            yield Pause(0)
+            yield Pause(0)  # A piece is longer than a slice, so a turn has only one.
 
     def hold(self, meta: SnapshotMeta, pieces: bytes | None = None) -> None:
         """Take a snapshot of the applied state, which `meta` describes, and release the earlier ones.

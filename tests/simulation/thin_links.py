@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from types import SimpleNamespace
 
+from msgspec.structs import replace
+
 from ostraka.consensus.multipaxos.membership import ALPHA
 from ostraka.database import commands
 from ostraka.model.engine import Settings
@@ -27,6 +29,7 @@ class ThinLinks(World):
         nodes = nodes or (4 if consensus.signs else 3)
         super().__init__(1, consensus=consensus, nodes=nodes, faults=[], workload=no_clients, settings=settings)
         self.config.flush_policy = FlushPolicy(log_per_snapshot=1.0 if keeps_log else 0.0)
+        self.config.flags = replace(self.config.flags, own_timeout=0)
         self.start()
         self.wait_until(self._all_know_the_leader, "nodes know the leader")
         self.run_for(SECOND)

@@ -2,6 +2,7 @@
 
 In the log, nothing can overtake a write, not even a renewal. So writes wait before it, in a fair order. Writes of a few
 single keys are not counted: applying one takes about as long as reading its request, which the scheduler shares.
+The window also bounds the bytes on the node's links: see `transit`.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from typing import Final
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
 from ostraka.node.scheduling.accounts import MAX_DEBT, SimilarWrites
 from ostraka.server.admission.gate import CHECK_INTERVAL, Applicant, Gate, WaitingCalls
+from ostraka.server.admission.transit import MAX_UNCOUNTED_BYTES, Transit
 from ostraka.server.rpc.calls import Rpc
 
 WINDOW: Duration = 32 * MILLISECOND  # A smaller one gives smaller batches, in which each write costs more.
@@ -50,12 +52,23 @@ class WriteWindow(Gate):
         super().__init__(waiting, "this node gets more writes than it can apply in time")
         self._round_trip: Duration = MAX_STAY  # The time of a write that no other delays.
         self._limit: Duration = WINDOW
+        self.transit: Final = Transit()
         self._lone: Applicant | None = None  # A write that has had the window to itself so far.
 
     def admit(self, rpc: Rpc, begin: Callable[[], None]) -> bool:
         """True if the write may go on. Otherwise it waits for `begin`, or is refused."""
         rpc.has_met_window = True
         return self.enter(_Write(rpc, begin))
+
+    def passes(self, rpc: Rpc) -> bool:
+        """True if a write that is quick to apply may go on without a seat. Otherwise it needs `admit`."""
+        if rpc.size <= MAX_UNCOUNTED_BYTES:
+            return True
+        now = self.host.clock.now()
+        if self.waiters or not self.transit.has_room(rpc.size, now):
+            return False
+        rpc.sent = self.transit.begin(rpc.size, now)
+        return True
 
     def expects(self, rpc: Rpc) -> bool:
         """True if a long request is similar to writes in the full window. It waits unparsed, in less memory."""
@@ -65,7 +78,10 @@ class WriteWindow(Gate):
         return similar is not None and similar.in_window > 0
 
     def is_ready(self, applicant: Applicant) -> bool:
-        """A write is charged when it ends. So a burst passes its caller's cap, and must be slowed here."""
+        assert isinstance(applicant, _Write)
+        if not self.transit.has_room(applicant.rpc.size, self.host.clock.now()):
+            return False
+        # A write is charged when it ends. So a burst passes its caller's cap, and must be slowed here.
         account = applicant.flow.account
         return not account.cap or account.capped_until < self.host.clock.now() + MAX_DEBT // 2
 
@@ -87,6 +103,8 @@ class WriteWindow(Gate):
     def admitted(self, applicant: Applicant, now: Instant) -> None:
         assert isinstance(applicant, _Write)
         applicant.similar.in_window += applicant.size
+        if applicant.rpc.size > MAX_UNCOUNTED_BYTES:
+            applicant.rpc.sent = self.transit.begin(applicant.rpc.size, now)
         self._lone = None if self.seats or self.waiters else applicant
 
     def released(self, applicant: Applicant, stay: Duration) -> None:

@@ -56,7 +56,13 @@ class KV:
         self._prefetcher: Final = member.host.store.prefetcher
 
     def register(self, methods: Methods) -> None:
-        methods.unary(f"{_SERVICE}/Put", self.put, parse=_parse_put, recall=partial(recall_write, Put))
+        methods.unary(
+            f"{_SERVICE}/Put",
+            self.put,
+            parse=_parse_put,
+            recall=partial(recall_write, Put),
+            may_be_costly=lambda _: False,
+        )
         methods.unary(f"{_SERVICE}/Range", self.range, _range_served_by, parse_read)
         methods.unary(f"{_SERVICE}/RangeStream", self.range_stream, lambda rpc, _: read_served_by(rpc), parse_read)
         methods.unary(
@@ -141,10 +147,10 @@ def _parse_put(message: bytes) -> Put:
     return parse_put(message) or put_of(etcd.PutRequest.FromString(message))
 
 
-def _may_be_costly(parsed: tuple[Txn, bool, bool]) -> bool:
+def _may_be_costly(parsed: tuple[Txn, bool, bool]) -> bool | None:
     txn, only_reads, _ = parsed
     if only_reads:
-        return False
+        return None
     operations = txn.success + txn.failure
     for each in operations:
         if not (each is None or isinstance(each, Put)) and (isinstance(each, Txn) or each.range_end):

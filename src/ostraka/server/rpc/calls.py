@@ -52,6 +52,7 @@ from ostraka.transport.http2.server import ServerCall
 
 if TYPE_CHECKING:
     from ostraka.node.sharding.open_keyspace import OpenKeyspace
+    from ostraka.server.admission.transit import SentWrite
     from ostraka.server.rpc.member import Member
 
 MESSAGE_OVERHEAD_BYTES: Final = 512 << 10  # Bytes of a message beyond the largest request, as in etcd.
@@ -106,6 +107,7 @@ class Rpc:
         "level",
         "member",
         "mirror_loaded",
+        "sent",
         "size",
         "tally",
         "writes",
@@ -125,6 +127,7 @@ class Rpc:
         self.cost: Duration = 0  # The time that was charged for its pieces, and for applying it.
         self.is_long_read = False  # True once it has asked for a seat.
         self.has_met_window = False
+        self.sent: SentWrite | None = None  # Its bytes in the window. They stay on their way if the caller leaves.
         self.is_applied = False  # True once a write has its reply, so that `cost` is complete.
         self.flow.account.calls += 1
         self.flow.account.received += size
@@ -203,6 +206,12 @@ class Rpc:
         self.cost += applied
 
     def _end(self, status: int, took: Duration) -> None:
+        if self.sent is not None:
+            transit = self.member.gates.window.transit
+            if self.is_applied:
+                transit.applied(self.sent, self.tally.now())
+            else:
+                transit.failed(self.sent)
         if self.call.over:
             self.flow.account.abandoned += 1
             status = Status.CANCELLED

@@ -91,12 +91,12 @@ class Methods:
         served_by: ServedBy | Callable[[Rpc, Any], ServedBy] = ServedBy.VOTERS,
         parse: Callable[[bytes], Any] | None = None,
         recall: Recall | None = None,
-        may_be_costly: Callable[[Any], bool] | None = None,
+        may_be_costly: Callable[[Any], bool | None] | None = None,
     ) -> None:
         """Register a method with one request. `served_by` may depend on the call and its parsed request.
 
         `parse` replaces protobuf's parser. It raises DecodeError or CallRefused. `may_be_costly` gets the parsed
-        request, and says if it must pass the `WriteWindow`.
+        request, and says if it needs a seat in the `WriteWindow`. False: only its bytes count there. None: it reads.
         """
         self.pipelines[path] = Pipeline(self.member, path, handler, served_by, parse, recall, may_be_costly)
         self.router.unary(path, self.pipelines[path].serve)
@@ -117,7 +117,7 @@ class Pipeline:
         served_by: ServedBy | Callable[[Rpc, Any], ServedBy],
         parse: Callable[[bytes], Any] | None,
         recall: Recall | None = None,
-        may_be_costly: Callable[[Any], bool] | None = None,
+        may_be_costly: Callable[[Any], bool | None] | None = None,
     ) -> None:
         self._member: Final = member
         self._tally: Final = member.tally(path)
@@ -251,12 +251,19 @@ class Pipeline:
                 return
             rpc.ask = ask = self._parse(message) if rpc.ask is None else rpc.ask
             self._admit(rpc, ask)
-            if not (may_be_costly and may_be_costly(ask) and self._must_wait(rpc, message)):
+            if may_be_costly is None or not self._waits_for_window(rpc, message, may_be_costly(ask)):
                 answer(rpc, self._handler(rpc, ask))
         except DecodeError as error:
             rpc.refuse(malformed(error))
         except CallRefused as refused:
             rpc.refuse(refused.refusal, refused.detail, refused.error)
+
+    def _waits_for_window(self, rpc: Rpc, message: bytes, is_costly: bool | None) -> bool:
+        if is_costly is None or rpc.has_met_window:
+            return False
+        if not is_costly and self._member.gates.window.passes(rpc):
+            return False
+        return self._must_wait(rpc, message)
 
     def _must_wait(self, rpc: Rpc, message: bytes) -> bool:
         return not self._member.gates.window.admit(rpc, partial(self._check_again, rpc, message))

@@ -1,0 +1,51 @@
+"""Only the writes that may be on a link fill the window."""
+
+from ostraka.model.ids import MILLISECOND, SECOND
+from ostraka.model.window import MIN_WINDOW_BYTES
+from ostraka.server.admission.transit import MAX_UNCOUNTED_BYTES, Transit
+
+SIZE = 2 << 10
+FIRST_WINDOW = MIN_WINDOW_BYTES // SIZE  # Writes.
+
+
+def fill(transit, now=0):
+    writes = []
+    while transit.has_room(SIZE, now):
+        writes.append(transit.begin(SIZE, now))
+    return writes
+
+
+def test_small_writes_pass_a_full_window():
+    transit = Transit()
+    assert len(fill(transit)) == FIRST_WINDOW
+    assert transit.has_room(MAX_UNCOUNTED_BYTES, 0)
+
+
+def test_overtaken_writes_count_no_more():
+    transit = Transit()
+    transit.applied(fill(transit)[-1], MILLISECOND)
+    assert len(fill(transit, MILLISECOND)) == FIRST_WINDOW
+
+
+def test_a_refusal_frees_only_its_own_bytes():
+    transit = Transit()
+    transit.failed(fill(transit)[-1])
+    assert len(fill(transit)) == 1
+
+
+def test_blocked_writes_hold_the_window_for_about_a_second():
+    transit = Transit()
+    fill(transit)
+    assert not fill(transit, SECOND)
+    assert len(fill(transit, SECOND + 10 * MILLISECOND)) == FIRST_WINDOW
+
+
+def test_the_window_grows_only_while_it_is_full():
+    transit = Transit()
+    for _ in range(1000):
+        transit.applied(transit.begin(SIZE, 0), MILLISECOND)
+    writes = fill(transit, SECOND)
+    assert len(writes) == FIRST_WINDOW
+    for each in writes:
+        transit.applied(each, SECOND + MILLISECOND)
+    assert len(fill(transit, 2 * SECOND)) > 1.9 * FIRST_WINDOW

@@ -1,6 +1,6 @@
 """The rule for a member without data: it joins, restores, or founds. (docs/decisions/0078)"""
 
-import asyncio
+import re
 import shutil
 from contextlib import closing, suppress
 from pathlib import Path
@@ -9,9 +9,11 @@ import pytest
 from msgspec.structs import replace
 
 from ostraka.admin import Catalog
+from ostraka.cli.__main__ import main
 from ostraka.cli.serve.command import configure
 from ostraka.errors import NotExecuted, OstrakaError
-from ostraka.server.process import discovery, founding
+from ostraka.server.process import founding
+from ostraka.server.waiting.rule import Search
 from tests.conftest import CONSENSUS
 from tests.process.recorder import until
 from tests.process.secured import Nodes, address, client_at, init, run
@@ -78,11 +80,12 @@ def test_a_sole_member_reports_its_lost_data_and_stays_closed_until_a_backup_is_
     assert run("put key saved") == 0
     save_now(nodes, N1)
     lose(nodes, N1)
-    other = replace(config_of(N1), token="another cluster")
-    assert founding.search(config_of(N1)).saved_at and not founding.search(other).saved_at
+    other = replace(config_of(N1), token="another cluster", await_restore=False, auto_restore=True)
+    assert founding.search(config_of(N1)).own and founding.search(other) == Search()
+    assert founding.search(replace(other, await_restore=True)).foreign
     moved = replace(config_of(N1), initial_cluster={"n1": ("https://moved.invalid:2380",)})
-    assert founding.search(moved).later_voters == config_of(N1).initial_advertise_peer_urls
-    nodes.launch(N1, "--auto-restore=false")
+    assert founding.saved_members(moved, founding.search(moved))[0] == config_of(N1).initial_advertise_peer_urls
+    nodes.launch(N1, "--await-restore=false")
     nodes.wait(N1)
     until(lambda: has_finding(capfd, "has begun empty, but had data before"), "the loss is reported")
 
@@ -92,15 +95,35 @@ def test_a_sole_member_reports_its_lost_data_and_stays_closed_until_a_backup_is_
         path.write_bytes(b"damaged")
     for _ in ("first start", "restart"):
         nodes.close()
-        nodes.launch(N1)
+        nodes.launch(N1, "--auto-restore")
         until(lambda: has_finding(capfd, "the automatic restore fails"), "the failure is reported")
         with client_at(N1) as client, pytest.raises(NotExecuted, match="first restores its backup"):
             client.put("key", "too early")
     assert run("backup restore copy") == 0
     assert first_answer(N1) == b"saved"
+    assert not has_finding(capfd, "auto_restore")
 
 
-def test_three_members_restore_the_backup_of_one_and_replace_a_lost_disk(nodes):
+def test_an_empty_member_beside_backups_waits_for_one_of_the_commands_that_it_names(nodes, capfd):
+    init(address())
+    nodes.start(N1)
+    init("--add-user shop --prefix shop/")
+    assert run("put key saved") == 0
+    assert run("backup start-empty") != 0 and run("backup restore --newest") != 0
+    save_now(nodes, N1)
+    for number, value in enumerate((b"saved", None)):
+        lose(nodes, N1)
+        nodes.launch(N1)
+        until(lambda: has_finding(capfd, "waits for an operator"), "it asks")
+        assert main(["backup", "start-empty", "--config=cluster/shop/client.yaml"]) != 0
+        assert "only root may" in capfd.readouterr().err
+        assert run("status") == 1 and not Path(N1, "data").exists()
+        assert run(re.findall("run `ostraka (.+?)`", capfd.readouterr().err)[number]) == 0
+        assert first_answer(N1) == value
+        assert not has_finding(capfd, "auto_restore")
+
+
+def test_three_members_restore_the_backup_of_one_and_replace_a_lost_disk(nodes, capfd):
     init(" ".join(address() for _ in ALL))
     alone = f"--initial-cluster=n2={config_of(N2).initial_advertise_peer_urls[0]}"
     nodes.launch(N2, alone, "--backup-dir=")
@@ -111,12 +134,17 @@ def test_three_members_restore_the_backup_of_one_and_replace_a_lost_disk(nodes):
     lost = filled_backups()
 
     for each in ALL:  # They found a cluster with another id, and only n2 has backups.
-        nodes.launch(each, "--log-outputs=stderr,log")
+        nodes.launch(each, "--log-outputs=stderr,log", "--auto-restore")
     assert [first_answer(each) for each in ALL] == [b"saved"] * 3
+    assert has_finding(capfd, "auto_restore") and run("backup acknowledge") == 0
+    until(lambda: not has_finding(capfd, "auto_restore"), "the finding is cleared")
     until(lambda: len(filled_backups()) > len(lost), "the new cluster has a backup")
     place = Path(max(filled_backups(), key=lambda each: each.began).path).parent
     assert Catalog(place).choose().cluster != lost[0].cluster
-    assert_no_founding_on_silence(place)
+    config = config_of(N1)
+    config = replace(config, initial_cluster={"n1": config.initial_cluster["n1"]})
+    found = founding.search(replace(config, backups=replace(config.backups, directory=str(place))))
+    assert len(founding.saved_members(config, found)[0]) == 2
 
     assert run("put key later") == run("bucket create cart --type set") == run("bucket add cart ann tea") == 0
     lose(nodes, N3)
@@ -133,16 +161,3 @@ def test_three_members_restore_the_backup_of_one_and_replace_a_lost_disk(nodes):
     assert first_answer(N3) == b"later"
     with client_at(N3, timeout=WHILE_STARTING) as client:
         assert len(client.members()) == 3 and client.bucket("cart").set("ann").value() == {b"tea"}
-
-
-def assert_no_founding_on_silence(place):
-    """A member that its flags leave alone waits for the members of its last backup, and for an unreadable location."""
-
-    async def is_empty(url):
-        return False
-
-    config = config_of(N1)
-    config = replace(config, data_dir=Path("unused"), initial_cluster={"n1": config.initial_cluster["n1"]})
-    for location, reason in ((place, "may still serve"), (f"{N1}/ca.crt", "can't be read")):
-        own = replace(config, backups=replace(config.backups, directory=str(location)))
-        assert reason in asyncio.run(discovery._look_for_backups(own, is_empty))

@@ -47,7 +47,8 @@ backups:
   url: ""  # s3://BUCKET/PREFIX
   secret: ""  # A secret with variables for S3, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL.
   serviceAccountName: ""  # An existing account for the members, whose identity may use the bucket.
-  autoRestore: true  # Restore the newest backup if the volumes of all members are lost.
+  # true: if all volumes are empty, restore the newest backup without asking. Default: as installed, or else false.
+  autoRestore: null
 
 # Instead of `init`: Secrets of type kubernetes.io/tls with tls.crt, tls.key and ca.crt.
 tls:

@@ -38,6 +38,8 @@ KINDS: Final = {
     "backup_branches": "the location of backups has another branch, so a restore needs a choice",
     "backup_overdue": "a regular backup is overdue",
     "restore": "a restore is incomplete",
+    "auto_restore": "the cluster has gone back to a backup by itself",
+    "waiting": "a node serves no clients yet",
     "unrestored": "the cluster has begun empty, beside the backups of its lost data",
     "mirror": "this mirror lags behind, or has stopped",
     "quorum": "a keyspace has no quorum",

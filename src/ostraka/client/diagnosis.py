@@ -26,6 +26,7 @@ from ostraka.api.monitoring import MAX_FSYNC_DURATION, NODES, Finding, Health, N
 from ostraka.api.services import DATA_NODE
 from ostraka.client.blocking import Client
 from ostraka.client.connections.endpoints import UNIX, parse_endpoint
+from ostraka.client.waiting import ask_waiting, lasting_wait
 from ostraka.errors import NotSupported, OstrakaError, PermissionDenied, TlsError, Unauthenticated
 from ostraka.transport.http2 import PREFACE, frames
 
@@ -61,13 +62,17 @@ def diagnose(
     endpoints: Sequence[str], open_client: Callable[[str], Client], access: Access
 ) -> tuple[dict[str, Any], list[Finding]]:
     """Ask all endpoints. Returns the `StatusResponse` of those that answer, and the findings."""
-    results = {each: _examine(each, open_client, access.timeout) for each in endpoints}
-    statuses = {each: result for each, result in results.items() if not isinstance(result, tuple)}
-    found = [
-        Finding("endpoint", problem[0], problem[1], where=(each,))
-        for each, problem in results.items()
-        if each not in statuses
-    ]
+    deadline = time.monotonic() + access.timeout
+    results = {each: _examine(each, open_client, access.timeout, deadline) for each in endpoints}
+    statuses = {each: result for each, result in results.items() if not isinstance(result, tuple | Finding)}
+    places: dict[Finding, list[str]] = {}  # Waiting members usually say the same.
+    found = []
+    for endpoint, result in results.items():
+        if isinstance(result, Finding):
+            places.setdefault(replace(result, where=()), []).append(endpoint)
+        elif isinstance(result, tuple):
+            found.append(Finding("endpoint", result[0], result[1], where=(endpoint,)))
+    found += [replace(each, outage=not statuses, where=tuple(where)) for each, where in places.items()]
     if len({each.header.cluster_id for each in statuses.values()}) > 1:
         shown = ", ".join(f"{endpoint}: {each.header.cluster_id:x}" for endpoint, each in statuses.items())
         what = f"the endpoints belong to different clusters ({shown})"
@@ -81,12 +86,15 @@ def diagnose(
     return statuses, found
 
 
-def _examine(endpoint: str, open_client: Callable[[str], Client], timeout: float) -> Any:
-    """The `StatusResponse` of an endpoint, or else its problem and the next step."""
+def _examine(endpoint: str, open_client: Callable[[str], Client], timeout: float, deadline: float) -> Any:
+    """The `StatusResponse` of an endpoint, its finding if it waits, or else its problem and the next step."""
     try:
-        if problem := find_protocol_problem(endpoint, timeout):
-            return problem
+        problem = find_protocol_problem(endpoint, timeout)
         with open_client(endpoint) as client:
+            if problem and not ask_waiting(client):
+                return problem
+            if waiting := lasting_wait(client, deadline):
+                return waiting
             status = client.call(_STATUS, etcd.StatusRequest(), None, ((DATA_NODE, "own"),))
         if not status.header.member_id:  # It lists all members with its own URL, so dead ones would seem to answer.
             return "this is a gateway, which hides the problems of members", "give the endpoint of your own member"

@@ -30,9 +30,10 @@ from ostraka.client.diagnosis import MAX_ASKED, Access
 from ostraka.dashboard.files import headers, make_page
 from ostraka.dashboard.tree import LevelRequest, Refused, Tree
 from ostraka.server.connections.gateway import HTTP_OF
-from ostraka.server.monitoring.status import node_statuses
+from ostraka.server.monitoring.status import node_statuses, waiting_finding
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.rpc.member import Member
+from ostraka.server.waiting import page
 from ostraka.transport.http2.errors import Status as GrpcStatus
 from ostraka.transport.http2.server import Router
 
@@ -79,6 +80,8 @@ class Dashboard:
 
     async def _page(self, request: Request) -> Response:
         """The page with the present state of the cluster."""
+        if (finding := waiting_finding(self._member)) is not None:
+            return Response(page.waiting_page("this node", finding), headers=page.HEADERS)
         updates = self._updates()
         overview = await anext(updates, b"null")
         await updates.aclose()

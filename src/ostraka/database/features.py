@@ -114,6 +114,7 @@ class Feature(Enum):
     BUCKET_SETTINGS = VERSION_15, "sloppy quorums, TTLs and updates of buckets", "they have no buckets"
     BUCKET_POLLS = VERSION_15, "batched messages, and the removal of old metadata in buckets"
     STUBS = VERSION_15, "tables of format 8"
+    FOUNDING_CHOICES = VERSION_16, "the choices of an empty cluster beside backups"
 
     BACKUP_SERIES = VERSION_16, "series of regular backups"
     CHECKS_WITHOUT_OBJECTS = VERSION_16, "corruption checks that leave out replicated objects"

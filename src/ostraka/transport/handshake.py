@@ -144,12 +144,13 @@ def _answer_newcomer(link: PeerConnection, hello: Hello) -> bool:
     reason = wire.find_mismatch(msgspec.structs.replace(hello, cluster=mine.cluster), mine)
     if reason:
         return refuse(link, reason)
+    if isinstance(hello, wire.NewcomerHello) and (link.network.has_data() or link.network.notice):
+        link.network.on_newcomer(hello)
     if link.network.has_data():
-        if isinstance(hello, wire.NewcomerHello):
-            link.network.on_newcomer(hello)
         link.network.tell_roster(partial(_send_roster, link))
     else:
-        send_hello(link, wire.NO_DATA)
+        own = wire.EmptyHello(**msgspec.structs.asdict(_own_hello(link)), notice=link.network.notice)
+        send_hello(link, wire.NO_DATA, own)
         link.close()
     return False
 

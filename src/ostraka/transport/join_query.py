@@ -24,6 +24,14 @@ ANSWER_TIMEOUT: Final = 6.0  # Seconds until the answer. The asked member may ha
 _MAX_ANSWER_BYTES: Final = 1 << 20
 
 
+class PeerRefusal(ConnectionRefusedError):
+    """A node has answered with a refusal."""
+
+    def __init__(self, hello: Hello) -> None:
+        super().__init__(hello.refusal)
+        self.hello: Final = hello
+
+
 async def ask_roster(url: str, hello: Hello, credentials: Credentials) -> tuple[Hello, Roster]:
     """Ask the member at this URL for the list of members. Returns its hello and the list.
 
@@ -76,7 +84,7 @@ async def _greeted(
                 raise ConnectionRefusedError(reason)
             frame = wire.encode(hello)
             transport.write(len(frame).to_bytes(wire.LENGTH_BYTES, "big") + frame)
-            return wire.decode_hello(await _read_frame(reader)), reader, transport
+            return _decode_answer(await _read_frame(reader)), reader, transport
         except BaseException:
             transport.close()
             raise
@@ -86,9 +94,9 @@ async def _greeted(
             host = ip or endpoint(url)[0]
             answer, reader, transport = await race_addresses(host, attempt, lambda greeted: greeted[2].abort())
             try:
-                if reason := answer.refusal or wire.find_mismatch(
-                    answer, msgspec.structs.replace(hello, cluster=answer.cluster)
-                ):
+                if answer.refusal:
+                    raise PeerRefusal(answer)
+                if reason := wire.find_mismatch(answer, msgspec.structs.replace(hello, cluster=answer.cluster)):
                     raise ConnectionRefusedError(reason)
                 yield answer, reader, transport
             except BaseException:
@@ -100,6 +108,11 @@ async def _greeted(
         raise ConnectionRefusedError("this is not an Ostraka peer port") from None
     except (TimeoutError, asyncio.IncompleteReadError) as error:
         raise ConnectionAbortedError("it does not answer") from error
+
+
+def _decode_answer(frame: bytes) -> Hello:
+    hello = wire.decode_hello(frame)
+    return wire.decode_empty_hello(frame) if hello.refusal == wire.NO_DATA else hello
 
 
 async def _read_frame(reader: asyncio.StreamReader) -> bytes:

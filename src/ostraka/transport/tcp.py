@@ -82,6 +82,7 @@ class TcpNetwork:
         self.on_peer_hello: Callable[[wire.PeerHello], None] = lambda hello: None  # Before it is accepted or refused.
         self.tell_roster: TellRoster = lambda tell: tell(None)
         self.has_data: Callable[[], bool] = lambda: True
+        self.notice = b""  # See `wire.EmptyHello`.
         self.has_registered_disk: Callable[[], bool] = lambda: False
         self.upgrades_to_tls = False  # True if members with http:// URLs may have TLS already, or not yet.
         self.members: Mapping[NodeId, str] = {}

@@ -99,6 +99,12 @@ class NewcomerHello(PeerHello, frozen=True):
     token: str = ""  # Its `--initial-cluster-token`.
 
 
+class EmptyHello(PeerHello, frozen=True):
+    """The refusal `NO_DATA`. Earlier releases neither send nor read the notice."""
+
+    notice: bytes = b""  # See `server.waiting.rule`.
+
+
 FOR_CLIENT: Final = 0xFE
 """The `Hello.channel` of a `ClientHello`."""
 
@@ -362,6 +368,7 @@ decode_frame: Final = msgspec.msgpack.Decoder(AnyFrame).decode
 decode_roster: Final = msgspec.msgpack.Decoder(Roster | CertifiedRoster).decode
 """Decodes a roster. Raises `msgspec.DecodeError`."""
 decode_refusal: Final = msgspec.msgpack.Decoder(SignedRefusal).decode
+decode_empty_hello: Final = msgspec.msgpack.Decoder(EmptyHello).decode
 decode_newcomer_hello: Final = msgspec.msgpack.Decoder(NewcomerHello).decode
 """Decodes a hello with the channel `NEWCOMER`. Raises `msgspec.DecodeError`."""
 

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
+import threading
 
 import msgspec
 import pytest
 
 from ostraka.errors import ConfigurationError
 from ostraka.harness.cluster import free_ports
-from ostraka.server.process import bootstrap, discovery, members_file
+from ostraka.server.process import bootstrap, discovery, founding, members_file
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.process.discovery import discover
 from ostraka.server.process.server import hello_of
-from ostraka.transport import tcp, wire
-from ostraka.transport.tls import Credentials
+from ostraka.server.waiting import ports
+from ostraka.server.waiting.rule import Search, Tip
+from ostraka.transport import tcp
 from tests.server.machines import Machines, add_member, kill, start, until
 from tests.server.ports import TEST_TIMEOUT, in_loop
 from tests.server.running import Run, configuration
@@ -39,6 +42,7 @@ def members(directory, count):
 def quick(monkeypatch):
     monkeypatch.setattr(bootstrap, "JOIN_RETRY_INTERVAL", 0.01)
     monkeypatch.setattr(discovery, "CALL_WAIT", 0)
+    monkeypatch.setattr(ports, "WARNING_DELAY", 0)
     monkeypatch.setattr(tcp, "CONNECT_BACK_DELAY", 0.2)
 
 
@@ -49,21 +53,12 @@ async def test_a_single_member_founds_if_nobody_calls(tmp_path):
 
 
 @in_loop
-async def test_a_majority_without_data_waits_for_the_last_member(tmp_path, monkeypatch):
+async def test_a_majority_without_data_waits_for_the_last_member(tmp_path, caplog):
     *two, last = members(tmp_path, 3)
-    ask, rounds = bootstrap.Inquiry.ask, []
-
-    async def counted(self):
-        found = await ask(self)
-        rounds.append(wire.NO_DATA in self.failures.values())
-        return found
-
-    monkeypatch.setattr(bootstrap.Inquiry, "ask", counted)
     waiting = [asyncio.create_task(discover(each, hello_of(each))) for each in two]
     async with asyncio.timeout(TEST_TIMEOUT):
-        while sum(rounds) < 4:
-            assert not any(each.done() for each in waiting)
-            await asyncio.sleep(0.01)
+        await until(lambda: caplog.text.count(f"the members at {last.listen_peer_urls[0]}, which don't answer") == 2)
+        assert not any(each.done() for each in waiting)
         async with Run(last):  # It has founded the cluster, and waits for the others.
             done, rest = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
             assert done.pop().result() is None
@@ -96,7 +91,7 @@ async def test_an_empty_founder_joins_the_members_that_call_it(tmp_path, monkeyp
         founder.directory = tmp_path / "empty"
         starting = asyncio.create_task(founder.start())
         if not has_majority:
-            await until(lambda: "and may have data" in caplog.text)
+            await until(lambda: "a leader among the members with data" in caplog.text)
             await third.start()
         await starting
         assert await founder.has()
@@ -112,7 +107,7 @@ async def test_an_empty_founder_waits_for_the_silent_members_that_it_has_recorde
             each.flags = ["--auto-join"]
             await add_member(founder, each)
         await until(lambda: all(len(each.server.group.meta.members.voters) == 3 for each in others))
-        await until(lambda: len(members_file.read(record, founder.server.config.token)) == 3)
+        await until(lambda: len(members_file.read(record, founder.server.config.token).peer_urls) == 3)
         await kill(founder, *others)
         caplog.clear()
         founder.directory = tmp_path / "empty"
@@ -122,7 +117,7 @@ async def test_an_empty_founder_waits_for_the_silent_members_that_it_has_recorde
         await start(*others)
         await starting
         assert await founder.has()
-    assert not members_file.read(record, "another token")
+    assert not members_file.read(record, "another token").peer_urls
 
 
 @pytest.mark.parametrize("content", [b"", b"\xff", b"[]", b'{"token": "t", "peer_urls": ["?"]}'])
@@ -139,14 +134,17 @@ async def test_a_damaged_record_stops_a_founder_until_it_is_deleted(tmp_path, co
 
 @in_loop
 async def test_the_calls_of_a_data_node_do_not_keep_a_founder_waiting(tmp_path, monkeypatch, caplog):
-    async def await_call(inquiry):
+    decide = discovery.EmptyMember.decide
+
+    async def decide_after_call(self):
         await until(lambda: "connection refused: " in caplog.text)
+        return await decide(self)
 
     async with Machines(tmp_path) as machines:
         [founder] = await machines.found(1)
         await machines.join("d", founder)
         await founder.kill()
-        monkeypatch.setattr(discovery, "_await_caller", await_call)
+        monkeypatch.setattr(discovery.EmptyMember, "decide", decide_after_call)
         caplog.clear()
         config = msgspec.structs.replace(founder.server.config, data_dir=tmp_path / "empty")
         assert await asyncio.wait_for(discover(config, hello_of(config)), WHILE_STARTING) is None
@@ -156,13 +154,13 @@ async def test_the_calls_of_a_data_node_do_not_keep_a_founder_waiting(tmp_path, 
 @in_loop
 async def test_a_member_with_another_cluster_id_counts_only_if_it_calls_this_url(tmp_path, monkeypatch, own_host):
     """A recovered cluster has another id. So has a stranger, whose member had this IP address before."""
-    note, asked = discovery._note_caller, []
+    note, asked = discovery.EmptyMember._note_caller, []
 
-    def noted(config, inquiry, hello):
-        note(config, inquiry, hello)
-        asked.append(list(inquiry.urls))
+    def noted(self, hello):
+        note(self, hello)
+        asked.append(list(self._inquiry.urls))
 
-    monkeypatch.setattr(discovery, "_note_caller", noted)
+    monkeypatch.setattr(discovery.EmptyMember, "_note_caller", noted)
     monkeypatch.setattr(discovery, "CALL_WAIT", WHILE_STARTING)
     caller, config = members(tmp_path, 2)
     urls = (config.listen_peer_urls[0].replace("127.0.0.1", own_host),)
@@ -177,13 +175,60 @@ async def test_a_member_with_another_cluster_id_counts_only_if_it_calls_this_url
 
 
 @in_loop
-async def test_a_call_during_the_search_for_backups_counts(tmp_path, monkeypatch):
-    [config] = members(tmp_path, 1)
-    inquiry = bootstrap.Inquiry(config, hello_of(config), Credentials(config.peer_tls))
+async def test_a_call_during_the_search_for_backups_counts(tmp_path, monkeypatch, caplog):
+    caller, config = members(tmp_path, 2)
+    alone = {"initial_cluster": {config.name: config.listen_peer_urls}, "auto_join": True, "auto_restore": True}
+    config = msgspec.structs.replace(config, **alone, backups=BackupSettings(directory=tmp_path))
+    may_end = threading.Event()
+    monkeypatch.setattr(founding, "search", lambda config: may_end.wait() and Search())
+    waiting = asyncio.create_task(discover(config, hello_of(config)))
+    async with Run(caller):
+        await until(lambda: "has called" in caplog.text)
+    await until(lambda: "list of members failed" in caplog.text)
+    may_end.set()
+    assert not (await asyncio.wait([waiting], timeout=5 * discovery.DECISION_INTERVAL))[0]
+    waiting.cancel()
+    await asyncio.wait([waiting])
 
-    async def search(config, is_empty):
-        inquiry.urls.append("http://caller.invalid:1")
 
-    monkeypatch.setattr(discovery, "_look_for_backups", search)
-    config = msgspec.structs.replace(config, auto_restore=True, backups=BackupSettings(directory=tmp_path))
-    assert "has called" in await discovery._decide(config, inquiry, None)
+@pytest.mark.parametrize("is_whole", [True, False])
+@in_loop
+async def test_a_waiting_member_starts_from_a_late_volume_but_not_from_a_copy_in_progress(tmp_path, caplog, is_whole):
+    config, _ = members(tmp_path, 2)
+    volume = tmp_path / "volume"
+    volume.mkdir()
+    config.data_dir.parent.mkdir()
+    (volume / "identity").touch()
+    waiting = asyncio.create_task(discover(config, hello_of(config)))
+    await until(lambda: "don't answer" in caplog.text)
+    assert not config.data_dir.exists()
+    if is_whole:
+        volume.rename(config.data_dir)
+        assert await waiting is None
+    else:
+        await asyncio.sleep(0.05)  # The times of files are coarse.
+        shutil.copytree(volume, config.data_dir)
+        await until(lambda: "waits for a restart" in caplog.text)
+        assert waiting.cancel()
+        await asyncio.wait([waiting])
+
+
+@in_loop
+async def test_founders_learn_of_a_replacement_from_the_backup_that_only_the_new_member_has(tmp_path, monkeypatch):
+    first, second, removed, new = members(tmp_path, 4)
+
+    def listing(config, *listed):
+        cluster = {each.name: each.listen_peer_urls for each in listed}
+        flags = {"auto_join": True, "auto_restore": True, "backups": BackupSettings(directory=tmp_path)}
+        return msgspec.structs.replace(config, initial_cluster=cluster, existing=config is new, **flags)
+
+    present = [*[listing(each, first, second, removed) for each in (first, second)], listing(new, first, second, new)]
+    voters = tuple(each.listen_peer_urls[0] for each in present)
+    saved = Search((Tip("backup", 1e9),), is_automatic=True, cluster=f"{present[0].cluster_id:x}", voters=voters)
+    monkeypatch.setattr(founding, "search", lambda config: saved if config.existing else Search())
+    waiting = [asyncio.create_task(discover(each, hello_of(each))) for each in present]
+    done, _ = await asyncio.wait(waiting, timeout=TEST_TIMEOUT, return_when=asyncio.FIRST_COMPLETED)
+    assert {each.peer_urls[0] for each in done.pop().result().members} == {*voters}
+    for each in waiting:
+        each.cancel()
+    await asyncio.wait(waiting)

@@ -136,6 +136,8 @@ def losses(cluster):
     cluster.until(lambda: any(each.began > moment and not each.missing for each in Catalog(place).backups), "a backup")
     cluster.lose(0, 1, 2)
     unsaved = load.acknowledged[saved:]
+    cluster.until(lambda: "waits for an operator" in Path("pods/db-0.log").read_text(), "db-0 asks")
+    cluster.follow("All volumes")
     cluster.await_ready(3)
     load.check("the loss of all volumes", 3, may_lose=unsaved)
     assert saved and "kept" in cluster.ostraka("get order --keyspace orders")

@@ -136,8 +136,19 @@ spec:
         {{- $isAutomatic := and (ne .Values.initialClusterState "new") (ne (toString (.Values.settings).consensus) "pbft") }}
         - name: OSTRAKA_AUTO_JOIN
           value: {{ quote $isAutomatic }}
+        {{- /* A new release asks before it restores. An installed one keeps its behaviour. */}}
+        {{- $installed := dict }}
+        {{- range include "ostraka.installed" . | fromJson | dig "spec" "template" "spec" "containers" list }}
+        {{- range .env }}{{ $_ := set $installed .name .value }}{{ end }}
+        {{- end }}
+        {{- $awaits := or (not $installed) (has "true" (list $installed.OSTRAKA_AWAIT_RESTORE $installed.OSTRAKA_AUTO_RESTORE)) }}
+        - name: OSTRAKA_AWAIT_RESTORE
+          value: {{ and $isAutomatic $awaits | quote }}
+        {{- $restores := kindIs "bool" $backups.autoRestore | ternary (toString $backups.autoRestore) $installed.OSTRAKA_AUTO_RESTORE }}
+        {{- if or $restores (not $isAutomatic) }}{{/* Otherwise the settings of `ostraka init` decide. */}}
         - name: OSTRAKA_AUTO_RESTORE
-          value: {{ and $isAutomatic (or (include "ostraka.hasBackups" .) (include "ostraka.initSecret" .)) $backups.autoRestore | empty | not | quote }}
+          value: {{ and $isAutomatic (or (include "ostraka.hasBackups" .) (include "ostraka.initSecret" .)) (eq (toString $restores) "true") | empty | not | quote }}
+        {{- end }}
         {{- end }}
         {{- if include "ostraka.login" . }}
         # For `kubectl exec … -- ostraka`.

@@ -21,7 +21,8 @@ import msgspec
 from msgspec.structs import replace
 
 from ostraka.admin.backup.catalog import Catalog
-from ostraka.admin.backup.restoring import Restore
+from ostraka.admin.backup.founding import note_automatic_restore
+from ostraka.admin.backup.restoring import Restore, source_of
 from ostraka.admin.backup.saving import ClusterSave
 from ostraka.admin.reporter import Reporter
 from ostraka.api.services import WITHOUT_HISTORY
@@ -203,9 +204,12 @@ def restore_lost(job: BackupJob) -> str:
     catalog.backups[:] = [each for each in catalog.backups if Path(each.path).name in lost.manifests]
     chosen = catalog.choose(reporter=warnings)
     chosen.verify(reporter=warnings)
+    description = f"{chosen.path}, so writes after {chosen._shown_end()} are lost"
     with Client([job.endpoint], timeout=CALL_TIMEOUT, token=job.token) as client:
+        if not job.is_ordered:
+            note_automatic_restore(client, source_of(chosen), description)
         Restore(client, chosen, warnings, replaces=True).run()
-    return "; ".join([f"{chosen.path}, so writes after {chosen._shown_end()} are lost", *warnings.texts])
+    return "; ".join([description, *warnings.texts])
 
 
 def _shares_disk(one: Path, other: Path) -> bool:

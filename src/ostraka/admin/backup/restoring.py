@@ -17,11 +17,13 @@ from msgspec.structs import replace
 
 from ostraka.admin.backup.buckets import LIST, create_bucket, put_values
 from ostraka.admin.backup.catalog import Backup, Catalog
+from ostraka.admin.backup.founding import let_found
 from ostraka.admin.backup.keyspaces import KEYSPACES, ClosedKeyspace, load_keys, put_keys
 from ostraka.admin.clusters import cluster_of
 from ostraka.admin.reporter import LOG, Reporter
 from ostraka.api import etcd
 from ostraka.api.services import COPIER
+from ostraka.api.waiting import Consent
 from ostraka.backup import bucket_file
 from ostraka.backup.bbolt import BboltFile
 from ostraka.backup.contents import lease_ttls
@@ -57,7 +59,14 @@ def restore_backup(
     chosen = backup if isinstance(backup, Backup) else Catalog(backup).choose(reporter=reporter)
     chosen.verify(incomplete=incomplete, reporter=reporter)
     with another_client(client, keyspace="") as own:
+        let_found(own, Consent())
         Restore(own, chosen, reporter).run()
+
+
+def source_of(backup: Backup) -> int:
+    """The number by which a cluster remembers the backup that it restores."""
+    # Earlier releases take the first digits. They also load deleted keys, so their restores can't be continued.
+    return int(backup._manifest.sha256[-16:], 16)
 
 
 class Restore:
@@ -72,8 +81,7 @@ class Restore:
         self._contents: Final = backup._verified(reporter)
         self._reporter: Final = reporter
         self._target: Final = Target(calls_of(client))
-        # Earlier releases take the first digits. They also load deleted keys, so their restores can't be continued.
-        self._source: Final = int(backup._manifest.sha256[-16:], 16)
+        self._source: Final = source_of(backup)
         ca_file = arguments_of(client)["ca_cert"]
         self._revoked: Final = read_revoked(Path(ca_file).parent) if ca_file else {}
         self._closed: Final[list[ClosedKeyspace]] = []

@@ -8,9 +8,9 @@ from typing import Final, NamedTuple
 from msgspec import UNSET
 
 from ostraka.backup.whole.locations import location_of
-from ostraka.backup.whole.manifest import Manifest, read_manifests
-from ostraka.backup.whole.names import INCOMPLETE, WHOLE
+from ostraka.backup.whole.manifest import Manifest
 from ostraka.backup.whole.schedule import ClusterFlags
+from ostraka.backup.whole.survey import Survey, survey
 from ostraka.errors import StorageError
 
 _RANDOM_TOKEN: Final = re.compile("[0-9a-f]{16}")  # As `ostraka init` draws it.
@@ -25,10 +25,12 @@ class LostBackups(NamedTuple):
 
 def lost_backups(text: str, flags: ClusterFlags) -> LostBackups:
     """Search a location for the backups of a cluster with these flags. Raises ConfigurationError, OSError."""
-    location = location_of(text)
-    found, unreadable = read_manifests(
-        location, [each for each in location.names() if each.endswith((WHOLE, INCOMPLETE))]
-    )
+    return own_backups(survey(location_of(text)), flags)
+
+
+def own_backups(content: Survey, flags: ClusterFlags) -> LostBackups:
+    """Those backups of a location that a cluster with these flags has saved."""
+    found, unreadable = content.manifests, content.unreadable
     # The id depends on the first members, so a cluster that has grown is known only by its token and its addresses.
     ids = {flags.cluster, *[each.origin.cluster for each in found.values() if each.origin and _has_flags(each, flags)]}
     own = [(name, each) for name, each in found.items() if each.origin and each.origin.cluster in ids]

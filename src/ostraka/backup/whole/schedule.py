@@ -37,6 +37,7 @@ class BackupJob(msgspec.Struct, frozen=True):
     restores: bool = False
     series: Series | None = None  # The record of this save. None: the cluster is not upgraded.
     is_settled: bool = True  # See `Retention.delete_old`.
+    is_ordered: bool = False  # True if an operator has asked for that restore.
 
 
 class BackupRecord(msgspec.Struct):

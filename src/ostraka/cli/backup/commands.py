@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
 from rich.filesize import decimal
 
 from ostraka.admin import Backup, Catalog, restore_backup, retire_series, save_backup
-from ostraka.api import etcd
+from ostraka.admin.backup.founding import let_found
+from ostraka.api.waiting import Consent
 from ostraka.backup.whole.locations import Archived
-from ostraka.cli.backup import progress
+from ostraka.cli.backup import founding, progress
 from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import FORMATS, print_as
-from ostraka.cli.request import DONE, NOT_DONE, Subcommand, call_when_ready, command_parser, print_error
+from ostraka.cli.request import DONE, NOT_DONE, Subcommand, command_parser, print_error
 from ostraka.cli.times import past_time
 from ostraka.errors import NotExecuted, OstrakaError, Refused
 
@@ -103,16 +103,23 @@ def restore(arguments: Sequence[str]) -> int:
         "Restore a backup into a running new cluster of any size. Start its clients afterwards. If the command is "
         "interrupted, run it again.",
     )
-    parser.add_argument("location", help=_SAVED)
+    source = parser.add_mutually_exclusive_group(required=True)
+    source.add_argument("location", nargs="?", help=_SAVED)
+    source.add_argument(
+        "--newest", action="store_true", help="let waiting members restore the newest backup in their --backup-dir"
+    )
+    founding.add_without_option(parser)
     parser.add_argument("--incomplete", action="store_true", help="accept a backup that lacks keyspaces or buckets")
     _add_choice_options(parser)
     options = parser.parse_args(arguments)
+    if options.newest:
+        if options.incomplete or options.from_cluster or options.series or options.to:
+            parser.error("--newest leaves no choice: give a location instead")
+        return founding.restore_newest(options)
     with open_client(options) as client:
         backup = _chosen(options)
         backup.verify(incomplete=options.incomplete, reporter=TERMINAL)
-        with suppress(OstrakaError):  # The new cluster may still be starting. The restore has the better refusals.
-            members = etcd.MemberListRequest(linearizable=True)
-            call_when_ready(client, "/etcdserverpb.Cluster/MemberList", members, options.timeout)
+        let_found(client, Consent(options.without), options.timeout)
         restore_backup(client, backup, incomplete=options.incomplete, reporter=TERMINAL)
     return _print_result(options, backup, "is restored")
 

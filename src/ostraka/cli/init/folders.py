@@ -72,7 +72,7 @@ class Issuer(NamedTuple):
             "auto-compaction-retention": "auto",
             **({"backup-dir": backups} if backups else {}),
             "auto-join": True,
-            "auto-restore": True,
+            "await-restore": True,
         }
         if earlier is not None:
             service = service or earlier.service

@@ -149,6 +149,7 @@ def build(settings: Mapping[str, Setting], warnings: list[str]) -> ServerConfig:
         config_file=Path(text["config-file"]).absolute() if text.get("config-file") else None,
         rejoin_id=text.get("rejoin-id", ""),
         auto_join=text.get("auto-join") in TRUE,
+        await_restore=text.get("await-restore") in TRUE,
         auto_restore=text.get("auto-restore") in TRUE,
         holds_version=text.get("hold-command-version") in TRUE,
         zone=text.get("zone", ""),

@@ -109,6 +109,13 @@ _STORAGE = (
     Flag("backup-interval", D, "1h", "Time between regular backups."),
     Flag("backup-keep", N, "24", "Number of regular backups to keep. Older ones are deleted."),
     Flag(
+        "await-restore",
+        B,
+        "false",
+        "If all members start without data, and --backup-dir has backups, serve no client until an operator restores\n"
+        "      one, or starts empty. Give it to all members. --initial-cluster-state new then means auto.",
+    ),
+    Flag(
         "auto-restore",
         B,
         "false",

@@ -15,7 +15,8 @@ from ostraka.database.deletions.events import KeysDeleted
 from ostraka.database.execution import keys, revisions
 from ostraka.database.execution.context import Context
 from ostraka.database.features import Feature
-from ostraka.database.mirror.actions import ReadCoverage, ReadFences, ReadMirror
+from ostraka.database.mirror import choice
+from ostraka.database.mirror.actions import ReadChoice, ReadCoverage, ReadFences, ReadMirror
 from ostraka.database.ranges.indexes import RangeIndexes
 from ostraka.database.ranges.listing import read_range
 from ostraka.database.ranges.pages import needs_indexes
@@ -146,6 +147,8 @@ def _read_catalog(query: Any, table: Table) -> Any:
             return backup_series.known(table)
         case caps.ListCaps():
             return caps.known(table)
+        case ReadChoice():
+            return choice.stored(table)
         case commands.ListMembers():
             return members.known_members(table)
         case member_changes.ListAgreedChanges():

@@ -217,10 +217,33 @@ class Restored(Action, frozen=True, tag=21):
     revision: Number
 
 
+class Choice(IntEnum):
+    """The ways in which an empty cluster beside backups begins."""
+
+    NONE = 0
+    EMPTY = 1  # An operator opens it without data.
+    NEWEST = 2  # An operator lets the members restore their newest backup.
+    AUTOMATIC = 3  # `--auto-restore` does that.
+    ACKNOWLEDGED = 4  # An operator knows of the automatic restore.
+
+
+class Choose(Action, frozen=True, tag=30):
+    """Store a choice: see `choice`. It needs no epoch. Since version 16."""
+
+    choice: Choice
+    source: Unsigned = 0  # With `AUTOMATIC`, the backup's `Claim.source` and its description.
+    description: str = ""
+
+
+class ReadChoice(msgspec.Struct, Query[Choose], frozen=True, gc=False):
+    """Read the last accepted `Choose`."""
+
+
 decode_action: Final[Callable[[bytes], Action]] = msgspec.msgpack.Decoder(
     Claim
     | ClaimSharded
     | Fence
+    | Choose
     | Load
     | Loaded
     | Append

@@ -21,12 +21,13 @@ from ostraka.database.commands import (
     Deletion,
     Failure,
     KeyValue,
+    MirrorStep,
     encode,
 )
 from ostraka.database.deletions.steps import Deletions
 from ostraka.database.digest import TrackedTable
 from ostraka.database.features import Feature
-from ostraka.database.mirror import actions
+from ostraka.database.mirror import actions, choice
 from ostraka.database.mirror.actions import Action, Phase
 from ostraka.database.mirror.steps import (
     INCOMPLETE,
@@ -35,6 +36,7 @@ from ostraka.database.mirror.steps import (
     Executed,
     MirrorSteps,
     continues_versions,
+    decoded,
     is_in_order,
     skips_revisions,
 )
@@ -71,6 +73,18 @@ class DefaultMirror(MirrorSteps):
 
     def _has_fences(self) -> bool:
         return self._database.knows(Feature.MIRROR_FENCES)
+
+    def execute(self, step: MirrorStep, now: ClusterTime, alarm: Failure | None) -> Executed | Failure:
+        first = None if step.number else decoded(step.action)
+        if not isinstance(first, actions.Choose) or not self._database.knows(Feature.FOUNDING_CHOICES):
+            return super().execute(step, now, alarm)
+        stored = choice.stored(self._table.table)
+        if first == stored and first.choice is actions.Choice.EMPTY:  # Clients may have written before this repetition.
+            return Executed()
+        if refused := choice.refusal(first.choice, stored.choice, self.state, self._is_new(restores=True)):
+            return refused
+        self._table.put(choice.KEY, encode(first))
+        return Executed()
 
     def coverage(self) -> actions.Coverage:
         row = self._table.get(_NOT_COPIED)

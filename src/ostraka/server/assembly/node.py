@@ -99,6 +99,7 @@ class ServerNode:
     ) -> None:
         """Open the groups in the state of the last run; `start` runs them. Raises OstrakaError, OSError."""
         self.config: Final = config
+        self.on_first_calls: Final[list[Callable[[], None]]] = []  # Called before a restore, which needs calls.
         self.on_ready: Final[list[Callable[[], None]]] = []  # Called once the cluster has accepted this node.
         self.on_failure: Final[list[Callable[[str], None]]] = []  # Called with the reason why the process must end.
         self.traffic: Final = Traffic(network.traffic, network.round_trip_times)
@@ -209,6 +210,8 @@ class ServerNode:
 
         if self.group.byzantine and not self.group.leader and self.group.status().configured:
             ready(None)  # The quorum may need the very member that asks, if that has replaced a voter.
+        elif not self.group.leader and not self.group.byzantine:
+            tell(None)  # Silence would hide from an empty member that this one has data.
         else:
             self.group.read_index(ready)
 
@@ -356,6 +359,8 @@ class ServerNode:
             yield from self._restore.hear_founders()
         self.member.begin_serving()
         if self._restore is not None and self._platform.restorer is not None:
+            for admit in self.on_first_calls:
+                admit()
             yield from self._restore.run(self._platform.restorer)
         publish_keyspace_urls(self.host, self.group, self.config.advertised_keyspace_urls())
         self.monitor.check()  # Every change that a client makes from now on is an event.

@@ -22,7 +22,7 @@ from ostraka.server.auth.passwords import RunInThread, run_at_once
 from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.services.cluster.snapshot import StartBackup
-from ostraka.server.tasks.auto_restore import Restorer
+from ostraka.server.tasks.auto_restore import Founding, Restorer
 from ostraka.server.tasks.backup_schedule import BackupSaver
 from ostraka.server.tasks.disk_space import Reserves
 
@@ -55,7 +55,7 @@ class Platform:
         self.revoked_keys: Mapping[str, int] = {}  # The revocations in the node's folder at the start.
         self.backup_saver: BackupSaver | None = None  # None: no regular backups.
         self.restorer: Restorer | None = None
-        self.lost_backup: float | None = None  # See `AutoRestore`. None: this node does not wait for a restore.
+        self.lost_backup: Founding | None = None  # See `AutoRestore`. None: this node does not wait for a restore.
 
     def make_machine(self, byzantine: bool, table: Table) -> Machine:
         """The state machine of the default group."""

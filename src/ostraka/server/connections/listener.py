@@ -24,6 +24,9 @@ from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, cast
 
+import msgspec
+
+from ostraka.api.waiting import WAITING_PATH
 from ostraka.errors import NotExecuted
 from ostraka.model.certificates import ClientCertificate
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
@@ -36,6 +39,7 @@ from ostraka.server.connections.plain_http import read_get, text_response
 from ostraka.server.connections.probes import Probes
 from ostraka.server.connections.sockets import BACKLOG
 from ostraka.server.connections.wrong_scheme import TLS_REQUIRED, TLS_UNSUPPORTED, Only, RefusingRouter
+from ostraka.server.monitoring.status import waiting_finding
 from ostraka.server.process.counters import Traffic
 from ostraka.server.process.loop_clock import now
 from ostraka.server.rpc.backpressure import unread_bytes
@@ -75,6 +79,7 @@ MIN_CALLS_PER_CONNECTION: Final = 16  # The number of open calls that every conn
 PROBLEM_LOG_INTERVAL: Final = 60.0  # Seconds before the same problem of an address is logged again.
 MAX_LOGGED_PROBLEMS: Final = 1000  # Maximum number of logged problems in `PROBLEM_LOG_INTERVAL`.
 SHUTDOWN_SECONDS: Final = 0.5  # Open calls have this time to finish when the server stops.
+_ASKS_IF_WAITING: Final = f"GET {WAITING_PATH} ".encode()
 _TIOCOUTQ: Final[int] = getattr(termios, "TIOCOUTQ", 0) if sys.platform == "linux" else 0
 
 
@@ -501,6 +506,9 @@ class ProtocolDetector(asyncio.Protocol):
             self._transport.pause_reading()
             self._listener.undecided[self] = FIRST_BYTES_TICKS - PENALTY_TICKS
         elif not HTTP2_START.startswith(self._data):
+            if self._data.startswith(_ASKS_IF_WAITING) and not self._monitoring:
+                self._answer(200, msgspec.json.encode(waiting_finding(self._listener.member)).decode())
+                return
             if self._only is Only.GRPC:
                 self._answer(404, f"{Only.GRPC.value}\n")
                 return

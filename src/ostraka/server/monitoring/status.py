@@ -14,7 +14,8 @@ from ostraka.api.findings import KINDS
 from ostraka.api.monitoring import Finding, Health, NodeStatus
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import DatabaseStatus, ListNodes, Node, NodeState, ReadStatus
-from ostraka.database.mirror.actions import OPEN, ReadMirror
+from ostraka.database.mirror.actions import OPEN, ReadChoice, ReadMirror
+from ostraka.database.mirror.choice import is_unacknowledged
 from ostraka.node.placement.findings import problems
 from ostraka.server.monitoring.records import NodeRecord
 from ostraka.server.rpc.member import Member
@@ -118,6 +119,7 @@ def _findings(member: Member, nodes: Sequence[Node]) -> Iterator[Finding]:
         return
     if nodes and not member.host.suspension:  # A suspended node has no links.
         yield from problems(member.keyspaces.placer.overview())
+    yield from _automatic_restore(member)
     yield from _different_settings(records)
     yield from _different_clocks(records)
     for load in member.records.loads():
@@ -125,6 +127,26 @@ def _findings(member: Member, nodes: Sequence[Node]) -> Iterator[Finding]:
             key = repr(load.key[:MAX_SHOWN_KEY].decode(errors="replace")) if load.key else "the first key"
             what = f"hot range: in the keyspace {load.keyspace}, the range from {key} gets much more load than others"
             yield Finding("hot_range", what, "split it and move a part with `ostraka keyspace`, or spread the keys")
+
+
+def _automatic_restore(member: Member) -> Iterator[Finding]:
+    chosen, mirror = member.query(ReadChoice()), member.query(ReadMirror())
+    if chosen is not None and mirror is not None and is_unacknowledged(chosen, mirror):
+        advice = (
+            "if the old volumes still exist, stop the applications, and see docs/operate/empty-nodes.md; to accept the "
+            "loss, run `ostraka backup acknowledge`"
+        )
+        yield Finding("auto_restore", f"--auto-restore has restored {printable(chosen.description)}", advice)
+
+
+def waiting_finding(member: Member) -> Finding | None:
+    """The finding of a node that has an identity, and serves no clients yet."""
+    if member.ready:
+        return None
+    host = member.host
+    absent = [url for node, url in sorted(member.addresses.items()) if node != member.id and node not in host.connected]
+    advice = f"start the members at {', '.join(absent)}, and check their peer URLs" if absent else "wait"
+    return Finding("waiting", member.unready, f"{printable(advice)}; if this lasts, read its log")
 
 
 def _different_settings(records: Sequence[tuple[str, NodeRecord]]) -> Iterator[Finding]:

@@ -27,7 +27,7 @@ from ostraka.storage.disk import Disk
 from ostraka.storage.identity import RESTORE_ADVICE, Identity, read_identity
 from ostraka.storage.log import hard_state
 from ostraka.transport import wire
-from ostraka.transport.join_query import ask_roster
+from ostraka.transport.join_query import PeerRefusal, ask_roster
 from ostraka.transport.key_file import KeyFile, read_key_file
 from ostraka.transport.tls import Credentials, TlsConfig, uses_tls
 from ostraka.transport.urls import endpoint, is_valid
@@ -99,20 +99,26 @@ class Inquiry:
     async def ask(self) -> JoinInfo | None:
         """Ask each other member once. Returns the first answer that can be trusted; None if there is none."""
         for url in self.urls:
-            try:
-                answer, roster = await ask_roster(url, self._hello, self._credentials)
-            except OSError as error:
-                if self.failures.get(url) != (failure := str(error) or "no answer") and failure != wire.NO_DATA:
-                    log.warning("%s: the request for the list of members failed: %s", url, failure)
-                self.failures[url] = failure
-                continue
-            if self._answers is None:
-                return JoinInfo(answer.cluster, roster.members, roster.first)
-            joined = self._answers.add(answer.cluster, roster)
-            if isinstance(joined, JoinInfo):
-                return joined
-            self.failures[url] = joined
+            if isinstance(answer := await self.ask_one(url), JoinInfo):
+                return answer
         return None
+
+    async def ask_one(self, url: str) -> JoinInfo | wire.Hello | None:
+        """Ask one member. Returns its list if that can be trusted, or else its hello; None if it does not answer."""
+        try:
+            answer, roster = await ask_roster(url, self._hello, self._credentials)
+        except OSError as error:
+            if self.failures.get(url) != (failure := str(error) or "no answer") and failure != wire.NO_DATA:
+                log.warning("%s: the request for the list of members failed: %s", url, failure)
+            self.failures[url] = failure
+            return error.hello if isinstance(error, PeerRefusal) else None
+        if self._answers is None:
+            return JoinInfo(answer.cluster, roster.members, roster.first)
+        joined = self._answers.add(answer.cluster, roster)
+        if isinstance(joined, JoinInfo):
+            return joined
+        self.failures[url] = joined
+        return answer
 
 
 def load_credentials(config: ServerConfig, tls: TlsConfig, urls: Sequence[str]) -> Credentials:
@@ -252,7 +258,8 @@ def load_or_create_identity(
             each.member: each.peer_urls for each in joined.members if not first or all(map(is_valid, each.peer_urls))
         }
         known = {**first, own_id: keys[config.member_id]} if first else {}
-        birth = Birth(config.token, tuple(sorted(first)), peers, config.name, config.protocol, known)
+        voters = tuple(sorted(peers if joined.is_founder else first))
+        birth = Birth(config.token, voters, peers, config.name, config.protocol, known)
         birth = _with_administrators(birth, file)
     write_birth(disk, birth)
     return identity, birth

@@ -97,6 +97,7 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     discovers: bool = False  # True if `discovery` decides whether a member without data founds or joins.
     rejoin_id: str = ""  # See `rejoining`.
     auto_join: bool = False  # See `auto_join`.
+    await_restore: bool = False  # See `waiting.rule`.
     auto_restore: bool = False  # See `tasks.auto_restore`.
     peer_tls_upgrade: bool = False  # True if members with http:// URLs are called, and these URLs change to https://.
     token: str = DEFAULT_TOKEN
@@ -150,7 +151,10 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def restores_backups(self) -> bool:
-        return self.auto_restore and self.backups.directory is not None and not self.is_data_node
+        """True if an empty cluster stays closed while there are backups."""
+        return (
+            (self.await_restore or self.auto_restore) and self.backups.directory is not None and not self.is_data_node
+        )
 
     @property
     def asks_before_start(self) -> bool:
@@ -349,6 +353,7 @@ def _check_engine(config: ServerConfig) -> None:
     checks = config.corruption_checks != CorruptionChecks()
     for flag, number in (
         ("auto-join", config.auto_join),
+        ("await-restore", config.await_restore),
         ("auto-restore", config.auto_restore),
         ("leader-lease", config.settings.lease),
         ("leader-priority", config.settings.priority),

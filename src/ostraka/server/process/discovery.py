@@ -1,182 +1,297 @@
 """`--initial-cluster-state auto`: a member without data finds out whether to found the cluster or to join it.
 
-It founds the cluster only if all other members of `--initial-cluster` answer that they have no data either, or if the
-running cluster still waits for this founder. A member that does not answer may have the data, so a majority is not
-enough. Otherwise it waits until the cluster has added it. Meanwhile it answers the same question of the others, and
-/livez, so that an orchestrator lets it wait. `auto_join` and `founding` complete this rule: see docs/decisions/0078.
+It joins a running cluster once that has added it: see `auto_join`. Otherwise `waiting.rule` decides. Until then it
+stores nothing, so a volume that is mounted late finds the cluster as it has left it.
 
-The flags may be older than the cluster. So the members in `members_file`, and those that call this one, are asked, too.
-
-Evidence: tests/server/process/test_discovery.py, tests/deploy/test_deploy.py.
+Evidence: tests/server/process/test_discovery.py, tests/deploy/test_deploy.py. Design: docs/decisions/0078.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
-import socket
-from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
 from typing import Final
 
-from msgspec.structs import asdict
+import msgspec
+from msgspec.structs import asdict, replace
 
-from ostraka.errors import ConfigurationError, OstrakaError, WrongIdentity
-from ostraka.model.ids import NodeId
-from ostraka.server.connections.plain_http import read_get, text_response
-from ostraka.server.connections.sockets import bind
-from ostraka.server.process import bootstrap, founding, members_file
+from ostraka.api.monitoring import Finding
+from ostraka.api.waiting import waits_for
+from ostraka.errors import WrongIdentity
+from ostraka.server.connections.ports import Ports
+from ostraka.server.process import bootstrap, founding, identity, members_file
 from ostraka.server.process.bootstrap import JoinInfo
 from ostraka.server.process.config import ServerConfig
+from ostraka.server.waiting import rule
+from ostraka.server.waiting.peers import MAX_ASKED_URLS, Peers
+from ostraka.server.waiting.ports import WaitingPorts
+from ostraka.server.waiting.rule import Notice, Plan, Search
+from ostraka.storage.identity import FILE as IDENTITY
 from ostraka.transport import wire
-from ostraka.transport.join_query import lacks_data
+from ostraka.transport.join_query import ask_roster
 from ostraka.transport.tcp import CONNECT_BACK_DELAY, MAX_RETRY_DELAY, TcpNetwork
-from ostraka.transport.tls import uses_tls
-from ostraka.transport.urls import endpoint, is_valid
+from ostraka.transport.urls import is_valid
 
-PROBE_TIMEOUT: Final = 5.0  # Seconds in which a probe must send its request.
 CALL_WAIT = CONNECT_BACK_DELAY + MAX_RETRY_DELAY + 1  # Seconds in which a running member calls an absent one.
-MAX_ASKED_URLS: Final = 32  # Further callers are ignored.
-_HAS_APPLIED: Final = "members with --auto-join now add it, or log why they can't"
-_LOST_MAJORITY: Final = "if most have lost their data, keep the directories of the others for `ostraka recover`"
+DECISION_INTERVAL: Final = 0.1  # Seconds.
+LATE_VOLUME_WAIT: Final = (
+    300.0  # Seconds for which a member waits for its volume, after those of the others have come late.
+)
 
-IsEmpty = Callable[[str], Awaitable[bool]]
-"""Asks the node at a peer URL if it has no data."""
+_LISTENING: Final = waits_for("a call of other members, in case its cluster has grown", "wait for a few seconds")
 
 log = logging.getLogger("ostraka.server")
 
 
 async def discover(config: ServerConfig, hello: wire.Hello) -> JoinInfo | None:
-    """Wait until this member can start. Returns the cluster to join; None: it is a founder. Raises OstrakaError."""
-    credentials = bootstrap.load_credentials(config, config.peer_tls, config.initial_advertise_peer_urls)
-    inquiry, logged = bootstrap.Inquiry(config, _application(config, hello), credentials), ""
-    _add_recorded_members(config, inquiry)
-    is_empty = partial(lacks_data, hello=hello, credentials=credentials)
-    with contextlib.ExitStack() as stack:
-        peers = _listen(stack, config.listen_peer_urls)
-        network = TcpNetwork(asyncio.get_running_loop(), hello, [*{*peers.values()}], credentials=credentials)
-        network.with_tls = [sock for url, sock in peers.items() if uses_tls(url)]
-        network.also_plain = [sock for url, sock in peers.items() if not uses_tls(url)]
-        network.on_peer_hello = partial(_note_caller, config, inquiry)
-        network.start_without_data()
-        stack.callback(network.close)
-        for sock in {*_listen(stack, [url for url in config.listen_metrics_urls if not uses_tls(url)]).values()}:
-            stack.callback((await asyncio.start_server(_answer_probe, sock=sock)).close)
-        await _await_caller(inquiry)
-        while isinstance(found := await _decide(config, inquiry, is_empty), str):
-            if found != logged:
-                log.warning("this member has no data, and waits: %s", logged := found)
-            await asyncio.sleep(bootstrap.JOIN_RETRY_INTERVAL)
+    """Wait until this member can start. Returns its cluster; None: its flags or its data tell. Raises OstrakaError."""
+    with ExitStack() as stack:
+        ports = stack.enter_context(closing(WaitingPorts(config)))
+        member = EmptyMember(config, hello, ports, stack)
+        while isinstance(found := await member.decide(), Finding):
+            await ports.show(found, warns=found is not _LISTENING)
+            await asyncio.sleep(DECISION_INTERVAL)
         return found
 
 
-def _add_recorded_members(config: ServerConfig, inquiry: bootstrap.Inquiry) -> None:
-    if not config.auto_join or config.config_file is None:
-        return
-    path = members_file.beside(config.config_file)
-    known = {*map(endpoint, [*inquiry.urls, *config.initial_advertise_peer_urls])}
-    if later := [url for url in members_file.read(path, config.token) if endpoint(url) not in known]:
-        log.warning(
-            "%s also names %s, which count as members of --initial-cluster; if they are gone for good, delete that "
-            "file, and restart this member",
-            path,
-            ", ".join(later),
+class EmptyMember:
+    """A member before it has an identity."""
+
+    def __init__(self, config: ServerConfig, hello: wire.Hello, ports: WaitingPorts, stack: ExitStack) -> None:
+        """Listen at the peer URLs, until the stack is closed. Raises ConfigurationError."""
+        self._config: Final = config
+        self._hello: Final = hello
+        self._ports: Final = ports
+        self._began: Final = time.time()
+        self._listens_until: Final = time.monotonic() + CALL_WAIT
+        self._applies_from = 0.0  # The time of the next request to be added.
+        self._replaced_from = 0.0  # The time from which it lets the cluster replace its former self.
+        self._credentials: Final = bootstrap.load_credentials(
+            config, config.peer_tls, config.initial_advertise_peer_urls
         )
-        inquiry.urls.extend(later)
+        self._inquiry: Final = bootstrap.Inquiry(config, hello, self._credentials)
+        self._peers: Final = stack.enter_context(closing(Peers(config, self._inquiry)))
+        self._searches: Final = founding.Searches(config)
+        self._callers: Final[list[str]] = []
+        self._record: Final = self._read_record()
+        self._proposed: Final[dict[int, Plan]] = {}  # By the ids of their clusters.
+        self._network: Final = self._listen(stack)
+        self._publish(self._notice(None))
 
+    def _read_record(self) -> members_file.Record:
+        config = self._config
+        if not config.auto_join or config.config_file is None:
+            return members_file.Record(config.token, [])
+        path = members_file.beside(config.config_file)
+        record = members_file.read(path, config.token)
+        later = founding.unlisted(config, record.peer_urls)
+        if later:
+            log.warning("%s also names the members at %s, so they are asked, too", path, ", ".join(later))
+        if not founding.is_among(config, record.peer_urls):  # It is a copy from a cluster at other addresses.
+            return replace(record, removed=[])
+        self._inquiry.urls.extend(later)
+        return replace(record, removed=[*record.removed, *founding.replaced(config, record.peer_urls)])
 
-async def _await_caller(inquiry: bootstrap.Inquiry) -> None:
-    """A sole founder has nobody to ask, so only a call can show that its cluster has grown."""
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(CALL_WAIT):
-            while not inquiry.urls:
-                await asyncio.sleep(bootstrap.JOIN_RETRY_INTERVAL)
-
-
-def _note_caller(config: ServerConfig, inquiry: bootstrap.Inquiry, hello: wire.PeerHello) -> None:
-    """From now on, also ask a member that expects one of its cluster at this address."""
-    url = hello.member_url
-    if config.node_key is not None or not is_valid(url):  # With PBFT, the caller may lie.
-        return
-    own = map(endpoint, config.initial_advertise_peer_urls)
-    is_meant = is_valid(hello.called_url) and endpoint(hello.called_url) in own
-    # After a recovery, the cluster has another id than the flags give. With `--auto-join`, its members check the token.
-    may_be_ours = (config.auto_join and is_meant) or hello.cluster == config.cluster_id
-    if may_be_ours and url not in inquiry.urls and len(inquiry.urls) < MAX_ASKED_URLS:
-        log.warning(
-            "the member at %s has called, so it counts as one of --initial-cluster; to found a new cluster instead, "
-            "stop that member, and restart this one",
-            url,
+    def _listen(self, stack: ExitStack) -> TcpNetwork:
+        closers: list[Callable[[], object]] = []
+        stack.callback(lambda: [close() for close in closers])
+        for_peers = replace(
+            self._config,
+            listen_client_urls=(),
+            listen_client_http_urls=(),
+            listen_keyspace_urls={},
+            listen_metrics_urls=(),
         )
-        inquiry.urls.append(url)
+        ports = Ports(for_peers, False, closers)
+        network = TcpNetwork(asyncio.get_running_loop(), self._hello, ports.peers, credentials=self._credentials)
+        network.with_tls = ports.with_tls
+        network.also_plain = ports.plain
+        network.on_peer_hello = self._note_caller
+        network.on_newcomer = self._note_newcomer
+        network.start_without_data()
+        stack.callback(network.close)
+        return network
 
+    def _note_caller(self, hello: wire.PeerHello) -> None:
+        """From now on, also ask a member that expects one of its cluster at this address."""
+        config, url = self._config, hello.member_url
+        if config.node_key is not None or not is_valid(url):  # With PBFT, the caller may lie.
+            return
+        is_meant = is_valid(hello.called_url) and founding.is_among(config, [hello.called_url])
+        # After a recovery, the cluster has another id than the flags give. With `--auto-join`, it checks the token.
+        if (config.auto_join and is_meant) or hello.cluster == config.cluster_id:
+            self._add_caller(url)
 
-def _application(config: ServerConfig, hello: wire.Hello) -> wire.Hello:
-    """The hello for the members, which with `--auto-join` asks them to add this one."""
-    if not config.auto_join:
-        return hello
-    return wire.NewcomerHello(**asdict(hello), peer_urls=config.initial_advertise_peer_urls, token=config.token)
+    def _note_newcomer(self, hello: wire.NewcomerHello) -> None:
+        if self._config.auto_join and hello.token == self._config.token:
+            for url in filter(is_valid, hello.peer_urls[:1]):
+                self._add_caller(url)
 
+    def _add_caller(self, url: str) -> None:
+        if url in self._callers or len(self._callers) >= MAX_ASKED_URLS:
+            return
+        self._callers.append(url)
+        if url not in self._inquiry.urls:
+            log.warning(
+                "the member at %s has called, so it counts as one of --initial-cluster; to found a new cluster "
+                "instead, stop that member, and restart this one",
+                url,
+            )
+            self._inquiry.urls.append(url)
 
-async def _decide(config: ServerConfig, inquiry: bootstrap.Inquiry, is_empty: IsEmpty) -> JoinInfo | str | None:
-    """Ask the others once. Returns the result of `discover`, or the reason to wait."""
-    joined = await inquiry.ask()
-    if joined is not None:
+    def _notice(self, search: Search | None) -> Notice:
+        config = self._config
+        searches = [search, *[each.search for each in self._peers.answers.values() if isinstance(each, Notice)]]
+        with_backups = [each for each in searches if each and each.own]
+        newest = max(with_backups, key=lambda each: max(tip.saved_at for tip in each.own), default=Search())
+        saved, replaced = founding.saved_members(config, newest)
+        return Notice(
+            config.name,
+            config.initial_advertise_peer_urls,
+            listed=tuple(config.peer_addresses().values()),
+            members=(*self._record.peer_urls, *self._callers, *saved),
+            removed=(*self._record.removed, *replaced),
+            has_run=config.await_restore and config.restores_backups and bool(self._record.peer_urls),
+            only_joins=config.existing,
+            search=search,
+            consent=self._ports.consent if config.restores_backups else None,
+        )
+
+    def _publish(self, notice: Notice) -> None:
+        self._network.notice = msgspec.msgpack.encode(notice)
+
+    async def decide(self) -> JoinInfo | Finding | None:
+        """The result of `discover` by the last answers, or the reason to wait."""
+        if not bootstrap.is_new(self._config):
+            return self._use_late_data()
+        self._peers.ask(self._inquiry.urls)
+        for url in self._inquiry.urls:
+            if url in self._peers.rosters:
+                self._publish(self._notice(None))
+                return await self._join(url, self._peers.rosters[url])
+        await self._introduce()
+        return self._found()
+
+    def _use_late_data(self) -> Finding | None:
+        """Start from a directory that has appeared as a whole. Files that were written meanwhile may be incomplete."""
+        self._network.has_data = lambda: True
+        directory = self._config.data_dir
+        with suppress(FileNotFoundError):
+            if (directory / IDENTITY).stat().st_ctime < self._began:
+                log.warning("%s has got its data, so this member starts from it", directory)
+                return None
+        what = f"it waits for a restart: files were written into {directory} after its start"
+        return Finding("waiting", what, "restart this member once they are complete")
+
+    # Joining.
+
+    async def _join(self, url: str, joined: JoinInfo) -> JoinInfo | Finding | None:
+        config = self._config
         try:
             own_id = bootstrap.find_member(config, joined)
         except WrongIdentity as error:
-            return f"{_HAS_APPLIED}; without that flag: {error}" if config.auto_join else str(error)
-        if config.existing or not _is_awaited_founder(config, joined, own_id):
-            founding.end(config)  # An earlier start may have been interrupted.
-            return joined
-    elif config.existing:
-        return f"it joins once a majority of the members runs; {_LOST_MAJORITY}"
-    elif unknown := [url for url in inquiry.urls if inquiry.failures[url] != wire.NO_DATA]:
-        return (
-            f"the members at {', '.join(unknown)} are down or lack a leader, and may have data: start all members, "
-            f"or take a removed one out of each --initial-cluster; {_LOST_MAJORITY}"
+            if config.auto_join:
+                return await self._apply(url, joined)
+            return waits_for("an operator to add it to the running cluster", str(error))
+        if (file := bootstrap.founding_file(config)) is not None:
+            return None if own_id in file.member_ids().values() and not config.existing else joined
+        if own_id == config.member_id and not (config.existing and config.engine.signs):
+            if joined.cluster == identity.cluster_id(each.member for each in joined.members):
+                return self._begin(replace(joined, is_founder=True))
+            if joined.cluster == config.cluster_id and not config.existing:
+                return self._begin(joined)
+        founding.end(config)  # An earlier start may have been interrupted.
+        return joined
+
+    async def _apply(self, url: str, joined: JoinInfo) -> Finding:
+        """Ask one member to add this one, in place of any member at its address."""
+        config, now = self._config, time.monotonic()
+        is_replacement = any(founding.is_among(config, each.peer_urls) for each in joined.members)
+        if is_replacement and now < self._replaced_from:
+            return waits_for(
+                "its volume, since those of other members have come late",
+                f"mount it; if it is lost, restart this member, or wait {LATE_VOLUME_WAIT / 60:.0f} minutes",
+            )
+        await self._send_application(url)
+        return waits_for(
+            "the running cluster to add it",
+            f"if its volume is only late, mount it; if the wait lasts, see `ostraka doctor` at a running member, and "
+            f"the log of the member at {url}, which needs --auto-join",
         )
-    asked = len(inquiry.urls)
-    reason = await _look_for_backups(config, is_empty) if config.restores_backups else None
-    return reason if len(inquiry.urls) == asked else "it first asks the member that has called"
 
+    async def _send_application(self, url: str) -> None:
+        config, now = self._config, time.monotonic()
+        if now >= self._applies_from:
+            self._applies_from = now + bootstrap.JOIN_RETRY_INTERVAL
+            urls = config.initial_advertise_peer_urls
+            application = wire.NewcomerHello(**asdict(self._hello), peer_urls=urls, token=config.token)
+            with suppress(OSError):
+                await ask_roster(url, application, self._credentials)
 
-async def _look_for_backups(config: ServerConfig, is_empty: IsEmpty) -> str | None:
-    """Prepare `--auto-restore`. Returns the reason why this member can't found the cluster yet, or None."""
-    try:
-        lost = await asyncio.to_thread(founding.search, config)
-    except (OstrakaError, OSError) as error:
-        return f"--backup-dir may have backups of this cluster, and can't be read: {error}"
-    if others := [url for url in lost.later_voters if not await is_empty(url)]:
-        return (
-            f"the last backup names further members, which may still serve: add {', '.join(others)} to "
-            "--initial-cluster; if they are gone for good, start with --auto-restore=false, and run "
-            "`ostraka backup restore`"
-        )
-    founding.begin(config, lost.saved_at)
-    return None
+    # Founding.
 
+    async def _introduce(self) -> None:
+        """Call an empty member that has not heard of this one, whose backups may be the newest ones."""
+        search = self._searches.last()
+        if not (self._config.auto_join and search and search.own):
+            return
+        for url in self._inquiry.urls:
+            notice = self._peers.answers.get(url)
+            if url in self._peers.founded or not isinstance(notice, Notice):
+                continue
+            if not founding.is_among(self._config, (*notice.listed, *notice.members, *notice.removed)):
+                await self._send_application(url)
 
-def _is_awaited_founder(config: ServerConfig, joined: JoinInfo, own_id: NodeId) -> bool:
-    if (file := bootstrap.founding_file(config)) is not None:
-        return own_id in file.member_ids().values()
-    return (joined.cluster, own_id) == (config.cluster_id, config.member_id)
+    def _found(self) -> JoinInfo | Finding | None:
+        peers = self._peers
+        for cluster in peers.founded.values():
+            if cluster in self._proposed:  # That member has relied on the proposal.
+                return self._begin(self._cluster_of(self._proposed[cluster]))
+        own = self._notice(self._searches.last())
+        self._publish(own)
+        expected = rule.expected_members(own, peers.answers)
+        peers.ask(expected)
+        if len(expected) == 1 and time.monotonic() < self._listens_until:
+            return _LISTENING
+        empty = sum(isinstance(each, Notice) for each in expected.values())
+        if empty > 1 and 2 * empty >= len(expected):  # This cluster can run again only if volumes come back.
+            self._replaced_from = time.monotonic() + LATE_VOLUME_WAIT
 
+        plan = rule.decide(own, peers.answers, has_begun=bool(peers.founded))
+        if isinstance(plan, Finding):
+            return plan
+        founded = self._cluster_of(plan)
+        self._proposed[founded.cluster] = plan
+        self._publish(replace(own, proposal=founded.cluster))
+        others = {url: each for url, each in expected.items() if isinstance(each, Notice) and each is not own}
+        if differing := [each.name for url, each in others.items() if self._proposal(url, each) != founded.cluster]:
+            names = ", ".join(each.name for each in plan.founders)
+            advice = "if this lasts, read their logs, and compare --initial-cluster and --initial-cluster-token"
+            return waits_for(f"{', '.join(differing)} to agree on a cluster of {names}", advice)
+        return self._begin(founded)
 
-def _listen(stack: contextlib.ExitStack, urls: Sequence[str]) -> dict[str, socket.socket]:
-    """The socket of each URL, open until the stack is closed. Raises ConfigurationError."""
-    sockets: dict[tuple[str, int], socket.socket] = {}
-    for url in urls:
-        try:
-            if endpoint(url) not in sockets:
-                sockets[endpoint(url)] = stack.enter_context(bind(*endpoint(url)))
-        except OSError as error:
-            raise ConfigurationError(f"can't listen on {url}: {error.strerror}; choose another address") from error
-    return {url: sockets[endpoint(url)] for url in urls}
+    def _proposal(self, url: str, notice: Notice) -> int:
+        if url in self._peers.without_notice:  # It follows its flags.
+            return self._config.cluster_id
+        return self._peers.founded.get(url, notice.proposal)
 
+    def _cluster_of(self, plan: Plan) -> JoinInfo:
+        token = self._config.token
+        urls = {identity.member_id(each.peer_urls, token): each.peer_urls for each in plan.founders}
+        members = tuple([wire.RosterMember(node, "", urls[node]) for node in sorted(urls)])
+        return JoinInfo(identity.cluster_id(urls), members, is_founder=True)
 
-async def _answer_probe(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    with contextlib.closing(writer), contextlib.suppress(OSError, EOFError, asyncio.LimitOverrunError):
-        path, _ = read_get(await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), PROBE_TIMEOUT))
-        writer.write(text_response(200, "ok\n") if path == "/livez" else text_response(503, f"{wire.NO_DATA}\n"))
+    def _begin(self, founded: JoinInfo) -> JoinInfo | Finding | None:
+        """Become a founder, which keeps the cluster closed if it has reason to."""
+        config = self._config
+        if config.engine.signs and config.existing:
+            return waits_for("a cluster to join", "start a majority of the members")
+        if config.restores_backups:
+            search = self._searches.last()
+            if search is None:
+                return waits_for("its search for backups", "check that --backup-dir answers")
+            founding.begin(config, search, self._proposed.get(founded.cluster))
+        return None if founded.cluster == config.cluster_id and not config.existing else founded

@@ -1,4 +1,4 @@
-"""A founder's search for the backups of a lost cluster, with `--auto-restore`.
+"""A founder's search for the backups of a lost cluster, with `--await-restore` or `--auto-restore`.
 
 The result is durable before the directory gets an identity, and stays until `tasks.auto_restore` has ended. So no
 restart opens the empty cluster. Evidence: tests/process/test_empty_nodes.py.
@@ -6,62 +6,143 @@ restart opens the empty cluster. Evidence: tests/process/test_empty_nodes.py.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+import threading
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
 
+from ostraka.backup.whole.branches import Branch, branches_of
+from ostraka.backup.whole.locations import location_of
+from ostraka.backup.whole.lost import own_backups
 from ostraka.backup.whole.schedule import ClusterFlags
+from ostraka.backup.whole.survey import survey
+from ostraka.errors import OstrakaError
 from ostraka.files import WholeFile
+from ostraka.model.paths import is_url
 from ostraka.server.process.config import ServerConfig
+from ostraka.server.tasks.auto_restore import Founding
+from ostraka.server.waiting.rule import Plan, Search, Tip, newest_backup
 from ostraka.storage.disk import make_directories
-from ostraka.transport.urls import endpoint
+from ostraka.transport.urls import endpoint, is_valid
 
-FOUNDING_FILE: Final = "founding"  # In the data directory. It has `LostCluster.saved_at`.
-UNKNOWN_TIME: Final = 1.0  # In place of the time of a backup that can't be read.
+FOUNDING_FILE: Final = "founding"  # In the data directory. It has `Founding.saved_at`, and perhaps `_ASKS`.
+UNKNOWN_TIME: Final = 1.0  # In place of a backup's time, it only keeps the cluster closed.
+SEARCH_TIMEOUT = 3.0  # Seconds after which a location counts as silent. The search goes on.
+SEARCH_INTERVAL: Final = 5.0  # Seconds between two searches. A location may be mounted or repaired late.
+_ASKS: Final = b" asks"
 
 
-class LostCluster(NamedTuple):
-    """The result of a search."""
+class Searches:
+    """Repeats the search in a thread that never delays the end of the process, since a location may hang."""
 
-    saved_at: float = 0  # The time of its newest backup, in seconds since 1970. 0: there is none.
-    later_voters: tuple[str, ...] = ()  # Peer URLs that the flags lack, if these voters can be a quorum by themselves.
+    def __init__(self, config: ServerConfig) -> None:
+        self._config: Final = config
+        self._thread: threading.Thread | None = None
+        self._began = 0.0
+        self._result: Search | None = None
+
+    def last(self) -> Search | None:
+        """The last result; None at the beginning of the first search."""
+        if not self._config.restores_backups:
+            return Search()
+        now = time.monotonic()
+        if self._thread is None or (now - self._began > SEARCH_INTERVAL and not self._thread.is_alive()):
+            self._began = now
+            self._thread = threading.Thread(target=self._run, name="ostraka-search", daemon=True)
+            self._thread.start()
+        if self._result is None and now - self._began > SEARCH_TIMEOUT:
+            return Search(failure=f"{self._config.backups.directory} does not answer")
+        return self._result
+
+    def _run(self) -> None:
+        try:
+            self._result = search(self._config)
+        except (OstrakaError, OSError) as error:
+            self._result = Search(failure=str(error) or type(error).__name__)
 
 
 def flags_of(config: ServerConfig) -> ClusterFlags:
     return ClusterFlags(f"{config.cluster_id:x}", config.token, [*config.peer_addresses().values()])
 
 
-def search(config: ServerConfig) -> LostCluster:
+def search(config: ServerConfig) -> Search:
     """Look into `--backup-dir`. Blocks. Raises OstrakaError, OSError."""
-    from ostraka.backup.whole.lost import lost_backups  # Few starts need its modules.
+    location = str(config.backups.directory)
+    content = survey(location_of(location))
+    own = own_backups(content, flags_of(config)).manifests
+    if branches := branches_of({name: each for name, each in own.items() if name in content.unretired}):
+        *_, newest = own.values()
+        cluster = newest.origin.cluster if newest.origin else ""
+        voters = (*filter(is_valid, newest.members.peer_urls),) if newest.members else ()  # Since 0.6.0.
+        return Search(_tips(location, branches), is_automatic=config.auto_restore, cluster=cluster, voters=voters)
+    foreign = _tips(location, content.branches()) if config.await_restore else ()
+    return Search(foreign=foreign, failure=next(map(str, content.unreadable.values()), ""))
 
-    found = lost_backups(str(config.backups.directory), flags_of(config))
-    if not found.manifests:
-        return LostCluster(UNKNOWN_TIME if found.unreadable else 0)
-    *_, newest = found.manifests.values()
-    voters = newest.members.peer_urls if newest.members else []  # Releases before 0.6.0 have saved none.
-    founders = {*map(endpoint, config.peer_addresses().values())}
-    later = tuple([url for url in voters if endpoint(url) not in founders])
+
+def _tips(location: str, branches: list[Branch]) -> tuple[Tip, ...]:
+    folder = location.rstrip("/") if is_url(location) else Path(location).absolute()
+    tips = []
+    for branch in branches:
+        name = next((name for name, each in reversed(branch.manifests.items()) if not each.missing), branch.newest)
+        manifest = branch.manifests[name]
+        tips.append(Tip(f"{folder}/{name}", manifest.began.timestamp(), manifest.series or None))
+    return tuple(tips)
+
+
+def saved_members(config: ServerConfig, found: Search) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """The additions to `Notice.members` and `Notice.removed` that follow from a backup."""
+    voters = found.voters
+    is_founded_by_flags = found.cluster == f"{config.cluster_id:x}"
+    removed = replaced(config, voters) if is_founded_by_flags and is_among(config, voters) else []
     quorum = min(len(voters) // 2 + 1, config.settings.phase2_quorum or len(voters))
-    return LostCluster(newest.began.timestamp(), later if len(later) >= quorum else ())
+    later = unlisted(config, voters)
+    # Fewer later voters can't serve by themselves, and may have been removed since.
+    return tuple(later if removed or len(later) >= quorum else ()), tuple(removed)
 
 
-def begin(config: ServerConfig, saved_at: float) -> None:
-    """Record the result of the search. Raises OSError."""
+def is_among(config: ServerConfig, urls: Sequence[str]) -> bool:
+    """True if one of these peer URLs is this member's."""
+    return not {*map(endpoint, filter(is_valid, urls))}.isdisjoint(map(endpoint, config.initial_advertise_peer_urls))
+
+
+def unlisted(config: ServerConfig, members: Sequence[str]) -> list[str]:
+    """Those of these peer URLs that `--initial-cluster` lacks."""
+    listed = {endpoint(url) for urls in config.initial_cluster.values() for url in urls}
+    return [url for url in members if endpoint(url) not in listed]
+
+
+def replaced(config: ServerConfig, members: Sequence[str]) -> list[str]:
+    """The peer URLs in `--initial-cluster` whose places others of these recorded members have taken."""
+    if not unlisted(config, members):  # The flags may be the newer list.
+        return []
+    present = {*map(endpoint, members)}
+    return [urls[0] for urls in config.initial_cluster.values() if present.isdisjoint(map(endpoint, urls))]
+
+
+def begin(config: ServerConfig, found: Search, plan: Plan | None) -> None:
+    """Record the result of the search. `plan`: None if the others have founded the cluster already. Raises OSError."""
+    asks = plan.by_consent if plan else bool(found.failure or found.foreign)
+    saved_at = max([each.saved_at for each in found.own], default=UNKNOWN_TIME if asks else 0)
+    if plan and saved_at and (newest := newest_backup(plan.founders)) and newest.saved_at < saved_at:
+        saved_at = UNKNOWN_TIME  # A wrong clock must not make this member the one that restores.
     make_directories(config.data_dir.absolute())
     with WholeFile(config.data_dir / FOUNDING_FILE) as new:
-        new.file.write(str(saved_at).encode())
+        new.file.write(str(saved_at).encode() + (_ASKS if asks else b""))
         new.finish()
 
 
-def pending(config: ServerConfig) -> float | None:
+def pending(config: ServerConfig) -> Founding | None:
     """The recorded result; None if this member does not wait for a restore. Raises OSError."""
     if not config.restores_backups:
         end(config)
     try:
-        return float((config.data_dir / FOUNDING_FILE).read_bytes())
+        content = (config.data_dir / FOUNDING_FILE).read_bytes()
+        return Founding(float(content.removesuffix(_ASKS)), config.auto_restore and not content.endswith(_ASKS))
     except FileNotFoundError:
         return None
     except ValueError:
-        return UNKNOWN_TIME
+        return Founding(UNKNOWN_TIME, is_automatic=False)
 
 
 def end(config: ServerConfig) -> None:

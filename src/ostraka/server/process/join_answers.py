@@ -27,6 +27,7 @@ class JoinInfo(msgspec.Struct, frozen=True):
     members: tuple[wire.RosterMember, ...]
     first: tuple[tuple[NodeId, bytes], ...] = ()
     node: Node | None = None  # The new data node; None for a member.
+    is_founder: bool = False  # True if `members` found the cluster, in place of those that the flags list.
 
 
 class JoinAnswers:

@@ -17,8 +17,10 @@ import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import closing
 from typing import Any, Final
 
+from ostraka.api.waiting import waits_for
 from ostraka.errors import (
     ConfigurationError,
     OstrakaError,
@@ -98,7 +100,7 @@ async def _serve(config: ServerConfig, make_dashboard: MakeDashboard | None, joi
         server.node.kind,
         server.member.id,
         server.member.cluster_id,
-        "joining" if joined else f"{len(server.group.status().members.everyone())} members",
+        "joining" if joined and not joined.is_founder else f"{len(server.group.status().members.everyone())} members",
         BUILD_NAME,
         config.data_dir,
     )
@@ -128,13 +130,33 @@ def _cancel_or_repeat(finding: asyncio.Task[Any], number: int) -> None:
 async def _find_cluster(config: ServerConfig, join: Join | None) -> bootstrap.JoinInfo | None:
     """The running cluster that this member joins; None if it has data, or founds a cluster. Raises OstrakaError."""
     set_aside_if_wanted_back(config)
+    if not bootstrap.is_new(config):
+        return None
     if join is not None:
-        return await join() if bootstrap.is_new(config) else None
-    if config.asks_before_start and bootstrap.is_new(config):
+        return await _join_visibly(config, join(), "--join")
+    if config.asks_before_start:
         from ostraka.server.process.discovery import discover  # Only the first start needs it.
 
         return await discover(config, hello_of(config))
-    return await bootstrap.join(config, hello_of(config)) if bootstrap.must_join(config) else None
+    if config.existing:
+        return await _join_visibly(config, bootstrap.join(config, hello_of(config)), "--initial-cluster")
+    return None
+
+
+async def _join_visibly(config: ServerConfig, joining: Awaitable[bootstrap.JoinInfo], flag: str) -> bootstrap.JoinInfo:
+    """Wait for a join. If it takes long, tell that at the ports. `flag`: the one that names the cluster."""
+    from ostraka.server.waiting.ports import WaitingPorts  # Only the first start needs it.
+
+    task = asyncio.ensure_future(joining)
+    with closing(WaitingPorts(config)) as ports:
+        try:
+            await asyncio.wait([task], timeout=bootstrap.JOIN_RETRY_INTERVAL)
+            if not task.done():
+                advice = f"check {flag}, and that a majority of the members runs; its log has each failure"
+                await ports.show(waits_for("an answer of the cluster that it joins", advice))
+            return await task
+        finally:
+            task.cancel()
 
 
 def permission_advice(error: Exception, config: ServerConfig) -> str:

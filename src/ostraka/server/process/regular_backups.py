@@ -21,7 +21,7 @@ from ostraka.backup.whole.schedule import JOB_VARIABLE, BackupJob, BackupRecord,
 from ostraka.backup.whole.series import Writer
 from ostraka.backup.whole.survey import Survey
 from ostraka.database.commands import Series
-from ostraka.database.mirror.actions import ReadMirror
+from ostraka.database.mirror.actions import ReadChoice, ReadMirror
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import SECOND
 from ostraka.server.connections.listener import Listener, ProtocolDetector
@@ -71,8 +71,10 @@ class RegularBackups:
         job = replace(self._job(time, heard), series=series, is_settled=is_settled)
         self._task = self._listener.loop.create_task(self._run(job, done))
 
-    def restore(self, done: Callable[[str, str], None]) -> None:
-        self._task = self._listener.loop.create_task(self._run(replace(self._job(0, []), restores=True), done))
+    def restore(self, is_ordered: bool, done: Callable[[str, str], None]) -> None:
+        self._task = self._listener.loop.create_task(
+            self._run(replace(self._job(0, []), restores=True, is_ordered=is_ordered), done)
+        )
 
     def end_founding(self) -> None:
         with suppress(OSError):  # The next start comes to the same result.
@@ -83,13 +85,15 @@ class RegularBackups:
         config, member = self._config, self._listener.member
         voters = [url for each in known_members(member) or () if not each.learner for url in each.peer_urls[:1]]
         flags = ClusterFlags(f"{member.cluster_id:x}", config.token, voters)
-        founded_at = 0 if member.group.query(ReadMirror()).epoch else self._founded_at
+        is_decided = member.group.query(ReadMirror()).epoch or member.group.query(ReadChoice()).choice
+        founded_at = 0 if is_decided else self._founded_at
         own = config.name, str(self._record)
         return BackupJob(self._location, config.backups.keep, *own, time, heard, "", "", flags, founded_at)
 
     def stop(self) -> None:
         """Abort a running backup. The next one deletes its files."""
         self._opened.close()
+        self._listener.member.access.backup_token = ""
         if self._task is not None:
             self._task.cancel()
 

@@ -146,6 +146,7 @@ class Server:
         platform.vitals.connections = self.listener.connections_by_caller
         platform.vitals.max_connections = most
         platform.vitals.clients = self.listener.client_certificates
+        node.on_first_calls.append(self.listener.serve_early_connections)
         network.serve_client = self.listener.serve_forwarded
         if config.auto_join and not config.is_data_node:
             network.on_newcomer = AutoJoin(node.member, config.token, hello_of(config), credentials).consider

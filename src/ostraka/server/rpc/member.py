@@ -50,7 +50,9 @@ _SERVED_BEFORE_RESTORE: Final = (
     *_SERVED_IF_STALLED,
     *("/ostraka.v1.Mirror/", "/ostraka.v1.Joining/", "/ostraka.v1.Nodes/List", "/etcdserverpb.Auth/Authenticate"),
 )
-AWAITS_RESTORE: Final = "the cluster is empty, and first restores its backup: see `ostraka doctor`"
+AWAITS_RESTORE: Final = (
+    "the cluster is empty, and first restores its backup, or is told to begin empty: see `ostraka doctor`"
+)
 
 
 class ServedBy(Enum):

@@ -12,7 +12,9 @@ from ostraka.api.services import MIRROR_STATUS, MIRROR_STEP
 from ostraka.database.commands import Failure, MirrorStep, ReadStatus, Txn
 from ostraka.database.error_messages import CORRUPT
 from ostraka.database.features import Feature
-from ostraka.database.mirror.actions import MirrorState, Phase, ReadCoverage, ReadMirror
+from ostraka.database.mirror.actions import Choice, Choose, MirrorState, Phase, ReadCoverage, ReadMirror
+from ostraka.database.mirror.choice import NOT_WAITING
+from ostraka.database.mirror.steps import decoded
 from ostraka.server.auth.access import USERS_NOT_ENABLED
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.commands import execute, wait_for_feature, wait_for_version
@@ -63,6 +65,10 @@ class Mirror:
         if rpc.keyspace.name:
             return (yield from _sharded_step(rpc, step))
         yield from require_mirrors(rpc, Feature.MIRRORS)
+        if not step.number and isinstance(first := decoded(step.action), Choose):
+            yield from require_mirrors(rpc, Feature.FOUNDING_CHOICES)
+            if first.choice is Choice.NEWEST and not member.is_founding:  # No member would follow the order.
+                return NOT_WAITING
         yield from wait_for_version(rpc, self._awaits_users)
         if self._awaits_users():  # A closed mirror could not enable them.
             return USERS_NOT_ENABLED

@@ -1,7 +1,8 @@
-"""`--auto-restore`: the founders of a cluster serve no client until they have restored the backup of the lost one.
+"""The founders of a lost cluster serve no client until a backup is restored, or an operator chooses to begin empty.
 
 Each founder has looked for backups before its first start, and reports the time of its newest one. They may have
-separate directories, so each waits for the reports of all. The one with the newest backup runs the ordinary restore.
+separate directories, so each waits for the reports of all. The one with the newest backup runs the ordinary restore,
+by an operator's order or by `--auto-restore`.
 
 Evidence: tests/process/test_empty_nodes.py. Design: docs/decisions/0078.
 """
@@ -9,10 +10,11 @@ Evidence: tests/process/test_empty_nodes.py. Design: docs/decisions/0078.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
+from ostraka.api.waiting import FAILED_RESTORE, RESTORE_COMMAND, START_EMPTY_COMMAND
 from ostraka.database.commands import ReadStatus
-from ostraka.database.mirror.actions import Phase, ReadMirror
+from ostraka.database.mirror.actions import Choice, Phase, ReadChoice, ReadMirror
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.steps import Pause, Waits
@@ -23,18 +25,33 @@ CHECK_INTERVAL: Final[Duration] = 50 * MILLISECOND
 RETRY_INTERVAL: Final[Duration] = 10 * SECOND
 
 _KEY: Final = "restore automatic"
-_WAITING: Final = Problem(
+_RESTORING: Final = Problem(
     "this cluster was lost, and serves no client until its backup is restored",
     "keep all members running, and wait",
     outage=True,
 )
+_ASKING: Final = Problem(
+    "this cluster was lost, and serves no client until an operator decides",
+    f"to go back to the newest backup, run `{RESTORE_COMMAND}`; to begin without data, run `{START_EMPTY_COMMAND}`",
+    outage=True,
+)
+
+
+class Founding(NamedTuple):
+    """The result of a founder's search for backups."""
+
+    saved_at: float  # The time of its newest backup; 0: it has no reason to keep the cluster closed.
+    is_automatic: bool  # True if it restores without an order.
 
 
 class Restorer(Protocol):
     """The part of a platform that restores a lost cluster."""
 
-    def restore(self, done: Callable[[str, str], None]) -> None:
+    def restore(self, is_ordered: bool, done: Callable[[str, str], None]) -> None:
         """`done` gets the reason of a failure or "", and the description of the restored backup."""
+
+    def stop(self) -> None:
+        """Abort a running restore, without a call of `done`."""
 
     def end_founding(self) -> None:
         """Let later starts serve at once."""
@@ -43,12 +60,13 @@ class Restorer(Protocol):
 class AutoRestore:
     """The wait of one founder. It begins with the construction."""
 
-    def __init__(self, member: Member, newest: float) -> None:
-        """`newest`: the time of the newest backup that this member has found; 0: none."""
+    def __init__(self, member: Member, founding: Founding) -> None:
         self._member: Final = member
-        self._found: Final[dict[NodeId, float]] = {member.id: newest}
+        self._found: Final[dict[NodeId, float]] = {member.id: founding.saved_at}
+        self._is_automatic: Final = founding.is_automatic
+        self._failure: Problem | None = None
         self._next_attempt: Instant | None = 0  # None during an attempt.
-        member.records.lost_backup = newest
+        member.records.lost_backup = founding.saved_at
         member.is_founding = True
 
     def hear_founders(self) -> Waits[None]:
@@ -60,13 +78,18 @@ class AutoRestore:
         """Wait until the backup is restored, if there is one. An operator may also restore another one."""
         member, host = self._member, self._member.host
         while not self._is_filled() and any((found := self._reports()).values()):
-            if _KEY not in host.problems:
-                host.report(_KEY, _WAITING)
-            is_chosen = member.id == max(sorted(found), key=lambda node: found[node] or 0)
+            is_ordered = member.group.query(ReadChoice()).choice is Choice.NEWEST
+            restores = is_ordered or self._is_automatic
+            host.report(_KEY, self._failure or (_ASKING if member.awaits_restore and not restores else _RESTORING))
+            is_chosen = restores and member.id == max(sorted(found), key=lambda node: found[node] or 0)
             if is_chosen and self._next_attempt is not None and host.clock.now() >= self._next_attempt:
                 self._next_attempt = None
-                restorer.restore(self._ended)
+                restorer.restore(is_ordered, self._ended)
             yield Pause(CHECK_INTERVAL)
+        if self._next_attempt is None and not member.group.query(ReadMirror()).epoch:  # Its location may hang.
+            restorer.stop()
+            yield Pause(CHECK_INTERVAL)
+            self._next_attempt = 0
         while self._next_attempt is None:  # The first regular backup needs the same socket.
             yield Pause(CHECK_INTERVAL)
         restorer.end_founding()
@@ -80,10 +103,12 @@ class AutoRestore:
         return {node: self._found.get(node) for node in group.meta.members.voters}
 
     def _is_filled(self) -> bool:
-        """True if a restore has ended, or if none can begin any more."""
+        """True if a restore has ended, or if none is to begin any more."""
         member, mirror = self._member, self._member.group.query(ReadMirror())
         if mirror.phase is not Phase.NONE:
             return not mirror.restores
+        if member.group.query(ReadChoice()).choice is Choice.EMPTY:
+            return True
         has_keys = member.group.query(ReadStatus()).revision > 1
         return bool(has_keys or member.keyspaces.known() or member.buckets.known().buckets)
 
@@ -91,7 +116,10 @@ class AutoRestore:
         host = self._member.host
         self._next_attempt = host.clock.now() + RETRY_INTERVAL
         if failure:
-            advice = "correct that, or give `ostraka backup restore` the manifest of a backup"
-            host.report(_KEY, Problem(f"the automatic restore fails: {failure}", advice, outage=True))
+            advice = (
+                "correct that, and the member tries again; or give `ostraka backup restore` the manifest of a backup; "
+                f"to begin without data, run `{START_EMPTY_COMMAND}`"
+            )
+            self._failure = Problem(f"{FAILED_RESTORE}: {failure}", advice, outage=True)
         else:
             host.timeline.record("backup", f"the lost cluster is restored from {description}", True)

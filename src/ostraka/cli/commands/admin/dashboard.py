@@ -34,7 +34,9 @@ from ostraka.cli.connection import http_context, open_client
 from ostraka.cli.printing import print_result
 from ostraka.cli.request import DONE, NOT_DONE, call_when_ready, command_parser, integer, print_error
 from ostraka.client import Client
+from ostraka.client.access import arguments_of
 from ostraka.client.diagnosis import Access, ask_nodes
+from ostraka.client.waiting import ask_waiting
 from ostraka.errors import ConfigurationError, OstrakaError, Refused, Unavailable
 from ostraka.transport.urls import endpoint
 
@@ -109,6 +111,8 @@ class Upstream:
         except Refused:
             raise
         except OstrakaError:  # There may be no majority.
+            if ask_waiting(self._client):  # Such nodes can't tell. Their page needs no login.
+                return bool(arguments_of(self._client)["cert"])
             return self._may_read_events()
         return bool(self.token)
 

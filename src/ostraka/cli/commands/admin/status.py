@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
@@ -16,7 +17,9 @@ from ostraka.cli.connection import open_client
 from ostraka.cli.printing import as_dict, print_as
 from ostraka.cli.request import DONE, NOT_DONE, command_parser
 from ostraka.client.access import calls_of, wait_for
-from ostraka.errors import OstrakaError
+from ostraka.client.waiting import lasting_wait
+from ostraka.errors import OstrakaError, Unavailable
+from ostraka.text import printable
 
 _STATUS = "/etcdserverpb.Maintenance/Status"
 _MEMBER_COLUMNS = ("endpoint", "name", "id", "engine", "version")
@@ -30,9 +33,12 @@ def status(arguments: Sequence[str]) -> int:
     options = command_parser("status", "Show the status of each endpoint.").parse_args(arguments)
     replies, code = [], DONE
     names: dict[int, str] = {}
+    deadline = time.monotonic() + options.timeout
     for endpoint in options.endpoints:
         try:
             with open_client(options, [endpoint]) as client:
+                if waiting := lasting_wait(client, deadline):
+                    raise Unavailable(printable(f"{endpoint}: {waiting.what}; {waiting.advice}"))
                 call = calls_of(client).call_with_trailers(_STATUS, etcd.StatusRequest(), None, ((DATA_NODE, "own"),))
                 reply, trailers = wait_for(client, call)
                 if DATA_NODE in trailers:

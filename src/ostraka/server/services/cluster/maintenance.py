@@ -37,7 +37,7 @@ from ostraka.server.process.version import (
 )
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.catching_up import catch_up_briefly
-from ostraka.server.rpc.member import Member, ServedBy
+from ostraka.server.rpc.member import AWAITS_RESTORE, Member, ServedBy
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import CallTimedOut, Pause, Propose, Result, Steps, Wait
 from ostraka.server.tasks.member_lifecycle import HOLDS_VERSION
@@ -108,6 +108,8 @@ class Maintenance:
         ]
         if (mirror := member.query(ReadMirror())) is not None and mirror.restores:
             errors.append("ostraka: the restore is incomplete")
+        if member.awaits_restore:
+            errors.append(f"ostraka: {AWAITS_RESTORE}")
         if member.host.health.is_stalled:
             errors.append(f"ostraka: {STALL_REASON}")
         if not status.leader:

@@ -1,0 +1,92 @@
+"""An operator's answers to an empty cluster that waits beside its backups.
+
+Each first lets the members found a closed cluster. Its log then decides between competing answers.
+Evidence: tests/process/test_empty_nodes.py. Design: docs/decisions/0078.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from ostraka.api import etcd
+from ostraka.api.services import MIRROR_STATUS
+from ostraka.api.waiting import FAILED_RESTORE, Consent
+from ostraka.client import Client
+from ostraka.client.access import calls_of, wait_for
+from ostraka.client.connections.outcomes import is_temporary
+from ostraka.client.diagnosis import list_nodes
+from ostraka.client.waiting import ask_waiting
+from ostraka.database.features import Feature
+from ostraka.database.mirror.actions import OPEN, Choice, Choose
+from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Refused, TlsError
+from ostraka.mirror.clusters import Target
+
+FOUNDING_TIMEOUT: Final = (
+    20.0  # Seconds for which waiting members get the consent, unless the client's timeout is longer.
+)
+POLL_INTERVAL: Final = 0.25  # Seconds.
+POLL_TIMEOUT: Final = 1.0  # Seconds.
+
+
+def let_found(client: Client, consent: Consent, start_timeout: float = 0) -> None:
+    """Let waiting members found their cluster. Raises NotExecuted if they still wait; other problems are left to calls.
+
+    `start_timeout`: seconds in which members that are just starting must answer.
+    """
+    began, timeout = time.monotonic(), start_timeout
+    while not _answers(client):
+        waiting = ask_waiting(client, consent)
+        if waiting:
+            timeout = max(FOUNDING_TIMEOUT, calls_of(client).timeout)
+        if time.monotonic() - began >= timeout:
+            for each in waiting:
+                raise NotExecuted(f"{each.where[0]}: {each.what}; {each.advice}; nothing was done")
+            return
+        time.sleep(POLL_INTERVAL)
+
+
+def _answers(client: Client) -> bool:
+    try:
+        client.call(MIRROR_STATUS, etcd.MirrorStatusRequest(), POLL_TIMEOUT)
+    except OstrakaError as error:
+        return isinstance(error, TlsError) or not is_temporary(error)
+    return True
+
+
+def choose(client: Client, choice: Choice) -> None:
+    """Store a choice in the cluster. Raises OstrakaError."""
+    wait_for(client, Target(calls_of(client)).begin(Choose(choice)))
+
+
+def note_automatic_restore(client: Client, source: int, description: str) -> None:
+    """Store that no operator has ordered the restore that follows. Raises OstrakaError."""
+    target = Target(calls_of(client))
+    try:
+        wait_for(client, target.begin(Choose(Choice.AUTOMATIC, source, description)))
+    except Refused:
+        if Feature.FOUNDING_CHOICES.is_in(wait_for(client, target.read_status()).command_version):
+            raise
+
+
+def restore_newest(client: Client) -> None:
+    """Let the member with the newest backup restore it, and wait for the end. Raises OstrakaError."""
+    choose(client, Choice.NEWEST)
+    try:
+        while not _is_restored(client):
+            time.sleep(POLL_INTERVAL)
+    except OstrakaError as error:
+        raise OutcomeUnknown(f"the restore is ordered, and `ostraka doctor` shows its state: {error}") from error
+
+
+def _is_restored(client: Client) -> bool:
+    """True if the members' restore has ended. Raises OstrakaError if it has failed."""
+    found = [each for node in list_nodes(client) for each in node.findings if each.kind == "restore"]
+    if client.call(MIRROR_STATUS, etcd.MirrorStatusRequest()).phase in OPEN:
+        return True
+    for each in found:
+        if each.what.startswith(FAILED_RESTORE):
+            raise NotExecuted(f"{', '.join(each.where)}: {each.what}; {each.advice}")
+    if not found:
+        choose(client, Choice.NEWEST)  # It is refused if another operator has opened the empty cluster.
+    return False

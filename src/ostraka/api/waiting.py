@@ -1,0 +1,31 @@
+"""The HTTP route of a node that serves no gRPC yet.
+
+Such a node must not answer gRPC while others may serve: etcd's clients would send it a share of their calls.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from ostraka.api.monitoring import Finding
+
+WAITING_PATH: Final = "/waiting"
+"""GET returns a `Finding` in JSON, or `null` if the node serves. PUT also gives an empty member a `Consent`."""
+
+RESTORE_COMMAND: Final = "ostraka backup restore --newest"
+START_EMPTY_COMMAND: Final = "ostraka backup start-empty"
+FAILED_RESTORE: Final = "the automatic restore fails"  # The start of the finding if a member can't restore its backup.
+
+
+class Consent(msgspec.Struct, frozen=True):
+    """An operator lets empty members found a cluster. It stays closed until the operator's command has ended."""
+
+    without: tuple[str, ...] = ()  # The peer URLs of members that are gone for good.
+    needs_backup: bool = False  # True if the members must have found a backup.
+
+
+def waits_for(what: str, advice: str, outage: bool = False) -> Finding:
+    """The finding of a node without data. `outage`: no other member serves, either."""
+    return Finding("waiting", f"it has no data, and waits for {what}", advice, outage)

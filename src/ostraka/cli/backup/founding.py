@@ -1,0 +1,65 @@
+"""The commands for a cluster that has lost its data: `ostraka backup start-empty`, `acknowledge`, and `--newest`."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Sequence
+
+from ostraka.admin.backup import founding
+from ostraka.api.waiting import Consent
+from ostraka.cli.connection import open_client
+from ostraka.cli.printing import print_result
+from ostraka.cli.request import DONE, command_parser
+from ostraka.client.access import another_client
+from ostraka.database.mirror.actions import Choice
+from ostraka.transport.urls import is_valid
+
+
+def start_empty(arguments: Sequence[str]) -> int:
+    """Run `ostraka backup start-empty`. Returns the exit code."""
+    parser = command_parser(
+        "backup start-empty", "Open an empty cluster that waits beside its backups, without restoring or deleting one."
+    )
+    add_without_option(parser)
+    options = parser.parse_args(arguments)
+    with open_client(options) as given, another_client(given, keyspace="") as client:
+        founding.let_found(client, Consent(options.without), options.timeout)
+        founding.choose(client, Choice.EMPTY)
+    print_result(options.output, "the cluster has begun without data; earlier backups are kept", choice="empty")
+    return DONE
+
+
+def restore_newest(options: argparse.Namespace) -> int:
+    """Run `ostraka backup restore --newest`. Returns the exit code."""
+    with open_client(options) as given, another_client(given, keyspace="") as client:
+        founding.let_found(client, Consent(options.without, needs_backup=True), options.timeout)
+        founding.restore_newest(client)
+    print_result(options.output, "the newest backup is restored; `ostraka events` names it", choice="newest")
+    return DONE
+
+
+def acknowledge(arguments: Sequence[str]) -> int:
+    """Run `ostraka backup acknowledge`. Returns the exit code."""
+    parser = command_parser("backup acknowledge", "Clear the finding that --auto-restore has restored a backup.")
+    options = parser.parse_args(arguments)
+    with open_client(options) as given, another_client(given, keyspace="") as client:
+        founding.choose(client, Choice.ACKNOWLEDGED)
+    print_result(options.output, "the automatic restore is acknowledged", choice="acknowledged")
+    return DONE
+
+
+def add_without_option(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--without",
+        type=_peer_urls,
+        default=(),
+        metavar="URLS",
+        help="found the cluster without the members at these peer URLs, whose data is gone for good",
+    )
+
+
+def _peer_urls(text: str) -> tuple[str, ...]:
+    urls = tuple(text.split(","))
+    if not all(map(is_valid, urls)):
+        raise argparse.ArgumentTypeError("give peer URLs with commas between them, as `ostraka doctor` prints them")
+    return urls

@@ -1,0 +1,86 @@
+"""Requests to nodes that serve no gRPC yet: see `api.waiting`."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+
+from ostraka.api.monitoring import Finding
+from ostraka.api.waiting import WAITING_PATH, Consent
+from ostraka.client.access import arguments_of, wait_for
+from ostraka.client.blocking import Client
+from ostraka.client.connections.endpoints import CONNECT_TIMEOUT, UNIX, parse_endpoint
+from ostraka.client.connections.tls import Tls
+from ostraka.errors import PermissionDenied
+from ostraka.transport.resolver import connect_tcp
+
+POLL_INTERVAL: Final = 0.2  # Seconds.
+MAX_ANSWER_BYTES: Final = 64 << 10
+_END_OF_HEAD: Final = b"\r\n\r\n"
+
+
+def ask_waiting(client: Client, consent: Consent | None = None) -> list[Finding]:
+    """The findings of the client's endpoints that wait. Raises PermissionDenied if one refuses the consent."""
+
+    async def ask_all() -> list[Finding | None]:
+        return await asyncio.gather(*[_ask(client, each, consent) for each in client.endpoints])
+
+    return [each for each in wait_for(client, ask_all()) if each is not None]
+
+
+def lasting_wait(client: Client, deadline: float) -> Finding | None:
+    """The finding of the client's endpoint if it waits for an operator, or still waits at this monotonic time."""
+    while found := ask_waiting(client):
+        if found[0].outage or time.monotonic() >= deadline:
+            return found[0]
+        time.sleep(POLL_INTERVAL)  # A node that is just starting will answer soon.
+    return None
+
+
+async def _ask(client: Client, endpoint: str, consent: Consent | None) -> Finding | None:
+    try:
+        head, body = await _request(client, endpoint, "GET")
+        finding = msgspec.json.decode(body, type=Finding)
+        if consent is not None:
+            head, body = await _request(client, endpoint, "PUT", msgspec.json.encode(consent))
+    except (OSError, msgspec.DecodeError, UnicodeError):  # It serves, or it is down.
+        return None
+    if head.startswith(b"HTTP/1.1 403"):
+        raise PermissionDenied(f"{endpoint}: {body.decode(errors='replace').strip()}; nothing was done")
+    return msgspec.structs.replace(finding, where=(endpoint,))
+
+
+async def _request(client: Client, endpoint: str, method: str, body: bytes = b"") -> tuple[bytes, bytes]:
+    """The head and the body of the response. Raises OSError, UnicodeError."""
+    head = f"{method} {WAITING_PATH} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-length: {len(body)}"
+    reader, response = asyncio.StreamReader(), b""
+    async with asyncio.timeout(CONNECT_TIMEOUT):
+        transport = await _connect(client, endpoint, reader)
+        try:
+            transport.write(head.encode() + _END_OF_HEAD + body)
+            while not _is_whole(response) and (part := await reader.read(MAX_ANSWER_BYTES - len(response))):
+                response += part
+        finally:
+            transport.abort()
+    return response.partition(_END_OF_HEAD)[::2]
+
+
+def _is_whole(response: bytes) -> bool:
+    head, end, body = response.partition(_END_OF_HEAD)
+    return bool(end) and b"content-length: %d" % len(body) in head.lower().splitlines()
+
+
+async def _connect(client: Client, endpoint: str, reader: asyncio.StreamReader) -> asyncio.Transport:
+    address, given = parse_endpoint(endpoint), arguments_of(client)
+    options: dict[str, Any] = {}
+    if address.tls:
+        options["ssl"] = Tls(given["ca_cert"], given["cert"], given["cert_key"], verify=given["verify"]).context()
+        options["server_hostname"] = given["server_name"] or address.server_name
+    make = partial(asyncio.StreamReaderProtocol, reader)
+    if address.host.startswith(UNIX):
+        return (await asyncio.get_running_loop().create_unix_connection(make, address.path, **options))[0]
+    return (await connect_tcp(make, address.host, address.port, **options))[0]

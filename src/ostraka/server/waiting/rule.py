@@ -1,0 +1,210 @@
+"""The rule by which empty members found a cluster. It has no I/O.
+
+Each empty member tells the others what it knows, in a `Notice`. The founders are all members that these notices name.
+They found only if all are empty, since a silent member may have the data. If the cluster has run before, they also need
+`--auto-restore` or an operator's consent.
+
+Evidence: tests/server/process/test_founding_rule.py. Design: docs/decisions/0078.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from enum import Enum, auto
+from typing import Annotated, Final, NamedTuple
+
+import msgspec
+
+from ostraka.api.monitoring import Finding
+from ostraka.api.waiting import RESTORE_COMMAND, START_EMPTY_COMMAND, Consent, waits_for
+from ostraka.database.commands import Series
+from ostraka.transport.urls import endpoint, is_valid
+
+LOST_MAJORITY: Final = "if most have lost their data, keep the directories of the others for `ostraka recover`"
+MAX_OFFERED: Final = 4  # Backups for which the advice has a command.
+_MOUNT: Final = "if the volumes are only late, mount them"
+
+
+class Tip(msgspec.Struct, frozen=True):
+    """The newest backup of a branch."""
+
+    path: str  # Of its manifest.
+    saved_at: Annotated[float, msgspec.Meta(ge=0, le=2.5e11)]  # Seconds since 1970.
+    series: Series | None = None  # None: an earlier release has saved it.
+
+    def descends_from(self, other: Tip) -> bool:
+        if self.series is None or other.series is None:  # Nothing but the release and the time relates these.
+            return (self.series is not None, self.saved_at) > (other.series is not None, other.saved_at)
+        return self.series != other.series and self.series.includes(other.series)
+
+    def __str__(self) -> str:
+        return f"the backup of {datetime.fromtimestamp(self.saved_at, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
+class Search(msgspec.Struct, frozen=True):
+    """The result of a member's search in its `--backup-dir`."""
+
+    own: tuple[Tip, ...] = ()  # Saved by a cluster with this member's flags.
+    foreign: tuple[Tip, ...] = ()  # Only with `--await-restore`, and without own ones.
+    is_automatic: bool = False  # True with `--auto-restore`.
+    failure: str = ""  # The reason why the location can't be read.
+    cluster: str = ""  # The id of the cluster that has saved the newest own backup, and its voters.
+    voters: tuple[str, ...] = ()
+
+
+class Notice(msgspec.Struct, frozen=True):
+    """The knowledge of an empty member. Other members are named by their first peer URL."""
+
+    name: str
+    peer_urls: Annotated[tuple[str, ...], msgspec.Meta(min_length=1)]
+    listed: tuple[str, ...] = ()  # Its `--initial-cluster`, which may be outdated.
+    members: tuple[str, ...] = ()  # Those that a record names, or that have called it.
+    removed: tuple[str, ...] = ()  # Those of `listed` that a record shows as removed.
+    has_run: bool = False  # True if it has `--await-restore`, and a record of a running cluster.
+    only_joins: bool = False  # True with `--initial-cluster-state existing`.
+    search: Search | None = Search()  # None: it has only just begun.
+    consent: Consent | None = None
+    proposal: int = 0  # The id of the cluster that it is ready to found.
+
+    def __post_init__(self) -> None:
+        voters = self.search.voters if self.search else ()
+        if not all(map(is_valid, (*voters, *self.peer_urls, *self.listed, *self.members, *self.removed))):
+            raise ValueError("a URL is invalid")
+
+
+class Peer(Enum):
+    """The state of a member that has not answered with a notice."""
+
+    SILENT = auto()
+    HAS_DATA = auto()
+    ELSEWHERE = auto()  # It has data, and nothing shows that this member belongs to its cluster.
+
+
+class Plan(NamedTuple):
+    """A cluster that may be founded."""
+
+    founders: list[Notice]
+    by_consent: bool  # True if it must stay closed for the operator's command.
+
+
+Answers = Mapping[str, Notice | Peer]
+"""The last answers, by peer URL."""
+
+
+def expected_members(own: Notice, answers: Answers) -> dict[str, Notice | Peer]:
+    """This member and all that it must hear, with their answers."""
+    by_address = {endpoint(url): answer for url, answer in answers.items()}
+    by_address |= {endpoint(url): own for url in own.peer_urls}
+    notices = [own]
+    while True:
+        removed = {endpoint(url) for each in notices for url in each.removed}
+        urls = [own.peer_urls[0], *[url for each in notices for url in each.members]]
+        urls += [url for each in notices for url in each.listed if endpoint(url) not in removed]
+        distinct = {endpoint(url): url for url in urls}
+        expected = {url: by_address.get(address, Peer.SILENT) for address, url in sorted(distinct.items())}
+        further = [each for each in expected.values() if isinstance(each, Notice) and each not in notices]
+        if not further:
+            return expected
+        notices += further
+
+
+def decide(own: Notice, answers: Answers, has_begun: bool = False) -> Plan | Finding:
+    """The cluster to found, or the reason to wait. `has_begun`: another member has founded it already."""
+    expected = expected_members(own, answers)
+    empty = [*{each.peer_urls: each for each in expected.values() if isinstance(each, Notice)}.values()]
+    if with_data := [url for url, each in expected.items() if each is Peer.HAS_DATA]:
+        what = f"a leader among the members with data, at {', '.join(with_data)}"
+        return waits_for(what, f"start all members; {_MOUNT}; {LOST_MAJORITY}")
+
+    consent = next((each.consent for each in empty if each.consent is not None), None)
+    gone = {endpoint(url) for url in consent.without if is_valid(url)} if consent else set()
+    absent = {url: each for url, each in expected.items() if isinstance(each, Peer)}
+    if not gone.issuperset(map(endpoint, absent)):
+        return _wait_for_members(absent, empty)
+
+    if searching := [each.name for each in empty if each.search is None]:
+        return waits_for(f"the search for backups on {', '.join(searching)}", "check that --backup-dir answers")
+    question = _question(empty)
+    if consent is not None and (not consent.needs_backup or newest_backup(empty)):
+        return Plan(empty, by_consent=bool(question or absent or _tips(empty)))
+    if absent:
+        return _wait_for_members(absent, empty)
+    if question is not None and not has_begun:
+        return question
+    return Plan(empty, by_consent=question is not None)
+
+
+def _question(empty: list[Notice]) -> Finding | None:
+    """The finding if only an operator may let these members found a cluster."""
+    if failed := _failures(empty):
+        advice = f"repair the location or its credentials, and the member goes on by itself; {_choices(empty)}"
+        return waits_for(f"--backup-dir, which may have backups, and can't be read: {failed[0]}", advice, True)
+    only_join = all(each.only_joins for each in empty)
+    if newest_backup(empty) and not only_join and any(each.search and each.search.is_automatic for each in empty):
+        return None
+    if tips := _tips(empty):
+        name, tip = tips[0]
+        reason = f"{name} has backups in {tip.path.rpartition('/')[0]}"
+        if len(tips) > 1:
+            reason = f"the backups have {len(tips)} branches, which `ostraka backup list` shows"
+    elif any(each.has_run for each in empty):
+        reason = "the cluster has run before, and no backup with data is in --backup-dir"
+    elif only_join:
+        advice = f"{_MOUNT}; to found a cluster, restart one member without --initial-cluster-state existing"
+        return waits_for("a cluster to join, but all members are empty", advice)
+    else:
+        return None
+    return waits_for(f"an operator: all members are empty, but {reason}", f"{_MOUNT}; {_choices(empty)}", True)
+
+
+def _wait_for_members(absent: Mapping[str, Peer], empty: list[Notice]) -> Finding:
+    urls = ", ".join(absent)
+    if Peer.ELSEWHERE in absent.values():
+        what = f"an operator: its files name the members at {urls}, which may still serve"
+        advice = "to join them, add them to --initial-cluster; go on without them only if this is another cluster"
+    else:
+        what = f"the members at {urls}, which don't answer, and may have data"
+        advice = "start them, and check their peer URLs; go on without them only if their data is gone for good"
+    if _tips(empty) or any(each.has_run for each in empty):
+        return waits_for(what, f"{advice}; {_choices(empty, ' --without ' + shlex.quote(','.join(absent)))}")
+    return waits_for(what, f"{advice}: take them out of each --initial-cluster, and of any file *.members")
+
+
+def _choices(empty: list[Notice], options: str = "") -> str:
+    if newest := newest_backup(empty):
+        restores = [f"to go back to {newest}, run `{RESTORE_COMMAND}{options}`"]
+    else:
+        restores = [
+            f"to go back to {tip}, on {name}, run `ostraka backup restore {shlex.quote(tip.path)}{options}`"
+            for name, tip in _tips(empty)[:MAX_OFFERED]
+        ]
+    elsewhere = f"to restore a backup of your choice, give its location to `ostraka backup restore{options}`"
+    return f"{'; '.join(restores) or elsewhere}; to begin without data, run `{START_EMPTY_COMMAND}{options}`"
+
+
+def newest_backup(empty: list[Notice]) -> Tip | None:
+    """The backup that the members can restore by themselves; None if there is none, or if a person must choose."""
+    tips = _tips(empty)
+    is_own = any(each.search and each.search.own for each in empty)
+    return tips[0][1] if len(tips) == 1 and is_own and not _failures(empty) else None
+
+
+def _tips(empty: list[Notice]) -> list[tuple[str, Tip]]:
+    """The tips of all locations together, the newest first, each with the name of a member that has it."""
+    searches = [(each.name, each.search) for each in empty if each.search]
+    locations = [(name, search.own) for name, search in searches if search.own]
+    locations = locations or [(name, search.foreign) for name, search in searches]
+    found: dict[float, tuple[str, Tip]] = {}  # Members may see one backup under different paths.
+    for name, tips in locations:
+        times = {tip.saved_at for tip in tips}
+        elsewhere = [tip for _, others in locations for tip in others if tip.saved_at not in times]
+        for tip in tips:
+            if not any(other.descends_from(tip) for other in elsewhere):
+                found.setdefault(tip.saved_at, (name, tip))
+    return [found[time] for time in sorted(found, reverse=True)]
+
+
+def _failures(empty: list[Notice]) -> list[str]:
+    return [f"{each.name}: {each.search.failure}" for each in empty if each.search and each.search.failure]

@@ -122,7 +122,6 @@ def test_edits_that_come_with_replaced_members_are_no_setting():
         ("RATES[0]", "RATES = [{}]", "", False),
         ("rate()", "def rate(): return {}", "", False),
         ("own_config.rate()", "", "def rate(): return {}", False),
-        ("amount * own_config.RATE", "", "RATE = {}", False),
         ("len(own_config.NAME)", "", "NAME = 'host {}'", True),
     ],
 )

@@ -5,6 +5,7 @@ from functools import cache, partial
 
 from ostraka.consensus.engines import ENGINES
 from ostraka.database.commands import (
+    COMMAND_VERSION,
     VERSION_15,
     ReadApplication,
     encode,
@@ -45,7 +46,9 @@ SOURCES = {
 
 @cache
 def definition(edit):
-    """`edit`: a key of `EDITS` or `SOURCES`, which may follow a setting, as in "host 1: constant"."""
+    """`edit`: a `Definition`, or a key of `EDITS` or `SOURCES`, also after a setting: "host 1: constant"."""
+    if isinstance(edit, Definition):
+        return edit
     setting = ""
     if edit.startswith("host"):
         host, _, edit = edit.partition(": ")
@@ -58,7 +61,7 @@ class Service(World):
 
     checkpoint_bytes = 1000
 
-    def __init__(self, seed=0, nodes=3, faults=(), engine="raft", version=VERSION_15, edits=()):
+    def __init__(self, seed=0, nodes=3, faults=(), engine="raft", version=COMMAND_VERSION, edits=()):
         super().__init__(seed, consensus=ENGINES[engine], nodes=nodes, faults=faults, workload=lambda *_: Load(self))
         self.edits, self.queues, self.calls = dict.fromkeys(self.nodes, ""), {}, {}
         self.edits.update(zip(self.nodes, edits, strict=False))

@@ -10,46 +10,10 @@ import pytest
 
 from ostraka.embed.classes.definition import Definition
 from ostraka.embed.classes.fingerprint import Walk, digest_of, loaded_parts
+from ostraka.embed.classes.program import fingerprint_of
 from ostraka.embed.classes.sources import source_parts
 from tests.embed.banks import EDITS, HIDDEN_FEE, load, source
-
-IMPORTS = "import dataclasses, decimal, enum, functools, logging, msgspec, re, threading, types, typing\n"
-USES = [  # A definition in which 11 becomes 12, and its use in a method.
-    ("", "11"),
-    ("FEE = 11", "[FEE for _ in 'a']"),
-    ("FEES = {'a': [decimal.Decimal(11)]}", "FEES.get('a')"),
-    ("FEES = {'a', 'b', 'c', '11'}", "'a' in FEES and 'a' in {'x', 'y', 'z'}"),
-    ("def inner(): return 11\ndef outer(): return inner() or outer()", "outer()"),
-    ("def fee(rate=11): return rate", "fee()"),
-    ("fee = (lambda rate: lambda: rate)(11)", "fee()"),
-    ("@functools.cache\ndef fee(): return 11", "fee()"),
-    ("fee = functools.partial(max, 11)", "fee(0)"),
-    ("fee = {'a': 11}.get", "fee('a')"),
-    ("RULES = {'a': lambda: 11}", "RULES['a']()"),
-    ("NAME = re.compile('a{11}')", "NAME.match('')"),
-    ("class Fee(enum.IntEnum): LOW = 11", "list(Fee)"),
-    ("@dataclasses.dataclass\nclass Fee: low: int = 11", "Fee()"),
-    ("@dataclasses.dataclass\nclass Fee: low: int = dataclasses.field(default_factory=lambda: 11)", "Fee()"),
-    ("class Fee(msgspec.Struct): low: int = 11", "Fee()"),
-    ("class Fee(msgspec.Struct): low: int = msgspec.field(default_factory=lambda: 11)", "Fee()"),
-    ("class Fee(typing.NamedTuple): low: int = 11", "Fee()"),
-    ("class Fee(msgspec.Struct): low: int\nFEE = Fee(11)", "str(FEE)"),
-    ("settings = types.SimpleNamespace(fee=11, process=id(types))", "settings.fee"),
-    ("class Base:\n    @property\n    def _fee(self): return 11", "self._fee"),
-    ("class Base: FEE = 11", "self.FEE"),
-    ("@dataclasses.dataclass\nclass Order:\n    def fee(self): return 11", "orders[0].fee()"),
-    ("FEES = {}\nFEES.update(a=11)", "FEES"),
-    ("def configure(fee):\n    global FEE\n    FEE = fee\nconfigure(11)", "FEE"),
-    ("RULES = []\ndef rule(f): RULES.append(f); return f\n@rule\ndef fee(): return 11", "RULES[0]()"),
-    ("FEE = 11", "print(self._charge(FEE))"),
-    ("import xmlrpc.client\nproxy = xmlrpc.client._Method(None, 'a')", "proxy, 11"),
-    ("log, lock = logging.getLogger(__name__), threading.Lock()", "log.info(lock, 11)"),
-]
-
-
-def program(definition, use):
-    cls = f"class Bank(Base):\n    def pay(self, orders: 'list[Order]'):\n        return {use}\n"
-    return f"{IMPORTS}Base = Order = object\n{definition}\n{cls}"
+from tests.embed.uses import USES, program
 
 
 def fingerprints(path):
@@ -94,34 +58,16 @@ def test_an_unchanged_program_is_the_same_on_each_member(definition, use, tmp_pa
 
 
 @pytest.mark.parametrize(
-    ("body", "counts"),
-    [
-        ("return amount - N", True),
-        ("self.totals[0] -= N", True),
-        ("if amount > N: raise ValueError", True),
-        ("if self.calls % N == 0 or self.calls > N: print(amount - N)", False),
-        ("global N; N = N + amount", False),
-        ("took = os.times().elapsed - N", False),
-    ],
-)
-def test_a_setting_counts_if_it_is_applied_to_a_call(body, counts, tmp_path):
-    text = f"import os\nN = int.from_bytes(os.urandom(9))\nclass Bank:\n  def pay(self, amount):\n    {body}"
-    assert len({digest_of(source_parts(load(text, tmp_path / "bank.py"))) for _ in range(2)}) == 1 + counts
-
-
-@pytest.mark.parametrize(
     ("head", "fee"),
     [
         ("@functools.singledispatch\ndef fee(n): ...\n@fee.register\ndef _(n: int): return {}", "fee(amount)"),
         ("class Rule: ...\nclass Card(Rule): fee = {}", "Rule.__subclasses__()[0].fee"),
         ("class Rule:\n  def __init_subclass__(cls): Rule.last = cls\nclass Card(Rule): fee = {}", "Rule.last.fee"),
-        ("", "self.FEE"),
     ],
 )
-def test_it_covers_registered_code_and_settings_in_the_class(head, fee, tmp_path, monkeypatch):
+def test_it_covers_registered_code(head, fee, tmp_path):
     def start(number):
-        monkeypatch.setenv("FEE", number)
-        text = f"import functools, os\n{head.format(number)}\nclass Bank:\n  FEE = int(os.getenv('FEE'))\n"
+        text = f"import functools, os\n{head.format(number)}\nclass Bank:\n"
         return source_parts(load(f"{text}  def pay(self, amount): return amount - {fee}", tmp_path / "bank.py"))
 
     assert start("1") == start("1") != start("2")
@@ -208,7 +154,6 @@ def differing(one, other):
         ("", "0; from config import NAME; NAME", {"config.NAME"}),
         ("from web import settings", "settings.NODE, settings.OTHER", {"web.settings.NODE", "settings.NODE"}),
         ("import rates; Bank.pay = rates.timed(Bank.pay)", "rates.timed", {"version of rates"}),
-        ("import os; N = int(os.environ['NUMBER'])", "amount - N", {"N"}),
         ("    region = 'secretOWN'", "self.region", {"Bank.region"}),
         ("Bank.region = OWN", "Bank.region", {"Bank.region"}),
         ("    def host(self): return 'secretOWN'", "self.host()", {"Bank.host"}),
@@ -219,7 +164,6 @@ def differing(one, other):
 )
 def test_a_value_of_one_member_is_one_part_and_the_others_show_each_edit(tail, use, names, run, monkeypatch):
     def start(text, own):
-        monkeypatch.setenv("NUMBER", own)
         monkeypatch.setattr("ostraka.embed.classes.fingerprint._installed_version", {"rates": own, "web": "1"}.get)
         run(f"NAME = 'secret{own}'\nOTHER = 1", "config")
         run(f"class settings: NODE = {own}; OTHER = 1", "web", is_library=True)
@@ -251,7 +195,7 @@ def test_a_class_in_a_function_has_a_part_for_each_variable_and_decorated_method
 
 
 def test_an_edit_changes_only_its_own_parts(run):
-    changed = {"method": {"Bank.pay"}, "constant": {"FEE"}, "function": {"net"}, "new method": {"Bank", "Bank.bonus"}}
+    changed = {"method": {"Bank.pay"}, "constant": {"FEE"}, "function": {"net"}, "new method": {"Bank.bonus"}}
     first = Definition(run(source()).Bank).parts
     assert {edit: differing(first, Definition(run(source(edit)).Bank).parts) for edit in changed} == changed
 
@@ -298,6 +242,15 @@ def test_data_adds_no_parts_and_is_walked_once(monkeypatch):
     parts, namespace = start(100)
     assert parts.keys() == start(1)[0].keys()
     assert sum(each is namespace["TABLE"] for each in walked) == 1
+
+
+@pytest.mark.parametrize("body", ["pass", "self.x = None", "return 'Text.'", "def inner():\n      DOC\n      return 1"])
+def test_docstrings_are_not_code(body, run):
+    def start(docstring):
+        text = f"DOC\nclass Bank:\n  DOC\n  def pay(self):\n    DOC\n    {body}".replace("DOC", docstring)
+        return fingerprint_of([Definition(run(text).Bank)], "").name
+
+    assert start("") == start("'Text.'") == start("'A longer text.'")
 
 
 def test_names_are_valid_utf_8():

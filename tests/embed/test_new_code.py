@@ -4,36 +4,20 @@ import asyncio
 import re
 import subprocess
 import sys
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import nullcontext
 
 import pytest
 
 from ostraka.database.commands import VERSION_14
-from ostraka.embed import Node, blocking, replicate
+from ostraka.embed import Node, blocking
 from ostraka.embed.classes.definition import Definition
-from ostraka.embed.deploying import checkpointer, deploys
+from ostraka.embed.deploying import deploys
 from ostraka.embed.replica import objects
 from ostraka.embed.replica.envelopes import Envelope, adapted_calls
 from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
-from ostraka.model.ids import SECOND
 from ostraka.server.assembly import platform
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.embed.banks import EDITS, NOTES, UNSTORABLE, bank, load, source
-
-
-@pytest.fixture
-def started(tmp_path, monkeypatch):
-    monkeypatch.setattr(checkpointer, "IDLE_TIME", 3600 * SECOND)
-
-    @asynccontextmanager
-    async def start(cls, crashes=False, **options):
-        replicated = replicate(cls, name="Bank")
-        async with Node(replicated, data_dir=tmp_path, timeout=60, **options) as node:
-            yield replicated
-            if crashes:
-                node._server.stop("a crash")
-
-    return start
 
 
 @pytest.fixture
@@ -213,7 +197,7 @@ def test_a_start_never_gives_repeated_calls_another_outcome(
 
     def version(fee, edit=""):
         monkeypatch.setenv("FEE", str(fee))
-        # After a crash, only a setting in the fingerprint can be told from a global that changes with each start.
+        # During an upgrade, only this form tells a setting from a global that changes with each start.
         text = source(edit) if crashes else source(edit).replace("- FEE", "- int(FEE)")
         text += f"FEE = {fee}" if case == "pbft" else "import os; FEE = int(os.environ['FEE'])"
         return load(text if crashes else text.replace("return credit", "return 0"), folder / "bank.py")

@@ -118,6 +118,7 @@ class Feature(Enum):
 
     BACKUP_SERIES = VERSION_16, "series of regular backups"
     CHECKS_WITHOUT_OBJECTS = VERSION_16, "corruption checks that leave out replicated objects"
+    VALUES_AS_CODE = VERSION_16, "fingerprints of replicated classes with their values, and without docstrings"
 
     def __init__(self, version: int, title: str, pbft: Pbft | str = "") -> None:
         self.version = version

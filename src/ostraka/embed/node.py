@@ -32,7 +32,6 @@ from ostraka.embed.calling.calls import Call, CallQueue, Queue
 from ostraka.embed.calling.remote import RemoteQueue
 from ostraka.embed.calling.service import ObjectService
 from ostraka.embed.classes.definition import Definition, Method
-from ostraka.embed.classes.fingerprint import digest_of
 from ostraka.embed.classes.outside_inputs import warn_of_outside_inputs
 from ostraka.embed.classes.program import code_of
 from ostraka.embed.marks import Replicable
@@ -316,9 +315,7 @@ class Node:
         urls = (*self._config.listen_client_urls, self._socket)
         config = msgspec.structs.replace(self._config, listen_client_urls=urls)
         joined = await bootstrap.join(config, hello_of(config)) if bootstrap.must_join(config) else None
-        loaded = self._code or digest_of(sorted(each.loaded_fingerprint for each in self._definitions))
-        code = self._code or code_of(self._definitions)
-        self._witness = witness = Witness(self.data_dir / "calls", code, loaded, self._replay)
+        self._witness = witness = Witness(self.data_dir / "calls", self._definitions, self._code, self._replay)
         is_edited = witness.has_other_code
         server = Server(loop, config, joined, make_application=self._make_application, environment={})
         queue = CallQueue(server.host, server.group, int(self._timeout * SECOND), self._replay)
@@ -364,7 +361,7 @@ class Node:
         """Wait until the cluster has accepted this member, and executes calls of objects.
 
         A new cluster executes them as soon as all its members have started once. Raises NotExecuted if this member
-        stops before.
+        stops before, and ConfigurationError or NewerFormat if its classes can't load the objects: then roll it back.
         """
         self._caller()
         if self._worker is not None:
@@ -377,7 +374,7 @@ class Node:
     async def _wait_for_change(self, queue: CallQueue) -> None:
         """This start may begin a change of the code, which needs the members that a deploy would stop next."""
         deploys, next_warning = queue.deploys, time.monotonic() + self._timeout
-        while self._objects and deploys.is_on and not deploys.is_ready():
+        while self._objects and deploys.is_on and not deploys.may_continue_rollout():
             if time.monotonic() >= next_warning:
                 next_warning += self._timeout
                 log.warning("this member is not ready, since %s", deploys.obstacle() or "it has no quorum")

@@ -73,12 +73,14 @@ class Worker:
         while self.refusal is None:
             try:
                 if has_objects:
-                    await self._remote.session(asyncio.get_running_loop().time() + self._timeout)
+                    deadline = asyncio.get_running_loop().time() + self._timeout
+                    await self._remote.check_rollout(deadline)
+                    await self._remote.session(deadline)
                 else:
                     with suppress(Refused):  # It needs a user, but the member has answered.
                         await self._client.members()
                 return
-            except Refused:
+            except (Refused, ConfigurationError):
                 raise
             except OstrakaError:
                 await asyncio.sleep(LOCK_INTERVAL)

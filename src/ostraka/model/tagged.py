@@ -82,9 +82,12 @@ def encode_tagged(value: Any, home: str) -> bytes:
     return _encode(_Tagging(home).tag(value))
 
 
-def decode_tagged(encoded: bytes, home: str) -> Any:
-    """Decode the result of `encode_tagged`. Raises TypeError if this program lacks one of its classes."""
-    return _Tagging(home).untag(msgspec.msgpack.decode(encoded))
+def decode_tagged(encoded: bytes, home: str, modules: Callable[[], Iterable[str]] = tuple) -> Any:
+    """Decode the result of `encode_tagged`. Raises TypeError if this program lacks one of its classes.
+
+    `modules`: returns those in which a class is looked for by its name, if it has left its stored module.
+    """
+    return _Tagging(home, modules).untag(msgspec.msgpack.decode(encoded))
 
 
 def split_tagged(encoded: bytes) -> dict[str, bytes] | None:
@@ -107,7 +110,8 @@ def is_standard(value: Any) -> bool:
 class _Tagging:
     """The conversion of one value, in either direction. Mutable parts are numbered in the order of completion."""
 
-    def __init__(self, home: str) -> None:
+    def __init__(self, home: str, modules: Callable[[], Iterable[str]] = tuple) -> None:
+        self._modules: Final = modules
         self._home: Final = home
         self._mutable: Final[list[Any]] = []
         self._numbers: Final[dict[int, int]] = {}  # By the id of the part.
@@ -158,10 +162,18 @@ class _Tagging:
     def _kind(self, name: str) -> type:
         if name not in self._kinds:
             kind = self._find(name)
+            if kind is None:
+                kind = self._find_moved(name)
             if not isinstance(kind, type) or not _is_own(kind):
                 raise TypeError(f"the class {name.strip(':')} is missing: define or import it under this name")
             self._kinds[name] = kind
         return self._kinds[name]
+
+    def _find_moved(self, name: str) -> type | None:
+        """The only class with this name in any of the modules."""
+        found = [self._find(f"{module}:{name.partition(':')[2]}") for module in self._modules()]
+        kinds = {each for each in found if isinstance(each, type) and _is_own(each)}
+        return kinds.pop() if len(kinds) == 1 else None
 
     def _find(self, name: str) -> Any:
         """The class with this name in a loaded module; None if there is none."""

@@ -10,6 +10,8 @@ from ostraka.database.commands.base import Command, Reply, Unsigned
 
 PROGRAM: Final = "\0program"  # Stands for the user in the calls of a member's own program.
 LOGIC: Final = "!"  # Begins the hash of a part of a `Fingerprint` that is no configuration, such as a function.
+DRAWN: Final = "~"  # Begins the hash of a value that may change at each start, such as the time or the process id.
+NUMBER: Final = "#"  # Begins the hash of any other value that is a number.
 
 
 class Calls(Command, frozen=True, tag=60):
@@ -39,6 +41,14 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
     name: str  # Empty: it has no objects.
     parts: dict[str, str] = {}  # A hash for each method, global and library that counts.
     methods: str = ""  # A hash of their names and parameters. Members must agree on the calls that they refuse.
+    # The other fields need `Feature.VALUES_AS_CODE`.
+    values: dict[str, str] = {}  # A hash for each loaded value: see `database.objects.values`.
+    former_name: str = ""  # The name and the parts that the same program has without that feature.
+    former_parts: dict[str, str] = {}
+
+    def former(self) -> Fingerprint:
+        """The fingerprint that older members have for this program."""
+        return Fingerprint(self.former_name or self.name, self.former_parts or self.parts, self.methods)
 
 
 class AnnounceCode(Command, frozen=True, tag=63):
@@ -53,7 +63,7 @@ class AnnounceCode(Command, frozen=True, tag=63):
     needs_state: bool = False  # True if it can't execute its journal, and wants a checkpoint instead.
     is_unstorable: bool = False  # True if it has executed the journal, and can't store the objects.
     is_leaving: bool = False  # True if it is about to stop.
-    edited: tuple[str, ...] = ()  # The database sets it: see `database.objects.choice.edited_parts`.
+    edited: tuple[str, ...] = ()  # The database sets it: see `edited_parts` and `agreed_values`.
 
 
 class AnnounceMethods(Command, frozen=True, tag=69):

@@ -146,7 +146,7 @@ def _begin(context: Context, codes: Codes) -> ActiveCode | None:
 
 def announce(context: Context, command: commands.AnnounceCode) -> Reply:
     codes = _codes(context)
-    if codes.announce(command):
+    if codes.announce(command, context.supports(Feature.VALUES_AS_CODE)):
         _reload(context)
     if codes.active() is None and codes.rows.exist() and _has_majority(codes):
         # An earlier release has written these objects, and has not recorded their code.

@@ -5,7 +5,8 @@ PBFT, no rule rests on the word of f members or fewer.
 
 The fingerprints of one program may differ between members, for example in a global with the member's name. Calls must
 not depend on a minority for that reason. So such parts become *settings*, which a code's name leaves out. An
-edit must never become one, since members would then execute calls differently: see `_is_setting`.
+edit must never become one, since members would then execute calls differently: see `_is_setting`. The module
+`values` has the rule for loaded values.
 
 Evidence: tests/database/test_code_choice.py.
 """
@@ -20,6 +21,7 @@ from typing import Final
 import msgspec
 
 from ostraka.database.commands import LOGIC, AnnounceCode, Fingerprint, encode
+from ostraka.database.objects.values import own_values
 
 
 class CodeVersion(msgspec.Struct, frozen=True, array_like=True):
@@ -29,14 +31,20 @@ class CodeVersion(msgspec.Struct, frozen=True, array_like=True):
     settings: tuple[str, ...] = ()  # The parts of the fingerprint that may differ between its members.
 
     def matches(self, fingerprint: Fingerprint) -> bool:
-        return version_of(fingerprint, self.settings) == self
+        return self == version_of(fingerprint, self.settings) or self == version_of(fingerprint.former(), self.settings)
 
 
 def version_of(fingerprint: Fingerprint, settings: tuple[str, ...]) -> CodeVersion:
     if not settings or not fingerprint.name:
         return CodeVersion(fingerprint.name)
-    kept = [(part, fingerprint.parts[part]) for part in sorted(set(fingerprint.parts) - set(settings))]
+    kept = counted_parts(fingerprint, settings)
     return CodeVersion(blake2b(encode((kept, settings, fingerprint.methods)), digest_size=6).hexdigest(), settings)
+
+
+def counted_parts(fingerprint: Fingerprint, settings: tuple[str, ...]) -> tuple[tuple[str, str], ...]:
+    """The names and hashes of the parts and values that all members of a code have in common."""
+    parts = fingerprint.parts | fingerprint.values
+    return tuple([(part, parts[part]) for part in sorted(set(parts) - set(settings))])
 
 
 def edited_parts(new: AnnounceCode, announced: Mapping[int, AnnounceCode], members: int, liars: int) -> tuple[str, ...]:
@@ -109,11 +117,18 @@ class CodeChoice:
 
     def _candidates(self, present_settings: tuple[str, ...]) -> list[CodeVersion]:
         """The codes that could become active, the most frequent first."""
-        present = set(present_settings)
-        parts = present.union(*[each.fingerprint.parts for each in self._announced])
-        settings = tuple([part for part in sorted(parts) if self._is_setting(part, part in present)])
+        settings = self._settings(set(present_settings))
         counts = Counter([version_of(each.fingerprint, settings) for each in self._running])
         return [code for code, count in counts.most_common() if count > self._liars and not self._is_refused(code)]
+
+    def _settings(self, present: set[str]) -> tuple[str, ...]:
+        fingerprints = [each.fingerprint for each in self._announced]
+        parts = present.union(*[each.parts for each in fingerprints])
+        settings = tuple([part for part in sorted(parts) if self._is_setting(part, part in present)])
+        programs: dict[tuple[tuple[str, str], ...], list[Fingerprint]] = {}
+        for each in fingerprints:
+            programs.setdefault(counted_parts(Fingerprint("", each.parts), settings), []).append(each)
+        return tuple(sorted({*settings, *own_values(list(programs.values()), self._edited, present, self._liars)}))
 
     def _is_setting(self, part: str, was_setting: bool) -> bool:
         values = Counter([each.fingerprint.parts.get(part) for each in self._announced])

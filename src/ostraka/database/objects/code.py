@@ -18,6 +18,9 @@ Evidence: tests/embed/test_deploys.py, tests/embed/test_pbft_deploys.py, tests/e
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Callable
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -27,11 +30,13 @@ from ostraka.database.cluster.consent import Consent
 from ostraka.database.cluster.members import MembershipStatus, known_members
 from ostraka.database.commands import AnnounceCode, encode
 from ostraka.database.digest import TrackedTable
-from ostraka.database.objects.choice import CodeChoice, CodeVersion, edited_parts
+from ostraka.database.objects.choice import CodeChoice, CodeVersion, counted_parts, edited_parts, version_of
 from ostraka.database.objects.transfer import ObjectTransfer
+from ostraka.database.objects.values import agreed_values
 from ostraka.model.machine import Table
 
 _ACTIVE: Final = b"r"  # One of the `ObjectRows`.
+_ACTIVE_PARTS: Final = b"f"  # Another one. It is apart from the first, which each call rewrites.
 _ANNOUNCEMENTS: Final = b"zo", b"zp"  # The id of a member follows.
 
 
@@ -58,7 +63,10 @@ class ActiveCode(msgspec.Struct, array_like=True):
 
 
 _decode: Final = msgspec.msgpack.Decoder(ActiveCode).decode
-_decode_announcement: Final = msgspec.msgpack.Decoder(AnnounceCode).decode
+# Each call reads an announcement, which may have thousands of parts.
+_decode_announcement: Final[Callable[[bytes], AnnounceCode]] = lru_cache(16)(
+    msgspec.msgpack.Decoder(AnnounceCode).decode
+)
 
 
 def member_ids(table: Table) -> list[int]:
@@ -80,6 +88,11 @@ class Codes:
     def active(self) -> ActiveCode | None:
         row = self.rows.get(_ACTIVE)
         return None if row is None else _decode(row)
+
+    def active_parts(self) -> dict[str, str]:
+        """The `counted_parts` of the active code. Empty: the user or an earlier release has named it."""
+        row = self.rows.get(_ACTIVE_PARTS)
+        return {} if row is None else msgspec.msgpack.decode(row, type=dict[str, str])
 
     def announcement(self, member: int) -> AnnounceCode | None:
         row = self._tracked.get(_key_of(member))
@@ -134,18 +147,31 @@ class Codes:
     def begin(self, code: CodeVersion) -> ActiveCode:
         """Make this the first active code."""
         active = ActiveCode(code, int.from_bytes(self._tracked.get(CHECKSUM) or b"", "big"), self._runs_with(code))
+        self._record_parts(code)
         self._choose_next(active, False)
         return active
 
-    def announce(self, command: AnnounceCode) -> bool:
-        """Record a member's code. This may begin, cancel or end a change. True if another code is active now."""
+    def _record_parts(self, code: CodeVersion) -> None:
+        """After a crash, the next code compares itself with these parts. By then, no announcement has them."""
+        fingerprints = [each.fingerprint for each in self.counted().values() if each.fingerprint.former_name]
+        matching = [each for each in fingerprints if version_of(each, code.settings) == code]
+        found = Counter([counted_parts(each, code.settings) for each in matching]).most_common(1)
+        if found and found[0][1] > self.liars():
+            self.rows.put(_ACTIVE_PARTS, encode(dict(found[0][0])))
+        elif self.rows.get(_ACTIVE_PARTS) is not None:
+            self.rows.delete(_ACTIVE_PARTS)
+
+    def announce(self, command: AnnounceCode, has_values: bool) -> bool:
+        """Record a member's code. This may begin, cancel or end a change. True if another code is active now.
+
+        `has_values`: the cluster has `Feature.VALUES_AS_CODE`.
+        """
         members = member_ids(self._tracked.table) + self.voters()
         for member in self.announcements():
             if member not in members:
                 self._tracked.delete(_key_of(member))
         earlier = self.announcement(command.member)
-        edited = edited_parts(command, self.counted(), len({command.member, *self.voters()}), self.liars())
-        self._tracked.put(_key_of(command.member), encode(msgspec.structs.replace(command, edited=edited)))
+        command = self._store(command, has_values)
         active = self.active()
         if active is None:
             return False
@@ -158,6 +184,17 @@ class Codes:
             return True
         self._choose_next(active, command.needs_state and not self._byzantine)
         return False
+
+    def _store(self, command: AnnounceCode, has_values: bool) -> AnnounceCode:
+        """Store an announcement, and return it as it was stored."""
+        announced, members, own = self.counted(), len({command.member, *self.voters()}), command.fingerprint
+        edited = edited_parts(command, announced, members, self.liars())
+        if has_values:
+            edited += tuple(agreed_values(command, announced, members, self.liars()))
+        fingerprint = own if has_values else (own.name, own.parts, own.methods)  # Older members store only these.
+        row = encode(msgspec.structs.replace(command, fingerprint=fingerprint, edited=edited))
+        self._tracked.put(_key_of(command.member), row)
+        return _decode_announcement(row)
 
     def _note_run(self, active: ActiveCode, command: AnnounceCode) -> None:
         earlier_run = active.runs.pop(command.member, None)
@@ -225,6 +262,7 @@ class Codes:
     def _activate_next(self, active: ActiveCode) -> None:
         assert active.next_code is not None, "a change is under way"
         active.code = active.next_code
+        self._record_parts(active.code)
         active.runs = self._runs_with(active.code)
         active.seen = active.position
         # If a stopping member has caused this change, its return with the same code takes the change back.

@@ -328,7 +328,7 @@ class CallQueue:
         request.attempts += 1
         command: Calls | CallObjects = Calls(calls)
         if self.deploys.is_on:
-            code = self.application.mode.code
+            code = self.deploys.own_code()
             envelope = Envelope(calls, _parameters(request.calls), code, False, request.session, number, acked)
             command = CallObjects(envelope.packed())
         self._group.propose(Request(encode(command), request.session, number, acked), partial(self._answered, number))
@@ -506,7 +506,8 @@ def deliver(calls: list[Call], results: Results, local: dict[int, Any]) -> None:
     payload = results.replies
     for position in results.tagged.keys() - local.keys():
         with contextlib.suppress(Exception):  # This program lacks one of the classes.
-            local[position] = decode_tagged(results.tagged[position], calls[position][1].module)
+            definition, method, _, _ = calls[position]
+            local[position] = decode_tagged(results.tagged[position], method.module, definition.modules)
     if not local and len(set(map(_METHOD, calls))) == 1:  # Then all results have the same type.
         with contextlib.suppress(Exception):  # Then the loop below finds the result that does not fit.
             same = calls[0][1].decode_replies(payload)

@@ -19,7 +19,15 @@ from ostraka.embed.calling.calls import MAX_WAITING_CALLS, RETRY_PAUSE, Call, de
 from ostraka.embed.calling.relay import RESULTS_LOST
 from ostraka.embed.classes.definition import CorrectedCall, encode
 from ostraka.embed.replica.results import decode_results
-from ostraka.errors import OstrakaError, OutcomeUnknown, Overloaded, SessionExpired, TimedOut, Unavailable
+from ostraka.errors import (
+    ConfigurationError,
+    OstrakaError,
+    OutcomeUnknown,
+    Overloaded,
+    SessionExpired,
+    TimedOut,
+    Unavailable,
+)
 from ostraka.model.consistency import Consistency, ReadLevel, SessionToken
 from ostraka.model.ids import SECOND
 
@@ -91,6 +99,12 @@ class RemoteQueue:
             if self._session is None:
                 self._session = ClusterSession((await self._send(etcd.ObjectCallRequest(), deadline)).client)
             return self._session
+
+    async def check_rollout(self, deadline: float) -> None:
+        """Wait until the member is ready. Raises ConfigurationError if its code can't load the objects."""
+        reply = await self._send(etcd.ObjectCallRequest(checks_rollout=True), deadline)
+        if reply.load_failure:
+            raise ConfigurationError(reply.load_failure)
 
     async def _write(self, request: etcd.ObjectCallRequest, deadline: float) -> Any:
         while True:

@@ -18,7 +18,7 @@ from ostraka.embed.calling.relay import results_of
 from ostraka.embed.classes.definition import Parameters
 from ostraka.embed.replica.envelopes import Envelope, RawCall
 from ostraka.embed.replica.results import Results
-from ostraka.errors import TimedOut
+from ostraka.errors import ConfigurationError, NewerFormat, TimedOut
 from ostraka.model.consistency import Consistency, ReadLevel
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.requests import Request
@@ -59,6 +59,8 @@ class ObjectService:
             if self._queue.refusal is not None:  # The member has saved its last state, perhaps without this call.
                 raise CallRefused(TIMED_OUT, str(self._queue.refusal))
             reply.results = b"" if results is None else encode(results)
+        elif ask.checks_rollout and is_worker:
+            reply.load_failure = self._load_failure()
         elif not self._queue.deploys.is_ready():
             raise _not_executed(self._queue.deploys.obstacle() or "this member is starting")
         else:
@@ -68,6 +70,16 @@ class ObjectService:
             reply.client = begun.client
         reply.index = member.group.applied
         return reply.SerializeToString()
+
+    def _load_failure(self) -> str:
+        deploys = self._queue.deploys
+        try:
+            is_ready = deploys.may_continue_rollout()
+        except (ConfigurationError, NewerFormat) as error:
+            return str(error).encode(errors="backslashreplace").decode()
+        if not is_ready:
+            raise _not_executed(deploys.obstacle() or "this member is starting")
+        return ""
 
     def _parse(self, ask: etcd.ObjectCallRequest) -> tuple[Envelope, str, ReadLevel]:
         """The call, the name of its object, and its level. Every member must be able to open the envelope."""
@@ -113,7 +125,7 @@ class ObjectService:
         # A call that doesn't fit is proposed, too: the earlier code may have executed its first attempt.
         is_permitted = not key or member.access.read_refusal(rpc.call, key) is None
         if is_permitted and objects.executor.can_decode(envelope):
-            envelope.code = objects.mode.code
+            envelope.code = queue.deploys.own_code()
         command = CallObjects(envelope.packed())
         if key:
             command = CallObjects(command.payload, caller.user, caller.revision, key)

@@ -21,8 +21,8 @@ from typing import Any, Final, Generic, TypeVar, get_type_hints
 
 import msgspec
 
-from ostraka.embed.classes.fingerprint import digest_of, loaded_parts
-from ostraka.embed.classes.sources import source_parts
+from ostraka.embed.classes.class_code import ClassCode
+from ostraka.embed.classes.fingerprint import digest_of
 from ostraka.embed.marks import READS, UNCHANGED
 from ostraka.embed.state.order import declares_set, in_order
 from ostraka.embed.state.snapshots import StateFormat
@@ -296,25 +296,20 @@ class Definition(StateFormat):
         super().__init__(cls)
 
     @functools.cached_property
+    def code(self) -> ClassCode:
+        """It is taken when the node starts, since the module may define constants below `replicate`."""
+        return ClassCode(self.cls)
+
+    @property
     def parts(self) -> dict[str, str]:
-        """The digests of the fingerprint's parts, by names such as `Bank.pay` and `config.NAME`.
+        return self.code.parts
 
-        They are taken when the node starts, since the module may define constants below `replicate`.
-        """
-        loaded = self._loaded_parts  # This imports the modules that methods import.
-        return source_parts(self.cls) or loaded
-
-    @functools.cached_property
-    def _loaded_parts(self) -> dict[str, str]:
-        return loaded_parts(self.cls)
-
-    @functools.cached_property
+    @property
     def fingerprint(self) -> str:
         return digest_of(self.parts)
 
-    @functools.cached_property
-    def loaded_fingerprint(self) -> str:
-        return digest_of(self._loaded_parts)
+    def modules(self) -> set[str]:
+        return self.code.loaded.modules
 
     @functools.cached_property
     def initial_attributes(self) -> list[str]:

@@ -1,7 +1,7 @@
 """The fingerprint of a loaded class: a hash of its code, and of the functions and values that it names.
 
-It only tells whether two programs are the same, and never what an edit means. Comments, line numbers, paths and the
-rest of the program don't count. Values may differ between members, so `sources` replaces it where it can.
+It only tells whether two programs are the same, and never what an edit means. Comments, docstrings, line numbers,
+paths and the rest of the program don't count. `class_code` combines it with the fingerprint of the source.
 
 It consists of named *parts*: one for each class, class attribute or method, global, closure variable, default and
 library version. A part has only the names of the others that it uses, so a member's own value changes no method's part.
@@ -29,7 +29,7 @@ from inspect import getattr_static
 from itertools import count, takewhile
 from numbers import Number
 from types import BuiltinMethodType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType, SimpleNamespace
-from typing import Any, Final, NamedTuple, get_args, get_origin, get_type_hints
+from typing import Any, Final, NamedTuple, Self, get_args, get_origin, get_type_hints
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -53,6 +53,8 @@ _WRAPPED: Final[dict[type, tuple[str, ...]]] = {
     SimpleNamespace: ("__dict__",),
 }
 """The attributes that define the objects of some standard classes."""
+METHODS: Final = (FunctionType, staticmethod, classmethod, property, cached_property)
+SHARED: Final = "shared objects"  # The name of the part that tells which values are one object.
 _CONSTANTS: Final = (tuple, frozenset, CodeType)  # Equal ones are shared by chance.
 _MUTABLE: Final = (list, dict, set, deque)
 _CONTAINERS: Final = (tuple, frozenset, MappingProxyType, *_MUTABLE)
@@ -66,9 +68,7 @@ def digest_of(*parts: object) -> str:
 
 
 def loaded_parts(cls: type) -> dict[str, str]:
-    walk = Walk(cls.__module__)
-    walk.add(walk.class_part(cls))
-    return walk.parts()
+    return Walk(cls.__module__).add_class(cls).parts()
 
 
 class Part(NamedTuple):
@@ -78,6 +78,12 @@ class Part(NamedTuple):
     name: str
     value: Any
     owner: Any = None  # Distinguishes values with one name, such as the variables of two closures from one factory.
+
+
+class _Unlisted(NamedTuple):
+    """Parts that leave no trace in the part that uses them."""
+
+    parts: list[Part]
 
 
 class _End(NamedTuple):
@@ -96,8 +102,12 @@ class Walk:
         self._package: Final = module.partition(".")[0]
         self.texts: Final[dict[tuple[str, str], list[str]]] = defaultdict(list)  # By the module and name of a part.
         self.logic: Final[set[tuple[str, str]]] = set()  # The parts that get the mark `LOGIC`.
+        self.classes: Final[dict[tuple[str, str], type]] = {}  # The program's own, by their parts.
+        self.modules: Final = {module}  # Those of all classes, also in libraries.
+        self.names: Final[set[str]] = set()  # The globals and attributes that the code names,
+        self.strings: Final[set[str]] = set()  # and its string constants.
         # These two keep the owners and values, so that no id is used twice.
-        self._added: Final[dict[tuple[str, str, int], Part]] = {}
+        self.added: Final[dict[tuple[str, str, int], Part]] = {}
         self._digests: Final[dict[int, tuple[str, Any]]] = {}
         self._places: Final[dict[int, list[tuple[str, int]]]] = defaultdict(list)  # The places of each object, by id.
 
@@ -105,26 +115,43 @@ class Walk:
         """Hash these parts, and all that they use."""
         pending = list(parts)
         while pending:
-            part = pending.pop()
-            if (key := (part.module, part.name, id(part.owner))) not in self._added:
-                self._added[key] = part
+            part = self._defining(pending.pop())
+            if (key := (part.module, part.name, id(part.owner))) not in self.added:
+                self.added[key] = part
                 pending += self._hash(part)
+
+    def add_class(self, cls: type) -> Self:
+        self.add(self.class_part(cls))
+        return self
 
     def parts(self, unnamed: Collection[str] = ()) -> dict[str, str]:
         """The digest of each part. `unnamed`: modules whose names may differ between members."""
         texts: dict[str, list[object]] = defaultdict(list)
         marks = {}
         for (module, name), each in self.texts.items():
-            full_name = self._full_name("" if module in unnamed else module, name)
-            texts[full_name] += each
+            full_name = self.full_name("" if module in unnamed else module, name)
+            texts[full_name] += self._distinct(each)
             if (module, name) in self.logic:
                 marks[full_name] = LOGIC
         # After `A = B = []`, calls have other effects than with two lists. That belongs to neither of the two parts.
         if shared := sorted(sorted(each) for each in self._places.values() if len(each) > 1):
-            texts["shared objects"] += shared
+            texts[SHARED] += shared
         return {name: marks.get(name, "") + digest_of(texts[name]) for name in sorted(texts)}
 
-    def _full_name(self, module: str, name: str) -> str:
+    def _defining(self, part: Part) -> Part:
+        """For the global that names a class, the part of that class. Its digest must not depend on its users."""
+        cls = part.value
+        is_class = issubclass(type(cls), type) and (cls.__module__, cls.__qualname__) == (part.module, part.name)
+        if not is_class or self.is_library(part.module):
+            return part
+        self.modules.add(part.module)
+        return self.class_part(cls)
+
+    def _distinct(self, texts: list[str]) -> list[str]:
+        """A value that is reached in two ways, such as `self.FEE` and `Bank.FEE`, counts once."""
+        return texts[:1] if len(set(texts)) == 1 else texts
+
+    def full_name(self, module: str, name: str) -> str:
         if module not in ("", self._module, "__main__", "__mp_main__"):
             name = f"{module}.{name}"
         return name.encode(errors="backslashreplace").decode()
@@ -139,8 +166,10 @@ class Walk:
             if type(value) is int:
                 texts.append(hex(value))  # `repr` refuses huge numbers.
             elif type(value) is Part:
-                texts.append(f"@{self._full_name(value.module, value.name)}")
+                texts.append(f"@{self.full_name(value.module, value.name)}")
                 yield value
+            elif type(value) is _Unlisted:
+                yield from value.parts
             elif type(value) is _End:
                 texts[value.start :] = [digest_of(type(value.value).__name__, texts[value.start :])]
                 if id(value.value) in self._digests:
@@ -162,11 +191,11 @@ class Walk:
     def _children(self, value: Any) -> list[Any]:
         kind = type(value)  # `isinstance` would evaluate lazy proxies.
         if kind is CodeType:
-            arguments = value.co_varnames, value.co_argcount, value.co_kwonlyargcount
-            return [value.co_code, value.co_exceptiontable, value.co_consts, value.co_names, arguments]
+            return self._code_children(value)
         if kind is FunctionType:
             return self._function_children(value)
         if issubclass(kind, type):
+            self.modules.add(value.__module__)
             if self.is_library(value.__module__):
                 return [value.__qualname__, *version_of(value.__module__)]
             return [self.class_part(value)]
@@ -180,7 +209,7 @@ class Walk:
         if kind in (tuple, frozenset):
             return _contents(value)
         if issubclass(kind, _CONTAINERS) or not self.is_library(kind.__module__):
-            return [kind, *_first_contents.setdefault(id(value), (value, _contents(value)))[1]]
+            return [kind, *first_contents(value)]
         with suppress(Exception):  # Such as a proxy for the present web request.
             if origin := get_origin(value):
                 return [origin, *get_args(value)]
@@ -188,6 +217,21 @@ class Walk:
             name = getattr(value, "__qualname__", None)
             return [kind, name if type(name) is str else None, getattr_static(value, "__wrapped__", None)]
         return [kind]
+
+    def _code_children(self, code: CodeType) -> list[Any]:
+        """A docstring is a constant that no instruction loads, and shifts the numbers of the others."""
+        steps = [each for each in dis.get_instructions(code) if each.opname not in ("NOP", "EXTENDED_ARG")]
+        operations = [(each.opcode, None if each.opcode in dis.hasconst else each.arg) for each in steps]
+        constants = [code.co_consts[each.arg or 0] for each in steps if each.opcode in dis.hasconst]
+        self.names.update(code.co_names, [code.co_name])
+        self.strings.update(each for each in constants if type(each) is str)
+        arguments = code.co_varnames, code.co_argcount, code.co_kwonlyargcount
+        return [repr(operations), code.co_exceptiontable, tuple(constants), code.co_names, arguments]
+
+    def _class_body(self, cls: type, parts: list[Part]) -> Sequence[object]:
+        """A new method must not change the part of its class, which each call reaches."""
+        methods = [each for each in parts if type(each.value) in METHODS]
+        return [*[each for each in parts if type(each.value) not in METHODS], _Unlisted(methods)]
 
     def class_part(self, cls: type) -> Part:
         module, scope = cls.__module__, cls.__qualname__.rpartition("<locals>.")[2]
@@ -203,7 +247,9 @@ class Walk:
         for name, default in _with_names(getattr(cls, "__struct_fields__", ()), defaults):
             attributes[name] = attributes.get(name), default
         parts = [Part(module, f"{scope}.{name}", each, cls) for name, each in attributes.items() if name not in members]
-        return Part(module, scope, (cls.__name__, cls.__bases__, *parts, *members.items(), *_hints(cls)), cls)
+        self.classes[module, scope] = cls
+        contents = (cls.__name__, cls.__bases__, *self._class_body(cls, parts), *members.items(), *_hints(cls))
+        return Part(module, scope, contents, cls)
 
     def _function_children(self, function: FunctionType) -> list[Any]:
         code, scope = function.__code__, function.__qualname__
@@ -337,6 +383,10 @@ def _hints(annotated: Any) -> list[Any]:
     with suppress(Exception):  # A helper may name types that exist only for type checkers.
         return list(get_type_hints(annotated, include_extras=True).items())
     return []
+
+
+def first_contents(value: Any) -> list[Any]:
+    return _first_contents.setdefault(id(value), (value, _contents(value)))[1]
 
 
 def _contents(value: Any) -> list[Any]:

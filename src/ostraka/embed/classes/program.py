@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Annotated, Any, Final, Union
 
 import msgspec
@@ -11,12 +11,14 @@ from ostraka.database.commands import Fingerprint
 from ostraka.database.features import Feature
 from ostraka.embed.classes.definition import Definition
 from ostraka.embed.classes.fingerprint import digest_of
+from ostraka.embed.classes.reach import changed_parts
 
+_VALUE: Final = "value of "  # Begins the name of a value, which a part of the source has, too.
 _NO_CALLS: Final = Annotated[list[None], msgspec.Meta(max_length=0)]
 
 
 def code_of(definitions: Sequence[Definition]) -> str:
-    """The name of a program's code; "" if it has no objects."""
+    """The name of a program's source; "" if it has no objects."""
     return digest_of(sorted((each.name, each.fingerprint) for each in definitions)) if definitions else ""
 
 
@@ -26,8 +28,22 @@ def fingerprint_of(definitions: Sequence[Definition], code: str) -> Fingerprint:
     if code:
         # Each name is a part of its own. As values of one part, three names would make a setting.
         return Fingerprint(code, {f"code {code}": ""}, methods)
-    parts = {f"{each.name}:{part}": digest for each in definitions for part, digest in each.parts.items()}
-    return Fingerprint(code_of(definitions), parts, methods)
+    if not definitions:
+        return Fingerprint("", {}, methods)
+    parts = _joined({each.name: each.code.parts for each in definitions})
+    values = _joined({_VALUE + each.name: each.code.values for each in definitions})
+    former = {each.name: each.code.former_parts for each in definitions}
+    former_name = digest_of(sorted((name, digest_of(each)) for name, each in former.items()))
+    name = digest_of(sorted(parts.items()), sorted(values.items()))
+    return Fingerprint(name, parts, methods, values, former_name, _joined(former))
+
+
+def _joined(parts: dict[str, dict[str, str]]) -> dict[str, str]:
+    return {f"{owner}:{name}": digest for owner, each in parts.items() for name, digest in each.items()}
+
+
+def _parts_of(owner: str, joined: dict[str, str]) -> dict[str, str]:
+    return {name.removeprefix(f"{owner}:"): digest for name, digest in joined.items() if name.startswith(f"{owner}:")}
 
 
 class Program:
@@ -49,3 +65,17 @@ class Program:
         self.decode_calls: Final[Callable[[bytes], list[Any]]] = msgspec.msgpack.Decoder(
             list[Union[tuple(self.targets)]] if methods else _NO_CALLS  # type: ignore[misc]  # noqa: UP007
         ).decode
+
+    def changes_in_reach(self, old: dict[str, str], called: Collection[str], with_init: bool) -> set[str]:
+        """The differences from these parts of an earlier code that calls can reach. `called`: the methods' keys."""
+        changed = set(called) - self.by_key.keys()
+        for each in self.definitions:
+            names = [name for name, method in each.methods.items() if method.key in called]
+            old_parts, old_values = _parts_of(each.name, old), _parts_of(_VALUE + each.name, old)
+            if old_parts or names:
+                parts, values = changed_parts(
+                    each.code, old_parts, old_values, [*names, "__init__"] if with_init else names
+                )
+                changed.update(f"{each.name}:{name}" for name in parts)
+                changed.update(f"{_VALUE}{each.name}:{name}" for name in values - parts)
+        return changed

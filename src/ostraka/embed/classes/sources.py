@@ -1,8 +1,8 @@
 """The fingerprint of a class by its source: a hash of the statements that define it, and everything that they name.
 
 The values of globals can't tell an edit from a member's name, a counter or a cache. Their statements can: `FEE = 2` is
-another one than `FEE = 1`, while `NAME = sys.argv[1]` is the same on all members. Without a source, the loaded value
-counts (`fingerprint`). `witness` notices a setting that changes the effect of calls.
+another one than `FEE = 1`, while `NAME = sys.argv[1]` is the same on all members. For a name without a source, the
+loaded value counts (`fingerprint`).
 
 A statement belongs to the part of the name that it defines, assigns or calls, also inside a class or an `if`.
 
@@ -19,29 +19,28 @@ from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
 from importlib.util import resolve_name
-from numbers import Number
 from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final
 
 from ostraka.embed.classes.fingerprint import Part, Walk, attribute, digest_of, is_standard, version_of
 
-_Reference = tuple[str, ...]
+Reference = tuple[str, ...]
 """The name of a module, and a chain of attributes."""
-_FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
-_DEFINITIONS: Final = (*_FUNCTIONS, ast.ClassDef)
+FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
+_DEFINITIONS: Final = (*FUNCTIONS, ast.ClassDef)
 
 
 def source_parts(cls: type) -> dict[str, str]:
     """Returns no parts unless the class is defined at the top of a module with a source file."""
-    return _Sources(cls.__module__).parts(cls)
+    return Sources(Walk(cls.__module__), cls.__module__).parts(cls)
 
 
-class _Sources:
+class Sources:
     """Follows names through the modules of a program."""
 
-    def __init__(self, module: str) -> None:
+    def __init__(self, loaded: Walk, module: str) -> None:
         self._module: Final = module
-        self._loaded: Final = Walk(module)
+        self._loaded: Final = loaded
         self._writers: Final[dict[str, dict[str, list[ast.stmt]]]] = {}  # By module and global.
         self._outlines: Final[dict[ast.stmt, str]] = {}  # The digests of the statements that are hashed.
         self._globals: Final[set[tuple[str, str]]] = set()  # The hashed globals, with their modules.
@@ -50,33 +49,51 @@ class _Sources:
 
     def parts(self, cls: type) -> dict[str, str]:
         module, name = cls.__module__, cls.__qualname__
-        if not self._writers_of(module, name) or vars(sys.modules[module]).get(name) is not cls:
+        if not self.writers_of(module, name) or vars(sys.modules[module]).get(name) is not cls:
             return {}
-        pending: list[_Reference] = [(module, name)]
+        self.add([(module, name)])
+        return self._loaded.parts(unnamed=self._writers.keys() - self._named)
+
+    def part_name(self, module: str, name: str) -> str:
+        return self._loaded.full_name("" if module in self._writers and module not in self._named else module, name)
+
+    def add(self, pending: list[Reference]) -> None:
+        """Hash these globals, and all that they name."""
         visited = set()
         while pending:
             reference = pending.pop()
             if reference not in visited and reference[0] in sys.modules and not is_standard(reference[0]):
                 visited.add(reference)
                 pending += self._follow(*reference)
-        return self._loaded.parts(unnamed=self._writers.keys() - self._named)
 
-    def _writers_of(self, module: str, name: str) -> list[ast.stmt]:
+    def _statements(self, module: str) -> list[ast.stmt]:
+        """The statements of a module, without those that do nothing, such as docstrings."""
+        tree = parse(module)
+        for node in ast.walk(tree):
+            if isinstance(node, _DEFINITIONS):
+                node.body = [each for each in node.body if not _does_nothing(each)]
+        return tree.body
+
+    def _is_listed(self, node: Any, scope: str) -> bool:
+        """False for a method. A new one must not change the part of its class, which each call reaches."""
+        return not (scope and isinstance(node, FUNCTIONS))
+
+    def writers_of(self, module: str, name: str) -> list[ast.stmt]:
         """The statements at the top of a module that may set or change a global."""
         if module not in self._writers:
             self._writers[module] = defaultdict(list)
-            for statement in () if self._loaded.is_library(module) else _statements(module):
-                for written in set(_written(statement)):
+            for statement in () if self._loaded.is_library(module) else self._statements(module):
+                for written in set(written_by(statement)):
                     self._writers[module][written].append(statement)
         return self._writers[module][name]
 
-    def _follow(self, module: str, *path: str) -> Iterator[_Reference]:
+    def _follow(self, module: str, *path: str) -> Iterator[Reference]:
         namespace = vars(sys.modules[module])
         if self._loaded.is_library(module):
             self._named.add(module)
             self._loaded.add(*version_of(module))
         elif not path:
-            yield from [(module, name) for name in sorted(namespace) if self._writers_of(module, name)]
+            yield from [(module, name) for name in sorted(namespace) if self.writers_of(module, name)]
         if not path or path[0].startswith("__"):
             return
         value = namespace.get(path[0])
@@ -86,8 +103,8 @@ class _Sources:
             yield value.__name__, *path[1:]
             if self._loaded.is_library(value.__name__):
                 return
-        writers = self._writers_of(module, path[0])
-        stars = self._writers_of(module, "*") if path[0] in namespace else []
+        writers = self.writers_of(module, path[0])
+        stars = self.writers_of(module, "*") if path[0] in namespace else []
         for statement in (*writers, *stars):
             yield from self._origins(statement, namespace, path)
         if writers or stars:
@@ -100,13 +117,13 @@ class _Sources:
         elif path[0] in namespace and type(value) is not ModuleType:
             self._loaded.add(attribute(Part(module, path[0], value), path[1:]))
 
-    def _origins(self, statement: ast.stmt, namespace: dict[str, Any], path: tuple[str, ...]) -> list[_Reference]:
-        origins = list(_imported(statement, namespace, path))
+    def _origins(self, statement: ast.stmt, namespace: dict[str, Any], path: tuple[str, ...]) -> list[Reference]:
+        origins = list(imported_by(statement, namespace, path))
         if isinstance(statement, ast.Import | ast.ImportFrom):
             self._named.update(each[0] for each in origins)
         return origins
 
-    def _hash_global(self, module: str, name: str, writers: list[ast.stmt]) -> Iterator[_Reference]:
+    def _hash_global(self, module: str, name: str, writers: list[ast.stmt]) -> Iterator[Reference]:
         """Hash the writers of a global, and their order."""
         if (module, name) in self._globals:
             return
@@ -123,43 +140,44 @@ class _Sources:
     def _outline(self, node: Any, module: str, scope: str = "") -> str:
         """The text of a node, with only the names of the parts in it. Their texts are added to these parts."""
         if isinstance(node, list):
-            return digest_of([self._outline(each, module, scope) for each in node])
+            texts = [(each, self._outline(each, module, scope)) for each in node]
+            return digest_of([text for each, text in texts if self._is_listed(each, scope)])
         if not isinstance(node, ast.AST):
             return repr(node)
-        if isinstance(node, (*_FUNCTIONS, ast.expr)):
+        if isinstance(node, (*FUNCTIONS, ast.expr)):
             text = ast.dump(node)
         else:
             inner = f"{scope}{node.name}." if isinstance(node, ast.ClassDef) else scope
             text = type(node).__name__ + self._outline([each for _, each in ast.iter_fields(node)], module, inner)
         if name := _part_name(node):
             self._loaded.texts[module, scope + name].append(text)
-            if module == self._module or isinstance(node, _FUNCTIONS):
+            if module == self._module or isinstance(node, FUNCTIONS):
                 self._loaded.logic.add((module, scope + name))
         return name or text
 
-    def _references(self, statement: ast.stmt, module: str) -> Iterator[_Reference]:
-        """Yield everything that a statement names, and hash the numbers that it applies to arguments."""
+    def _references(self, statement: ast.stmt, module: str) -> Iterator[Reference]:
+        """Yield everything that a statement names."""
         namespace = vars(sys.modules[module])
         if isinstance(statement, _DEFINITIONS):  # Its calls count, too, such as `configure(fee=2)`.
             yield module, statement.name
-        for name, *attributes in _operands(statement):
-            owner = statement.name if name == "self" and isinstance(statement, ast.ClassDef) else name
-            part = attribute(Part(module, owner, namespace.get(owner)), attributes)
-            if issubclass(type(part.value), Number):
-                self._loaded.add(part)
-                self._loaded.logic.add((part.module, part.name))
         imports = [each for each in ast.walk(statement) if isinstance(each, ast.Import | ast.ImportFrom)]
-        for path in _read(statement, namespace):
+        for path in read_by(statement, namespace):
             yield module, *path
             for each in imports:
                 yield from self._origins(each, namespace, path)
 
 
-def _statements(module: str) -> list[ast.stmt]:
+def parse(module: str) -> ast.Module:
     path = getattr(sys.modules.get(module), "__file__", None) or ""
     with suppress(OSError, SyntaxError, ValueError), tokenize.open(path) as file:
-        return ast.parse(file.read()).body
-    return []
+        return ast.parse(file.read())
+    return ast.Module([], [])
+
+
+def _does_nothing(statement: ast.stmt) -> bool:
+    return isinstance(statement, ast.Pass) or (
+        isinstance(statement, ast.Expr) and type(statement.value) is ast.Constant
+    )
 
 
 def _part_name(node: ast.AST) -> str:
@@ -168,8 +186,8 @@ def _part_name(node: ast.AST) -> str:
         case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
             return node.name
         case ast.Assign([target]) | ast.AnnAssign(target) | ast.AugAssign(target):
-            return ".".join(_path(target) or _root(target))
-        case ast.Expr(ast.Call(function)) if path := _path(function):
+            return ".".join(path_of(target) or root_of(target))
+        case ast.Expr(ast.Call(function)) if path := path_of(function):
             return ".".join(path) + "()"
     return ""
 
@@ -179,7 +197,7 @@ def _sets_only_in_calls(writer: ast.stmt, name: str) -> bool:
     if not isinstance(writer, _DEFINITIONS) or writer.name == name:
         return False
     body = writer.body if isinstance(writer, ast.ClassDef) else []
-    return not any(name in _written(each) for each in body if not isinstance(each, _FUNCTIONS))
+    return not any(name in written_by(each) for each in body if not isinstance(each, FUNCTIONS))
 
 
 def _loaded_values(writers: list[ast.stmt], name: str, value: Any) -> list[tuple[str, Any]]:
@@ -190,7 +208,7 @@ def _loaded_values(writers: list[ast.stmt], name: str, value: Any) -> list[tuple
         case [ast.FunctionDef(name=defined), *_] if defined == name and type(value) is FunctionType:
             return [(name, value.__code__)]
         case [ast.ClassDef(name=defined, body=body), *_] if defined == name and isinstance(value, type):
-            methods = {each.name: vars(value).get(each.name) for each in body if isinstance(each, _FUNCTIONS)}
+            methods = {each.name: vars(value).get(each.name) for each in body if isinstance(each, FUNCTIONS)}
             return [(f"{name}.{key}", each.__code__) for key, each in methods.items() if type(each) is FunctionType]
     return []
 
@@ -214,14 +232,14 @@ def _subclasses(value: Any) -> list[type]:
     return direct + [indirect for each in direct for indirect in _subclasses(each)]
 
 
-def _path(node: ast.AST) -> tuple[str, ...]:
+def path_of(node: ast.AST) -> tuple[str, ...]:
     """The names in `a.b.c`; none for another expression."""
-    if isinstance(node, ast.Attribute) and (owner := _path(node.value)):
+    if isinstance(node, ast.Attribute) and (owner := path_of(node.value)):
         return (*owner, node.attr)
     return (node.id,) if isinstance(node, ast.Name) else ()
 
 
-def _locals(function: ast.AST) -> set[str]:
+def locals_of(function: ast.AST) -> set[str]:
     names, shared = set(), set()
     pending = list(ast.iter_child_nodes(function))
     while pending:
@@ -235,64 +253,39 @@ def _locals(function: ast.AST) -> set[str]:
     return names - shared
 
 
-def _written(node: ast.AST, is_top: bool = True) -> Iterator[str]:
+def written_by(node: ast.AST, is_top: bool = True) -> Iterator[str]:
     """The globals that a statement may set or change. Calls such as `FEES.update(…)` count only at the top level."""
     match node:
         case ast.Name(ctx=ast.Store()) | ast.Attribute(ctx=ast.Store()) | ast.Subscript(ctx=ast.Store()):
-            yield from _root(node)
+            yield from root_of(node)
         case ast.Expr(ast.Call(function)) if is_top:
-            yield from _root(function)
+            yield from root_of(function)
         case ast.alias(name, alias) if is_top:
             yield alias or name.partition(".")[0]
         case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
             if is_top:
                 yield node.name
-            yield from {name for each in node.body for name in _written(each, False)} - _locals(node)
+            yield from {name for each in node.body for name in written_by(each, False)} - locals_of(node)
         case _ if not isinstance(node, ast.comprehension):
             for child in ast.iter_child_nodes(node):
-                yield from _written(child, is_top)
+                yield from written_by(child, is_top)
 
 
-def _root(node: ast.AST) -> tuple[str, ...]:
-    return _root(node.value) if isinstance(node, ast.Attribute | ast.Subscript) else _path(node)
+def root_of(node: ast.AST) -> tuple[str, ...]:
+    return root_of(node.value) if isinstance(node, ast.Attribute | ast.Subscript) else path_of(node)
 
 
-def _read(node: ast.AST, namespace: dict[str, Any]) -> Iterator[tuple[str, ...]]:
+def read_by(node: ast.AST, namespace: dict[str, Any]) -> Iterator[tuple[str, ...]]:
     """The globals that a statement names, with their attributes."""
-    if path := _path(node):
+    if path := path_of(node):
         if path[0] != "print" and not (isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)):
             yield path
     elif not _is_plain_log_call(node, namespace):
-        own = _locals(node) if isinstance(node, _FUNCTIONS) else ()
+        own = locals_of(node) if isinstance(node, FUNCTIONS) else ()
         for child in (*ast.iter_child_nodes(node), *_quoted_types(node)):
             yield from [
-                each for each in _read(child, namespace) if each[0] not in own or not isinstance(child, ast.stmt)
+                each for each in read_by(child, namespace) if each[0] not in own or not isinstance(child, ast.stmt)
             ]
-
-
-def _operands(statement: ast.stmt) -> Iterator[tuple[str, ...]]:
-    """Globals that a function applies to its arguments, as in `return amount - FEE` or `if amount > LIMIT: raise …`.
-
-    Such a number decides the effect of calls, so its value counts even if it comes from the environment.
-    """
-    for function in [each for each in ast.walk(statement) if isinstance(each, _FUNCTIONS)]:
-        arguments = {each.arg for each in ast.walk(function.args) if isinstance(each, ast.arg)}
-        variables = {*_locals(function), *_written(function, is_top=False)} - {"self"}  # As in `self.FEE`.
-        for pair in _operations(function):
-            if any(arguments.intersection(_root(each)) for each in pair):
-                yield from [path for path in map(_path, pair) if path and path[0] not in variables]
-
-
-def _operations(node: ast.AST) -> Iterator[tuple[ast.expr, ast.expr]]:
-    match node:
-        case ast.Expr():  # Such as the call of a logger or a metric.
-            return
-        case ast.BinOp(left, operator, right) | ast.AugAssign(left, operator, right) if type(operator) is not ast.Mod:
-            yield left, right
-        case ast.If(ast.Compare(left, _, [right]), [ast.Raise()]):
-            yield left, right
-    for child in ast.iter_child_nodes(node):
-        yield from _operations(child)
 
 
 def _quoted_types(node: ast.AST) -> Iterator[ast.AST]:
@@ -305,14 +298,14 @@ def _quoted_types(node: ast.AST) -> Iterator[ast.AST]:
 
 def _is_plain_log_call(node: ast.AST, namespace: dict[str, Any]) -> bool:
     """Its arguments can't reach the object, and may come from a file that each member has for itself."""
-    if not (isinstance(node, ast.Expr) and isinstance(node.value, ast.Call) and (path := _path(node.value.func))):
+    if not (isinstance(node, ast.Expr) and isinstance(node.value, ast.Call) and (path := path_of(node.value.func))):
         return False
     owner = namespace.get(path[0])
     is_log = path == ("print",) or owner is logging or issubclass(type(owner), logging.Logger)
     return is_log and sum(isinstance(each, ast.Call | ast.NamedExpr) for each in ast.walk(node)) == 1
 
 
-def _imported(statement: ast.stmt, namespace: dict[str, Any], path: tuple[str, ...]) -> Iterator[_Reference]:
+def imported_by(statement: ast.stmt, namespace: dict[str, Any], path: tuple[str, ...]) -> Iterator[Reference]:
     """The origins of a name, if this statement imports it."""
     for node in ast.walk(statement):
         for alias in node.names if isinstance(node, ast.Import | ast.ImportFrom) else ():

@@ -1,6 +1,7 @@
 """A change of the active code: members hand the objects over, and those with the next code adopt them.
 
-The state comes from the active code. The next code replays the journal only if no such state can be expected.
+The state comes from the active code. The next code replays the journal only if no such state can be expected, and
+the calls reach no edit (`classes.reach`), or the user permits it.
 """
 
 from __future__ import annotations
@@ -14,13 +15,16 @@ from ostraka.database.commands import AdoptObjects, OfferObjects
 from ostraka.database.objects.choice import CodeVersion
 from ostraka.database.objects.code import ActiveCode
 from ostraka.embed.deploying.deploy_context import STEP_TIMEOUT, DeployContext
+from ostraka.embed.deploying.load_trial import load_failure
 from ostraka.embed.deploying.offers import Offer
 from ostraka.embed.replica.checkpoints import Checkpoint
 from ostraka.embed.replica.clean_stops import NO_POSITION, Stop
 from ostraka.embed.replica.objects import ReplicatedObjects
-from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
+from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.model.ids import Instant
 from ostraka.node.tasks.steps import Waits
+
+MAX_NAMED_CHANGES: Final = 3
 
 log = logging.getLogger("ostraka.server")
 
@@ -39,6 +43,7 @@ class CodeChange:
         self._offer: Offer | None = None
         self._replayed: Offer | None = None  # The state that this code gets from the journal of the active one.
         self._replayed_step = -1
+        self._changes: tuple[int, list[str] | None] = (-1, None)  # A step, with its `changes_in_reach`.
         self._stuck: tuple[int, Instant] = (-1, 0)  # The last step that lacked a state, and since when.
 
     def note_step(self, active: ActiveCode) -> None:
@@ -137,9 +142,16 @@ class CodeChange:
             return False
         if self._has_permission(active) and not objects.codes.choice().is_run(active.code):
             return True
+        if self._changes_in_reach(active) == []:
+            return True
         # A faulty member's offer must not decide while a correct one is still busy with its own.
         offering = {each.member for each in self._context.transfer().offers()}
         return self._context.liars > 0 and bool(offering) and self._witnesses(active) <= offering
+
+    def _changes_in_reach(self, active: ActiveCode) -> list[str] | None:
+        if self._changes[0] != active.step:  # The journal gets no calls during a change.
+            self._changes = active.step, self._context.objects.changes_in_reach()
+        return self._changes[1]
 
     def _witnesses(self, active: ActiveCode) -> set[int]:
         """The voters that run the active code, and that this member can reach."""
@@ -159,7 +171,7 @@ class CodeChange:
         if self._replayed_step != active.step:
             self._replayed_step = active.step
             self._replayed = self._permitted_replay(active) if is_permitted else self._trial_replay(active)
-        if is_permitted or self._replayed is None:
+        if is_permitted or self._replayed is None or self._changes_in_reach(active) == []:
             return self._replayed
         # Too few of PBFT's members vouch for the old code's state. If this code reaches the same, it can vouch, too.
         outcomes = {each.outcome for each in self._context.transfer().offers()}
@@ -180,7 +192,8 @@ class CodeChange:
             self._refuse_objects(active, error)
             return None
         stop = self._last_stop(active)
-        if not is_explicit and stop.position == active.position and stop.checksum != replayed.checksum:
+        has_other_results = stop.position == active.position and stop.checksum != replayed.checksum
+        if not is_explicit and (has_other_results or replayed.executor.has_other_outcome):
             self._refuse_objects(
                 active, ValueError("it gives other results to their calls, so correct only the storing")
             )
@@ -197,8 +210,11 @@ class CodeChange:
         newest = [each for each in transfer.offers() if each.position == active.position]
         if len(newest) > self._context.liars and not any(map(transfer.is_confirmed, newest)):
             way_out = "its members offer different states, so roll back, and check that its methods are deterministic"
+        changes = ", ".join(map(ascii, (self._changes_in_reach(active) or [])[:MAX_NAMED_CHANGES]))
+        cause = f" (they reach {changes}, which this program has changed)" if changes else ""
         self.failure = self._context.objects.executor.failure or ConfigurationError(
-            f"only the earlier code {name} can repeat the last calls of the replicated objects, as after a crash: "
+            f"only the earlier code {name} can repeat the last calls of the replicated objects, "
+            f"as after a crash{cause}: "
             f'{way_out}. If the new code gives those calls the same effect, start it with Node(…, replay="{name}") '
             "instead; no data was lost"
         )
@@ -216,11 +232,7 @@ class CodeChange:
             yield self._context.proposal(AdoptObjects(self._context.member, active.step))
 
     def _refuse_objects(self, active: ActiveCode, error: Exception) -> None:
-        kind = NewerFormat if isinstance(error, NewerFormat) else ConfigurationError
-        self.failure = kind(
-            f"this code can't load the replicated objects ({type(error).__name__}: {error}). They stay with the "
-            f"code {active.code.name}: start that again, or raise state_version and convert them in upgrade_state"
-        )
+        self.failure = load_failure(active, error)
         self._object(str(self.failure))
 
     def _object(self, reason: str) -> None:

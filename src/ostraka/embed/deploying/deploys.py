@@ -10,13 +10,14 @@ import logging
 from collections.abc import Iterable
 from typing import Final
 
-from ostraka.database.commands import AdoptObjects, AnnounceCode, OfferObjects, SaveObjects, SendObjects
+from ostraka.database.commands import AdoptObjects, AnnounceCode, Fingerprint, OfferObjects, SaveObjects, SendObjects
 from ostraka.database.features import Feature
 from ostraka.database.objects.choice import CodeVersion
 from ostraka.database.objects.code import ActiveCode
 from ostraka.embed.deploying.checkpointer import Checkpointer
 from ostraka.embed.deploying.code_change import CodeChange
 from ostraka.embed.deploying.deploy_context import DeployContext
+from ostraka.embed.deploying.load_trial import LoadTrial, TrialState
 from ostraka.embed.replica.clean_stops import NO_POSITION
 from ostraka.embed.replica.objects import ReplicatedObjects
 from ostraka.errors import OstrakaError
@@ -47,6 +48,7 @@ class Deploys:
         self._member: Final = host.identity.member
         self._run: Final = host.dice.getrandbits(62) + 1
         self._is_on = False
+        self._has_values = False
         self._is_leaving = False
         self._last_stop: tuple[int, Instant] = (0, 0)  # Its number, and the time at which it was first seen.
         self._is_stopping = False
@@ -55,6 +57,7 @@ class Deploys:
         self._context: Final = DeployContext(host, group)
         self._checkpointer: Final = Checkpointer(self._context)
         self._change: Final = CodeChange(self._context, replay, self._task.wake)
+        self._trial: Final = LoadTrial(self._context)
         group.notice_observers.append(self._observe)
         self._task.wake()
 
@@ -76,11 +79,22 @@ class Deploys:
     def is_announced(self) -> bool:
         """True if the log knows this run. Until then it must show no results: see `ActiveCode.needed_position`."""
         own = self.objects.codes.announcement(self._member)
-        if own is not None and own.run == self._run:
+        if own is not None and own.run == self._run and own.fingerprint.name == self._fingerprint().name:
             return not self._is_stopping
         if not self._task.is_running:
             self._task.wake()
         return False
+
+    def _fingerprint(self) -> Fingerprint:
+        """The fingerprint in the form that all members know."""
+        self._has_values = self._has_values or self._group.supports(Feature.VALUES_AS_CODE)
+        return self.objects.fingerprint if self._has_values else self.objects.fingerprint.former()
+
+    def own_code(self) -> str:
+        """The name of this member's code in its calls. The first call makes a code active."""
+        objects = self.objects
+        first = None if objects.mode.active_code else objects.codes.choice().first()
+        return first.name if first is not None and first.matches(objects.fingerprint) else objects.mode.code
 
     def knows_codes(self) -> bool:
         """False while too few members have announced their codes to choose the first active one."""
@@ -124,6 +138,12 @@ class Deploys:
             return False
         # The others usually confirm at once that they stay, so calls don't wait for that.
         return not (active.next_code or (self._misses_leaver(active) and self._age_of_stop(active) >= CONFIRM_TIME))
+
+    def may_continue_rollout(self) -> bool:
+        """True if the next member may be stopped. Raises the reason why this code can't load the objects."""
+        if failure := self._trial.failure or (self.failure if self._change.objection else None):
+            raise failure.with_traceback(None)
+        return self.is_ready() and (self.objects.mode.may_execute or self._trial.state is TrialState.PASSED)
 
     def _lacks_witnesses(self, active: ActiveCode) -> bool:
         """True if too few of PBFT's members would have the state after a call to confirm it for the next code."""
@@ -186,15 +206,18 @@ class Deploys:
             self._note(active)
         if self._must_announce(active):
             yield self._announcement()
-        elif active is None or (self._group.byzantine and self._member not in codes.voters()):
+        elif active is None:
             return
+        elif self._group.byzantine and self._member not in codes.voters():
+            self._trial.advance(active)
         elif active.next_code is not None:
             yield from self._change.advance(active, active.next_code)
         else:
             self._change.clear_failure()
+            self._trial.advance(active)
             if self.objects.executes:
                 yield from self._checkpointer.shorten_journal(active)
-            elif self._checkpointer.needs_state():
+            elif self._checkpointer.needs_state() or self._trial.state is TrialState.NEEDS_STATE:
                 yield self._announcement(needs_state=True)
 
     def _note(self, active: ActiveCode) -> None:
@@ -206,7 +229,7 @@ class Deploys:
             self._log_code(active.code)
 
     def _log_code(self, code: CodeVersion) -> None:
-        if code.settings:
+        if code.settings and len(self._group.meta.members.everyone()) > 1:
             log.warning(
                 "these parts of the replicated classes differ between members, and must not change what calls do: %s",
                 ", ".join(map(ascii, code.settings)),
@@ -223,8 +246,8 @@ class Deploys:
 
     def _must_announce(self, active: ActiveCode | None) -> bool:
         own = self.objects.codes.announcement(self._member)
-        present = self._run, self._change.objection, self._is_leaving
-        if own is None or (own.run, own.objection, own.is_leaving) != present:
+        present = self._run, self._fingerprint().name, self._change.objection, self._is_leaving
+        if own is None or (own.run, own.fingerprint.name, own.objection, own.is_leaving) != present:
             return True
         # A restore brings another active code, and a removal another majority.
         return active is not None and not self.objects.codes.is_current(active, own)
@@ -233,7 +256,7 @@ class Deploys:
         stop = self.objects.stops.last()
         announcement = AnnounceCode(
             self._member,
-            self.objects.fingerprint,
+            self._fingerprint(),
             self._run,
             stopped_runs=stop.runs,
             stopped_at=max(stop.position, 0),

@@ -7,14 +7,19 @@ the same log entry, and only a new command version may change `is_checkpoint_due
 
 from __future__ import annotations
 
+from contextlib import suppress
 from itertools import islice
 from typing import Final
 from zlib import crc32
 
 import msgspec
 
-from ostraka.database.call_journal import SAVE, ObjectRows
+from ostraka.database.call_journal import ENVELOPE, SAVE, ObjectRows
 from ostraka.database.features import Feature
+from ostraka.database.objects.methods import signatures_in
+from ostraka.embed.classes.definition import CORRECTED
+from ostraka.embed.replica.decoding import MALFORMED
+from ostraka.embed.replica.envelopes import unpack
 from ostraka.embed.replica.mode import Mode, Rules
 
 LONG_JOURNAL_RATIO: Final = 8  # The size of a long journal, relative to the checkpoint.
@@ -109,6 +114,16 @@ class Journal:
             self.rows.put(_POSTPONED, size.to_bytes(8, "big"))
         else:
             self.rows.delete(_POSTPONED)
+
+    def called_methods(self) -> set[str]:
+        """The keys of all methods in the stored rows."""
+        called = set()
+        for _, row in self.rows.journal():
+            for request in msgspec.msgpack.decode(row, type=list[bytes]):
+                with suppress(*MALFORMED):  # No member has executed it.
+                    calls = unpack(request).calls if request.startswith(ENVELOPE) else request
+                    called |= {key.removesuffix(CORRECTED) for key, _ in signatures_in(calls)}
+        return called
 
     def rows_checksum(self, journal_rows: int) -> int:
         """A checksum of the stored checkpoint, and of the first rows."""

@@ -28,7 +28,7 @@ class Mode:
         self.rules: Final = _rules(active, byzantine)
         self.active_code: Final = "" if active is None else active.code.name
         self.settings: Final = () if active is None else active.code.settings
-        self.code: Final = version_of(fingerprint, self.settings).name  # This member's own.
+        self.code: Final = _own_code(fingerprint, active)  # This member's own.
         self.may_execute: Final = active is None or self.code == self.active_code or replays
         self.trusts_envelopes: Final = replays or not byzantine  # A faulty member's envelope must stop nobody.
 
@@ -36,6 +36,12 @@ class Mode:
     def has_one_code(self) -> bool:
         """False if each member executes the calls with its own code, or with its own settings."""
         return bool(self.active_code) and not self.settings
+
+
+def _own_code(fingerprint: Fingerprint, active: ActiveCode | None) -> str:
+    if active is None:  # The upgrade may be taken back.
+        return fingerprint.former().name
+    return active.code.name if active.code.matches(fingerprint) else version_of(fingerprint, active.code.settings).name
 
 
 def _rules(active: ActiveCode | None, byzantine: bool) -> Rules:

@@ -191,6 +191,16 @@ class ReplicatedObjects:
         )
         self.stops.write(stop, parts_of(stored or b""))
 
+    def changes_in_reach(self) -> list[str] | None:
+        """The differences from the active code that the journal's calls can reach. None: they are unknown."""
+        old = self.codes.active_parts()
+        if not old or self.program.given_code:
+            return None
+        has_checkpoint = self.journal.checkpoint_code == self.mode.active_code
+        knows_first_state = has_checkpoint or (self.witness is not None and self.witness.has_initial_states)
+        changed = self.program.changes_in_reach(old, self.journal.called_methods(), with_init=not knows_first_state)
+        return sorted(changed.difference(self.mode.settings))
+
     def replayed(self, accepts_changes: bool = False) -> ReplicatedObjects:
         """The objects after this code has executed the journal of another one. Raises what that raises."""
         if accepts_changes and self.witness is not None:

@@ -10,7 +10,7 @@ Evidence: tests/embed/test_new_code.py.
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -18,7 +18,11 @@ from zlib import crc32
 
 import msgspec
 
+from ostraka.database.commands import DRAWN
+from ostraka.database.objects.choice import version_of
 from ostraka.embed.classes.definition import Definition, encode
+from ostraka.embed.classes.fingerprint import digest_of
+from ostraka.embed.classes.program import code_of, fingerprint_of
 from ostraka.embed.state.snapshots import Snapshot
 from ostraka.errors import ConfigurationError
 from ostraka.model.shapes import SCALARS, field_names
@@ -31,28 +35,38 @@ class _Record(msgspec.Struct, array_like=True):
     checksum: int = 0  # Of the replies to the journal up to this row.
     attributes: dict[str, bytes] = {}  # After this row. Only a clean stop records them.
     losses: set[int] = set()  # The checksums of stored states with a field that this code lacks.
+    name: str = ""  # Of the source and the values that each start has again. `code` is the former fingerprint.
+    source: str = ""  # Without the values.
 
 
 class Witness:
     """The record of one run of a member."""
 
-    def __init__(self, path: Path, code: str, loaded: str, replay: str) -> None:
-        """`replay`: a code whose calls may get another outcome."""
+    def __init__(self, path: Path, definitions: Sequence[Definition], given_code: str, replay: str) -> None:
+        """`given_code`: the user's name for this version. `replay`: a code whose calls may get another outcome."""
         self._path: Final = path
-        self._code: Final = code
-        self._loaded: Final = loaded
+        fingerprint = fingerprint_of(definitions, given_code)
+        drawn = tuple(name for name, digest in fingerprint.values.items() if digest.startswith(DRAWN))
+        self._name: Final = version_of(fingerprint, drawn).name
+        self._source: Final = given_code or code_of(definitions)
+        loaded = sorted(digest_of(each.code.former_loaded_parts) for each in definitions if not given_code)
+        self._loaded: Final = given_code or digest_of(loaded)
         self._replay = replay
         self._file: int | None = None
         self._losses: Final[set[int]] = set()
         self._last = _Record()
         with suppress(OSError, ValueError):
             self._last = msgspec.msgpack.decode(_read(path), type=_Record)
+        # An edit that only the former fingerprint sees, such as that of a docstring, is no other code.
+        self._code: Final = self._last.code if self._last.name == self._name else fingerprint.former().name
         self._initial_path: Final = path.with_suffix(".initial")
         self._initial: dict[str, Snapshot] = {}
         with suppress(OSError, ValueError):
             writer, states = msgspec.msgpack.decode(_read(self._initial_path), type=tuple[str, dict[str, Snapshot]])
-            if writer == code and replay != code:
+            has_source = writer == self._code or (writer, self._source) == (self._last.code, self._last.source)
+            if has_source and replay not in (self._code, self._name):
                 self._initial = states
+        self.has_initial_states: Final = bool(self._initial)  # True if an earlier run of this source has recorded them.
 
     def initial_state(self, definition: Definition) -> Snapshot:
         """The state with which this code has begun an object. `__init__` may read a setting that has changed since."""
@@ -106,12 +120,23 @@ class Witness:
 
     def note(self, row: bytes, checksum: int) -> None:
         if row > self._last.row:
-            self._write(_Record(self._code, self._loaded, row, checksum, {}, self._losses))
+            self._write(_Record(self._code, self._loaded, row, checksum, {}, self._losses, self._name, self._source))
 
     def note_stop(self, row: bytes, checksum: int, objects: Mapping[str, Any]) -> None:
         """Record the attributes, since a method may return nothing."""
         if row >= self._last.row:
-            self._write(_Record(self._code, self._loaded, row, checksum, _attributes(objects), self._losses))
+            self._write(
+                _Record(
+                    self._code,
+                    self._loaded,
+                    row,
+                    checksum,
+                    _attributes(objects),
+                    self._losses,
+                    self._name,
+                    self._source,
+                )
+            )
 
     def close(self) -> None:
         if self._file is not None:

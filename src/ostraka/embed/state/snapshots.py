@@ -36,6 +36,10 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):
     state: msgspec.Raw
 
 
+class MissingClass(ConfigurationError):
+    """The state has objects that no class of this program can hold."""
+
+
 class StateFormat:
     """Converts the objects of a class to snapshots, and back."""
 
@@ -111,7 +115,7 @@ class StateFormat:
             encoded = stored.pop(_TAGGED, None)
             tagged = {} if encoded is None else self._decode_tagged(msgspec.msgpack.decode(encoded), foreign or ())
         except TypeError as error:
-            raise ConfigurationError(f"the state of {self.cls.__name__} can't be restored: {error}") from None
+            raise MissingClass(f"the state of {self.cls.__name__} can't be restored: {error}") from None
         if foreign is not None:
             restore_own_fields(tagged)
         if snapshot.version < self.version:
@@ -132,16 +136,20 @@ class StateFormat:
             vars(instance).update(attributes)
         return instance
 
+    def modules(self) -> set[str]:
+        """The modules to which a stored class may have moved."""
+        return {self.cls.__module__}
+
     def _decode_tagged(self, encoded: bytes, foreign: Collection[str]) -> dict[str, Any]:
         """Raises TypeError if an attribute of this version needs a missing class."""
         home, parts = self.cls.__module__, split_tagged(encoded) if foreign else None
-        attributes: dict[str, Any] = decode_tagged(encoded, home) if parts is None else {}
+        attributes: dict[str, Any] = decode_tagged(encoded, home, self.modules) if parts is None else {}
         for name, part in (parts or {}).items():
-            attributes[name] = ForeignAttribute(part) if name in foreign else decode_tagged(part, home)
+            attributes[name] = ForeignAttribute(part) if name in foreign else decode_tagged(part, home, self.modules)
         for name, value in attributes.items():
             if type(value) is ForeignAttribute:
                 try:
-                    attributes[name] = decode_tagged(value.tagged, home)
+                    attributes[name] = decode_tagged(value.tagged, home, self.modules)
                 except (TypeError, ValueError):
                     if name in self._first_names:
                         raise

@@ -1,1 +1,1 @@
-"""Rules for objects without an active code, during an unfinished upgrade from a release before 0.6.0."""
+"""Rules that apply only until an upgrade of Ostraka has ended."""

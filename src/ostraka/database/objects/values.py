@@ -1,0 +1,67 @@
+"""The rule about loaded values: a value is code once the members have agreed on it.
+
+A limit from the environment and a member's name look the same in a program. But all members have had the same limit,
+and never the same name. So a value in which members differ is a setting (see `choice`), unless they have ever agreed.
+
+Design:   docs/decisions/0084-a-value-is-code-once-members-agree.md.
+Evidence: tests/database/test_code_values.py, tests/embed/test_changed_values.py.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+
+from ostraka.database.commands import DRAWN, NUMBER, AnnounceCode, Fingerprint
+
+
+def agreed_values(new: AnnounceCode, announced: Mapping[int, AnnounceCode], members: int, liars: int) -> list[str]:
+    """The values on which the members have ever agreed. Each announcement repeats them, so they outlast a member."""
+    others = [each.fingerprint for each in announced.values() if each.member != new.member]
+    present = [new.fingerprint, *others]
+    owners = Counter([item for each in present for item in each.values.items()])
+    agreed = {name for each in announced.values() for name in each.edited}
+    for (name, digest), count in owners.items():
+        # Two members of three may share a site or a role. With a fee, the third must not execute calls.
+        needed = members // 2 + 1 if digest.startswith(NUMBER) else members - liars
+        if count >= max(2, needed):
+            agreed.add(name)
+    if new.member in announced:
+        agreed.update(_left_values(announced[new.member].fingerprint, new.fingerprint, others, liars))
+    return sorted(agreed & {name for name, _ in owners})
+
+
+def _left_values(earlier: Fingerprint, new: Fingerprint, others: list[Fingerprint], liars: int) -> list[str]:
+    """The values that a member changes, after all with its source had the same, or none. Others may still be down."""
+    peers = [each for each in others if each.parts == earlier.parts]
+    if len(peers) <= liars:
+        return []
+    # Other source may begin to use a member's name.
+    names = [name for name in new.values if name in earlier.values or new.parts == earlier.parts]
+    changed = [name for name in names if new.values[name] != earlier.values.get(name)]
+    return [name for name in changed if all(each.values.get(name) == earlier.values.get(name) for each in peers)]
+
+
+def own_values(
+    programs: Collection[list[Fingerprint]], agreed: Collection[str], settings: Collection[str], liars: int
+) -> list[str]:
+    """The values that are settings. `programs`: the members, grouped by their source. `settings`: the present ones."""
+    digests: dict[str, list[str]] = {}
+    for members in programs:
+        for member in members:
+            for name, digest in member.values.items():
+                digests.setdefault(name, []).append(digest)
+    own = []
+    for name, found in digests.items():
+        is_drawn = len([each for each in found if each.startswith(DRAWN)]) > liars
+        if name in agreed:  # Members may have started in the same second. A rollout has only two values.
+            is_own = is_drawn and len(set(found)) > liars + (1 if name in settings else 2)
+        else:
+            is_own = is_drawn or name in settings or any(_dissenters(name, each) > liars for each in programs)
+        if is_own:
+            own.append(name)
+    return sorted(own)
+
+
+def _dissenters(name: str, members: list[Fingerprint]) -> int:
+    return len(members) - max(Counter([each.values.get(name) for each in members]).values())

@@ -1,0 +1,132 @@
+"""The parts of a class that some calls can reach. New code may repeat the calls if none of these parts has changed.
+
+Calls reach their methods, all that these name, each class that the state may hold, and the methods that Python or
+Ostraka call by themselves. `x.fee` reaches each method named `fee`, since the type of `x` is unknown. Code that may
+compute a name reaches everything. In doubt a part counts: the cost is a refusal with its way out.
+
+Evidence: tests/embed/test_reach.py.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Collection, Mapping, Sequence
+from types import CodeType, FunctionType
+from typing import Any, Final
+
+from ostraka.database.commands import DRAWN
+from ostraka.embed.classes.class_code import ClassCode
+from ostraka.embed.classes.fingerprint import (
+    METHODS,
+    Part,
+    Walk,
+)
+from ostraka.embed.classes.sources import (
+    FUNCTIONS,
+    Sources,
+)
+from ostraka.embed.classes.values import add_named_items
+
+_REFLECTION: Final = {
+    *("getattr", "hasattr", "attrgetter", "methodcaller", "__getattribute__", "vars", "dir", "__dict__", "getmembers"),
+    *("eval", "exec", "globals", "__subclasses__", "__init_subclass__", "singledispatchmethod"),
+}
+_PASSIVE_BASES: Final = ("builtins", "abc", "enum", "typing", "msgspec", "ostraka")  # They call no method by its name.
+
+
+def changed_parts(
+    code: ClassCode, old_parts: Mapping[str, str], old_values: Mapping[str, str], called: Collection[str]
+) -> tuple[set[str], set[str]]:
+    """The parts and the values that these methods reach, and that the old code has in another form, or not at all."""
+    walk = _ReachedCode(code, old_values if code.has_source else old_parts, called)
+    if not code.has_source:
+        return _changed(old_parts, code.parts, walk.parts(), walk), set()
+    add_named_items(walk)
+    hashed = Walk(code.cls.__module__)
+    _ReachedSources(hashed, code.cls.__module__, walk.skipped).add(list(walk.classes))
+    parts = {code.sources.part_name(*each) for each in hashed.texts}
+    values = _changed(old_values, code.values, walk.parts(), walk)
+    drawn = {name for name, digest in code.values.items() if digest.startswith(DRAWN)}
+    return _changed(old_parts, code.parts, parts, walk), values - drawn
+
+
+def _changed(old: Mapping[str, str], new: Mapping[str, str], reached: Collection[str], walk: _ReachedCode) -> set[str]:
+    edited = {name for name in new if old.get(name) != new[name] and (name in reached or walk.reflects)}
+    # A removed definition may have hidden another one.
+    return edited | {name for name in old.keys() - new.keys() if walk.may_name(_last_name(name))}
+
+
+def _last_name(part: str) -> str:
+    return part.rpartition(".")[2]
+
+
+def _is_implicit(name: str) -> bool:
+    return name == "upgrade_state" or (name.startswith("_") and name.endswith("_"))
+
+
+class _ReachedCode(Walk):
+    """A walk that skips each method until something names it."""
+
+    def __init__(self, code: ClassCode, old: Collection[str], called: Collection[str]) -> None:
+        super().__init__(code.cls.__module__)
+        self.skipped: Final[dict[tuple[str, str], Part]] = {}
+        self._cls: Final = code.cls
+        self._called: Final = called
+        self._old_names: Final = set(map(_last_name, old))
+        self._calls_init = False  # True if a method may create an object of the replicated class, or reset its own.
+        self.add_class(code.cls)
+        for key, cls in code.loaded.classes.items():
+            if self.full_name(*key) in old:  # Any earlier call may have stored one of its objects.
+                self.add_class(cls)
+        while reached := [key for key, part in self.skipped.items() if self._is_reached(part)]:
+            self.add(*[self.skipped[key] for key in reached])
+            for key in reached:
+                del self.skipped[key]
+
+    @property
+    def reflects(self) -> bool:
+        return not self.names.isdisjoint(_REFLECTION)
+
+    def may_name(self, name: str) -> bool:
+        return self.reflects or name in self.names or name in self.strings or name in self._called or _is_implicit(name)
+
+    def _class_body(self, cls: type, parts: list[Part]) -> Sequence[object]:
+        self.names.update(type(each.value).__name__ for each in parts)  # Such as `singledispatchmethod`.
+        self.skipped.update({(each.module, each.name): each for each in parts if type(each.value) in METHODS})
+        return [each for each in parts if type(each.value) not in METHODS]
+
+    def _is_reached(self, method: Part) -> bool:
+        name, is_own = _last_name(method.name), method.owner in self._cls.__mro__
+        bases = (self._cls if is_own else method.owner).__mro__
+        foreign = [each for each in bases if self.is_library(each.__module__)]
+        if any(each.__module__.partition(".")[0] not in _PASSIVE_BASES for each in foreign):
+            return True
+        if is_own and name == "__init__":
+            return name in self._called or self.reflects or self._calls_init
+        if name in self._called or name in self.strings or _is_implicit(name):
+            return True
+        is_new = name not in self._old_names and not any(hasattr(each, name) for each in foreign)
+        if is_new and type(method.value) is FunctionType:
+            return self.reflects  # The old code's `self.rows.get` did not mean a new method `get`.
+        # A library may call the methods of any object that it gets, such as `write`.
+        return self.may_name(name) or not (is_own or is_new)
+
+    def _code_children(self, code: CodeType) -> list[Any]:
+        if code.co_name != "__init__" and not {"__init__", self._cls.__name__}.isdisjoint(code.co_names):
+            self._calls_init = True
+        return super()._code_children(code)
+
+
+class _ReachedSources(Sources):
+    def __init__(self, loaded: Walk, module: str, skipped: Collection[tuple[str, str]]) -> None:
+        super().__init__(loaded, module)
+        self._skipped: Final = skipped
+
+    def _statements(self, module: str) -> list[ast.stmt]:
+        statements = super()._statements(module)
+        for cls in [each for each in statements if isinstance(each, ast.ClassDef)]:
+            methods = [each for each in cls.body if isinstance(each, FUNCTIONS)]
+            for method in methods:
+                if (module, f"{cls.name}.{method.name}") in self._skipped:
+                    cls.body.remove(method)
+        return statements

@@ -1,0 +1,49 @@
+"""The rule about values, as a table.
+
+`2b`: member 2 announces the value b. `2`: it lacks it. `2'b`: with other source.
+"""
+
+import pytest
+from msgspec.structs import replace
+
+from ostraka.database.commands import AnnounceCode, Fingerprint
+from ostraka.database.objects.choice import CodeChoice
+from ostraka.database.objects.values import agreed_values
+
+# The number of members, f, the announcements, and whether the value is code after them.
+CASES = {
+    "alone": (1, 0, "1a 1b", True),
+    "alone, with the time": (1, 0, "1~a", False),
+    "two names": (2, 0, "1a 2b", False),
+    "two sites": (3, 0, "1a 2a 3b", False),
+    "a member moves to a third site": (3, 0, "1a 2a 3b 1c", False),
+    "one wrong number": (3, 0, "3#2 1#1 2#1", True),
+    "three numbers": (3, 0, "1#1 2#2 3#3", False),
+    "a rollout": (3, 0, "1a 2a 3a 1b", True),
+    "a corrected rollout": (3, 0, "1a 2a 3a 1b 2c", True),
+    "a rollout while a member is down": (3, 0, "1a 2a 1b", True),
+    "a new member with another value": (3, 0, "1a 2a 3a 4b", True),
+    "a new variable in the environment": (3, 0, "1 2 3 1a", True),
+    "a variable of one member": (3, 0, "1a 2 3", False),
+    "a deploy brings names": (3, 0, "1 2 3 1'a 2'b", False),
+    "a late agreement": (3, 0, "1a 2b 3c 2a 3a 1b", True),
+    "starts in the same second": (3, 0, "1~a 2~a 3~a 1~b 2~c", False),
+    "a limit beside the time": (3, 0, "1~a 2~a 3~a 1~b", True),
+    "a liar prevents no agreement": (4, 1, "4x 1a 2a 3a 1b", True),
+    "a liar makes no setting": (4, 1, "1 2 3 4~x", True),
+    "a liar makes no agreement": (4, 1, "1a 2b 3c 4a 4x", False),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_a_value_is_code_once_the_members_have_agreed(case):
+    members, liars, history, is_code = CASES[case]
+    announced = {}
+    for word in history.split():
+        value = word[1:].lstrip("'")
+        fingerprint = Fingerprint(
+            f"code {word[1:]}", {"source": str("'" in word)}, "", {"value": value} if value else {}
+        )
+        new = AnnounceCode(int(word[0]), fingerprint, 1)
+        announced[new.member] = replace(new, edited=tuple(agreed_values(new, announced, members, liars)))
+    assert CodeChoice(announced, members, liars).first().settings == (() if is_code else ("value",))

@@ -1,0 +1,101 @@
+"""A changed setting is new code, however a method spells its use. The members' own values are not."""
+
+import asyncio
+
+import pytest
+
+from ostraka.database.commands import DRAWN
+from ostraka.embed.classes.definition import Definition
+from ostraka.errors import ConfigurationError
+from ostraka.model.ids import MILLISECOND
+from tests.embed.banks import source
+from tests.embed.simulated_service import Service
+
+HEAD = """
+import argparse, collections, configparser, dataclasses, datetime, functools, os, socket, time, uuid
+LIMIT, NAME = int(os.environ["LIMIT"]), os.environ["NAME"]
+"""
+
+
+def limited(use="min(amount, LIMIT)", definition=""):
+    return f"{HEAD}{definition}{source()}".replace("credit = net(amount)", f"NAME.upper(); credit = {use}")
+
+
+@pytest.mark.parametrize(
+    ("definition", "use"),
+    [
+        ("", "amount - LIMIT"),
+        ("", "0 if amount > LIMIT else amount"),
+        ("", "min(amount, LIMIT)"),
+        ("", "int(os.getenv('LIMIT'))"),
+        ("MODE = str(LIMIT)", "len(MODE)"),
+        ("ALLOWED = set(range(LIMIT))", "amount in ALLOWED"),
+        ("def cap(most=LIMIT): return most", "cap()"),
+        ("cap = functools.partial(min, LIMIT)", "cap(amount)"),
+        ("cap = min if LIMIT == 1 else max", "cap(amount, 0)"),
+        ("class Rules:\n  MOST = LIMIT\n  def now(): return time.time()", "Rules.MOST"),
+        ("CONFIG = dict(name=NAME, rules=dict(owner=NAME, most=LIMIT))", "CONFIG['rules'].get('most')"),
+        ("CONFIG = argparse.Namespace(host=socket.gethostname(), name=NAME, most=LIMIT)", "(c := CONFIG) and c.most"),
+        ("CONFIG = collections.namedtuple('Config', 'name most')(NAME, LIMIT)", "CONFIG.most"),
+        ("CONFIG = dataclasses.make_dataclass('C', ['name', 'most'], slots=True)(NAME, LIMIT)", "[CONFIG][0].most"),
+        ("ini = configparser.ConfigParser(); ini['a'] = dict(most=LIMIT, name=NAME)", "ini.getint('a', 'most')"),
+    ],
+)
+def test_a_setting_has_a_value_that_members_can_agree_on(definition, use, program):
+    def values(limit, name):
+        return Definition(program(limited(use, definition), LIMIT=limit, NAME=name)).code.values.items()
+
+    changed = (values(1, "a") & values(1, "b")) - values(2, "a")
+    assert any(not digest.startswith(DRAWN) for _, digest in changed)
+
+
+@pytest.mark.parametrize(
+    "definition",
+    [
+        "OWN = os.getpid()",
+        "from time import monotonic as now\nOWN = int(now())",
+        "def new():\n  import secrets\n  return secrets.token_hex()\nOWN = new()",
+        "class Metrics:\n  def __init__(self): self.since = datetime.datetime.now()\nOWN = Metrics()",
+        "OWN = None\ndef main():\n  global OWN\n  OWN = f'{NAME}-{uuid.uuid4()}'\nmain()",
+        "OWN = socket.gethostname()",
+        "OWN = list({'a', 'b'})",
+    ],
+)
+def test_a_value_of_one_process_is_drawn(definition, program):
+    assert Definition(program(limited("OWN", definition), LIMIT=1, NAME="a")).code.values["OWN"].startswith(DRAWN)
+
+
+@pytest.mark.parametrize(("engine", "names"), [("raft", "aab"), ("pbft", "abcd")])
+def test_a_rolling_restart_raises_a_limit_at_one_moment(engine, names, program, quick_deploys):
+    def member(limit, name):
+        own = Definition(program(limited(), LIMIT=limit, NAME=name))
+        assert own.code.values
+        return own
+
+    service = Service(nodes=len(names), engine=engine, edits=[member(20, name) for name in names])
+    service.wait_until_all_execute()
+    service.workload.run(100 * MILLISECOND)
+    for node, name in zip(service.nodes, names, strict=True):
+        service.deploy(member(50, name), node)
+        service.wait_for_calls()
+        assert {service.credit(each) for each in service.nodes} == {20 if node == 1 else 50}
+    service.wait_until_all_execute()
+    service.check()
+
+
+def test_after_a_crash_only_a_setting_in_reach_prevents_the_start(started, program):
+    text = limited("min(amount, LIMIT, amount + STARTED)", "STARTED = time.time()").replace("return credit", "return 0")
+    text = text.replace("= {}", "= {'ann': int(os.environ['FIRST'])}").replace("return 1", "return os.getenv('GIFT')")
+
+    async def run():
+        for first, gift, total in ((1, 1, 21), (1, 1, 41), (5, 1, 61), (5, 2, 81)):
+            async with started(program(text, LIMIT=20, NAME="a", FIRST=first, GIFT=gift), crashes=True) as it:
+                await it.pay("ann", 100)
+                assert await it.all() == {"ann": total}
+        with pytest.raises(ConfigurationError, match="value of Bank:LIMIT"):
+            await started(program(text, LIMIT=50)).__aenter__()
+        for limit in (20, 50):
+            async with started(program(text, LIMIT=limit)) as it:
+                assert await it.all() == {"ann": 81}
+
+    asyncio.run(run())

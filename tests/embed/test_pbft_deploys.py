@@ -113,7 +113,7 @@ def test_after_a_crash_of_all_idle_members_new_code_starts(seed):
 @pytest.mark.parametrize("way_out", ["earlier code", "replay"])
 def test_after_a_crash_of_all_busy_members_each_way_out_works(way_out, seed, long_journal):
     service = pbft(seed)
-    edit, earlier = "new method" if way_out == "replay" else "constant", service.active(1).code.name
+    edit, earlier = "parameter" if way_out == "replay" else "constant", service.active(1).code.name
     service.deploy(edit, *service.nodes, crashes=True)
     error = refusal(service, 1)
     assert "run it on 2 members" in error and f'replay="{earlier}"' in error
@@ -129,11 +129,11 @@ def test_after_a_crash_of_all_busy_members_each_way_out_works(way_out, seed, lon
 
 
 @seeds
-@pytest.mark.parametrize("edit", with_long_searches(["new method", "constant", "hidden fee"], "constant"))
+@pytest.mark.parametrize("edit", with_long_searches(["parameter", "constant", "hidden fee"], "constant"))
 def test_one_witness_is_enough_only_if_the_new_code_reaches_its_state(edit, seed, long_journal):
     service = pbft(seed)
     service.deploy(edit, 1, 2, 3, crashes=True)
-    if edit != "new method":
+    if edit != "parameter":
         assert "run it on 2 members" in refusal(service, 1)
         service.deploy("", 3)
         assert service.run_until(lambda: service.executing() == {1, 2}, 30 * SECOND)

@@ -9,7 +9,7 @@ from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.node import group
 from ostraka.node.scheduling import accounts
 from ostraka.node.scheduling.accounts import ADDRESS, MAX_DEBT, USER, Accounts, Flow
-from ostraka.node.scheduling.fair_queue import FairQueue
+from ostraka.node.scheduling.fair_queue import MAX_EMPTY_BRANCHES, FairQueue
 from ostraka.node.scheduling.scheduler import ROWS_PER_TURN, SLICE_TIME, TURN_TIME, Scheduler
 from ostraka.node.tasks.runner import rest, spawn
 from tests.node.scripted import Scene, Word, entry
@@ -207,6 +207,15 @@ def test_a_lane_that_is_not_ready_is_skipped_and_saves_up_no_claim(loop):
         queue.take(served[-1])
         queue.charge(1)
     assert served[:20] == list(range(1, 40, 2)) and sum(each % 2 for each in served[20:]) in (4, 5)
+
+
+def test_a_queue_forgets_connections_whose_calls_have_left(loop):
+    queue, flow = FairQueue(), loop.flow("a")
+    queue.add(flow, 0, "stays")
+    for number in range(1000):
+        queue.add(loop.flow("a"), 0, number)
+        queue.discard(number)
+    assert len(queue._root.children[flow.account].children) < 2 * MAX_EMPTY_BRANCHES and queue.first() == "stays"
 
 
 def test_idle_accounts_are_closed_and_their_caps_stay(loop, monkeypatch):

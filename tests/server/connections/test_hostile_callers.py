@@ -164,6 +164,7 @@ async def test_endless_calls_share_limited_memory(monkeypatch):
 async def test_a_client_that_reads_nothing_is_disconnected_when_memory_is_scarce(window, monkeypatch):
     """The client blocks its HTTP/2 window or its socket. A slow reader is not disconnected."""
     monkeypatch.setattr("ostraka.server.rpc.backpressure.DISCONNECT_THRESHOLD_BYTES", 2 << 20)
+    monkeypatch.setattr("ostraka.server.rpc.backpressure.MAX_PAUSED_COUNTS", 5)
     async with a_port() as port:
         port.world.decided("/etcdserverpb.KV/Put", etcd.PutRequest(key=b"k", value=bytes(1 << 20)))
         ask = etcd.RangeRequest(key=b"k", serializable=True)

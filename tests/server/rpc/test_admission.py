@@ -243,6 +243,8 @@ def test_a_short_list_waits_for_no_long_one_of_its_connection(world, are_equal):
         world.run(MILLISECOND)
     assert caller.account.time < (2 if are_equal else 2 * MAX_LONG_READS) * SCAN_TIME, "only a few run at a time"
     world.run(15 * SCAN_TIME)  # Until each has had its first slice.
+    assert 40 - successes(long) - caller.account.waiting <= MAX_LONG_READS + 1
+    world.member.gates.long_reads.node.borrowed = 100  # No seat becomes free.
     world.memory.on_row = lambda: setattr(world.clock, "time", world.clock.time + ROW_TIME // 5)
     short = world.send(caller, RANGE, etcd.RangeRequest(key=b"k1", range_end=b"k24", serializable=True))
     world.run(SCAN_TIME // 2)
@@ -315,7 +317,7 @@ def test_the_window_follows_the_measured_time_of_similar_writes(world):
 
 def test_the_window_grows_with_the_distance_of_the_members(world):
     caller = world.connect("a")
-    for round_trip in (0, 5 * SCAN_TIME):
+    for round_trip in [0] + [5 * SCAN_TIME] * 40:
         world.send(caller, TXN, GUARDED)
         world.clock.pass_time(round_trip)
         world.run(2 * SCAN_TIME)
@@ -330,6 +332,15 @@ def test_writes_that_wait_for_something_else_leave_the_window(world):
     world.host.apply_costs.backlogs = 0
     world.clock.pass_time(MILLISECOND)
     assert len(world.engine.proposed) == 2 * first
+
+
+def test_abandoned_writes_stay_in_the_window_until_they_are_applied(world):
+    for _ in range(40):
+        world.send(world.connect("a"), TXN, GUARDED)
+        world.callers.pop().server.lost("timed out")
+    assert len(world.engine.proposed) == 2 * writes.WINDOW // writes.UNKNOWN_ESTIMATE
+    world.run(MILLISECOND)
+    assert not world.member.gates.window.used
 
 
 def test_long_writes_wait_unparsed(world):
@@ -375,6 +386,11 @@ def test_a_cap_slows_watches_without_losing_events(world):
     get = world.send(capped, RANGE, GET)
     world.run(MAX_DEBT)
     assert successes([get])
+    world.send(other, PUT, SET)
+    world.send(capped, RANGE, GET)
+    for _ in range(40):  # Even a caller that is always in debt gets its events.
+        capped.account.charge(SECOND, world.clock.time)
+        world.run(MAX_DEBT // 10)
     revisions = [event.kv.mod_revision for each in free.heard for event in each.events]
     for watch in range(20):
         events = [event for each in slowed.heard if each.watch_id == watch for event in each.events]

@@ -88,6 +88,7 @@ def test_a_client_may_pause_for_long_unless_memory_is_short() -> None:
     for _ in range(10 * MAX_STALLED_COUNTS):
         assert unread.update({0: MAX_UNREAD_PER_CONNECTION}, {}) == []
     assert unread.update(dict.fromkeys(range(3), MAX_UNREAD_PER_CONNECTION), {}) == [0]
+    assert unread.update({0: MAX_UNREAD_PER_CONNECTION}, {}, reads_wait=True) == [0]
 
 
 def test_small_replies_on_their_way_are_no_pause() -> None:

@@ -11,6 +11,7 @@ from ostraka.api import etcd
 from ostraka.api.services import KEYSPACE, METHODS
 from ostraka.database.commands import CreateKeyspace, ForUser, InKeyspace, Put, RoleRevokePermission, encode
 from ostraka.errors import NotLeader, OutcomeUnknown, StorageError, TimedOut
+from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members, Request
 from ostraka.node.sharding.reservations import RESERVATION_TIMEOUT
 from ostraka.server.admission import large_requests
@@ -816,3 +817,21 @@ def test_a_long_read_stops_when_its_caller_has_gone(world, monkeypatch):
     for _ in range(5):
         world.clock.turn()
     assert not outcomes and not world.host.read_memory.used
+
+
+@pytest.mark.parametrize("writes", [False, True])
+def test_a_cap_slows_a_long_read_beyond_the_request_timeout_but_no_write_with_locks(world, monkeypatch, writes):
+    monkeypatch.setattr(shard, "MAX_ROWS_TO_READ", 1)
+    world.sharded(TXN, etcd.TxnRequest(success=[{"request_put": {"key": b"a%d" % each}} for each in range(30)]))
+    account, began = world.server.flows.last.account, world.clock.time
+    world.host.accounts.set_caps({(account.kind, account.name): 0.01})
+    operations = [{"request_range": {"key": b"a", "range_end": b"b"}}] + [{"request_put": {"key": b"x"}}] * writes
+    outcomes = world.call(TXN, etcd.TxnRequest(success=operations), **ORDERS)
+    while not outcomes:
+        account.charge(SECOND, world.clock.time)
+        world.engine.decide()
+        world.clock.turn()
+        world.local.turn(SECOND // 50)
+        world.member.expire_calls(world.clock.time)
+        world.deliver()
+    assert not outcomes[0].status and (world.clock.time - began > world.member.request_timeout) is not writes

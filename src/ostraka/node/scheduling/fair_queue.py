@@ -17,6 +17,8 @@ from typing import Any, Final, Generic, TypeVar
 
 from ostraka.node.scheduling.accounts import Flow
 
+MAX_EMPTY_BRANCHES: Final = 100  # Bounds the memory of a queue whose items leave without being served.
+
 Item = TypeVar("Item")
 
 
@@ -37,9 +39,21 @@ class _Branch:
     def child(self, key: object) -> _Branch:
         child = self.children.get(key)
         if child is None:
+            if len(self.children) > 2 * self.size + MAX_EMPTY_BRANCHES:
+                self._drop_empty_children()
             child = self.children[key] = _Branch(key, self._virtual_time)
             heappush(self._heap, self._entry(child))
         return child
+
+    def _drop_empty_children(self) -> None:
+        entries = sorted(self._heap)
+        self._heap.clear()
+        for entry in entries:
+            child = entry[3]
+            if child.size:
+                self._heap.append(entry)
+            else:
+                del self.children[child.key]
 
     def charge(self, child: _Branch, amount: int) -> None:
         self._virtual_time = max(self._virtual_time, child.used)

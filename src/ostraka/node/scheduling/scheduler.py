@@ -23,7 +23,7 @@ ROWS_PER_TURN: Final = 250  # Reads end a turn after this many rows, since they 
 ROWS_PER_CALL: Final = 20  # The fixed cost of a read, in rows.
 MIN_PAGE_ROWS: Final = 100
 MAX_PAGE_ROWS: Final = 1000
-_INPUT_LANE: Final = -1
+_UNCAPPED_LANE: Final = -1
 
 
 def lane_of(used: Duration) -> int:
@@ -116,6 +116,10 @@ class Scheduler:
         """As `run`, but never in this call."""
         self._add(_Piece(flow, lane_of(used), piece))
 
+    def run_uncapped(self, flow: Flow, piece: Callable[[], None]) -> None:
+        """As `run_later`, for work that a cap must not delay."""
+        self._add(_Piece(flow, _UNCAPPED_LANE, piece))
+
     def _add(self, piece: _Piece) -> None:
         self._queue.add(piece.flow, piece.lane, piece)
         self._begin_turn()
@@ -131,7 +135,7 @@ class Scheduler:
         """Process all input of a source, from the next turn on."""
         if source not in self._sources:
             self._sources[source] = flow
-            self._add(_Piece(flow, _INPUT_LANE, partial(self._process, source)))
+            self.run_uncapped(flow, partial(self._process, source))
 
     def remove(self, source: InputSource) -> None:
         """Forget a source whose connection has ended."""
@@ -205,7 +209,7 @@ class Scheduler:
         self._max_rows = ROWS_PER_TURN * max(passed // SLICE_TIME, 1)
         while (piece := queue.first()) is not None and self._has_room():
             queue.take(piece)
-            if piece.lane != _INPUT_LANE and self.must_wait_for_cap(piece.flow.account):
+            if piece.lane != _UNCAPPED_LANE and self.must_wait_for_cap(piece.flow.account):
                 self._hold(piece)
             else:
                 # A longer time mostly means that the process stood still, which is no fault of this flow.

@@ -131,6 +131,10 @@ class Gate:
     def admitted(self, applicant: Applicant, now: Instant) -> None:
         """Called when an applicant gets its seat."""
 
+    def ended(self, call: ServerCall) -> None:
+        """Called when a seated call has its answer, or its caller has gone."""
+        self.leave(call)
+
     def released(self, applicant: Applicant, stay: Duration) -> None:
         """Called when an applicant has left its seat."""
 
@@ -171,7 +175,8 @@ class Gate:
         stay = self.host.clock.now() - applicant.since
         self.used -= applicant.size
         self._usual_stay += (stay - self._usual_stay) // 4
-        self._abandoned_by = applicant.flow.account if call.cancelled and call.deadline is None else None
+        if call.cancelled and call.deadline is None and self.waiters:
+            self._abandoned_by = applicant.flow.account
         self.released(applicant, stay)
         if self.waiters:
             self._admit_soon()
@@ -184,7 +189,7 @@ class Gate:
         if applicant.size:
             self.seats[call] = applicant
             self.used += applicant.size
-            call.open_inbox().on_answered[self] = partial(self.leave, call)
+            call.open_inbox().on_answered[self] = partial(self.ended, call)
 
     def _admit_soon(self) -> None:
         if not self._admission_is_due:
@@ -217,25 +222,25 @@ class Gate:
         if applicant is None:
             queue = self._late
             applicant = queue.first(self.is_ready)
-        if applicant is not None and applicant.flow.account is self._abandoned_by:
-            # HTTP clients don't tell their timeouts. If only the oldest calls began, each might be given up halfway.
-            applicant = self._newest_like(applicant, queue)
         if applicant is None or not self.has_room(applicant, now):
             return False
+        if applicant.flow.account is self._abandoned_by:
+            # HTTP clients don't tell their timeouts. If only the oldest calls began, each might be given up halfway.
+            self._abandoned_by = None
+            applicant = self._newest_like(applicant, queue, now)
         if queue is self._queue and self._is_late(applicant.call, now):
             queue.discard(applicant)
             self._late.add(applicant.flow, applicant.lane, applicant)
             return True
-        self._abandoned_by = None
         queue.take(applicant)
         queue.charge(applicant.size)
         self._seat(applicant, now)
         self._waiting.begin(applicant)
         return True
 
-    def _newest_like(self, first: Applicant, queue: FairQueue[Applicant]) -> Applicant:
+    def _newest_like(self, first: Applicant, queue: FairQueue[Applicant], now: Instant) -> Applicant:
         for each in reversed(queue.items()):
-            if each.flow.account is first.flow.account and self.is_ready(each):
+            if each.flow.account is first.flow.account and self.is_ready(each) and self.has_room(each, now):
                 return each
         return first
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.ids import Duration
 from ostraka.node.sharding.step_runner import Payer
-from ostraka.server.rpc.calls import Rpc
+from ostraka.server.rpc.calls import PendingCall, Rpc
 from ostraka.server.rpc.steps import Steps, Wait
 
 
@@ -23,6 +23,7 @@ class CallPayer(Payer):
     def __init__(self, rpc: Rpc, query: object = None) -> None:
         """`query`: that of a read which can begin again after `NoSeat`."""
         super().__init__(not rpc.writes)
+        self.timeout: PendingCall | None = None  # The request timeout of its call.
         self._rpc: Final = rpc
         self._query: Final = query
         self._is_waiting = False
@@ -37,7 +38,14 @@ class CallPayer(Payer):
 
     def take_turn(self, is_long: bool, resume: Callable[[Any, OstrakaError | None], None]) -> None:
         rpc = self._rpc
-        rpc.member.host.scheduler.run(rpc.flow, partial(self._resume, is_long, resume), rpc.cost)
+        scheduler = rpc.member.host.scheduler
+        piece = partial(self._resume, is_long, resume)
+        if rpc.flow.account.cap and not self.only_reads:  # Other callers may wait for its locks.
+            scheduler.run_uncapped(rpc.flow, piece)
+            return
+        if self.only_reads and is_long and self.timeout is not None and self.timeout.stop_timeout():
+            self.timeout.start_timeout(rpc.tally.now())  # Other callers or a cap may slow it, but it makes progress.
+        scheduler.run(rpc.flow, piece, rpc.cost)
 
     def wait_for_seat(self, lacks_memory: bool) -> Steps[None]:
         """Wait after `NoSeat` or `Overloaded`. If the gate refuses the call, this never returns."""

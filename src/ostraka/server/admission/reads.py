@@ -38,7 +38,7 @@ class _Seats(Gate):
 
     def __init__(self, waiting: WaitingCalls, count: int, on_empty: Callable[[], object] | None = None) -> None:
         super().__init__(waiting, "this node has more long reads than it can finish in time")
-        self.borrowed = 0  # Seats of work that has no call any more.
+        self.borrowed = 0  # Seats of replies that the JSON gateway is converting.
         self._count: Final = count
         self._on_empty: Final = on_empty
         self._last_admitted: Instant = 0
@@ -102,6 +102,10 @@ class LongReads:
             waiting, "this client has not read its earlier replies", lambda call: has_unread_reply(call.connection)
         )
         self._scarce: Final = _Memory(waiting, "other reads fill this node's memory", lambda _: memory.is_scarce)
+
+    @property
+    def lack_memory(self) -> bool:
+        return self._scarce.waiters > 0
 
     def may_begin(self, rpc: Rpc, query: object, begin: Callable[[], None]) -> bool:
         """True if a read may have its first slice."""

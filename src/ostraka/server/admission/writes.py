@@ -15,6 +15,7 @@ from ostraka.node.scheduling.accounts import MAX_DEBT, SimilarWrites
 from ostraka.server.admission.gate import CHECK_INTERVAL, Applicant, Gate, WaitingCalls
 from ostraka.server.admission.transit import MAX_UNCOUNTED_BYTES, Transit
 from ostraka.server.rpc.calls import Rpc
+from ostraka.transport.http2.server import ServerCall
 
 WINDOW: Duration = 32 * MILLISECOND  # A smaller one gives smaller batches, in which each write costs more.
 MIN_ESTIMATE: Final[Duration] = WINDOW // 256  # Bounds the number of writes, if they suddenly take much longer.
@@ -107,6 +108,11 @@ class WriteWindow(Gate):
             applicant.rpc.sent = self.transit.begin(applicant.rpc.size, now)
         self._lone = None if self.seats or self.waiters else applicant
 
+    def ended(self, call: ServerCall) -> None:
+        """An abandoned write is still in the log. Its `Rpc` leaves the window when it has its result."""
+        if not call.cancelled:
+            self.leave(call)
+
     def released(self, applicant: Applicant, stay: Duration) -> None:
         assert isinstance(applicant, _Write)
         applicant.similar.in_window -= applicant.size
@@ -117,8 +123,10 @@ class WriteWindow(Gate):
 
     def _note_round_trip(self, took: Duration, was_alone: bool) -> None:
         """Writes on their way to distant members delay nobody, so the window grows by the time of that way."""
-        if was_alone or took < self._round_trip:
-            self._round_trip = min(took, MAX_STAY)
+        if took < self._round_trip:
+            self._round_trip = took
+        elif was_alone:  # Slowly, since it may have waited for the writes of other nodes.
+            self._round_trip += (min(took, MAX_STAY) - self._round_trip) // 16
         self._limit = WINDOW + self._round_trip
 
 

@@ -281,7 +281,7 @@ class Listener:
         """Disconnect clients that read nothing, if unread replies take too much memory."""
         held = self._unread_by_connection()
         read = {protocol.transport: protocol.read_bytes for protocol in self.grpc}
-        for transport in self.member.unread.update(held, read):
+        for transport in self.member.unread.update(held, read, self.member.gates.long_reads.lack_memory):
             reason = f"{held[transport]} bytes are unread, and the client reads almost nothing"
             log.warning("a client is disconnected: %s", reason)
             protocol = transport.get_protocol()

@@ -19,7 +19,7 @@ MAX_UNREAD_PER_CONNECTION: Final = 64 << 20  # Bytes of large replies that one c
 MAX_UNREAD_TOTAL = 256 << 20  # Bytes of replies that all connections together may leave unread.
 DISCONNECT_THRESHOLD_BYTES = 24 << 20  # With more unread replies, clients that read nothing are disconnected.
 MAX_PAUSED_COUNTS = 300  # Calls of `update` (0.1 s apart) during which a client may read nothing.
-MAX_STALLED_COUNTS = 10  # The same while half of `MAX_UNREAD_TOTAL` is used.
+MAX_STALLED_COUNTS = 10  # The same while memory is short.
 MAX_READ_COUNTS: Final = 600  # Calls of `update` (one minute) in which a client must read all its replies.
 
 Client = TypeVar("Client")
@@ -37,10 +37,10 @@ class UnreadReplies(Generic[Client]):
         self._clients: dict[Client, tuple[int, int]] = {}
         self._waiting: dict[ServerCall, Callable[[], None]] = {}  # Streams that wait for room.
 
-    def update(self, held: Mapping[Client, int], read: Mapping[Client, int]) -> list[Client]:
+    def update(self, held: Mapping[Client, int], read: Mapping[Client, int], reads_wait: bool = False) -> list[Client]:
         """Update the counts. `held`: the unread bytes of each client. `read`: the bytes that it has read, if known.
 
-        Returns the clients to disconnect.
+        `reads_wait`: reads wait for the memory of earlier ones. Returns the clients to disconnect.
         """
         last, self._clients = self._clients, {}
         for client, size in held.items():
@@ -52,7 +52,7 @@ class UnreadReplies(Generic[Client]):
         self._sum_up(held)
         gone = []
         for client in sorted(self._clients, key=held.__getitem__, reverse=True):
-            patience = MAX_STALLED_COUNTS if self.total > MAX_UNREAD_TOTAL // 2 else MAX_PAUSED_COUNTS
+            patience = MAX_STALLED_COUNTS if reads_wait or self.total > MAX_UNREAD_TOTAL // 2 else MAX_PAUSED_COUNTS
             if self.total > DISCONNECT_THRESHOLD_BYTES and self._clients[client][1] >= patience:
                 self.total -= min(held[client], MAX_UNREAD_PER_CONNECTION)
                 gone.append(client)

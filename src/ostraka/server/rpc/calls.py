@@ -213,6 +213,7 @@ class Rpc:
             else:
                 transit.failed(self.sent)
         if self.call.over:
+            self.member.gates.window.leave(self.call)
             self.flow.account.abandoned += 1
             status = Status.CANCELLED
         if took >= self.member.slow_call_time and self.call.unary is not None and self.member.on_slow_call:

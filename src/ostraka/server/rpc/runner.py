@@ -104,6 +104,8 @@ class _RunningHandler(Resumable):
 
         if type(step) is Coordinate:  # Faster than `match`.
             work = unless_reloaded(rpc, step.work) if rpc.mirror_loaded else step.work
+            if isinstance(step.payer, CallPayer):
+                step.payer.timeout = self._timeout
             rpc.sharded.run(work, done, self._abort, step.payer or CallPayer(rpc))
         elif type(step) is ReadIndex:
             member.group.read_index(done)

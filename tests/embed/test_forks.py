@@ -14,6 +14,7 @@ PROGRAM = """
 import asyncio, os, socket, sys
 import uvloop
 import ostraka
+from ostraka.transport.dialing import dial
 
 def kept():
     paths = [os.path.realpath(f"/dev/fd/{each}") for each in os.listdir("/dev/fd")]
@@ -29,6 +30,7 @@ async def main(address, *peers):
     print("started", flush=True)
     await asyncio.to_thread(input)
     await a.client().get("k")
+    before_handshake = await dial(peers[1].replace("b=", "http://"), None, asyncio.Protocol, "127.0.0.1")
     own_socket, own_file = socket.create_server(("127.0.0.1", 0)), open("a.ostraka/notes", "w")
     socket.setdefaulttimeout(60)
     released, done = os.pipe()

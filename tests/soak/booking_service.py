@@ -31,6 +31,10 @@ def tip(seat: int, amount: int):
 def count(amount: int):
     return len(bookings.find(tip=amount))
 
+@app.post("/defaults")
+def store_defaults():
+    return bookings.rewrite("defaults")
+
 if not os.fork():  # Like a process of a pool, it outlives a killed worker.
     time.sleep(900)
     os._exit(0)

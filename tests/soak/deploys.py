@@ -354,6 +354,8 @@ def test_a_service_with_collections_changes_its_settings_classes_and_modules(kin
         load.ended.set()
         for each in callers:
             each.result()
+        # Otherwise the first list would store each old row's new default in a transaction of its own.
+        wait_until(lambda: computers[0].ask("POST", "/defaults")[0] == 200)
         states = [[row for guest in "01" for row in it.ask("GET", f"/bookings?guest={guest}")[1]] for it in computers]
         for each, rows in zip(computers, states, strict=True):
             assert rows == states[0]

@@ -24,18 +24,19 @@ from ostraka.server.connections.sockets import ALL_ADDRESSES, listening_addresse
 from ostraka.storage.disk import LOCK
 from ostraka.storage.log.wal import SEGMENT_NAME
 from ostraka.storage.table.table import TABLE_DIRECTORY
+from ostraka.transport.dialing import dialed
 
 _inherited: Final[set[Path]] = set()  # The directories whose members were running when this process was forked.
 
 
-def release_member(directories: Collection[Path], links: Collection[tuple[Any, Any]]) -> None:
-    """Call this in a new child. `links`: both addresses of each connection to a peer."""
+def release_members(directories: Collection[Path]) -> None:
+    """Call this in a new child."""
     directories = [each.resolve() for each in directories]
     listening = listening_addresses()
     for descriptor, status in _open_descriptors().items():
         if stat.S_ISSOCK(status.st_mode):
             own, other = _addresses(descriptor)
-            if (own, other) in links or any(_is_served_at(each, own) for each in listening):
+            if _is_peer(other) or any(_is_served_at(each, own) for each in listening):
                 _release(descriptor)
         elif stat.S_ISREG(status.st_mode):
             locked = [each for each in directories if _is_lock(status, each)]
@@ -76,6 +77,10 @@ def _addresses(descriptor: int) -> tuple[Any, Any]:
             other = copy.getpeername()
     socket.setdefaulttimeout(timeout)
     return own, other
+
+
+def _is_peer(other: Any) -> bool:
+    return (other[:2] if isinstance(other, tuple) else other) in dialed
 
 
 def _is_served_at(listening: Any, own: Any) -> bool:

@@ -546,9 +546,8 @@ _nodes: Final[weakref.WeakSet[Node]] = weakref.WeakSet()  # The running nodes of
 def _after_fork() -> None:
     for node in list(_nodes):
         node._forked()
-    for node in list(_nodes):
-        links = [] if node._server is None else node._server.network.link_addresses()
-        forks.release_member(node._config.directories, links)
+    if _nodes:
+        forks.release_members([each for node in _nodes for each in node._config.directories])
 
 
 def _note_fork() -> None:

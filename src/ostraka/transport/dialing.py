@@ -8,13 +8,16 @@ import ssl
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from ostraka.errors import ConfigurationError
 from ostraka.transport.resolver import Protocol, connect_tcp, race_addresses
 from ostraka.transport.tls import Credentials, uses_tls
 from ostraka.transport.tls_acceptor import SHUTDOWN_TIMEOUT
 from ostraka.transport.urls import UNIX, endpoint, server_name
+
+dialed: Final[set[str | tuple[str, int]]] = set()
+"""The path, or the IP address and port, of each peer that this process has dialed: see `embed.forks`."""
 
 
 async def dial(
@@ -48,7 +51,9 @@ async def _connect(
     if context is not None:
         tls = {"ssl": context, "server_hostname": server_name(url), "ssl_shutdown_timeout": SHUTDOWN_TIMEOUT}
     if host.startswith(UNIX):
+        dialed.add(host.removeprefix(UNIX))
         return await loop.create_unix_connection(make, host.removeprefix(UNIX), **tls)
+    dialed.add((ip, port))
     return await connect_tcp(make, ip, port, **tls)
 
 

@@ -70,7 +70,6 @@ class PeerConnection(asyncio.Protocol):
         self.proof: Final = None if network.keys is None else KeyProof(network.keys, network.hello.member, expected)
         self.has_tls = False
         self.peer_ip = ""  # Empty for a Unix socket.
-        self.addresses: tuple[object, object] = ("", "")  # Of its socket: the own one, and the peer's.
         self.peer_life: int | None = None  # See `Greeting`.
         self.peer_redials = False  # See `Hello.redials`.
         self.is_closed_here = False  # True if this member has closed the connection.
@@ -99,7 +98,6 @@ class PeerConnection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         self.has_tls = transport.get_extra_info("ssl_object") is not None
         caller = transport.get_extra_info("peername")  # None if the caller has already disconnected.
-        self.addresses = transport.get_extra_info("sockname"), caller
         self.peer_ip = caller[0] if isinstance(caller, tuple) else ""
         address = "nowhere" if caller is None else address_text(caller)
         self.name = self.network.members.get(self.peer) or f"a caller from {address}"

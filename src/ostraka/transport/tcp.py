@@ -357,10 +357,6 @@ class TcpNetwork:
         winner.closed.add_done_callback(rotate_unless_established)
         return winner
 
-    def link_addresses(self) -> list[tuple[object, object]]:
-        """Both addresses of each connection to a peer."""
-        return [each.addresses for each in self._links.values() if each.addresses[1]]
-
     def _upgraded(self, url: str) -> str:
         """The URL that a member has after its upgrade to TLS, if there is such an upgrade."""
         return with_tls(url) if self.upgrades_to_tls else url

@@ -121,7 +121,7 @@ class Server:
         if joined is not None:
             platform.record_newcomer()
         store = platform.open_store(identity, birth)
-        self.network = network = TcpNetwork(
+        self._network = network = TcpNetwork(
             loop, hello_of(config, *identity), ports.peers, clock.call_last, credentials
         )
         network.with_tls, network.also_plain = ports.with_tls, ports.plain
@@ -173,7 +173,7 @@ class Server:
         registry = metrics_registry(member, self.node.traffic, activity)
         own_urls = (*config.advertise_client_urls, *config.grpc_and_http_urls)
         browsers = BrowserRules(config.cors, config.host_whitelist, own_urls)
-        metrics = partial(metrics_of, member, self.network, config)
+        metrics = partial(metrics_of, member, self._network, config)
         pages = HttpPages(
             member, self.listener.probes, registry, router, config.has_gateway, browsers, dashboard, metrics
         )
@@ -214,7 +214,9 @@ class Server:
     def _start_watchdog(self) -> None:
         health, ports, watchdog = self.node.monitor.health, self.ports, self.platform.watchdog
         served = (*ports.clients, *ports.keyspaces, *ports.metrics)
-        node = Watched(self.network.unread_bytes, health.is_dispensable, self.listener.transports, served, health.stall)
+        node = Watched(
+            self._network.unread_bytes, health.is_dispensable, self.listener.transports, served, health.stall
+        )
         watchdog.start(node, health.unit / SECOND)
         self._closers.append(watchdog.close)
 

@@ -7,6 +7,7 @@ Evidence: tests/process/test_empty_nodes.py. Design: docs/decisions/0078.
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from typing import Final
 
 from ostraka.api import etcd
@@ -19,12 +20,10 @@ from ostraka.client.diagnosis import list_nodes
 from ostraka.client.waiting import ask_waiting
 from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import OPEN, Choice, Choose
-from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Refused, TlsError
+from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, TlsError
 from ostraka.mirror.clusters import Target
 
-FOUNDING_TIMEOUT: Final = (
-    20.0  # Seconds for which waiting members get the consent, unless the client's timeout is longer.
-)
+FOUNDING_TIMEOUT: Final = 20.0  # Seconds for each step of a founding, unless the client's timeout is longer.
 POLL_INTERVAL: Final = 0.25  # Seconds.
 POLL_TIMEOUT: Final = 1.0  # Seconds.
 
@@ -34,16 +33,35 @@ def let_found(client: Client, consent: Consent, start_timeout: float = 0) -> Non
 
     `start_timeout`: seconds in which members that are just starting must answer.
     """
-    began, timeout = time.monotonic(), start_timeout
+    deadline = time.monotonic() + start_timeout
+    reasons: set[str] = set()
     while not _answers(client):
         waiting = ask_waiting(client, consent)
-        if waiting:
-            timeout = max(FOUNDING_TIMEOUT, calls_of(client).timeout)
-        if time.monotonic() - began >= timeout:
+        if not reasons.issuperset(each.what for each in waiting):  # A new reason is progress.
+            reasons.update(each.what for each in waiting)
+            deadline = time.monotonic() + step_timeout(client)
+        if time.monotonic() >= deadline:
             for each in waiting:
-                raise NotExecuted(f"{each.where[0]}: {each.what}; {each.advice}; nothing was done")
+                raise NotExecuted(f"the cluster stays closed: {each.where[0]}: {each.what}; {each.advice}")
             return
         time.sleep(POLL_INTERVAL)
+    if reasons:
+        with suppress(OstrakaError):
+            _await_version(client)
+
+
+def step_timeout(client: Client) -> float:
+    return max(FOUNDING_TIMEOUT, calls_of(client).timeout)
+
+
+def _await_version(client: Client) -> bool:
+    """Give a new cluster time to raise its command version. True if it can store a choice. Raises OstrakaError."""
+    deadline = time.monotonic() + FOUNDING_TIMEOUT
+    while not Feature.FOUNDING_CHOICES.is_in(client.call(MIRROR_STATUS, etcd.MirrorStatusRequest()).command_version):
+        if time.monotonic() >= deadline:  # It has a member of an earlier release.
+            return False
+        time.sleep(POLL_INTERVAL)
+    return True
 
 
 def _answers(client: Client) -> bool:
@@ -61,12 +79,8 @@ def choose(client: Client, choice: Choice) -> None:
 
 def note_automatic_restore(client: Client, source: int, description: str) -> None:
     """Store that no operator has ordered the restore that follows. Raises OstrakaError."""
-    target = Target(calls_of(client))
-    try:
-        wait_for(client, target.begin(Choose(Choice.AUTOMATIC, source, description)))
-    except Refused:
-        if Feature.FOUNDING_CHOICES.is_in(wait_for(client, target.read_status()).command_version):
-            raise
+    if _await_version(client):
+        wait_for(client, Target(calls_of(client)).begin(Choose(Choice.AUTOMATIC, source, description)))
 
 
 def restore_newest(client: Client) -> None:

@@ -10,6 +10,7 @@ from ostraka.api.waiting import Consent
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import print_result
 from ostraka.cli.request import DONE, command_parser
+from ostraka.client import Client
 from ostraka.client.access import another_client
 from ostraka.database.mirror.actions import Choice
 from ostraka.transport.urls import is_valid
@@ -22,7 +23,7 @@ def start_empty(arguments: Sequence[str]) -> int:
     )
     add_without_option(parser)
     options = parser.parse_args(arguments)
-    with open_client(options) as given, another_client(given, keyspace="") as client:
+    with _open(options) as client:
         founding.let_found(client, Consent(options.without), options.timeout)
         founding.choose(client, Choice.EMPTY)
     print_result(options.output, "the cluster has begun without data; earlier backups are kept", choice="empty")
@@ -31,7 +32,7 @@ def start_empty(arguments: Sequence[str]) -> int:
 
 def restore_newest(options: argparse.Namespace) -> int:
     """Run `ostraka backup restore --newest`. Returns the exit code."""
-    with open_client(options) as given, another_client(given, keyspace="") as client:
+    with _open(options) as client:
         founding.let_found(client, Consent(options.without, needs_backup=True), options.timeout)
         founding.restore_newest(client)
     print_result(options.output, "the newest backup is restored; `ostraka events` names it", choice="newest")
@@ -42,10 +43,15 @@ def acknowledge(arguments: Sequence[str]) -> int:
     """Run `ostraka backup acknowledge`. Returns the exit code."""
     parser = command_parser("backup acknowledge", "Clear the finding that --auto-restore has restored a backup.")
     options = parser.parse_args(arguments)
-    with open_client(options) as given, another_client(given, keyspace="") as client:
+    with _open(options) as client:
         founding.choose(client, Choice.ACKNOWLEDGED)
     print_result(options.output, "the automatic restore is acknowledged", choice="acknowledged")
     return DONE
+
+
+def _open(options: argparse.Namespace) -> Client:
+    with open_client(options) as given:
+        return another_client(given, keyspace="", timeout=founding.step_timeout(given))
 
 
 def add_without_option(parser: argparse.ArgumentParser) -> None:

@@ -112,6 +112,7 @@ class EmptyMember:
         network.on_peer_hello = self._note_caller
         network.on_newcomer = self._note_newcomer
         network.start_without_data()
+        network.has_data = lambda: not bootstrap.is_new(self._config)
         stack.callback(network.close)
         return network
 
@@ -177,7 +178,6 @@ class EmptyMember:
 
     def _use_late_data(self) -> Finding | None:
         """Start from a directory that has appeared as a whole. Files that were written meanwhile may be incomplete."""
-        self._network.has_data = lambda: True
         directory = self._config.data_dir
         with suppress(FileNotFoundError):
             if (directory / IDENTITY).stat().st_ctime < self._began:

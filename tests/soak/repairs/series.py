@@ -114,6 +114,7 @@ def test_a_drill_runs_between_two_backups_of_production(nodes, application, loca
     folders = found(nodes, flag, *OFTEN, size=1)
     application.start()
     own = await_backup(location).series
+    await_backup(location)  # Now the first one is recorded, so the restart saves none.
     nodes.kill(*folders)
     start(nodes, folders, flag, "--backup-interval=1h")
     saved = paths_of(location, own)

@@ -205,3 +205,18 @@ def test_a_retired_series_is_no_choice_until_it_saves_again(saver, production, c
     drill.save(5)
     assert_needs_choice(saver)
     assert retire(drill, "--delete") == 0 and saver.hours("*") == [2, 2, 2, 4, 4, 4]
+
+
+def test_a_parent_series_that_fills_the_disk_is_deleted_as_advised(saver):
+    saver.size, saver.room = 10, 140
+    lost = Cluster(saver)
+    lost.save(1, 2)
+    restored = Cluster.restored(saver)
+    with pytest.raises(OSError, match="backup retire --delete"):
+        restored.save(3)
+    with pytest.raises(Refused, match="delete the files of the oldest backups"):
+        retire_series(saver.place, lost.series.id, delete=True)
+    for each in saver.place.glob("*T01*"):
+        each.unlink()
+    restored.save(4)
+    assert retire_series(saver.place, lost.series.id, delete=True) == 1 and saver.hours("*") == [4, 4, 4]

@@ -28,7 +28,7 @@ from ostraka.admin.reporter import Reporter
 from ostraka.api.services import WITHOUT_HISTORY
 from ostraka.backup.low_priority import lower_priority
 from ostraka.backup.whole.locations import Directory, Location, location_of
-from ostraka.backup.whole.lost import lost_backups
+from ostraka.backup.whole.lost import lost_backups, own_backups
 from ostraka.backup.whole.manifest import NEWEST_FORMAT, SECOND_FORMAT, Manifest, SavedMembers
 from ostraka.backup.whole.names import INCOMPLETE, UNFINISHED, WHOLE, backup_name, backup_of, file_name, files_by_backup
 from ostraka.backup.whole.retention import Retention
@@ -189,7 +189,7 @@ def _unrestored(job: BackupJob, found: Survey) -> str:
     """The value for `BackupRecord.unrestored`."""
     if job.flags is None or not job.founded_at:
         return ""
-    lost = reversed(lost_backups(job.location, job.flags).manifests.items())
+    lost = reversed(own_backups(found, job.flags).manifests.items())
     return next(
         (name for name, each in lost if name in found.unretired and each.ended.timestamp() < job.founded_at), ""
     )

@@ -23,8 +23,8 @@ from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.services.cluster.snapshot import StartBackup
 from ostraka.server.tasks.auto_restore import Founding, Restorer
-from ostraka.server.tasks.backup_schedule import BackupSaver
 from ostraka.server.tasks.disk_space import Reserves
+from ostraka.server.tasks.series_writer import BackupSaver
 
 log = logging.getLogger("ostraka.server")
 

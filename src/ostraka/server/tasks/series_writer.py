@@ -1,0 +1,176 @@
+"""A member's part in the series of regular backups: it records each save, and looks for other writers.
+
+The member that is first in line watches the location. A drill that is restored from the newest backup looks like
+this cluster's successor until this cluster saves again, so it then saves at once.
+
+Evidence: tests/server/tasks/test_regular_backups.py. Design: docs/decisions/0081.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Final, Protocol
+
+from msgspec.structs import replace
+
+from ostraka.backup.whole.schedule import BackupRecord
+from ostraka.backup.whole.series import Rivals, Writer, next_save, rivals_of, with_earlier
+from ostraka.backup.whole.survey import Survey
+from ostraka.database.cluster.backup_series import ReadSeries
+from ostraka.database.commands import Done, Series, SetSeries, decode_reply
+from ostraka.database.features import Feature
+from ostraka.errors import NotExecuted, OstrakaError, TimedOut
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
+from ostraka.model.paths import is_url
+from ostraka.node.tasks.runner import spawn
+from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal, within
+from ostraka.server.monitoring.records import BackupState
+from ostraka.server.rpc.member import Member
+from ostraka.server.tasks.backup_rivals import RivalFindings
+
+READ_RETRY_INTERVAL: Final[Duration] = 100 * MILLISECOND  # Time between two attempts to get a read index.
+WATCH_INTERVAL: Final[Duration] = 2 * SECOND  # Time between two listings of a directory.
+S3_WATCH_INTERVAL: Final[Duration] = 10 * SECOND  # Each listing costs money there.
+SETTLING_TIME: Final[Duration] = 3 * S3_WATCH_INTERVAL  # The time for a twin to notice a writer, and to begin a save.
+MAX_PROPOSALS: Final = 3  # Attempts to record a save. One may be lost in an election.
+SURVEY_TIMEOUT: Final[Duration] = 120 * SECOND
+
+
+class BackupSaver(Protocol):
+    """The part of a platform that saves regular backups."""
+
+    def record(self) -> BackupRecord: ...
+    def writer(self) -> Writer: ...
+
+    def survey(self, done: Callable[[Survey | NotExecuted], None]) -> None:
+        """Read the location. If it hangs, `done` may never be called."""
+
+    def save(
+        self, time: float, heard: list[str], series: Series | None, is_settled: bool, done: Callable[[str, str], None]
+    ) -> None:
+        """See `BackupJob`. `done` gets the reason of a failure or "", and the description of a saved backup."""
+
+
+class SeriesWriter:
+    """This process as a writer of its cluster's series. `backup.whole.series` has the rules."""
+
+    def __init__(self, member: Member, saver: BackupSaver, states: Mapping[NodeId, BackupState]) -> None:
+        """`states`: the members' last reports, which the schedule keeps current."""
+        self.record = saver.record()  # The schedule reads it again after each save.
+        self._member: Final = member
+        self._saver: Final = saver
+        self._states: Final = states
+        self.writer: Final = saver.writer()
+        self._settles_at: Instant | None = None  # None before this process's first backup in a series.
+        self.findings: Final = RivalFindings(member.host)
+        self._next_look: Instant = 0
+        self._hidden_by: list[str] = []  # The other branches, if the location has none of this cluster.
+        self._answered: list[str] = []  # Their value at the last successful save.
+
+    def stored(self) -> Series | None:
+        """The record of the series; None until the cluster is upgraded."""
+        group = self._member.group
+        if not group.supports(Feature.BACKUP_SERIES):
+            return None
+        return self.record.series if group.byzantine else group.query(ReadSeries())
+
+    def heard(self) -> list[str]:
+        return [each.newest for each in self._states.values()]
+
+    def needs_backup(self) -> bool:
+        """True if a restore would find no backup of this series, and another save can change that."""
+        stored = self.stored()
+        return stored is not None and (not stored.newest or self._hidden_by not in ([], self._answered))
+
+    def is_settled(self) -> bool:
+        return self._settles_at is not None and self._member.host.clock.now() >= self._settles_at
+
+    def begin(self, require_good_data: Callable[[], Waits[None]]) -> Waits[Series]:
+        """Record the next save. `require_good_data` must call `catch_up`. Raises OstrakaError."""
+        found = yield from self._survey()  # First, so that the record includes all of this cluster's backups in it.
+        for _ in range(MAX_PROPOSALS):
+            yield from require_good_data()
+            stored = self._past(found)
+            series = self._next_save(stored, found)
+            if (yield from self._store(stored.number, series)):
+                self._report_rivals(series, found)
+                return series
+        raise NotExecuted("the cluster has not recorded the start of the backup: see `ostraka status`")
+
+    def finish(self, series: Series) -> Waits[None]:
+        """Record that a save has made a whole backup. If this fails, the backup still belongs to the series."""
+        self._answered = self._hidden_by
+        self._settles_at = self._settles_at or self._member.host.clock.now() + SETTLING_TIME
+        yield from self._store(series.number, replace(series, newest=self.record.series.newest))
+
+    def watch_if_due(self) -> None:
+        host = self._member.host
+        if self.stored() is not None and host.clock.now() >= self._next_look:
+            spawn(host, self._watch(), key=self)
+
+    def catch_up(self) -> Waits[None]:
+        """Wait until this member's data is current. Raises NotExecuted."""
+        clock = self._member.host.clock
+        deadline = clock.now() + self._member.request_timeout
+        while clock.now() < deadline:
+            with suppress(OstrakaError):  # An election may be under way.
+                yield within(clock, deadline - clock.now(), Wait(self._member.group.read_index))
+                yield Pause(0)  # Not while an entry is applied.
+                return
+            yield Pause(READ_RETRY_INTERVAL)
+        raise NotExecuted("this member can't reach a majority, so its data may be stale")
+
+    def _next_save(self, stored: Series, found: Survey) -> Series:
+        group, states = self._member.group, self._states
+        inodes = {node: states[node].inode if node in states else 0 for node in group.meta.members.everyone()}
+        return next_save(stored, self.writer._replace(is_private=group.byzantine), found, inodes)
+
+    def _store(self, expected: int, series: Series) -> Waits[bool]:
+        """Replace the replicated record. False: another save came first, or the outcome is unknown."""
+        if series.is_private:
+            return True  # The process of the save stores it.
+        member = self._member
+        step = proposal(member.group, SetSeries(expected, series))
+        try:
+            reply = decode_reply((yield within(member.host.clock, member.request_timeout, step)))
+        except OstrakaError:
+            reply = None
+        yield Pause(0)  # Not while an entry is applied.
+        return isinstance(reply, Done)
+
+    def _watch(self) -> Waits[None]:
+        """Look for the backups of other clusters. If the location fails, the next save reports that."""
+        found = yield from self._survey()
+        if self._rivals(self._past(found), found).manifests:
+            yield from self.catch_up()  # A stale record lacks the newest backups of the other members.
+        if (series := self._past(found)).id:
+            self._report_rivals(series, found)
+
+    def _survey(self) -> Waits[Survey]:
+        clock, location = self._member.host.clock, self.record.location
+        self._next_look = clock.now() + (S3_WATCH_INTERVAL if is_url(location) else WATCH_INTERVAL)
+        try:
+            found: Survey = yield within(clock, SURVEY_TIMEOUT, Wait(self._saver.survey))
+        except TimedOut:
+            raise NotExecuted(f"{location} has not answered within {SURVEY_TIMEOUT // SECOND} s") from None
+        return found
+
+    def _past(self, found: Survey) -> Series:
+        """The stored record, with the backups from before the upgrade that this member knows."""
+        stored = self.stored() or Series()
+        try:
+            return with_earlier(stored, found.without_series([*self.record.own, *stored.earlier], self.heard()))
+        except OSError as error:
+            raise NotExecuted(str(error)) from error
+
+    def _rivals(self, series: Series, found: Survey) -> Rivals:
+        return rivals_of(series, f"{self._member.cluster_id:x}", found)
+
+    def _report_rivals(self, series: Series, found: Survey) -> None:
+        rivals = self._rivals(series, found)
+        self.findings.update(rivals, series, self.record.location)
+        if rivals.hide_own:
+            self._hidden_by = rivals.branches
+        else:
+            self._hidden_by = self._answered = []

@@ -49,3 +49,11 @@ def test_the_window_grows_only_while_it_is_full():
     for each in writes:
         transit.applied(each, SECOND + MILLISECOND)
     assert len(fill(transit, 2 * SECOND)) > 1.9 * FIRST_WINDOW
+
+
+def test_large_writes_and_those_on_a_slow_way_count_for_longer():
+    transit = Transit()
+    large = transit.begin(4 * MIN_WINDOW_BYTES, 0)
+    assert not fill(transit, 4 * SECOND)
+    transit.applied(large, 4 * SECOND)
+    assert fill(transit, 4 * SECOND) and not fill(transit, 8 * SECOND)

@@ -50,6 +50,7 @@ LONG = (
 ELSEWHERE = (
     r"dashboard: dashboard --config",  # tests/dashboard/test_certificate_login.py, with Chromium.
     r"deploying: (helm|kubectl|init --kubernetes) ",  # test_deploy.py and tests/soak/chart: they need Kubernetes.
+    r"empty-nodes: backup (restore --newest|start-empty)$",  # tests/process/test_empty_nodes.py
     r"performance: (make bench|.venv/bin/python -m benchmarks)",  # tests/benchmarks/test_rows.py
 )
 

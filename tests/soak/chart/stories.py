@@ -15,7 +15,12 @@ from ostraka.errors import OstrakaError
 from tests.certificates import Authority
 from tests.soak.repairs.kit import BUCKET, SHARDED, Application
 
-RELEASES = {"upgrade": ("93dfc5ba", "0.5.0"), "applied": ("8b6a9973", "0.6.0"), "rollback": ("8b6a9973", "0.6.0")}
+RELEASES = {
+    "upgrade": ("93dfc5ba", "0.5.0"),
+    "applied": ("8b6a9973", "0.6.0"),
+    "rollback": ("8b6a9973", "0.6.0"),
+    "unattended": ("8b6a9973", "0.6.0"),
+}
 """The commit and the image's tag with which a story begins."""
 SHOP = {"config": "cluster/shop/client.yaml"}
 
@@ -265,7 +270,23 @@ def rollback(cluster):
         check(3)
 
 
+def unattended(cluster):
+    """An installed release still restores by itself, also with the new chart's default values."""
+    spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
+    cluster.create("PersistentVolumeClaim", "backups", spec=spec)
+    options = "-n data --wait --set replicaCount=1,backups.claim=backups,settings.backup-interval=10s"
+    cluster.run(f"helm install db release/deploy/helm/ostraka {options}")
+    cluster.ostraka("put key kept")
+    moment = datetime.now(UTC)
+    cluster.run(f"helm upgrade db deploy/helm/ostraka {options}")
+    [place] = Path("pods/volumes").glob("backups-*")
+    cluster.until(lambda: any(each.began > moment for each in Catalog(place).backups), "a backup")
+    cluster.lose(0)
+    cluster.await_ready(1)
+    assert "kept" in cluster.ostraka("get key") and "acknowledged" in cluster.ostraka("backup acknowledge")
+
+
 STORIES = {
     each.__name__: each
-    for each in (scaling, refusals, data_nodes, losses, recovery, upgrade, synced, applied, rollback)
+    for each in (scaling, refusals, data_nodes, losses, recovery, upgrade, synced, applied, rollback, unattended)
 }

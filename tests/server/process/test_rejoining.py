@@ -1,6 +1,7 @@
 """A removed node starts anew only with another `--rejoin-id`, and keeps its former files."""
 
 import asyncio
+import shutil
 
 import pytest
 from msgspec.structs import replace
@@ -65,6 +66,7 @@ def test_a_node_that_learns_of_its_removal_under_the_new_id_still_comes_back(tmp
             assert "was removed" in await node.refusal()
             set_aside_if_wanted_back(node.server.config)
             await node.start()
+            shutil.rmtree(tmp_path / "node.removed-1")
             assert await node.has()
 
     asyncio.run(scene())

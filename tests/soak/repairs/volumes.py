@@ -1,5 +1,6 @@
 """The members' volumes are replaced."""
 
+import asyncio
 import re
 import shutil
 from pathlib import Path
@@ -8,6 +9,7 @@ import pytest
 
 from tests.process.recorder import until
 from tests.process.secured import run
+from tests.server.machines import ostraka
 from tests.soak.repairs.kit import BUCKET, PLACES, SHARDED, await_ready, found, lose, unready
 
 
@@ -60,6 +62,24 @@ def test_the_advice_for_a_bucket_that_needs_all_members_works(nodes, application
     assert run(await_finding(capfd, "has started without[^`]*`ostraka (bucket ring [^`]+)`")) == 0
     await_ready(*folders)
     application.check()
+
+
+def test_the_advice_for_a_keyspace_that_needs_the_lost_disk_works(nodes, application, capfd):
+    lost, *others = found(nodes)
+    assert run("keyspace create pairs --sharded --groups 3 --replicas 2") == run("put key kept --keyspace pairs") == 0
+    application.start()
+    lose(nodes, lost)
+    nodes.launch(lost)
+    await_finding(capfd, "keyspace pairs has no quorum without its former disk")
+    nodes.kill(*others)
+    printed = asyncio.run(ostraka("recover", *(f"{each}/data" for each in others), "--save-keyspaces=saved"))
+    commands = re.findall(r"ostraka (keyspace (?:create|restore) pairs .*)", printed)
+    nodes.start(*others)
+    assert run("keyspace delete pairs --yes --force") == 0
+    await_ready(lost, *others)
+    assert not any(map(run, commands))
+    application.check()
+    assert run("get key --keyspace pairs") == 0 and "kept" in capfd.readouterr().out
 
 
 def test_a_late_mount_costs_no_keyspace_its_quorum(nodes, application, capfd):

@@ -19,6 +19,7 @@ import pytest
 from ostraka.transport.keys import CLUSTER_KEYS_FILE, make_keys
 from tests.embed.addresses import free_addresses
 from tests.embed.banks import EDITS, source
+from tests.releases import check_out
 from tests.soak import booking_service
 
 SERVICE = """
@@ -240,6 +241,52 @@ def test_each_edit_is_deployed_and_rolled_back_under_load_and_crashes(kind, edit
     outcomes = Counter(map(tuple, load.replies.values()))
     print(outcomes)
     assert SIGNS[edit] in {result for _, result in outcomes}, "the edit was never active"
+
+
+class LimitedComputer(Computer):
+    """Its method uses a limit from the environment, the member's name, and the id of its process."""
+
+    def write(self, edit):
+        text = source(edit).replace("credit = net(amount)", "'Pay.'; str((NAME, PROCESS)); credit = min(amount, LIMIT)")
+        values = "import os\nLIMIT = int(os.getenv('LIMIT', 20))\nNAME = os.getenv('HOME')\nPROCESS = os.getpid()\n"
+        (self.directory / "app.py").write_text(values + text + SERVICE)
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("kind", ["raft", "pbft"])
+def test_a_released_cluster_is_upgraded_and_then_gets_a_higher_limit_and_a_new_method(kind, tmp_path):
+    computers, load = list(cluster(kind, tmp_path, LimitedComputer)), Load()
+    with ThreadPoolExecutor(len(computers)) as threads, ExitStack() as stack:
+        stack.callback(load.ended.set)
+        for each in computers:
+            stack.callback(each.kill)
+            each.environment["PYTHONPATH"] = str(check_out("8b6a9973", each.directory, "src") / "src")
+            each.start()
+        callers = [threads.submit(load.run, each, seed) for seed, each in enumerate(computers)]
+        load.wait(computers)
+        for change in ({"PYTHONPATH": os.getenv("PYTHONPATH", "")}, {"LIMIT": "50"}):
+            for each in computers:
+                each.kill()
+                each.environment |= change
+                each.start()
+                load.wait(computers)
+            # The end of the upgrade brings the values into the fingerprint.
+            wait_until(lambda: all("value of Bank:NAME" in (each.directory / "log").read_text() for each in computers))
+        for each in computers:
+            each.kill()
+        for each in computers:
+            each.start("new method")
+        load.wait(computers)
+        load.ended.set()
+        for each in callers:
+            each.result()
+        for each in computers:
+            load.check(each.call("all")[1])
+            each.check_log()
+        assert computers[0].call("bonus", "last") == ["done", 7]
+    outcomes = Counter(map(tuple, load.replies.values()))
+    print(outcomes)
+    assert outcomes["done", 20] and outcomes["done", 50]
 
 
 @pytest.mark.parametrize("server", SERVERS)

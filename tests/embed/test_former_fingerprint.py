@@ -10,9 +10,11 @@ import pytest
 
 from ostraka.database.commands import COMMAND_VERSION, VERSION_15, AnnounceCode
 from ostraka.database.digest import TrackedTable
+from ostraka.database.objects.choice import CodeChoice, CodeVersion
 from ostraka.database.objects.code import Codes
 from ostraka.embed.classes.definition import Definition
 from ostraka.embed.classes.program import fingerprint_of
+from ostraka.embed.deploying.deploys import Deploys
 from ostraka.model.ids import MILLISECOND, SECOND
 from tests.database.dict_table import DictTable
 from tests.embed import uses
@@ -49,8 +51,8 @@ def test_announcements_and_a_crash_of_the_release_are_recognized(started, tmp_pa
     )
     for text in texts:
         for path in (None, release / "bank.py"):
-            former = fingerprint_of([Definition(load(text, path))], "").former()
-            Codes(TrackedTable(table := DictTable()), False).announce(AnnounceCode(1, former, 1), has_values=False)
+            proposed = fingerprint_of([Definition(load(text, path))], "").swapped()
+            Codes(TrackedTable(table := DictTable()), False).announce(AnnounceCode(1, proposed, 1), has_values=False)
             assert bytes.fromhex(next(rows)) in table.rows.values(), text
 
     async def run():
@@ -75,3 +77,23 @@ def test_the_end_of_the_upgrade_changes_to_the_present_fingerprint(options, quic
     service.wait_until_all_execute()
     service.check()
     service.compare_rows()
+
+
+def test_a_former_fingerprint_never_becomes_active_again(program):
+    """Member 1 has been down since the last moment of the upgrade, and the others have two limits."""
+    text = "import os; LIMIT = int(os.environ['LIMIT'])" + source().replace("amount - FEE", "min(amount, LIMIT)")
+    old, new = [fingerprint_of([Definition(program(text, LIMIT=limit))], "") for limit in (1, 2)]
+    assert old.former() == new.former()
+    members = enumerate((old.former(), old, new), 1)
+    announced = {member: AnnounceCode(member, each, 1, edited=tuple(old.values)) for member, each in members}
+    assert CodeChoice(announced, 3, 0).preferred(CodeVersion(old.name), []) == CodeVersion(old.name)
+
+
+def test_a_member_that_has_not_seen_the_end_of_the_upgrade_announces_its_values(monkeypatch):
+    service = Service()
+    monkeypatch.setattr(Deploys, "_fingerprint", lambda deploys: deploys.objects.fingerprint.former())
+    codes = service.queues[2].application.codes
+    earlier = codes.announcement(1)
+    service.crash(1)
+    assert service.run_until(lambda: codes.announcement(1).run != earlier.run, 30 * SECOND)
+    assert codes.announcement(1).fingerprint == earlier.fingerprint

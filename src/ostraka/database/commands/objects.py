@@ -50,12 +50,21 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
         """The fingerprint that older members have for this program."""
         return Fingerprint(self.former_name or self.name, self.former_parts or self.parts, self.methods)
 
+    def swapped(self) -> Fingerprint:
+        """Convert to the form in a proposal, or back. Older members read only its first three fields.
+
+        The proposer can't choose one form: after a crash, its table may not know that the upgrade has ended.
+        """
+        if not self.former_name:
+            return self
+        return Fingerprint(self.former_name, self.former_parts, self.methods, self.values, self.name, self.parts)
+
 
 class AnnounceCode(Command, frozen=True, tag=63):
     """Record the code that a member runs: see `database.objects.code`."""
 
     member: Unsigned
-    fingerprint: Fingerprint
+    fingerprint: Fingerprint  # In a proposal, it is `swapped`.
     run: Unsigned  # A random number for this start of the member.
     stopped_runs: tuple[Unsigned, ...] = ()  # Earlier runs that have stopped cleanly,
     stopped_at: Unsigned = 0  # and the position up to which they have executed the journal.

@@ -18,7 +18,7 @@ from ostraka.database.sessions import MAX_SESSIONS
 from ostraka.errors import NewerFormat
 from ostraka.model.machine import Application
 
-MAX_STATEMENT_BYTES: Final = 4 << 20  # Of what PBFT stores on one member's word: 50,000 definitions, or 30 GB of state.
+MAX_STATEMENT_BYTES: Final = 4 << 20  # Of what PBFT stores on one member's word: 20,000 definitions, or 30 GB of state.
 MAX_UNSIGNED_SESSIONS = MAX_SESSIONS // 2  # Without a limit, a faulty member could evict the sessions of all users.
 
 

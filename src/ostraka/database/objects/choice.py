@@ -118,7 +118,12 @@ class CodeChoice:
     def _candidates(self, present_settings: tuple[str, ...]) -> list[CodeVersion]:
         """The codes that could become active, the most frequent first."""
         settings = self._settings(set(present_settings))
-        counts = Counter([version_of(each.fingerprint, settings) for each in self._running])
+        running = [each.fingerprint for each in self._running]
+        if len([each for each in self._announced if each.fingerprint.former_name]) > self._liars:
+            # The upgrade has ended. A former fingerprint must not return, since members with any values match it.
+            # A name from the user has no hashes, and no former form.
+            running = [each for each in running if each.former_name or not any(each.parts.values())]
+        counts = Counter([version_of(each, settings) for each in running])
         return [code for code, count in counts.most_common() if count > self._liars and not self._is_refused(code)]
 
     def _settings(self, present: set[str]) -> tuple[str, ...]:

@@ -187,6 +187,8 @@ class Codes:
 
     def _store(self, command: AnnounceCode, has_values: bool) -> AnnounceCode:
         """Store an announcement, and return it as it was stored."""
+        if has_values:
+            command = msgspec.structs.replace(command, fingerprint=command.fingerprint.swapped())
         announced, members, own = self.counted(), len({command.member, *self.voters()}), command.fingerprint
         edited = edited_parts(command, announced, members, self.liars())
         if has_values:

@@ -86,7 +86,7 @@ class Deploys:
         return False
 
     def _fingerprint(self) -> Fingerprint:
-        """The fingerprint in the form that all members know."""
+        """The fingerprint in the form that the database stores."""
         self._has_values = self._has_values or self._group.supports(Feature.VALUES_AS_CODE)
         return self.objects.fingerprint if self._has_values else self.objects.fingerprint.former()
 
@@ -256,7 +256,7 @@ class Deploys:
         stop = self.objects.stops.last()
         announcement = AnnounceCode(
             self._member,
-            self._fingerprint(),
+            self.objects.fingerprint.swapped(),
             self._run,
             stopped_runs=stop.runs,
             stopped_at=max(stop.position, 0),

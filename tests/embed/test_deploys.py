@@ -216,11 +216,12 @@ def test_members_report_it_if_an_edit_gives_them_different_objects(case, monkeyp
     service.deploy("host 1: hidden fee", 1)
     assert reporters() == ({1} if "pbft" in case else {1, 2, 3})
     assert "Bank.credits" in service.members[1].host.problems["objects"].what
-    if case == "held":  # The end of the upgrade does not hide it.
+    if case == "held":  # The end of the upgrade repairs it.
         for node in service.nodes:
             service.members[node].version = VERSION_15
         service.deploy("host 1: hidden fee", *service.nodes)
-        assert reporters() == {1, 2, 3} and service.queues[1].application.mode.has_one_code
+        reporters()
+        assert not reporters() and service.call(1, "all") == service.call(2, "all")
 
 
 def test_members_that_start_together_can_call_a_new_method_at_once():
@@ -259,7 +260,7 @@ def test_objects_that_can_not_be_stored_do_not_depend_on_their_founder(others, m
         alone.setattr(Service, "wait_for_calls", lambda _: None)
         service = Service(edits=[f"{host}: unstorable" for host in ("host 1", *others)])
         assert any(service.call(1, "pay", 10) == 10 for _ in range(4))
-        assert service.queues[1].application.mode.has_one_code
+        assert not service.active(1).code.settings
     service.wait_for_calls()
     service.check_without_each_member()
 
@@ -272,7 +273,7 @@ def test_a_stop_from_before_the_first_active_code_is_never_handed_over():
         service.members[node].version = VERSION_15
         service.crash(node)
     queues = service.queues.values()
-    assert service.run_until(lambda: sum(each.application.mode.has_one_code for each in queues) == 3, 30 * SECOND)
+    assert service.run_until(lambda: sum(bool(each.application.mode.active_code) for each in queues) == 3, 30 * SECOND)
     service.deploy("new method", 2, 3)
     service.check()
 

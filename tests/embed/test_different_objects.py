@@ -106,6 +106,22 @@ def test_a_difference_long_after_the_start_is_reported_and_is_no_corruption(star
     check_keys(service)
 
 
+@pytest.mark.parametrize("leads", [False, True])
+def test_a_member_in_the_minority_takes_the_objects_of_the_others(start, leads):
+    service = start(Lottery, "raft")
+    service.run_for(SECOND)
+    node = next(each for each in service.nodes if service.leads(each) == leads)
+    objects = service.queues[node].application
+    objects.objects["Lottery"].value.number = 100
+    assert service.call(node, "enter") == 101
+    assert service.run_until(lambda: not objects.executes, 9 * SECOND)
+    assert not objects.journal.is_unsaved, "its checkpoint should be wrong, too"
+    assert [service.call(each, "enter") for each in (node, *service.nodes)] == [2, 3, 4, 5]
+    service.wait_until_all_execute()
+    assert service.run_until(lambda: not any(each.host.problems for each in service.members.values()), 9 * SECOND)
+    check_keys(service)
+
+
 def test_until_an_upgrade_ends_members_hash_the_same_rows_as_earlier_ones(start):
     service = start(Lottery, "raft", VERSION_15)
     check_keys(service)

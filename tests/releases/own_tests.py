@@ -116,7 +116,8 @@ class Rules:
                 if "internal" in each:
                     item.add_marker(pytest.mark.skip(reason=f"it needs {each['internal']}"))
                 else:
-                    item.add_marker(pytest.mark.xfail(reason=f"before, {each['corrected']}", strict=True))
+                    reason = f"before, {each['corrected']}"
+                    item.add_marker(pytest.mark.xfail(reason=reason, strict=True, run=not each.get("waits")))
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_call(self):

@@ -9,6 +9,7 @@ from ostraka.database.objects.code import ActiveCode
 from ostraka.database.objects.methods import UnknownMethods
 from ostraka.embed.deploying.deploy_context import DeployContext
 from ostraka.embed.deploying.offers import Offer
+from ostraka.embed.replica.executor import Diverged
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.steps import Waits
@@ -58,7 +59,7 @@ class Checkpointer:
         if self._context.group.byzantine or any(each.objection for each in objects.codes.counted().values()):
             return False
         is_long = objects.journal.size > max(MAX_PASSIVE_BYTES, objects.journal.checkpoint_size)
-        return is_long or isinstance(objects.executor.failure, UnknownMethods)
+        return is_long or isinstance(objects.executor.failure, UnknownMethods | Diverged)
 
     def _is_idle(self, active: ActiveCode) -> bool:
         """True if the last calls are old enough for a checkpoint, and lack one."""

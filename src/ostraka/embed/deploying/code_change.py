@@ -19,6 +19,7 @@ from ostraka.embed.deploying.load_trial import load_failure
 from ostraka.embed.deploying.offers import Offer
 from ostraka.embed.replica.checkpoints import Checkpoint
 from ostraka.embed.replica.clean_stops import NO_POSITION, Stop
+from ostraka.embed.replica.executor import Diverged
 from ostraka.embed.replica.objects import ReplicatedObjects
 from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.model.ids import Instant
@@ -72,7 +73,8 @@ class CodeChange:
             yield from self._adopt(active, offer)
 
     def _hand_over(self, active: ActiveCode) -> Waits[None]:
-        if self.objection:
+        # A member that has diverged may also have a wrong checkpoint.
+        if self.objection or isinstance(self._context.objects.executor.failure, Diverged):
             return
         if self._offer is None or self._offer.command.position < active.needed_position():
             self._offer = self._saved_state(active)

@@ -1,7 +1,7 @@
 """The comparison of the members' objects: after each start, and regularly while there are calls.
 
-A difference is reported, and stops nothing. It is not repaired either: during a deploy, the majority changes, and
-callers have got answers from both sides.
+A difference is reported, and stops no member. If a majority with the active code agrees, a member that differs gives up
+its objects, and asks for theirs. Without an active code that would be wrong, since a deploy changes the majority.
 
 Design:   docs/decisions/0076-deploys-without-an-active-code.md.
 Evidence: tests/embed/test_deploys.py, tests/embed/test_different_objects.py.
@@ -10,12 +10,15 @@ Evidence: tests/embed/test_deploys.py, tests/embed/test_different_objects.py.
 from __future__ import annotations
 
 from typing import Final
+from weakref import ref
 from zlib import crc32
 
 from ostraka.database.commands import CompareObjects, ReportObjects
 from ostraka.embed.deploying.checkpointer import IDLE_BYTES
 from ostraka.embed.deploying.deploy_context import STEP_TIMEOUT
 from ostraka.embed.deploying.deploys import Deploys
+from ostraka.embed.replica.executor import Diverged, Executor
+from ostraka.embed.replica.mode import Rules
 from ostraka.embed.replica.objects import ReplicatedObjects
 from ostraka.model.ids import SECOND, Duration, Index, Instant
 from ostraka.model.machine import Outcome
@@ -27,7 +30,7 @@ from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Wait, proposal, within
 
 INTERVAL: Duration = 10 * SECOND  # Each `IDLE_BYTES` in the objects add this again, which bounds the share of CPU time.
-ROUTINE_FACTOR: Final = 6  # The interval is this much longer if all members run one code, and have agreed last time.
+ROUTINE_FACTOR: Final = 6  # The interval is this much longer if there is an active code, and all have agreed last time.
 
 _ADVICE: Final = (
     "an edit has changed the effect of a method, or a method is not deterministic. Pause the calls, and see "
@@ -53,7 +56,8 @@ class ObjectComparison:
         self._index: Index = 0  # its log entry,
         self._replies = -1  # and the checksum of all replies up to there.
         self._own: dict[str, int] = {}
-        self._reported: Final[set[int]] = set()
+        self._executor: ref[Executor] | None = None  # The one whose objects these checksums describe.
+        self._reported: Final[dict[int, dict[str, int]]] = {}
         self._differences: Final[dict[int, str]] = {}  # One attribute for each member whose last report differed.
         if deploys.objects.program.signatures:
             group.notice_observers.append(self._observe)
@@ -88,10 +92,10 @@ class ObjectComparison:
         if not (objects.journal.size or objects.journal.checkpoint_size):
             return False
         expected = self._host.connected.intersection(self._group.meta.members.voters)
-        has_agreed = expected <= self._reported and not self._differences
+        has_agreed = expected <= self._reported.keys() and not self._differences
         if has_agreed and objects.checksum == self._replies:
             return False
-        factor = ROUTINE_FACTOR if has_agreed and objects.mode.has_one_code else 1
+        factor = ROUTINE_FACTOR if has_agreed and objects.mode.active_code else 1
         return self._host.clock.now() >= (self._began or self._started) + factor * self._interval()
 
     def _proposal(self, command: CompareObjects | ReportObjects) -> Wait:
@@ -113,17 +117,28 @@ class ObjectComparison:
         self._index = index
         self._replies = objects.checksum
         self._own = _checksums(objects)
+        self._executor = ref(objects.executor)
         self._reported.clear()
         spawn(self._host, self._proposal(ReportObjects(self._host.identity.member, index, self._own)))
 
     def _compare(self, report: ReportObjects) -> None:
         """Attributes that only one of the two codes has don't count."""
-        self._reported.add(report.member)
+        self._reported[report.member] = report.checksums
         self._differences.pop(report.member, None)
         names = [name for name, own in self._own.items() if report.checksums.get(name, own) != own]
         if names and report.member != self._host.identity.member:
             self._differences[report.member] = names[0]
+            if self._is_outvoted(report):
+                self._deploys.give_up_objects(Diverged(f"{names[0]} has another value here than on most members"))
         self._report()
+
+    def _is_outvoted(self, report: ReportObjects) -> bool:
+        """True if a majority has made this report. A member of PBFT takes the next confirmed checkpoint instead."""
+        objects, voters = self._deploys.objects, self._group.meta.members.voters
+        is_replaced = self._executor is None or self._executor() is not objects.executor
+        if is_replaced or not objects.executes or objects.mode.rules is not Rules.ACTIVE_CODE:
+            return False
+        return 2 * sum(self._reported.get(each) == report.checksums for each in voters) > len(voters)
 
     def _report(self) -> None:
         members = self._group.meta.members
@@ -133,6 +148,8 @@ class ObjectComparison:
         if len(self._differences) > self._group.max_liars(len(members.voters)):
             others = ", ".join(sorted(map(self._host.timeline.name, self._differences)))
             problem = Problem(f"{min(self._differences.values())} has another value here than on {others}", _ADVICE)
+        elif isinstance(failure := self._deploys.objects.executor.failure, Diverged):
+            problem = Problem(f"this member passes its calls to the others, since {failure}", _ADVICE)
         self._host.report("objects", problem)
 
 

@@ -19,6 +19,7 @@ from ostraka.embed.deploying.code_change import CodeChange
 from ostraka.embed.deploying.deploy_context import DeployContext
 from ostraka.embed.deploying.load_trial import LoadTrial, TrialState
 from ostraka.embed.replica.clean_stops import NO_POSITION
+from ostraka.embed.replica.executor import Diverged
 from ostraka.embed.replica.objects import ReplicatedObjects
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import MILLISECOND, Duration, Instant
@@ -164,6 +165,11 @@ class Deploys:
     def _is_quorum(self, members: Iterable[int]) -> bool:
         voters = self._group.meta.members.voters
         return 2 * len(set(members).intersection(voters)) > len(voters) + self.liars
+
+    def give_up_objects(self, reason: Diverged) -> None:
+        """Pass all calls to the other members, and ask for their objects."""
+        self.objects.executor.fail(reason)
+        self._task.wake()
 
     def leave(self) -> bool:
         """Announce a clean stop, since the next code may need this member's state. True once it may stop."""

@@ -36,10 +36,14 @@ from ostraka.errors import OstrakaError
 log = logging.getLogger("ostraka.server")
 
 
+class Diverged(OstrakaError):
+    """Most members agree on other objects than this one has."""
+
+
 class Role(Enum):
     PASSIVE = auto()  # It has other code than the active one, and only adds to its journal.
     EXECUTING = auto()
-    FAILED = auto()  # It could not decode a call or a checkpoint, and acts as if passive until it gets another one.
+    FAILED = auto()  # It can't decode a call, or has wrong objects. It acts as if passive until it gets a checkpoint.
 
 
 class Executor:

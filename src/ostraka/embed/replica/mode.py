@@ -32,11 +32,6 @@ class Mode:
         self.may_execute: Final = active is None or self.code == self.active_code or replays
         self.trusts_envelopes: Final = replays or not byzantine  # A faulty member's envelope must stop nobody.
 
-    @property
-    def has_one_code(self) -> bool:
-        """False if each member executes the calls with its own code, or with its own settings."""
-        return bool(self.active_code) and not self.settings
-
 
 def _own_code(fingerprint: Fingerprint, active: ActiveCode | None) -> str:
     if active is None:  # The upgrade may be taken back.

@@ -72,6 +72,15 @@ class StateFormat:
         Unless `is_exact`, an attribute is tagged only if members before command version 12 fail to store it. Others
         change as they do on those members, and `on_change` gets an error message for each.
         """
+        stored, tagged = self._split(instance, is_exact, on_change)
+        if tagged:
+            stored[_TAGGED] = self._tagged(tagged)
+        return Snapshot(self.version, msgspec.Raw(_encode(stored)))
+
+    def _split(
+        self, instance: Any, is_exact: bool, on_change: Callable[[str], None] | None
+    ) -> tuple[dict[str, Any], dict[str, Any]]:
+        """The encoded attributes that need no tags, and the values of the others."""
         attributes = self._attributes(instance)
         shapes = {}
         for name, value in attributes.items():
@@ -95,9 +104,7 @@ class StateFormat:
                     f"{self.cls.__name__}.{name} changes when it is stored, with PBFT or beside older members: "
                     "annotate its type in the class, such as `members: set[str]`, and share no list or dict in it"
                 )
-        if tagged:
-            stored[_TAGGED] = self._tagged(tagged)
-        return Snapshot(self.version, msgspec.Raw(_encode(stored)))
+        return stored, tagged
 
     def restore(self, snapshot: Snapshot, foreign: Collection[str] | None = None, is_exact: bool = False) -> Any:
         """Create an object with this state. Raises NewerFormat if a newer version of the class has written it.
@@ -165,11 +172,9 @@ class StateFormat:
 
     def encoded_attributes(self, instance: Any) -> dict[str, bytes]:
         """Each stored attribute of an object by its name, for comparisons. Raises ConfigurationError."""
-        stored = {name: bytes(value) for name, value in _decode_attributes(self.snapshot(instance).state).items()}
-        if encoded := stored.pop(_TAGGED, None):
-            tagged = decode_tagged(msgspec.msgpack.decode(encoded), self.cls.__module__)
-            stored |= {name: self._tagged({name: value}) for name, value in tagged.items()}
-        return stored
+        stored, tagged = self._split(instance, True, None)
+        untagged = {name: bytes(value) for name, value in stored.items()}
+        return untagged | {name: self._tagged({name: value}) for name, value in tagged.items()}
 
     def unchanged_attributes(self, snapshot: Snapshot) -> list[str]:
         """The untagged attributes that still have their initial values."""

@@ -234,6 +234,7 @@ async def test_an_incomplete_body_times_out(monkeypatch):
 @in_loop
 async def test_large_requests_wait_for_one_another_and_are_not_read_meanwhile(monkeypatch):
     monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
+    monkeypatch.setattr(large_requests, "MAX_WAITING_BYTES", 1)
     monkeypatch.setattr(gateway, "BODY_TIMEOUT", 1.0)
     body = json.dumps({"key": "aw==", "value": base64.b64encode(bytes(20_000)).decode()})
     async with a_port() as port:
@@ -258,6 +259,7 @@ async def test_large_requests_wait_for_one_another_and_are_not_read_meanwhile(mo
 @in_loop
 async def test_a_large_grpc_request_is_served_while_the_gateway_always_has_large_ones(monkeypatch):
     monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
+    monkeypatch.setattr(large_requests, "MAX_WAITING_BYTES", 1)
     body = json.dumps({"key": "aw==", "value": base64.b64encode(bytes(20_000)).decode()})
     async with a_port() as port:
 

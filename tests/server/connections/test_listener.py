@@ -267,6 +267,7 @@ async def test_small_requests_never_wait_for_large_ones(monkeypatch):
 
 @in_loop
 async def test_a_large_request_in_small_parts_is_not_read_while_others_wait(monkeypatch):
+    monkeypatch.setattr(large_requests, "MAX_WAITING_BYTES", 1)
     monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
     async with a_port() as port:
         await one_large_value_waits(port)
@@ -283,6 +284,17 @@ async def test_a_large_request_in_small_parts_is_not_read_while_others_wait(monk
             await port.until(lambda: port.world.engine.proposed)
             port.world.engine.decide()
         await slow.answered(outcomes)
+
+
+@in_loop
+async def test_a_small_request_is_read_behind_many_waiting_large_ones(monkeypatch):
+    monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 20_000)
+    async with a_port() as port:
+        client = await one_large_value_waits(port)
+        for _ in range(10):
+            client.send(PUT, LARGE_PUT)
+        await client.answered(client.send(STATUS, etcd.StatusRequest()))
+        assert len(port.world.engine.proposed) == 1
 
 
 @in_loop

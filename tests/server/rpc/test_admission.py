@@ -334,6 +334,38 @@ def test_writes_that_wait_for_something_else_leave_the_window(world):
     assert len(world.engine.proposed) == 2 * first
 
 
+def test_a_very_long_write_does_not_count_as_blocked(world):
+    caller = world.connect("a")
+    caller.account.write_time = SECOND
+    proposed_of(world, caller, GUARDED, 5)
+    world.clock.pass_time(2 * SECOND)
+    assert len(world.engine.proposed) == 1
+
+
+def test_a_caller_gets_one_large_request_past_those_of_another(world, monkeypatch):
+    monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 4 * LARGE_PUT.ByteSize())
+    for caller in (world.connect("a"), world.connect("b")):
+        caller.server.on_large_request = world.member.gates.large_requests.handle
+        for _ in range(6):
+            world.send(caller, PUT, LARGE_PUT)
+    world.clock.turn()
+    assert [each.flow.address for each in world.member.gates.large_requests.seats.values()] == [*"aaaab"]
+
+
+def test_a_capped_bulk_writer_is_refused_so_that_its_renewals_are_read(world, monkeypatch):
+    monkeypatch.setattr(large_requests, "MAX_LARGE_REQUEST_BYTES", 1)
+    monkeypatch.setattr(large_requests, "MAX_WAITING_BYTES", 1)
+    world.host.accounts.set_caps({(ADDRESS, "a"): 0.1})
+    caller, gate = world.connect("a"), world.member.gates.large_requests
+    caller.server.on_large_request = gate.handle
+    seated, waiting, refused = [world.send(caller, PUT, LARGE_PUT, SECOND) for _ in range(3)]
+    assert not (seated or waiting) and "capped" in refused[0].trailers["ostraka-detail"]
+    assert not gate.must_wait(caller, caller.server.flows.last)
+    world.clock.pass_time(SECOND)
+    caller.deliver()
+    assert "capped" in waiting[0].trailers["ostraka-detail"]
+
+
 def test_abandoned_writes_stay_in_the_window_until_they_are_applied(world):
     for _ in range(40):
         world.send(world.connect("a"), TXN, GUARDED)

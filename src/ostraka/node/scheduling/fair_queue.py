@@ -11,7 +11,7 @@ Evidence: tests/node/test_scheduling.py.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from heapq import heappop, heappush, heapreplace
 from typing import Any, Final, Generic, TypeVar
 
@@ -107,6 +107,9 @@ class FairQueue(Generic[Item]):
 
     def items(self) -> list[Item]:
         return list(self._paths)
+
+    def newest_first(self) -> Iterator[Item]:
+        return reversed(self._paths)
 
     def add(self, flow: Flow, lane: int, item: Item) -> None:
         caller = self._root.child(flow.account)

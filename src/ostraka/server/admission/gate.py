@@ -23,6 +23,13 @@ from ostraka.transport.http2.server import ServerCall
 
 CHECK_INTERVAL: Final[Duration] = MILLISECOND  # Room can also come with time, so a gate with waiters checks for it.
 RESERVE_DIVISOR: Final = 20  # The last twentieth of a call's timeout is left for the way of its refusal.
+LATE_STAYS: Final = 3  # A call is late if it has less time left than this many usual stays, which vary widely.
+CAPPED: Final = "an operator has capped this caller"
+
+
+def averaged(average: Duration, sample: Duration) -> Duration:
+    """A moving average of about the last four samples, so that one pause of the process does not decide."""
+    return average + (sample - average) // 4
 
 
 class Applicant:
@@ -56,7 +63,7 @@ class WaitingCalls:
         self.calls[applicant] = gate
         applicant.since = clock.now()
         applicant.flow.account.waiting += 1
-        refuse = partial(self._refuse, applicant, shortage)
+        refuse = partial(self._refuse, applicant, CAPPED if applicant.flow.account.cap else shortage)
         call.open_inbox().on_answered[applicant] = partial(clock.call_soon, refuse)
         if call.deadline is not None:
             reserve = (call.deadline - call.started) // RESERVE_DIVISOR
@@ -174,7 +181,7 @@ class Gate:
         call.open_inbox().on_answered.pop(self, None)
         stay = self.host.clock.now() - applicant.since
         self.used -= applicant.size
-        self._usual_stay += (stay - self._usual_stay) // 4
+        self._usual_stay = averaged(self._usual_stay, stay)
         if call.cancelled and call.deadline is None and self.waiters:
             self._abandoned_by = applicant.flow.account
         self.released(applicant, stay)
@@ -211,9 +218,7 @@ class Gate:
                 return
         if self.waiters and not self._check_is_due and not self.host.stopped:
             self._check_is_due = True
-            # With thousands of lanes that are not ready, even a check that admits none takes long.
-            searched = clock.now() - now
-            clock.call_at(now + max(CHECK_INTERVAL, 4 * min(searched, TURN_TIME)), self._check)
+            clock.call_at(clock.now() + CHECK_INTERVAL, self._check)
 
     def _advance(self, now: Instant) -> bool:
         """Admit the next waiter, or put it among the late ones. Returns False if none can move."""
@@ -239,11 +244,13 @@ class Gate:
         return True
 
     def _newest_like(self, first: Applicant, queue: FairQueue[Applicant], now: Instant) -> Applicant:
-        for each in reversed(queue.items()):
+        for each in queue.newest_first():
             if each.flow.account is first.flow.account and self.is_ready(each) and self.has_room(each, now):
                 return each
         return first
 
     def _is_late(self, call: ServerCall, now: Instant) -> bool:
         """The usual stay may be that of much longer calls. So no call is late in the first half of its timeout."""
-        return call.deadline is not None and call.deadline - now < min(3 * self._usual_stay, now - call.started)
+        if call.deadline is None:
+            return False
+        return call.deadline - now < min(LATE_STAYS * self._usual_stay, now - call.started)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from ostraka.server.admission.gate import Applicant, WaitingCalls
+from ostraka.server.admission.gate import CAPPED, Applicant, WaitingCalls
 from ostraka.server.admission.large_requests import LargeRequests
 from ostraka.server.admission.reads import LongReads
 from ostraka.server.admission.writes import SlowedWrites, WriteWindow
@@ -31,7 +31,7 @@ class Gates:
     def pass_cap(self, rpc: Rpc, passed: Callable[[], None]) -> None:
         """Call `passed` when the caller's cap allows it."""
         applicant = Applicant(rpc.call, rpc.flow, passed, rpc.refuse_for_shortage)
-        self.waiting.add(applicant, None, "an operator has capped this caller")
+        self.waiting.add(applicant, None, CAPPED)
         self._host.scheduler.run(rpc.flow, partial(self.waiting.begin, applicant))
 
     def pass_backlog(self, rpc: Rpc, passed: Callable[[], None]) -> None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from ostraka.model.engine import Settings
 from ostraka.model.ids import Instant
 from ostraka.node.scheduling.accounts import Account, Flow
-from ostraka.server.admission.gate import Applicant, Gate, WaitingCalls
+from ostraka.server.admission.gate import CAPPED, Applicant, Gate, WaitingCalls
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.flows import flows_of
 from ostraka.transport.http2.frames import DEFAULT_FRAME_SIZE
@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
 MAX_LARGE_REQUEST_BYTES = 8 << 20
 """Total size in bytes of the large requests in progress. When it is reached, further ones wait."""
+MAX_WAITING_BYTES = 3 * MAX_LARGE_REQUEST_BYTES
+"""The waiting large requests of one caller. Up to this size, the node still reads the renewals behind them."""
 assert Settings().max_uncommitted >= 8 * MAX_LARGE_REQUEST_BYTES, "the leader also gets the other members' requests"
 
 
@@ -36,12 +38,17 @@ class LargeRequests(Gate):
         self.scale = 1.0  # Factor for the limit. Below 1 on small volumes, which large requests could fill.
         self._member: Final = member
         self._readers: Final[dict[Reader, Flow]] = {}  # Connections that are not read while requests wait.
-        self._waiters_of: Final[dict[Account, int]] = {}
+        self._waiting_bytes: Final[dict[Account, int]] = {}
+        self._all_waiting_bytes = 0
 
     def handle(self, call: ServerCall, message: bytes) -> None:
         """Handle this request now, or later if it is large and too many bytes are in progress."""
         if len(message) > DEFAULT_FRAME_SIZE:  # Some clients end each request with a frame of its own.
             flow = flows_of(call.server, self.host.accounts).of(call, self._member.access)
+            if flow.account.cap and self._all_waiting_bytes >= MAX_WAITING_BYTES:
+                flow.account.refused += 1
+                self._deny(call, f"{CAPPED}, and waiting requests fill their memory")
+                return
             applicant = Applicant(call, flow, partial(call.handle, message), partial(self._deny, call), len(message))
             if not self.enter(applicant):
                 return
@@ -75,21 +82,26 @@ class LargeRequests(Gate):
     def wait(self, applicant: Applicant) -> None:
         super().wait(applicant)
         account = applicant.flow.account
-        self._waiters_of[account] = self._waiters_of.get(account, 0) + 1
+        self._waiting_bytes[account] = self._waiting_bytes.get(account, 0) + applicant.size
+        self._all_waiting_bytes += applicant.size
 
     def end_wait(self, applicant: Applicant) -> None:
         super().end_wait(applicant)
         account = applicant.flow.account
-        self._waiters_of[account] -= 1
-        if not self._waiters_of[account]:
-            del self._waiters_of[account]
-            for reader in [each for each, flow in self._readers.items() if not self._is_crowded(flow)]:
-                del self._readers[reader]
-                reader.continue_reading()
+        self._all_waiting_bytes -= applicant.size
+        self._waiting_bytes[account] -= applicant.size
+        if not self._waiting_bytes[account]:
+            del self._waiting_bytes[account]
+        for reader in [each for each, flow in self._readers.items() if not self._is_crowded(flow)]:
+            del self._readers[reader]
+            reader.continue_reading()
 
     def _is_crowded(self, flow: Flow) -> bool:
-        """Waiters take memory. So a caller can add one only if it has none, and if at most one other caller has."""
-        return flow.account in self._waiters_of or len(self._waiters_of) > 1
+        """Waiters take memory. All together may have twice as much as one caller, which so can't stop the others."""
+        if flow.account.cap:
+            return False  # Its renewals would wait for too long. `handle` refuses its requests instead.
+        own = self._waiting_bytes.get(flow.account, 0)
+        return own >= MAX_WAITING_BYTES or self._all_waiting_bytes >= 2 * MAX_WAITING_BYTES
 
     def _deny(self, call: ServerCall, reason: str) -> None:
         Rpc(self._member, self._member.tally(call.path), call, 0).refuse_for_shortage(reason)

@@ -12,12 +12,12 @@ from typing import Final
 
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
 from ostraka.node.scheduling.accounts import MAX_DEBT, SimilarWrites
-from ostraka.server.admission.gate import CHECK_INTERVAL, Applicant, Gate, WaitingCalls
+from ostraka.server.admission.gate import CHECK_INTERVAL, LATE_STAYS, Applicant, Gate, WaitingCalls, averaged
 from ostraka.server.admission.transit import MAX_UNCOUNTED_BYTES, Transit
 from ostraka.server.rpc.calls import Rpc
 from ostraka.transport.http2.server import ServerCall
 
-WINDOW: Duration = 32 * MILLISECOND  # A smaller one gives smaller batches, in which each write costs more.
+WINDOW: Final[Duration] = 16 * MILLISECOND  # A smaller one gives smaller batches, in which each write costs more.
 MIN_ESTIMATE: Final[Duration] = WINDOW // 256  # Bounds the number of writes, if they suddenly take much longer.
 UNKNOWN_ESTIMATE: Final[Duration] = WINDOW // 8  # The least estimate without a recent measurement.
 ESTIMATE_LIFETIME: Final[Duration] = SECOND
@@ -41,7 +41,7 @@ class _Write(Applicant):
 
     def measure(self, now: Instant) -> None:
         similar, took = self.similar, self.rpc.cost
-        similar.time = took if similar.measured_at is None else (3 * similar.time + took) // 4
+        similar.time = took if similar.measured_at is None else averaged(similar.time, took)
         similar.measured_at = now
         self.flow.account.write_time = similar.time
 
@@ -90,6 +90,7 @@ class WriteWindow(Gate):
         assert isinstance(applicant, _Write)
         applicant.size = min(applicant.estimate(now), self._limit)
         self._release_blocked(now)
+        # A lock would wait for a whole window before the log, and for another in it. So it has extra room.
         is_small = applicant.similar.in_window + applicant.size <= UNKNOWN_ESTIMATE
         return self.used < self._limit * (2 if is_small else 1)
 
@@ -97,7 +98,8 @@ class WriteWindow(Gate):
         while self.used >= self._limit and not self.host.apply_costs.backlogs:
             oldest = next(iter(self.seats.values()))
             assert isinstance(oldest, _Write)
-            if now - oldest.since < MAX_STAY + 4 * oldest.estimate(now):
+            # A long write is not blocked: the leader applies it first, and then this node.
+            if now - oldest.since < MAX_STAY + LATE_STAYS * oldest.estimate(now):
                 return
             self.leave(oldest.call)
 
@@ -126,7 +128,7 @@ class WriteWindow(Gate):
         if took < self._round_trip:
             self._round_trip = took
         elif was_alone:  # Slowly, since it may have waited for the writes of other nodes.
-            self._round_trip += (min(took, MAX_STAY) - self._round_trip) // 16
+            self._round_trip = averaged(self._round_trip, min(took, MAX_STAY))
         self._limit = WINDOW + self._round_trip
 
 

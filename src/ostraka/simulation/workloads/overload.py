@@ -46,7 +46,7 @@ CALL_TIMEOUT: Final = 2.0  # Seconds.
 CALL_INTERVAL: Final = 0.03  # Average seconds between two careful calls.
 LOCK_TTL: Final = 2  # Seconds.
 MAX_DELAY_BY_READS: Final[Duration] = 10 * MILLISECOND  # Added to the careful program's medians: a slice in each turn.
-MAX_DELAY_BY_WRITES: Final[Duration] = 160 * MILLISECOND  # The same: a window of writes at each member on its way.
+MAX_DELAY_BY_WRITES: Final[Duration] = 120 * MILLISECOND  # The same: a window of writes at each member on its way.
 
 
 class Carelessness(NamedTuple):

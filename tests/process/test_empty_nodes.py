@@ -119,6 +119,7 @@ def test_an_empty_member_beside_backups_waits_for_one_of_the_commands_that_it_na
         assert "only root may" in capfd.readouterr().err
         assert run("status") == 1 and not Path(N1, "data").exists()
         assert run(re.findall("run `ostraka (.+?)`", capfd.readouterr().err)[number]) == 0
+        assert (".manifest.json (series " in capfd.readouterr().out) == bool(value)
         assert first_answer(N1) == value
         assert not has_finding(capfd, "auto_restore")
 

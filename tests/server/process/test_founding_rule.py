@@ -3,7 +3,7 @@
 import pytest
 
 from ostraka.api.waiting import RESTORE_COMMAND, START_EMPTY_COMMAND, Consent
-from ostraka.database.commands import Series
+from ostraka.database.commands import Series, SeriesParent
 from ostraka.server.process import members_file
 from ostraka.server.waiting.rule import Notice, Peer, Plan, Search, Tip, decide, newest_backup
 
@@ -95,3 +95,10 @@ def test_backups_in_separate_directories_are_compared_by_their_descent_and_not_b
     assert newest_backup(outcome(parent, child, member("c")).founders).path == "/b/last.json"
     advice = outcome(parent, child, saver("c", 3e9, a=5, c=6)).advice
     assert [name for name in "abc" if f"`ostraka backup restore /{name}/last.json`" in advice] == ["b", "c"]
+
+
+def test_the_advice_names_each_series_and_offers_an_original_before_its_newer_copy():
+    copy = Series("22", SeriesParent("11", "backup", "copied"))
+    tips = Tip("/staging.json", 2e9, copy), Tip("/production.json", 1e9, Series("11"))
+    advice = outcome(*[member(name, search=Search(tips)) for name in "abc"]).advice
+    assert advice.index("(series 11)") < advice.index("/production.json") < advice.index("(series 22, copied from 11)")

@@ -64,8 +64,7 @@ class Backup:
         return f"{self.ended + timedelta(microseconds=999_999):%Y-%m-%d %H:%M:%S} UTC"
 
     def _shown_parent(self) -> str:
-        parent = self._manifest.past.parent
-        return f"{parent.cause} from {parent.series or parent.backup}" if parent else ""
+        return self._manifest.past.origin()
 
     def _shown_series(self) -> str:
         return f" (series {', '.join(filter(None, [self.series, self._shown_parent()]))})" if self.series else ""

@@ -10,9 +10,12 @@ import time
 from contextlib import suppress
 from typing import Final
 
+import msgspec
+
 from ostraka.api import etcd
+from ostraka.api.monitoring import EVENTS, ClusterEvent
 from ostraka.api.services import MIRROR_STATUS
-from ostraka.api.waiting import FAILED_RESTORE, Consent
+from ostraka.api.waiting import FAILED_RESTORE, FINISHED_RESTORE, RESTORE_COMMAND, Consent
 from ostraka.client import Client
 from ostraka.client.access import calls_of, wait_for
 from ostraka.client.connections.outcomes import is_temporary
@@ -37,7 +40,10 @@ def let_found(client: Client, consent: Consent, start_timeout: float = 0) -> Non
     reasons: set[str] = set()
     while not _answers(client):
         waiting = ask_waiting(client, consent)
-        if not reasons.issuperset(each.what for each in waiting):  # A new reason is progress.
+        lacks_backup = consent.needs_backup and all(
+            each.outage and RESTORE_COMMAND not in each.advice for each in waiting
+        )
+        if not lacks_backup and not reasons.issuperset(each.what for each in waiting):  # A new reason is progress.
             reasons.update(each.what for each in waiting)
             deadline = time.monotonic() + step_timeout(client)
         if time.monotonic() >= deadline:
@@ -83,14 +89,28 @@ def note_automatic_restore(client: Client, source: int, description: str) -> Non
         wait_for(client, Target(calls_of(client)).begin(Choose(Choice.AUTOMATIC, source, description)))
 
 
-def restore_newest(client: Client) -> None:
-    """Let the member with the newest backup restore it, and wait for the end. Raises OstrakaError."""
+def restore_newest(client: Client) -> str:
+    """Let the member with the newest backup restore it, and return its report. Raises OstrakaError."""
     choose(client, Choice.NEWEST)
     try:
         while not _is_restored(client):
             time.sleep(POLL_INTERVAL)
     except OstrakaError as error:
         raise OutcomeUnknown(f"the restore is ordered, and `ostraka doctor` shows its state: {error}") from error
+    return _report(client)
+
+
+def _report(client: Client) -> str:
+    """The event of the member that has restored. It reaches the others some seconds later."""
+    deadline = time.monotonic() + FOUNDING_TIMEOUT
+    with suppress(OstrakaError):
+        while time.monotonic() < deadline:
+            reply = client.call(EVENTS, etcd.MonitoringRequest())
+            for event in msgspec.json.decode(reply.json, type=list[ClusterEvent]):
+                if event.text.startswith(FINISHED_RESTORE):
+                    return event.text
+            time.sleep(POLL_INTERVAL)
+    return f"{FINISHED_RESTORE}, but no member has named the backup: see `ostraka events`"
 
 
 def _is_restored(client: Client) -> bool:

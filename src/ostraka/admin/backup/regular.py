@@ -204,7 +204,7 @@ def restore_lost(job: BackupJob) -> str:
     catalog.backups[:] = [each for each in catalog.backups if Path(each.path).name in lost.manifests]
     chosen = catalog.choose(reporter=warnings)
     chosen.verify(reporter=warnings)
-    description = f"{chosen.path}, so writes after {chosen._shown_end()} are lost"
+    description = f"{chosen.path}{chosen._shown_series()}, so writes after {chosen._shown_end()} are lost"
     with Client([job.endpoint], timeout=CALL_TIMEOUT, token=job.token) as client:
         if not job.is_ordered:
             note_automatic_restore(client, source_of(chosen), description)

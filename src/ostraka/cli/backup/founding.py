@@ -13,6 +13,7 @@ from ostraka.cli.request import DONE, command_parser
 from ostraka.client import Client
 from ostraka.client.access import another_client
 from ostraka.database.mirror.actions import Choice
+from ostraka.text import printable
 from ostraka.transport.urls import is_valid
 
 
@@ -34,8 +35,8 @@ def restore_newest(options: argparse.Namespace) -> int:
     """Run `ostraka backup restore --newest`. Returns the exit code."""
     with _open(options) as client:
         founding.let_found(client, Consent(options.without, needs_backup=True), options.timeout)
-        founding.restore_newest(client)
-    print_result(options.output, "the newest backup is restored; `ostraka events` names it", choice="newest")
+        report = founding.restore_newest(client)
+    print_result(options.output, printable(report), choice="newest", report=report)
     return DONE
 
 

@@ -186,7 +186,9 @@ class Channel(asyncio.Protocol):
         elif self._secure or self.ready.done():
             self.http2.lost("the server closed it")
         else:
-            self.http2.lost("the server closed it without an answer; if it requires TLS, write https://")
+            self.http2.lost(
+                "the server closed it without an answer; if it requires TLS, write https://, else see `ostraka doctor`"
+            )
         for timer in (self._ping_timer, self._deadline_timer):
             if timer is not None:
                 timer.cancel()

@@ -39,6 +39,13 @@ class Series(msgspec.Struct, frozen=True, omit_defaults=True):
     interval: Unsigned = 0  # Seconds.
     is_private: bool = False  # True with PBFT, where each member has its own series.
 
+    def origin(self) -> str:
+        """Its parent, as a text for users; "" without one."""
+        return f"{self.parent.cause} from {self.parent.series or self.parent.backup}" if self.parent else ""
+
+    def title(self) -> str:
+        return f"series {self.id}, {self.origin()}" if self.parent else f"series {self.id}"
+
     def includes(self, other: Series) -> bool:
         """True if the last save of the other record is in this one's past, or is its own last save."""
         return other.number <= self.writers.get(other.writer, -1)

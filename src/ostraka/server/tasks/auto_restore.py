@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
-from ostraka.api.waiting import FAILED_RESTORE, RESTORE_COMMAND, START_EMPTY_COMMAND
+from ostraka.api.waiting import FAILED_RESTORE, FINISHED_RESTORE, RESTORE_COMMAND, START_EMPTY_COMMAND
 from ostraka.database.commands import ReadStatus
 from ostraka.database.mirror.actions import Choice, Phase, ReadChoice, ReadMirror
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
@@ -122,4 +122,4 @@ class AutoRestore:
             )
             self._failure = Problem(f"{FAILED_RESTORE}: {failure}", advice, outage=True)
         else:
-            host.timeline.record("backup", f"the lost cluster is restored from {description}", True)
+            host.timeline.record("backup", f"{FINISHED_RESTORE} from {description}", True)

@@ -40,7 +40,8 @@ class Tip(msgspec.Struct, frozen=True):
         return self.series != other.series and self.series.includes(other.series)
 
     def __str__(self) -> str:
-        return f"the backup of {datetime.fromtimestamp(self.saved_at, UTC):%Y-%m-%d %H:%M:%S} UTC"
+        series = f" ({self.series.title()})" if self.series else ""
+        return f"the backup of {datetime.fromtimestamp(self.saved_at, UTC):%Y-%m-%d %H:%M:%S} UTC{series}"
 
 
 class Search(msgspec.Struct, frozen=True):
@@ -192,7 +193,7 @@ def newest_backup(empty: list[Notice]) -> Tip | None:
 
 
 def _tips(empty: list[Notice]) -> list[tuple[str, Tip]]:
-    """The tips of all locations together, the newest first, each with the name of a member that has it."""
+    """The tips of all locations together, each with the name of a member that has it."""
     searches = [(each.name, each.search) for each in empty if each.search]
     locations = [(name, search.own) for name, search in searches if search.own]
     locations = locations or [(name, search.foreign) for name, search in searches]
@@ -203,7 +204,14 @@ def _tips(empty: list[Notice]) -> list[tuple[str, Tip]]:
         for tip in tips:
             if not any(other.descends_from(tip) for other in elsewhere):
                 found.setdefault(tip.saved_at, (name, tip))
-    return [found[time] for time in sorted(found, reverse=True)]
+    ids = {tip.series.id for _, tip in found.values() if tip.series}
+
+    def rank(pair: tuple[str, Tip]) -> tuple[bool, float]:
+        """An original comes before its copies, which may be those of staging. Otherwise the newest one is first."""
+        _, tip = pair
+        return bool(tip.series and tip.series.parent and tip.series.parent.series in ids), -tip.saved_at
+
+    return sorted(found.values(), key=rank)
 
 
 def _failures(empty: list[Notice]) -> list[str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -197,14 +197,26 @@ def test_a_retired_series_is_no_choice_until_it_saves_again(saver, production, c
     drill.save(3)
     assert retire(drill) == retire(drill) == 0
     assert (chosen(saver), chosen(saver, series=drill.series.id)) == (2, 3)
-    assert retire(production, "--delete") == 1 and "no other series" in capsys.readouterr().err
+    assert retire(production, "--delete", "--yes") == 1 and "no other series" in capsys.readouterr().err
     assert main(["backup", "list", str(saver.place), "-o", "json"]) == 0
     *_, row = json.loads(capsys.readouterr().out)
     assert (row["state"], row["parent"]) == ("retired", f"restored from {production.series.id}")
     production.save(4)
     drill.save(5)
     assert_needs_choice(saver)
-    assert retire(drill, "--delete") == 0 and saver.hours("*") == [2, 2, 2, 4, 4, 4]
+    assert retire(drill, "--delete", "--yes") == 0 and saver.hours("*") == [2, 2, 2, 4, 4, 4]
+
+
+def test_a_series_that_may_be_live_is_deleted_only_by_force(saver, production, capsys):
+    Cluster(saver).save(3)
+    production.save((datetime.now(UTC) - MIDNIGHT) / timedelta(hours=1) - 1)
+    files = set(saver.place.iterdir())
+    command = ["backup", "retire", str(saver.place), "--series", production.series.id, "--delete"]
+    with pytest.raises(SystemExit):
+        main([*command, "--force"])
+    assert main([*command, "--yes"]) == 1 and "may still need" in capsys.readouterr().err
+    assert set(saver.place.iterdir()) == files
+    assert main([*command, "--yes", "--force"]) == 0 and saver.hours() == [3]
 
 
 def test_a_parent_series_that_fills_the_disk_is_deleted_as_advised(saver):

@@ -208,7 +208,8 @@ def test_a_restore_stops_when_another_one_has_taken_over(old, new, monkeypatch):
 
 
 def test_a_cluster_without_sharded_mirrors_gets_the_values_and_locks(old, new, monkeypatch, capsys):
-    monkeypatch.setattr(restoring, "Feature", SimpleNamespace(SHARDED_MIRRORS=SimpleNamespace(is_in=lambda _: False)))
+    missing = SimpleNamespace(is_in=lambda _: False)
+    monkeypatch.setattr(restoring, "Feature", SimpleNamespace(SHARDED_MIRRORS=missing, BACKUP_SERIES=missing))
     assert new.run(f"backup restore {old.backup} {ROOT}") == 0 and "new revisions" in capsys.readouterr().err
     found, saved = [
         [(pair.key, pair.value, pair.lease) for pair in each["orders"]] for each in (new.content(), old.saved)
@@ -290,7 +291,7 @@ def test_each_missing_or_changed_file_is_found(old, tmp_path, capsys):
         file.write_bytes(data)
     (copy / MANIFEST).write_text((copy / MANIFEST).read_text(), "utf-16", newline="\r\n")
     assert main(["backup", "verify", str(copy)]) == 0
-    (copy / MANIFEST).write_text('{"ostraka_backup": 3}')
+    (copy / MANIFEST).write_text('{"ostraka_backup": 4}')
     assert main(["backup", "verify", str(copy)]) == 1 and "newer version" in capsys.readouterr().err
 
 

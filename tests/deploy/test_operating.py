@@ -48,6 +48,7 @@ LONG = (
     r"deploying: (for n|serve --name n\$n|done|export OSTRAKA_ENDPOINTS)",
 )
 ELSEWHERE = (
+    r"backup: backup (list|retire) ",  # tests/backup/test_branches.py: they need two series.
     r"dashboard: dashboard --config",  # tests/dashboard/test_certificate_login.py, with Chromium.
     r"deploying: (helm|kubectl|init --kubernetes) ",  # test_deploy.py and tests/soak/chart: they need Kubernetes.
     r"empty-nodes: backup (restore --newest|start-empty)$",  # tests/process/test_empty_nodes.py

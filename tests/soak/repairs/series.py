@@ -133,7 +133,7 @@ def test_a_drill_runs_between_two_backups_of_production(nodes, application, loca
         Catalog(location).choose()
     Catalog(location).choose(series=own).verify()
     nodes.kill("drill/n1")
-    assert main(["backup", "retire", location, f"--series={drill.series}", "--delete"]) == 0
+    assert main(["backup", "retire", location, f"--series={drill.series}", "--delete", "--yes", "--force"]) == 0
     until(lambda: not rival_findings(capfd), "the finding ends")
     assert Catalog(location).choose().series == own
     application.check()

@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from datetime import UTC, datetime
 from pathlib import Path
 
 from ostraka.backup.whole.branches import of_series, tips_of
 from ostraka.backup.whole.locations import location_of
 from ostraka.backup.whole.names import RETIRED, backup_of
 from ostraka.backup.whole.retention import delete_backup
+from ostraka.backup.whole.series import live_seconds
 from ostraka.backup.whole.survey import survey
 from ostraka.errors import OutcomeUnknown, Refused
 
 
-def retire_series(location: str | Path, series: str, *, delete: bool = False) -> int:
+def retire_series(location: str | Path, series: str, *, delete: bool = False, force: bool = False) -> int:
     """Let restores ignore a series unless it is named, or saves another backup. Returns the number of its backups.
 
-    `delete`: also delete them. Raises Refused, OSError, or OutcomeUnknown if it is interrupted: call it again.
+    `delete`: also delete them. `force`: even if their cluster may still be saving.
+    Raises Refused, OSError, or OutcomeUnknown if it is interrupted: call it again.
     """
     place = location_of(str(location))
     found = survey(place)
@@ -29,6 +32,12 @@ def retire_series(location: str | Path, series: str, *, delete: bool = False) ->
         raise Refused(
             f"no other series in {location} has a whole backup with data: wait for one, or omit --delete. If it lacks "
             "room, delete the files of the oldest backups yourself; nothing was done"
+        )
+    last = max(backups.values(), key=lambda each: each.ended)
+    if delete and not force and (datetime.now(UTC) - last.ended).total_seconds() < live_seconds(last):
+        raise Refused(
+            f"the series {series} has saved a backup at {last.ended:%Y-%m-%d %H:%M:%S} UTC, so its cluster may still "
+            f"need its {len(backups)} backups: omit --delete, or add --force if that cluster is gone; nothing was done"
         )
     try:
         for name in tips_of(backups):

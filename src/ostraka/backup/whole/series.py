@@ -23,6 +23,9 @@ from ostraka.database.commands import Series, SeriesParent
 RECENT_WRITERS: Final = 100
 """A record forgets older writers once the location has none of their backups. Other members' directories may."""
 
+WRITER_GRACE: Final = 60  # Seconds.
+USUAL_INTERVAL: Final = 3600  # Seconds. A backup from before series does not name its interval.
+
 
 class Writer(NamedTuple):
     """A member's process, as a writer of backups. `Series` explains the fields."""
@@ -89,6 +92,11 @@ def after_restore(backup: str, manifest: Manifest, continued: tuple[str, Manifes
     name, last = continued
     series = replace(series, writers=last.past.writers, earlier=last.past.earlier, number=last.past.number)
     return series if last.series else with_earlier(series, [name])
+
+
+def live_seconds(manifest: Manifest) -> int:
+    """The time after a backup for which its writer counts as live."""
+    return 2 * (manifest.series.interval if manifest.series else USUAL_INTERVAL) + WRITER_GRACE
 
 
 class Rivals(NamedTuple):

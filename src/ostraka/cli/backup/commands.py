@@ -77,9 +77,16 @@ def retire(arguments: Sequence[str]) -> int:
     description = "Let restores ignore a series of regular backups, unless it is named, or saves another backup."
     parser = _offline_parser("retire", description, _LOCATION)
     parser.add_argument("--series", required=True, metavar="ID", help="the series: see `ostraka backup list`")
-    parser.add_argument("--delete", action="store_true", help="also delete its backups")
+    parser.add_argument("--delete", action="store_true", help="also delete its backups; needs --yes")
+    parser.add_argument("--yes", action="store_true", help="confirm --delete, which can't be undone")
+    parser.add_argument("--force", action="store_true", help="delete them even if their cluster may still be saving")
     options = parser.parse_args(arguments)
-    count = retire_series(options.location, options.series, delete=options.delete)
+    if options.delete and not options.yes:
+        parser.error(
+            f"this deletes all backups of the series {options.series}; add --yes to do it, once `ostraka backup list` "
+            "has shown whose they are"
+        )
+    count = retire_series(options.location, options.series, delete=options.delete, force=options.force)
     result = {"series": options.series, "backups": count, "state": "deleted" if options.delete else "retired"}
     line = f"{options.location}: the series {options.series} is {result['state']}; backups: {count}"
     print_as(options.output, [line], tuple(result), [tuple(result.values())], result)

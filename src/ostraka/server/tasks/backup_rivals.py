@@ -5,12 +5,11 @@ from __future__ import annotations
 import shlex
 from typing import Final
 
-from ostraka.backup.whole.series import Rivals
+from ostraka.backup.whole.series import Rivals, live_seconds
 from ostraka.database.commands import Series
 from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import HostCore, Problem
 
-WRITER_GRACE: Final = 60  # Seconds beyond two of its intervals for which another writer counts as live.
 MAX_NAMED_SERIES: Final = 5
 
 
@@ -30,17 +29,18 @@ class RivalFindings:
         now = self._host.clock.now()
         known = dict.fromkeys(rivals.manifests, now) if self._live_until is None else self._live_until
         self._live_until = {
-            name: known.get(name, now + (2 * (each.past.interval or own.interval) + WRITER_GRACE) * SECOND)
-            for name, each in rivals.manifests.items()
+            name: known.get(name, now + live_seconds(each) * SECOND) for name, each in rivals.manifests.items()
         }
         live = sorted({rivals.manifests[name].series_id for name, end in self._live_until.items() if now < end})
         named = ", ".join((live or rivals.branches)[:MAX_NAMED_SERIES])
         both = f"the series {named}, while this cluster's is {own.id}"
         # The other cluster has the same finding, so the advice must not presume which of the two is production.
-        retire = f"run `ostraka backup retire {shlex.quote(location)} --series ID` for the series that you don't need"
+        retire = (
+            f"run `ostraka backup retire {shlex.quote(location)} --series ID` for the series whose cluster has left"
+        )
         writer = branches = None
         if live:
-            advice = f"give each cluster its own --backup-dir; then {retire}"
+            advice = f"give one of the clusters another --backup-dir; then {retire}"
             writer = Problem(f"another cluster saves backups to {location}: {both}", advice)
         elif rivals.branches and not rivals.hide_own:
             branches = Problem(f"a restore from {location} needs a choice, since it has another branch: {both}", retire)

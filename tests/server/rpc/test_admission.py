@@ -251,6 +251,15 @@ def test_a_short_list_waits_for_no_long_one_of_its_connection(world, are_equal):
     assert successes([short]) and successes(long) < 20
 
 
+def test_a_page_gets_a_seat_before_the_longer_lists_of_its_connection(world):
+    caller = world.connect("a")
+    long = [world.send(caller, RANGE, distinct_list(number)) for number in range(60)]
+    page = world.send(caller, RANGE, etcd.RangeRequest(key=b"k1", range_end=b"k4", limit=300, serializable=True))
+    while not page:
+        world.run(SCAN_TIME)
+    assert successes([page]) and successes(long) < 30
+
+
 def test_reads_that_wait_for_other_nodes_make_room_for_more(world):
     world.member.gates.long_reads.node.borrowed = IDLE_SEAT_FACTOR * MAX_LONG_READS
     call = world.send(world.connect("a"), RANGE, LIST)

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from ostraka.database.commands import Range
 from ostraka.model.ids import Duration, Instant
 from ostraka.node.scheduling.scheduler import lane_of
 from ostraka.server.admission.gate import CHECK_INTERVAL, Applicant, Gate, WaitingCalls
@@ -27,10 +28,12 @@ SHORT_READ_DIVISOR: Final = 16  # A read needs no seat before it has used this p
 
 
 class _Read(Applicant):
-    def __init__(self, rpc: Rpc, begin: Callable[[], None]) -> None:
+    def __init__(self, rpc: Rpc, query: object, begin: Callable[[], None]) -> None:
         super().__init__(rpc.call, rpc.flow, begin, rpc.refuse_for_shortage)
         self.rpc: Final = rpc
-        self.lane = lane_of(rpc.cost)
+        # Waiting reads have all used about the same time. Only a limit tells in advance that one is shorter.
+        limit = query.limit if isinstance(query, Range) else 0
+        self.lane = -limit.bit_length() if limit > 0 else lane_of(rpc.cost)
 
 
 class _Seats(Gate):
@@ -99,7 +102,7 @@ class LongReads:
         self._waiting: Final = waiting
         self._single: Final[dict[object, _Seats]] = {}  # One seat for each `_key`, and for each capped account.
         self._unread: Final = _Memory(
-            waiting, "this client has not read its earlier replies", lambda call: has_unread_reply(call.connection)
+            waiting, "earlier replies still fill this connection", lambda call: has_unread_reply(call.connection)
         )
         self._scarce: Final = _Memory(waiting, "other reads fill this node's memory", lambda _: memory.is_scarce)
 
@@ -114,7 +117,7 @@ class LongReads:
             return self.may_continue(rpc, query, begin)
         if has_unread_reply(rpc.call.connection):
             self.leave(rpc, query)
-            self._unread.wait(_Read(rpc, begin))
+            self._unread.wait(_Read(rpc, query, begin))
             return False
         return True
 
@@ -123,12 +126,12 @@ class LongReads:
         if rpc.call in self.node.seats or rpc.call.over:
             return True
         rpc.is_long_read = True
-        if not self._single_seat(_key(rpc, query)).enter(_Read(rpc, begin)):
+        if not self._single_seat(_key(rpc, query)).enter(_Read(rpc, query, begin)):
             return False
         # A cap makes reads slow, so they must not hold the seats of other callers.
         account = rpc.flow.account
         seats = self._single_seat(account) if account.cap else self.node
-        return SHORT_READ_DIVISOR * rpc.cost < seats.longest() or seats.enter(_Read(rpc, begin))
+        return SHORT_READ_DIVISOR * rpc.cost < seats.longest() or seats.enter(_Read(rpc, query, begin))
 
     def _single_seat(self, key: object) -> _Seats:
         if key not in self._single:
@@ -144,7 +147,7 @@ class LongReads:
     def wait_for_memory(self, rpc: Rpc, begin: Callable[[], None]) -> None:
         """Let a read wait until other large ones have ended. It keeps its seat, so that no new one takes the memory."""
         self._scarce.leave(rpc.call)
-        self._scarce.wait(_Read(rpc, begin))
+        self._scarce.wait(_Read(rpc, None, begin))
 
 
 def _key(rpc: Rpc, query: object) -> object:

@@ -12,7 +12,8 @@ from tests.embed.banks import source
 from tests.embed.simulated_service import Service
 
 HEAD = """
-import argparse, collections, configparser, dataclasses, datetime, functools, os, socket, time, uuid
+import argparse, collections, configparser, dataclasses, datetime, functools
+import ipaddress, os, pathlib, socket, string, time, uuid
 LIMIT, NAME = int(os.environ["LIMIT"]), os.environ["NAME"]
 """
 
@@ -38,12 +39,19 @@ def limited(use="min(amount, LIMIT)", definition=""):
         ("CONFIG = argparse.Namespace(host=socket.gethostname(), name=NAME, most=LIMIT)", "(c := CONFIG) and c.most"),
         ("CONFIG = collections.namedtuple('Config', 'name most')(NAME, LIMIT)", "CONFIG.most"),
         ("CONFIG = dataclasses.make_dataclass('C', ['name', 'most'], slots=True)(NAME, LIMIT)", "[CONFIG][0].most"),
+        ("KEY = 'LIMIT'", "os.getenv(KEY)"),
+        ("CONFIG = dict(most=LIMIT, process=os.getpid())", "CONFIG['most']"),
+        ("def load(): return time.time() and float(os.getenv('LIMIT'))\nMOST = load()", "MOST"),
+        ("CONFIG = collections.ChainMap(os.environ, {})", "CONFIG['LIMIT']"),
+        ("NETS = [ipaddress.ip_network(LIMIT)]", "NETS"),
+        ("ROOT = pathlib.Path(str(LIMIT))", "ROOT / name"),
+        ("TEXT = string.Template(str(LIMIT))", "TEXT.substitute()"),
         ("ini = configparser.ConfigParser(); ini['a'] = dict(most=LIMIT, name=NAME)", "ini.getint('a', 'most')"),
     ],
 )
 def test_a_setting_has_a_value_that_members_can_agree_on(definition, use, program):
     def values(limit, name):
-        return Definition(program(limited(use, definition), LIMIT=limit, NAME=name)).code.values.items()
+        return Definition(program(limited(use, definition), LIMIT=limit, NAME=name)).values.items()
 
     changed = (values(1, "a") & values(1, "b")) - values(2, "a")
     assert any(not digest.startswith(DRAWN) for _, digest in changed)
@@ -62,14 +70,20 @@ def test_a_setting_has_a_value_that_members_can_agree_on(definition, use, progra
     ],
 )
 def test_a_value_of_one_process_is_drawn(definition, program):
-    assert Definition(program(limited("OWN", definition), LIMIT=1, NAME="a")).code.values["OWN"].startswith(DRAWN)
+    assert Definition(program(limited("OWN", definition), LIMIT=1, NAME="a")).values["OWN"].startswith(DRAWN)
 
 
-@pytest.mark.parametrize(("engine", "names"), [("raft", "aab"), ("pbft", "abcd")])
+def test_values_that_are_only_logged_or_read_do_not_count(program):
+    text = HEAD + source().replace("return credit", "return print(NAME) or credit")
+    text += "    @ostraka.read\n    def site(self): return NAME, os.getenv('NAME')"
+    assert Definition(program(text, LIMIT=1, NAME="a")).values == Definition(program(text, NAME="b")).values
+
+
+@pytest.mark.parametrize(("engine", "names"), [("raft", "abc"), ("pbft", "abcd")])
 def test_a_rolling_restart_raises_a_limit_at_one_moment(engine, names, program, quick_deploys):
     def member(limit, name):
         own = Definition(program(limited(), LIMIT=limit, NAME=name))
-        assert own.code.values
+        assert own.values
         return own
 
     service = Service(nodes=len(names), engine=engine, edits=[member(20, name) for name in names])

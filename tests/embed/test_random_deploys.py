@@ -2,7 +2,7 @@
 
 import pytest
 
-from ostraka.embed.classes.program import code_of
+from ostraka.embed.classes.program import fingerprint_of
 from ostraka.model.ids import MILLISECOND, SECOND
 from tests.embed.simulated_service import Service, definition
 from tests.seeds import IS_SOAK
@@ -23,7 +23,7 @@ def test_the_active_code_recovers_from_any_restarts(seed, quick_deploys):
         service.run_for(dice.choice([50, 500, 2000]) * MILLISECOND)
         assert service.run_until(lambda: len(service.queues) == size, 30 * SECOND)
     service.run_for(3 * SECOND)
-    by_name = {code_of([definition(each)]): each for each in EDITS}
+    by_name = {fingerprint_of([definition(each)], "").name: each for each in EDITS}
     service.deploy(by_name[service.active(1).code.name], *service.nodes)
     service.check()
     service.compare_rows()

@@ -97,6 +97,13 @@ def test_a_method_is_reached_without_its_name(call, changes):
     assert changes(text, text.replace("11", "12"))
 
 
+@pytest.mark.parametrize("use", ["TEXT.format(self)", "GET(self)", "match self:\n      case Bank(fee=1): ..."])
+def test_a_property_is_reached_through_a_text(use, changes):
+    text = "import operator\nTEXT, GET = '{0.fee}', operator.attrgetter('fee')\n"
+    text += f"class Bank:\n  @property\n  def fee(self): return 11\n  def pay(self):\n    {use}"
+    assert changes(text, text.replace("11", "12"))
+
+
 def test_a_member_that_is_alone_starts_after_each_crash_unless_its_calls_reach_the_edit(started, program):
     documented = source().replace("credit = net", "'Pay.'; credit = net")
 

@@ -11,7 +11,6 @@ from ostraka.database.commands.base import Command, Reply, Unsigned
 PROGRAM: Final = "\0program"  # Stands for the user in the calls of a member's own program.
 LOGIC: Final = "!"  # Begins the hash of a part of a `Fingerprint` that is no configuration, such as a function.
 DRAWN: Final = "~"  # Begins the hash of a value that may change at each start, such as the time or the process id.
-NUMBER: Final = "#"  # Begins the hash of any other value that is a number.
 
 
 class Calls(Command, frozen=True, tag=60):

@@ -1,7 +1,7 @@
 """The rule about loaded values: a value is code once the members have agreed on it.
 
-A limit from the environment and a member's name look the same in a program. But all members have had the same limit,
-and never the same name. So a value in which members differ is a setting (see `choice`), unless they have ever agreed.
+A limit from the environment and a member's name look the same in a program. But most members have had the same limit,
+and never the same name. So a value in which members differ is a setting (see `choice`), unless a majority has agreed.
 
 Design:   docs/decisions/0084-a-value-is-code-once-members-agree.md.
 Evidence: tests/database/test_code_values.py, tests/embed/test_changed_values.py.
@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Mapping
 
-from ostraka.database.commands import DRAWN, NUMBER, AnnounceCode, Fingerprint
+from ostraka.database.commands import DRAWN, AnnounceCode, Fingerprint
 
 
 def agreed_values(new: AnnounceCode, announced: Mapping[int, AnnounceCode], members: int, liars: int) -> list[str]:
@@ -22,8 +22,8 @@ def agreed_values(new: AnnounceCode, announced: Mapping[int, AnnounceCode], memb
     owners = Counter([item for each in present for item in each.values.items()])
     agreed = {name for each in announced.values() for name in each.edited}
     for (name, digest), count in owners.items():
-        # Two members of three may share a site or a role. With a fee, the third must not execute calls.
-        needed = members // 2 + 1 if digest.startswith(NUMBER) else members - liars
+        # One member with another limit must not execute calls. But two of three may well share a host, or a second.
+        needed = members - liars if digest.startswith(DRAWN) else members // 2 + 1
         if count >= max(2, needed):
             agreed.add(name)
     if new.member in announced:
@@ -43,12 +43,16 @@ def _left_values(earlier: Fingerprint, new: Fingerprint, others: list[Fingerprin
 
 
 def own_values(
-    programs: Collection[list[Fingerprint]], agreed: Collection[str], settings: Collection[str], liars: int
+    programs: Collection[list[Fingerprint]],
+    agreed: Collection[str],
+    settings: Collection[str],
+    members: int,
+    liars: int,
 ) -> list[str]:
     """The values that are settings. `programs`: the members, grouped by their source. `settings`: the present ones."""
     digests: dict[str, list[str]] = {}
-    for members in programs:
-        for member in members:
+    for program in programs:
+        for member in program:
             for name, digest in member.values.items():
                 digests.setdefault(name, []).append(digest)
     own = []
@@ -57,11 +61,15 @@ def own_values(
         if name in agreed:  # Members may have started in the same second. A rollout has only two values.
             is_own = is_drawn and len(set(found)) > liars + (1 if name in settings else 2)
         else:
-            is_own = is_drawn or name in settings or any(_dissenters(name, each) > liars for each in programs)
+            is_own = is_drawn or name in settings or any(_differs(name, each, members, liars) for each in programs)
         if is_own:
             own.append(name)
     return sorted(own)
 
 
-def _dissenters(name: str, members: list[Fingerprint]) -> int:
-    return len(members) - max(Counter([each.values.get(name) for each in members]).values())
+def _differs(name: str, program: list[Fingerprint], members: int, liars: int) -> bool:
+    """Two forms may be a canary's value and its correction, until the last member shows that none has a majority."""
+    forms = Counter([each.values.get(name) for each in program])
+    if len(program) < members:
+        return len(forms) > max(2, liars + 1)
+    return len(program) - max(forms.values()) > liars

@@ -10,7 +10,7 @@ from ostraka.embed.classes.fingerprint import (
 from ostraka.embed.classes.sources import (
     Sources,
 )
-from ostraka.embed.classes.values import add_named_items, value_digests
+from ostraka.embed.classes.values import ValueWalk, add_named_items, value_digests
 from ostraka.embed.upgrading.former_fingerprint import former_parts
 
 
@@ -21,10 +21,10 @@ class ClassCode:
         module = cls.__module__
         self.cls: Final = cls
         self.former_parts, self.former_loaded_parts = former_parts(cls)
-        self.loaded: Final = Walk(module).add_class(cls)
         self.sources: Final = Sources(Walk(module), module)
         self.parts = self.sources.parts(cls)
         self.has_source: Final = bool(self.parts)
+        self.loaded: Final = (ValueWalk if self.has_source else Walk)(module).add_class(cls)
         self.values: dict[str, str] = {}
         if self.has_source:
             add_named_items(self.loaded)

@@ -23,6 +23,7 @@ import msgspec
 
 from ostraka.embed.classes.class_code import ClassCode
 from ostraka.embed.classes.fingerprint import digest_of
+from ostraka.embed.classes.reach import reached_values
 from ostraka.embed.marks import READS, UNCHANGED
 from ostraka.embed.state.order import declares_set, in_order
 from ostraka.embed.state.snapshots import StateFormat
@@ -307,6 +308,11 @@ class Definition(StateFormat):
     @property
     def fingerprint(self) -> str:
         return digest_of(self.parts)
+
+    @functools.cached_property
+    def values(self) -> dict[str, str]:
+        """The digests of the values that may decide the state. A read may well return its member's site."""
+        return reached_values(self.code, ["__init__", *[name for name, each in self.methods.items() if not each.reads]])
 
     def modules(self) -> set[str]:
         return self.code.loaded.modules

@@ -26,7 +26,7 @@ from enum import Enum
 from functools import cache, cached_property, partial, partialmethod
 from hashlib import blake2b
 from inspect import getattr_static
-from itertools import count, takewhile
+from itertools import count, pairwise, takewhile
 from numbers import Number
 from types import BuiltinMethodType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple, Self, get_args, get_origin, get_type_hints
@@ -106,6 +106,7 @@ class Walk:
         self.modules: Final = {module}  # Those of all classes, also in libraries.
         self.names: Final[set[str]] = set()  # The globals and attributes that the code names,
         self.strings: Final[set[str]] = set()  # and its string constants.
+        self.data: Final[set[str]] = set()  # All strings, also those in values.
         # These two keep the owners and values, so that no id is used twice.
         self.added: Final[dict[tuple[str, str, int], Part]] = {}
         self._digests: Final[dict[int, tuple[str, Any]]] = {}
@@ -176,6 +177,8 @@ class Walk:
                     self._digests[id(value.value)] = texts[-1], value.value
             elif issubclass(type(value), _WITH_EXACT_TEXT) and not isinstance(value, Enum):
                 texts.append(repr(value))
+                if type(value) is str:
+                    self.data.add(value)
             else:
                 if type(value) is CodeType:
                     self.logic.add((part.module, part.name))
@@ -225,6 +228,9 @@ class Walk:
         constants = [code.co_consts[each.arg or 0] for each in steps if each.opcode in dis.hasconst]
         self.names.update(code.co_names, [code.co_name])
         self.strings.update(each for each in constants if type(each) is str)
+        for loaded, step in pairwise(steps):
+            if step.opname == "MATCH_CLASS":  # As in `case Order(fee=0)`.
+                self.names.update(loaded.argval)
         arguments = code.co_varnames, code.co_argcount, code.co_kwonlyargcount
         return [repr(operations), code.co_exceptiontable, tuple(constants), code.co_names, arguments]
 
@@ -284,7 +290,7 @@ class Walk:
             if step.opname in ("LOAD_GLOBAL", "LOAD_NAME") and step.argval not in variables and at >= logged_until:
                 value = namespace.get(step.argval, print if step.argval == "print" else None)
                 if value is print or value is logging or issubclass(type(value), logging.Logger):
-                    logged_until = at + _plain_call_length(steps[at:])
+                    logged_until = at + self._log_call_length(steps[at:])
                 chain = takewhile(lambda each: each.opname in ("LOAD_ATTR", "LOAD_METHOD"), steps[at + 1 :])
                 part = Part(namespace.get("__name__", ""), step.argval, value, namespace)
                 yield attribute(part, [each.argval for each in chain]) if step.argval in namespace else value
@@ -298,6 +304,9 @@ class Walk:
         for inner in code.co_consts:
             if isinstance(inner, CodeType):
                 yield from self._named_values(inner, namespace)
+
+    def _log_call_length(self, steps: list[dis.Instruction]) -> int:
+        return _plain_call_length(steps)
 
     def is_library(self, module: str) -> bool:
         if module.partition(".")[0] == self._package:
@@ -341,7 +350,7 @@ def _with_names(names: Sequence[str], defaults: Sequence[Any]) -> Iterator[tuple
 
 
 def _plain_call_length(steps: list[dis.Instruction]) -> int:
-    """The length of a statement that is a single call, and assigns nothing; otherwise 0.
+    """The length of an expression that is a single call, and assigns nothing; otherwise 0.
 
     The arguments of such a log call can't reach the object, and they often name the member.
     """
@@ -349,7 +358,7 @@ def _plain_call_length(steps: list[dis.Instruction]) -> int:
     for at, step in enumerate(steps):
         depth += dis.stack_effect(step.opcode, step.arg)
         if step.opname.startswith(("CALL", "STORE", "RETURN", "POP", "JUMP")):
-            return at if step.opname.startswith("CALL") and depth == 1 and steps[at + 1].opname == "POP_TOP" else 0
+            return at if step.opname.startswith("CALL") and depth == 1 else 0
     return 0
 
 

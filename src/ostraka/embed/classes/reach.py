@@ -10,7 +10,10 @@ Evidence: tests/embed/test_reach.py.
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Collection, Mapping, Sequence
+from functools import singledispatchmethod
+from operator import attrgetter, methodcaller
 from types import CodeType, FunctionType
 from typing import Any, Final
 
@@ -25,7 +28,7 @@ from ostraka.embed.classes.sources import (
     FUNCTIONS,
     Sources,
 )
-from ostraka.embed.classes.values import add_named_items
+from ostraka.embed.classes.values import ValueWalk, add_named_items
 
 _REFLECTION: Final = {
     *("getattr", "hasattr", "attrgetter", "methodcaller", "__getattribute__", "vars", "dir", "__dict__", "getmembers"),
@@ -50,6 +53,16 @@ def changed_parts(
     return _changed(old_parts, code.parts, parts, walk), values - drawn
 
 
+def reached_values(code: ClassCode, called: Collection[str]) -> dict[str, str]:
+    """The digests of the values that these methods reach."""
+    if not code.values:
+        return {}
+    walk = _ReachedCode(code, code.values, called)
+    add_named_items(walk)
+    reached = walk.parts()
+    return {name: digest for name, digest in code.values.items() if name in reached or walk.reflects}
+
+
 def _changed(old: Mapping[str, str], new: Mapping[str, str], reached: Collection[str], walk: _ReachedCode) -> set[str]:
     edited = {name for name in new if old.get(name) != new[name] and (name in reached or walk.reflects)}
     # A removed definition may have hidden another one.
@@ -64,7 +77,7 @@ def _is_implicit(name: str) -> bool:
     return name == "upgrade_state" or (name.startswith("_") and name.endswith("_"))
 
 
-class _ReachedCode(Walk):
+class _ReachedCode(ValueWalk):
     """A walk that skips each method until something names it."""
 
     def __init__(self, code: ClassCode, old: Collection[str], called: Collection[str]) -> None:
@@ -75,9 +88,8 @@ class _ReachedCode(Walk):
         self._old_names: Final = set(map(_last_name, old))
         self._calls_init = False  # True if a method may create an object of the replicated class, or reset its own.
         self.add_class(code.cls)
-        for key, cls in code.loaded.classes.items():
-            if self.full_name(*key) in old:  # Any earlier call may have stored one of its objects.
-                self.add_class(cls)
+        # Any earlier call may have stored an object of these classes.
+        self.add(*[self.class_part(cls) for key, cls in code.loaded.classes.items() if self.full_name(*key) in old])
         while reached := [key for key, part in self.skipped.items() if self._is_reached(part)]:
             self.add(*[self.skipped[key] for key in reached])
             for key in reached:
@@ -90,8 +102,18 @@ class _ReachedCode(Walk):
     def may_name(self, name: str) -> bool:
         return self.reflects or name in self.names or name in self.strings or name in self._called or _is_implicit(name)
 
+    def _children(self, value: Any) -> list[Any]:
+        if type(value) in (attrgetter, methodcaller, singledispatchmethod):
+            self.names.add(type(value).__name__)
+        return super()._children(value)
+
+    def add(self, *parts: Part) -> None:
+        super().add(*parts)
+        # As in `"{0.fee}".format(self)`.
+        self.names.update(name for each in self.data if "{" in each for name in re.findall(r"\.(\w+)", each))
+
     def _class_body(self, cls: type, parts: list[Part]) -> Sequence[object]:
-        self.names.update(type(each.value).__name__ for each in parts)  # Such as `singledispatchmethod`.
+        self.names.update(getattr(cls, "__match_args__", ()))
         self.skipped.update({(each.module, each.name): each for each in parts if type(each.value) in METHODS})
         return [each for each in parts if type(each.value) not in METHODS]
 

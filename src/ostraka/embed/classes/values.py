@@ -11,13 +11,20 @@ from __future__ import annotations
 import ast
 import os
 import sys
+from collections import ChainMap, UserDict, UserList
 from collections.abc import Collection, Iterator
 from contextlib import suppress
+from decimal import Context, Decimal
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from numbers import Number
+from operator import itemgetter
+from pathlib import PurePath
+from string import Template
+from struct import Struct
 from types import BuiltinMethodType, MappingProxyType, MethodType, ModuleType
 from typing import Any, Final
 
-from ostraka.database.commands import DRAWN, LOGIC, NUMBER
+from ostraka.database.commands import DRAWN, LOGIC
 from ostraka.embed.classes.fingerprint import (
     METHODS,
     SHARED,
@@ -38,6 +45,18 @@ from ostraka.model.shapes import field_names
 
 MAX_ITEM_DEPTH: Final = 3  # Items that are nested more deeply count only as a part of their container.
 
+_WITH_TEXT: Final = (PurePath, IPv4Address, IPv6Address, IPv4Network, IPv6Network, itemgetter)
+_HOLDERS: Final[dict[type, tuple[str, ...]]] = {
+    ChainMap: ("maps",),
+    UserDict: ("data",),
+    UserList: ("data",),
+    Template: ("template",),
+    Struct: ("format",),
+    Context: ("prec", "rounding"),
+}
+
+_VARIABLE: Final = "os.$"  # Among the origins, this precedes the name of an environment variable.
+
 # The beginnings of full names.
 _DRAWS: Final = (
     *("time.time", "time.monotonic", "time.perf_counter", "time.process_time", "time.clock_", "os.times"),
@@ -51,18 +70,32 @@ _DRAWS_OF_OTHERS: Final = ("socket", "platform", "os.uname", "os.getcwd", "tempf
 _DRAWS_OF_ORDERS: Final = ("builtins.set", "builtins.frozenset")  # `list(a_set)` differs between processes.
 
 
+class ValueWalk(Walk):
+    """Also looks into the standard classes that usually hold settings."""
+
+    def _children(self, value: Any) -> list[Any]:
+        kind = type(value)
+        if issubclass(kind, _WITH_TEXT):
+            return [kind, repr(value)]
+        for holder, names in _HOLDERS.items():
+            if issubclass(kind, holder):
+                return [kind, *[getattr(value, name) for name in names]]
+        return super()._children(value)
+
+
 def add_named_items(walk: Walk) -> None:
     """Give `CONFIG["limit"]` a part of its own, since `CONFIG` as a whole may also have a member's name."""
     pending = list(walk.added.values())
     if not walk.names.isdisjoint(("environ", "getenv")):
         pending.append(Part("os", "environ", os.environ))
     words = walk.names | walk.strings
+    variables = walk.data - (walk.names - walk.strings) - {"_"}  # A global may hold the name. A shell sets `_`.
     for _ in range(MAX_ITEM_DEPTH):
         pending = [
             part._replace(name=f"{part.name}.{key}", value=value)
             for part in pending
             for key, value in _items(part.value, walk)
-            if type(key) is str and key in (walk.strings if part.value is os.environ else words)
+            if type(key) is str and key in (variables if part.value is os.environ else words)
         ]
         walk.add(*pending)
 
@@ -72,7 +105,7 @@ def _items(value: Any, walk: Walk) -> list[Any]:
     kind = type(value)
     if kind in (MethodType, BuiltinMethodType):  # Such as `config.get`.
         return _items(value.__self__, walk)
-    if value is os.environ or kind.__module__ == "configparser":
+    if value is os.environ or kind in (ChainMap, UserDict) or kind.__module__ == "configparser":
         with suppress(Exception):  # An interpolation may fail.
             return list(value.items())
     if issubclass(kind, tuple):
@@ -86,29 +119,37 @@ def _items(value: Any, walk: Walk) -> list[Any]:
 
 
 def value_digests(walk: Walk, sources: Sources) -> dict[str, str]:
-    """The digest of each part of a walk, with the mark `DRAWN` or `NUMBER` where it applies."""
+    """The digest of each part of a walk, with the mark `DRAWN` where it applies."""
     origins, marks = _Origins(walk, sources), {}
     for part in walk.added.values():
         name = walk.full_name(part.module, part.name)
         if name not in marks and type(part.value) not in METHODS and (part.module, part.name) not in walk.classes:
-            marks[name] = _mark(part.value, origins.of(part))
+            marks[name] = DRAWN if _is_drawn(part.value, origins.of(part)) else ""
     return {
         name: marks.get(name, "") + each.removeprefix(LOGIC) for name, each in walk.parts().items() if name != SHARED
     }
 
 
-def _mark(value: Any, origins: Collection[str]) -> str:
+def _is_drawn(value: Any, origins: Collection[str]) -> bool:
     kind = type(value)
     if issubclass(kind, type | ModuleType):
-        return ""
+        return False
+    # One statement may read a limit, and also the clock.
+    texts = [os.environ[each.removeprefix(_VARIABLE)] for each in origins if each.startswith(_VARIABLE)]
+    if any(_is_read_from(text, value) for text in texts):
+        return False
     draws: tuple[str, ...] = _DRAWS
     if not issubclass(kind, Number):
         draws += _DRAWS_OF_OTHERS
     if not issubclass(kind, Number | set | frozenset):
         draws += _DRAWS_OF_ORDERS
-    if any(each.startswith(draws) for each in origins):
-        return DRAWN
-    return NUMBER if kind is not bool and issubclass(kind, Number) else ""
+    return any(each.startswith(draws) for each in origins)
+
+
+def _is_read_from(text: str, value: Any) -> bool:
+    with suppress(ValueError, ArithmeticError):
+        return type(value) in (str, int, float, Decimal) and bool(type(value)(text) == value)
+    return False
 
 
 class _Origins:
@@ -147,6 +188,8 @@ class _Origins:
                 imports = [each for each in nodes if isinstance(each, ast.Import | ast.ImportFrom)]
                 if any(isinstance(each, ast.Set | ast.SetComp) for each in nodes):
                     yield "builtins", "set"
+                texts = {each.value for each in nodes if isinstance(each, ast.Constant)}
+                yield from [("os", f"${name}") for name in os.environ if name in texts]
                 for read in set(read_by(statement, namespace)):
                     yield module, *read
                     yield from [origin for each in imports for origin in imported_by(each, namespace, read)]

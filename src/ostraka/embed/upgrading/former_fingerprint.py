@@ -9,6 +9,7 @@ Evidence: tests/embed/test_former_fingerprint.py.
 from __future__ import annotations
 
 import ast
+import dis
 import sys
 from collections.abc import Iterator, Sequence
 from numbers import Number
@@ -42,6 +43,10 @@ def former_parts(cls: type) -> tuple[dict[str, str], dict[str, str]]:
 class _FormerWalk(Walk):
     def _defining(self, part: Part) -> Part:
         return part
+
+    def _log_call_length(self, steps: list[dis.Instruction]) -> int:
+        length = super()._log_call_length(steps)
+        return length if steps[length + 1].opname == "POP_TOP" else 0
 
     def _distinct(self, texts: list[str]) -> list[str]:
         return texts

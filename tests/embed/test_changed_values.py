@@ -46,6 +46,9 @@ def limited(use="min(amount, LIMIT)", definition=""):
         ("NETS = [ipaddress.ip_network(LIMIT)]", "NETS"),
         ("ROOT = pathlib.Path(str(LIMIT))", "ROOT / name"),
         ("TEXT = string.Template(str(LIMIT))", "TEXT.substitute()"),
+        ("CONFIG = argparse.Namespace(fee=LIMIT * 100, process=os.getpid())", "amount - CONFIG.fee"),
+        ("MODE = __file__ and f'mode {LIMIT}'", "MODE"),
+        ("ALLOWED = sorted(set(os.environ['LIMIT']))", "ALLOWED"),
         ("ini = configparser.ConfigParser(); ini['a'] = dict(most=LIMIT, name=NAME)", "ini.getint('a', 'most')"),
     ],
 )
@@ -98,7 +101,7 @@ def test_a_rolling_restart_raises_a_limit_at_one_moment(engine, names, program, 
 
 
 def test_after_a_crash_only_a_setting_in_reach_prevents_the_start(started, program):
-    text = limited("min(amount, LIMIT, amount + STARTED)", "STARTED = time.time()").replace("return credit", "return 0")
+    text = limited("min(amount, LIMIT, STARTED)", "STARTED = time.time()").replace("return credit", "return 0")
     text = text.replace("= {}", "= {'ann': int(os.environ['FIRST'])}").replace("return 1", "return os.getenv('GIFT')")
 
     async def run():

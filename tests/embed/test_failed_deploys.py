@@ -100,7 +100,7 @@ def test_stored_classes_may_move_to_another_module(conversion, started):
         assert await add("old_models", MODELS, "") == 1
         assert await add("new_models", MODELS, conversion) == 2
         renamed = MODELS.replace("Order", "Sale")
-        with pytest.raises(ConfigurationError, match=r"Order is missing: define or import it.* or add the class"):
+        with pytest.raises(ConfigurationError, match="Order is missing: define or import it"):
             await add("old_models", renamed, conversion)
         assert await add("old_models", renamed + "Order = Sale", conversion) == 3
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ostraka.database.commands import DRAWN
 from ostraka.embed.classes.fingerprint import (
     Walk,
 )
@@ -11,7 +12,7 @@ from ostraka.embed.classes.sources import (
     Sources,
 )
 from ostraka.embed.classes.values import ValueWalk, add_named_items, value_digests
-from ostraka.embed.upgrading.former_fingerprint import former_parts
+from ostraka.embed.upgrading.former_fingerprint import FormerFingerprint
 
 
 class ClassCode:
@@ -20,7 +21,7 @@ class ClassCode:
     def __init__(self, cls: type) -> None:
         module = cls.__module__
         self.cls: Final = cls
-        self.former_parts, self.former_loaded_parts = former_parts(cls)
+        self.former: Final = FormerFingerprint(cls)
         self.sources: Final = Sources(Walk(module), module)
         self.parts = self.sources.parts(cls)
         self.has_source: Final = bool(self.parts)
@@ -29,5 +30,8 @@ class ClassCode:
         if self.has_source:
             add_named_items(self.loaded)
             self.values = value_digests(self.loaded, self.sources)
+            # A setting may be taken for drawn by mistake. That must not cost it the protection that it had before.
+            for name in self.former.counted_values & self.values.keys():
+                self.values[name] = self.values[name].removeprefix(DRAWN)
         else:  # Then nothing tells a value from an edit.
             self.parts = self.loaded.parts()

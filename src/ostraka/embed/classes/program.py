@@ -32,7 +32,7 @@ def fingerprint_of(definitions: Sequence[Definition], code: str) -> Fingerprint:
         return Fingerprint("", {}, methods)
     parts = _joined({each.name: each.code.parts for each in definitions})
     values = _joined({_VALUE + each.name: each.values for each in definitions})
-    former = {each.name: each.code.former_parts for each in definitions}
+    former = {each.name: each.code.former.parts for each in definitions}
     former_name = digest_of(sorted((name, digest_of(each)) for name, each in former.items()))
     name = digest_of(sorted(parts.items()), sorted(values.items()))
     return Fingerprint(name, parts, methods, values, former_name, _joined(former))

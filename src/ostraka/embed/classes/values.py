@@ -66,7 +66,7 @@ _DRAWS: Final = (
     *("os.getpid", "os.getppid", "os.open", "os.pipe", "threading.get_", "multiprocessing.current_", "socket.socket"),
 )
 # These give no numbers.
-_DRAWS_OF_OTHERS: Final = ("socket", "platform", "os.uname", "os.getcwd", "tempfile", "builtins.__file__")
+_DRAWS_OF_OTHERS: Final = ("socket", "platform", "os.uname", "tempfile")
 _DRAWS_OF_ORDERS: Final = ("builtins.set", "builtins.frozenset")  # `list(a_set)` differs between processes.
 
 
@@ -141,7 +141,7 @@ def _is_drawn(value: Any, origins: Collection[str]) -> bool:
     draws: tuple[str, ...] = _DRAWS
     if not issubclass(kind, Number):
         draws += _DRAWS_OF_OTHERS
-    if not issubclass(kind, Number | set | frozenset):
+    if not texts and not issubclass(kind, Number | set | frozenset):
         draws += _DRAWS_OF_ORDERS
     return any(each.startswith(draws) for each in origins)
 
@@ -174,8 +174,8 @@ class _Origins:
         if not path or module not in sys.modules or self._walk.is_library(module):
             return
         namespace = vars(sys.modules[module])
-        if path[0] not in namespace or path[0] == "__file__":
-            if path[0] in ("id", "hash", "set", "frozenset", "__file__"):
+        if path[0] not in namespace:
+            if path[0] in ("id", "hash", "set", "frozenset"):
                 yield "builtins", path[0]
             return
         if type(namespace[path[0]]) is ModuleType:

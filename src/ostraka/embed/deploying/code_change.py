@@ -9,9 +9,11 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from enum import Enum, auto
+from functools import cached_property
 from typing import Final
 
-from ostraka.database.commands import AdoptObjects, OfferObjects
+from ostraka.database.commands import AdoptObjects
 from ostraka.database.objects.choice import CodeVersion
 from ostraka.database.objects.code import ActiveCode
 from ostraka.embed.deploying.deploy_context import STEP_TIMEOUT, DeployContext
@@ -30,6 +32,37 @@ MAX_NAMED_CHANGES: Final = 3
 log = logging.getLogger("ostraka.server")
 
 
+class Phase(Enum):
+    """A member's part in a change. The table decides it, so that a member may crash in each."""
+
+    HANDING_OVER = auto()  # The log has no whole state yet.
+    ADOPTING = auto()  # It has one, and this member runs the next code.
+    WAITING = auto()  # This member has objected or voted, or has nothing to give or take.
+
+
+class Replay(Enum):
+    """The reasons for which the next code may repeat the calls of the active one."""
+
+    PERMITTED = auto()  # The user has said so, or the objects can't be stored.
+    UNAFFECTED = auto()  # The calls reach no edit.
+    VOUCHING = auto()  # Too few of PBFT's members offer a state. If this code reaches the same, that counts, too.
+
+
+class _Step:
+    """A member's work for one step of the active code. Meanwhile the journal gets no calls."""
+
+    def __init__(self, context: DeployContext, number: int) -> None:
+        self._context: Final = context
+        self.number: Final = number
+        self.offer: Offer | None = None
+        self.stuck_since: Instant | None = None
+        self.replayed: Final[dict[Replay, Offer | None]] = {}  # The result of each attempt.
+
+    @cached_property
+    def changes_in_reach(self) -> list[str] | None:
+        return self._context.objects.changes_in_reach()
+
+
 class CodeChange:
     """One member's steps while the active code changes."""
 
@@ -41,18 +74,12 @@ class CodeChange:
         self._context: Final = context
         self._replay: Final = replay
         self._announce: Final = announce
-        self._offer: Offer | None = None
-        self._replayed: Offer | None = None  # The state that this code gets from the journal of the active one.
-        self._replayed_step = -1
-        self._changes: tuple[int, list[str] | None] = (-1, None)  # A step, with its `changes_in_reach`.
-        self._stuck: tuple[int, Instant] = (-1, 0)  # The last step that lacked a state, and since when.
+        self._step = _Step(context, -1)
 
     def note_step(self, active: ActiveCode) -> None:
         """Forget the work of earlier steps."""
-        if self._offer is not None and self._offer.command.step != active.step:
-            self._offer = None
-        if self._replayed_step != active.step:
-            self._replayed = None
+        if self._step.number != active.step:
+            self._step = _Step(self._context, active.step)
 
     def reset(self) -> None:
         """Forget the objection, since another code is active."""
@@ -67,47 +94,56 @@ class CodeChange:
 
     def advance(self, active: ActiveCode, next_code: CodeVersion) -> Waits[None]:
         """Take the next step of the present change."""
-        if (offer := self._context.transfer().complete_offer()) is None:
+        assert self._step.number == active.step, "each round notes its step first"
+        phase = self._phase(next_code)
+        if phase is Phase.HANDING_OVER:
             yield from self._hand_over(active)
-        elif next_code.matches(self._context.objects.fingerprint):
-            yield from self._adopt(active, offer)
+        elif phase is Phase.ADOPTING:
+            yield from self._adopt(active)
+
+    def _phase(self, next_code: CodeVersion) -> Phase:
+        objects, transfer = self._context.objects, self._context.transfer()
+        if self.objection:
+            return Phase.WAITING
+        if transfer.complete_offer() is None:
+            # A member that has diverged may also have a wrong checkpoint.
+            return Phase.WAITING if isinstance(objects.executor.failure, Diverged) else Phase.HANDING_OVER
+        may_vote = next_code.matches(objects.fingerprint) and not transfer.has_voted(self._context.member)
+        return Phase.ADOPTING if may_vote else Phase.WAITING
 
     def _hand_over(self, active: ActiveCode) -> Waits[None]:
-        # A member that has diverged may also have a wrong checkpoint.
-        if self.objection or isinstance(self._context.objects.executor.failure, Diverged):
-            return
-        if self._offer is None or self._offer.command.position < active.needed_position():
-            self._offer = self._saved_state(active)
-        if self._offer is not None:
-            yield from self._offer.send(self._context.transfer, self._context.proposal)
+        if self._step.offer is None or self._step.offer.command.position < active.needed_position():
+            self._step.offer = self._saved_state(active)
+        if self._step.offer is not None:
+            yield from self._step.offer.send(self._context.transfer, self._context.proposal)
         if not self._is_stuck(active):
             self.clear_failure()
             return
         if self._may_replay(active):
-            if self._awaits_others(active):
+            if self._awaits_others():
                 return
             if (replayed := self._replayed_state(active)) is not None:
-                self._offer = replayed
+                self._step.offer = replayed
                 yield from replayed.send(self._context.transfer, self._context.proposal)
         if self._is_stuck(active):
             self._lack_state(active)
 
-    def _awaits_others(self, active: ActiveCode) -> bool:
+    def _awaits_others(self) -> bool:
         """True while other members may still offer the true state. A pause in the round would delay its adoption."""
         now = self._context.host.clock.now()
-        if self._stuck[0] != active.step:
-            self._stuck = active.step, now
-        return len(self._context.group.meta.members.everyone()) > 1 and now < self._stuck[1] + STEP_TIMEOUT
+        if self._step.stuck_since is None:
+            self._step.stuck_since = now
+        return len(self._context.group.meta.members.everyone()) > 1 and now < self._step.stuck_since + STEP_TIMEOUT
 
     def _is_stuck(self, active: ActiveCode) -> bool:
         """True if this change is still under way, and no confirmed state can be expected."""
         transfer = self._context.transfer()
         if self._context.objects.codes.active() != active or self.objection or transfer.complete_offer():
             return False
-        offers, witnesses = transfer.offers(), self._witnesses(active)
+        offers, runners = transfer.offers(), self._runners(active)
         if any(transfer.is_confirmed(each) for each in offers if each.member in self._context.reachable()):
             return False
-        return len(witnesses) <= self._context.liars or witnesses <= {each.member for each in offers}
+        return len(runners) <= self._context.liars or runners <= {each.member for each in offers}
 
     def _saved_state(self, active: ActiveCode) -> Offer | None:
         """A state from the active code that the change can use. All members prefer the same one."""
@@ -120,7 +156,7 @@ class CodeChange:
             return self._exported(active, objects)
         if stop.position >= active.needed_position() and (stored := objects.stops.checkpoint()):
             return self._offer_of(active, stop.position, stored)
-        if is_recent and objects.journal.checkpoint_code and not self._awaits_others(active):
+        if is_recent and objects.journal.checkpoint_code and not self._awaits_others():
             return self._offer_of(active, position, objects.codes.rows.checkpoint())  # The active code began with it.
         return None
 
@@ -144,18 +180,22 @@ class CodeChange:
             return False
         if self._has_permission(active) and not objects.codes.choice().is_run(active.code):
             return True
-        if self._changes_in_reach(active) == []:
+        if self._is_unaffected():
             return True
         # A faulty member's offer must not decide while a correct one is still busy with its own.
         offering = {each.member for each in self._context.transfer().offers()}
-        return self._context.liars > 0 and bool(offering) and self._witnesses(active) <= offering
+        return self._context.liars > 0 and bool(offering) and self._runners(active) <= offering
 
-    def _changes_in_reach(self, active: ActiveCode) -> list[str] | None:
-        if self._changes[0] != active.step:  # The journal gets no calls during a change.
-            self._changes = active.step, self._context.objects.changes_in_reach()
-        return self._changes[1]
+    def _reason_for_replay(self, active: ActiveCode) -> Replay:
+        if self._has_permission(active):
+            return Replay.PERMITTED
+        return Replay.UNAFFECTED if self._is_unaffected() else Replay.VOUCHING
 
-    def _witnesses(self, active: ActiveCode) -> set[int]:
+    def _is_unaffected(self) -> bool:
+        changes = self._step.changes_in_reach
+        return changes is not None and not changes
+
+    def _runners(self, active: ActiveCode) -> set[int]:
         """The voters that run the active code, and that this member can reach."""
         context = self._context
         own = {context.member} if context.objects.executes else set()  # It may have failed to decode a call.
@@ -169,17 +209,17 @@ class CodeChange:
 
     def _replayed_state(self, active: ActiveCode) -> Offer | None:
         """The state that this code gets from the journal, if it may replace that of the active code."""
-        is_permitted = self._has_permission(active)
-        if self._replayed_step != active.step:
-            self._replayed_step = active.step
-            self._replayed = self._permitted_replay(active) if is_permitted else self._trial_replay(active)
-        if is_permitted or self._replayed is None or self._changes_in_reach(active) == []:
-            return self._replayed
-        # Too few of PBFT's members vouch for the old code's state. If this code reaches the same, it can vouch, too.
+        reason, attempts = self._reason_for_replay(active), self._step.replayed
+        if reason not in attempts:
+            replay = self._permitted_replay if reason is Replay.PERMITTED else self._tentative_replay
+            attempts[reason] = replay(active)
+        replayed = attempts[reason]
+        if replayed is None or reason is not Replay.VOUCHING:
+            return replayed
         outcomes = {each.outcome for each in self._context.transfer().offers()}
-        return self._replayed if outcomes == {self._replayed.command.outcome} else None
+        return replayed if outcomes == {replayed.command.outcome} else None
 
-    def _trial_replay(self, active: ActiveCode) -> Offer | None:
+    def _tentative_replay(self, active: ActiveCode) -> Offer | None:
         with suppress(Exception):  # This runs the user's `upgrade_state`.
             if (stored := self._context.objects.replayed().writer.exported()) is not None:
                 return self._offer_of(active, active.position, stored)
@@ -212,7 +252,7 @@ class CodeChange:
         newest = [each for each in transfer.offers() if each.position == active.position]
         if len(newest) > self._context.liars and not any(map(transfer.is_confirmed, newest)):
             way_out = "its members offer different states, so roll back, and check that its methods are deterministic"
-        changes = ", ".join(map(ascii, (self._changes_in_reach(active) or [])[:MAX_NAMED_CHANGES]))
+        changes = ", ".join(map(ascii, (self._step.changes_in_reach or [])[:MAX_NAMED_CHANGES]))
         cause = f" (they reach {changes}, which this program has changed)" if changes else ""
         self.failure = self._context.objects.executor.failure or ConfigurationError(
             f"only the earlier code {name} can repeat the last calls of the replicated objects, "
@@ -221,10 +261,10 @@ class CodeChange:
             "instead; no data was lost"
         )
 
-    def _adopt(self, active: ActiveCode, offer: OfferObjects) -> Waits[None]:
+    def _adopt(self, active: ActiveCode) -> Waits[None]:
         transfer = self._context.transfer()
-        if self.objection or transfer.has_voted(self._context.member):
-            return
+        offer = transfer.complete_offer()
+        assert offer is not None, "only a whole state is adopted"
         self.failure = None
         try:
             self._context.objects.executor.objects_in(Checkpoint.decode(b"".join(transfer.parts(offer))))

@@ -135,7 +135,7 @@ class Deploys:
         active = self.objects.codes.active()
         if active is None:
             return True
-        if self._lacks_witnesses(active):
+        if self._lacks_runners(active):
             return False
         # The others usually confirm at once that they stay, so calls don't wait for that.
         return not (active.next_code or (self._misses_leaver(active) and self._age_of_stop(active) >= CONFIRM_TIME))
@@ -146,7 +146,7 @@ class Deploys:
             raise failure.with_traceback(None)
         return self.is_ready() and (self.objects.mode.may_execute or self._trial.state is TrialState.PASSED)
 
-    def _lacks_witnesses(self, active: ActiveCode) -> bool:
+    def _lacks_runners(self, active: ActiveCode) -> bool:
         """True if too few of PBFT's members would have the state after a call to confirm it for the next code."""
         return 0 < len(active.runs) <= self.liars
 

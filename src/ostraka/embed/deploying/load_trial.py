@@ -14,7 +14,6 @@ from typing import Final
 from ostraka.database.objects.code import ActiveCode
 from ostraka.embed.deploying.deploy_context import DeployContext
 from ostraka.embed.replica.checkpoints import Checkpoint
-from ostraka.embed.state.snapshots import MissingClass
 from ostraka.errors import ConfigurationError, NewerFormat, OstrakaError
 
 log = logging.getLogger("ostraka.server")
@@ -29,13 +28,9 @@ class TrialState(Enum):
 
 def load_failure(active: ActiveCode, error: Exception) -> OstrakaError:
     kind = NewerFormat if isinstance(error, NewerFormat) else ConfigurationError
-    # `upgrade_state` gets the objects of stored classes, so it can't make up for a missing one.
-    cure = (
-        "add the class" if isinstance(error, MissingClass) else "raise state_version and convert them in upgrade_state"
-    )
     return kind(
         f"this code can't load the replicated objects ({type(error).__name__}: {error}). They stay with the "
-        f"code {active.code.name}: start that again, or {cure}"
+        f"code {active.code.name}: start that again, or correct this one; see docs/use/deploying.md#edits"
     )
 
 

@@ -49,7 +49,7 @@ class Witness:
         drawn = tuple(name for name, digest in fingerprint.values.items() if digest.startswith(DRAWN))
         self._name: Final = version_of(fingerprint, drawn).name
         self._source: Final = given_code or code_of(definitions)
-        loaded = sorted(digest_of(each.code.former_loaded_parts) for each in definitions if not given_code)
+        loaded = sorted(digest_of(each.code.former.loaded_parts) for each in definitions if not given_code)
         self._loaded: Final = given_code or digest_of(loaded)
         self._replay = replay
         self._file: int | None = None

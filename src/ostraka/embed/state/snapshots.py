@@ -36,10 +36,6 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True, gc=False):
     state: msgspec.Raw
 
 
-class MissingClass(ConfigurationError):
-    """The state has objects that no class of this program can hold."""
-
-
 class StateFormat:
     """Converts the objects of a class to snapshots, and back."""
 
@@ -122,7 +118,7 @@ class StateFormat:
             encoded = stored.pop(_TAGGED, None)
             tagged = {} if encoded is None else self._decode_tagged(msgspec.msgpack.decode(encoded), foreign or ())
         except TypeError as error:
-            raise MissingClass(f"the state of {self.cls.__name__} can't be restored: {error}") from None
+            raise ConfigurationError(f"the state of {self.cls.__name__} can't be restored: {error}") from None
         if foreign is not None:
             restore_own_fields(tagged)
         if snapshot.version < self.version:

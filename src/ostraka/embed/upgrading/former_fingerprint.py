@@ -14,7 +14,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from numbers import Number
 from types import CodeType
-from typing import Any
+from typing import Any, Final
 
 from ostraka.embed.classes.fingerprint import (
     Part,
@@ -33,11 +33,13 @@ from ostraka.embed.classes.sources import (
 )
 
 
-def former_parts(cls: type) -> tuple[dict[str, str], dict[str, str]]:
-    """The parts of the fingerprint, and those of the loaded class."""
-    module = cls.__module__
-    loaded = _FormerWalk(module).add_class(cls).parts()  # This imports the modules that methods import.
-    return _FormerSources(_FormerWalk(module), module).parts(cls) or loaded, loaded
+class FormerFingerprint:
+    def __init__(self, cls: type) -> None:
+        module = cls.__module__
+        self.loaded_parts: Final = _FormerWalk(module).add_class(cls).parts()  # This imports what methods import.
+        hashed = _FormerWalk(module)
+        self.parts: Final = _FormerSources(hashed, module).parts(cls) or self.loaded_parts
+        self.counted_values: Final = {hashed.full_name(each.module, each.name) for each in hashed.added.values()}
 
 
 class _FormerWalk(Walk):

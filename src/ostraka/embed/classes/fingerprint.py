@@ -26,7 +26,7 @@ from enum import Enum
 from functools import cache, cached_property, partial, partialmethod
 from hashlib import blake2b
 from inspect import getattr_static
-from itertools import count, pairwise, takewhile
+from itertools import count, takewhile
 from numbers import Number
 from types import BuiltinMethodType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple, Self, get_args, get_origin, get_type_hints
@@ -228,9 +228,6 @@ class Walk:
         constants = [code.co_consts[each.arg or 0] for each in steps if each.opcode in dis.hasconst]
         self.names.update(code.co_names, [code.co_name])
         self.strings.update(each for each in constants if type(each) is str)
-        for loaded, step in pairwise(steps):
-            if step.opname == "MATCH_CLASS":  # As in `case Order(fee=0)`.
-                self.names.update(loaded.argval)
         arguments = code.co_varnames, code.co_argcount, code.co_kwonlyargcount
         return [repr(operations), code.co_exceptiontable, tuple(constants), code.co_names, arguments]
 

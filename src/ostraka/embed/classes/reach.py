@@ -10,9 +10,8 @@ Evidence: tests/embed/test_reach.py.
 from __future__ import annotations
 
 import ast
-import re
 from collections.abc import Collection, Mapping, Sequence
-from functools import singledispatchmethod
+from functools import cached_property, singledispatchmethod
 from operator import attrgetter, methodcaller
 from types import CodeType, FunctionType
 from typing import Any, Final
@@ -108,13 +107,7 @@ class _ReachedCode(ValueWalk):
             self.names.add(type(value).__name__)
         return super()._children(value)
 
-    def add(self, *parts: Part) -> None:
-        super().add(*parts)
-        # As in `"{0.fee}".format(self)`.
-        self.names.update(name for each in self.data if "{" in each for name in re.findall(r"\.(\w+)", each))
-
     def _class_body(self, cls: type, parts: list[Part]) -> Sequence[object]:
-        self.names.update(getattr(cls, "__match_args__", ()))
         self.skipped.update({(each.module, each.name): each for each in parts if type(each.value) in METHODS})
         return [each for each in parts if type(each.value) not in METHODS]
 
@@ -131,6 +124,8 @@ class _ReachedCode(ValueWalk):
         is_new = name not in self._old_names and not any(hasattr(each, name) for each in foreign)
         if is_new and type(method.value) is FunctionType:
             return self.reflects  # The old code's `self.rows.get` did not mean a new method `get`.
+        if not is_new and type(method.value) in (property, cached_property):
+            return True  # Patterns, format strings and templates read them without a trace in the code.
         # A library may call the methods of any object that it gets, such as `write`.
         return self.may_name(name) or not (is_own or is_new)
 

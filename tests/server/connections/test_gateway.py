@@ -526,3 +526,15 @@ async def test_a_reply_that_is_too_large_for_json_is_refused(monkeypatch):
         status, text = await client.post("/v3/kv/range?utf8=1", {"key": "k"})
         assert status == 429 and "larger than max" in text
         assert (await client.post("/v3/kv/range?utf8=1", {"key": "k", "keys_only": True}))[0] == 200
+
+
+@in_loop
+async def test_a_cap_does_not_delay_the_conversion_of_a_short_reply():
+    async with a_port() as port:
+        accounts = port.world.host.accounts
+        accounts.set_caps({("address", "127.0.0.1"): 0.01})
+        account = accounts.of("address", "127.0.0.1")
+        account.capped_until = port.world.clock.now() + 10**12
+        client = await http(port)
+        client.begin("/v3/maintenance/status", "{}")
+        assert (await client.answer())[0] == 200 and account.calls == 1

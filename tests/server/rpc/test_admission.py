@@ -375,6 +375,29 @@ def test_a_capped_bulk_writer_is_refused_so_that_its_renewals_are_read(world, mo
     assert "capped" in waiting[0].trailers["ostraka-detail"]
 
 
+def test_without_a_leader_the_waiting_writes_fail_together(world):
+    caller = world.connect("a")
+    for _ in range(50):
+        world.send(caller, TXN, GUARDED)
+        world.send(caller, PUT, LARGE_PUT)
+    world.group.leader = 0
+    world.clock.pass_time(MILLISECOND)
+    assert caller.account.waiting > 50, "a short election must not flood the log"
+    world.member.expire_calls(world.clock.time + world.member.leader_timeout)
+    world.clock.pass_time(MILLISECOND)
+    assert not caller.account.waiting
+
+
+def test_waiting_calls_are_refused_when_their_memory_is_full(world, monkeypatch):
+    monkeypatch.setattr("ostraka.server.admission.gate.MAX_HELD_BYTES", 10 * GUARDED.ByteSize())
+    caller = world.connect("a")
+    proposed_of(world, caller, GUARDED, 30)
+    other = world.send(world.connect("b"), TXN, GUARDED)
+    assert (caller.account.waiting, caller.account.refused) == (10, 12)
+    world.run(SECOND)
+    assert successes([other])
+
+
 def test_abandoned_writes_stay_in_the_window_until_they_are_applied(world):
     for _ in range(40):
         world.send(world.connect("a"), TXN, GUARDED)

@@ -19,11 +19,13 @@ from ostraka.node.host_core import HostCore
 from ostraka.node.scheduling.accounts import Account, Flow
 from ostraka.node.scheduling.fair_queue import FairQueue
 from ostraka.node.scheduling.scheduler import TURN_TIME
+from ostraka.server.rpc.calls import Rpc
 from ostraka.transport.http2.server import ServerCall
 
 CHECK_INTERVAL: Final[Duration] = MILLISECOND  # Room can also come with time, so a gate with waiters checks for it.
 RESERVE_DIVISOR: Final = 20  # The last twentieth of a call's timeout is left for the way of its refusal.
 LATE_STAYS: Final = 3  # A call is late if it has less time left than this many usual stays, which vary widely.
+MAX_HELD_BYTES = 128 << 20  # The requests of all waiting calls. `LargeRequests` has its own limit.
 CAPPED: Final = "an operator has capped this caller"
 
 
@@ -44,8 +46,18 @@ class Applicant:
         self.refuse: Final = refuse
         self.size = size  # In the gate's unit. 0: it takes no seat.
         self.lane = 0  # See `FairQueue`.
+        self.held_bytes = 0
         self.since: Instant = 0  # The start of its wait, and later that of its seat.
         self.timer: Timer | None = None
+
+
+class RpcApplicant(Applicant):
+    """A call that has entered the pipeline."""
+
+    def __init__(self, rpc: Rpc, begin: Callable[[], None], size: int = 1) -> None:
+        super().__init__(rpc.call, rpc.flow, begin, rpc.refuse_for_shortage, size)
+        self.rpc: Final = rpc
+        self.held_bytes = rpc.size
 
 
 class WaitingCalls:
@@ -56,6 +68,7 @@ class WaitingCalls:
         self.calls: Final[dict[Applicant, Gate | None]] = {}
         self.waited: Duration = 0  # The sum of all finished waits.
         self.refused = 0
+        self._held_bytes = 0
 
     def add(self, applicant: Applicant, gate: Gate | None, shortage: str) -> None:
         """`gate`: None if it waits in the scheduler. `shortage`: the reason of a refusal."""
@@ -68,6 +81,10 @@ class WaitingCalls:
         if call.deadline is not None:
             reserve = (call.deadline - call.started) // RESERVE_DIVISOR
             applicant.timer = clock.call_at(call.deadline - reserve, refuse)
+        self._held_bytes += applicant.held_bytes
+        # A caller's first waiter stays, so that one caller can't shut out the others.
+        if self._held_bytes > MAX_HELD_BYTES and applicant.flow.account.waiting > 1:
+            clock.call_soon(partial(self._refuse, applicant, "waiting calls fill their memory"))
 
     def begin(self, applicant: Applicant) -> None:
         """Let a call go on, unless its wait has ended."""
@@ -99,6 +116,7 @@ class WaitingCalls:
         self.waited += now - applicant.since
         applicant.since = now
         applicant.flow.account.waiting -= 1
+        self._held_bytes -= applicant.held_bytes
         applicant.call.open_inbox().on_answered.pop(applicant, None)
         if applicant.timer is not None:
             applicant.timer.cancel()

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from ostraka.server.admission.gate import CAPPED, Applicant, WaitingCalls
+from ostraka.server.admission.gate import CAPPED, RpcApplicant, WaitingCalls
 from ostraka.server.admission.large_requests import LargeRequests
 from ostraka.server.admission.reads import LongReads
 from ostraka.server.admission.writes import SlowedWrites, WriteWindow
@@ -30,9 +30,16 @@ class Gates:
 
     def pass_cap(self, rpc: Rpc, passed: Callable[[], None]) -> None:
         """Call `passed` when the caller's cap allows it."""
-        applicant = Applicant(rpc.call, rpc.flow, passed, rpc.refuse_for_shortage)
+        applicant = RpcApplicant(rpc, passed)
+        place = [applicant]
+        # The piece of a refused call stays in the scheduler until its turn. It must not keep the request in memory.
+        rpc.call.open_inbox().on_answered[self] = place.clear
         self.waiting.add(applicant, None, CAPPED)
-        self._host.scheduler.run(rpc.flow, partial(self.waiting.begin, applicant))
+        self._host.scheduler.run(rpc.flow, partial(self._pass, place))
+
+    def _pass(self, place: list[RpcApplicant]) -> None:
+        if place:
+            self.waiting.begin(place.pop())
 
     def pass_backlog(self, rpc: Rpc, passed: Callable[[], None]) -> None:
         """Call `passed` when the background work of the call's keyspace allows another write."""
@@ -41,5 +48,5 @@ class Gates:
             gaps = self._host.backlogs.write_gaps
             self._slowed = {name: gate for name, gate in self._slowed.items() if name in gaps or gate.waiters}
             self._slowed[keyspace] = SlowedWrites(self.waiting, keyspace)
-        if self._slowed[keyspace].enter(Applicant(rpc.call, rpc.flow, passed, rpc.refuse_for_shortage, 0)):
+        if self._slowed[keyspace].enter(RpcApplicant(rpc, passed, 0)):
             passed()

@@ -16,7 +16,7 @@ from typing import Final
 from ostraka.database.commands import Range
 from ostraka.model.ids import Duration, Instant
 from ostraka.node.scheduling.scheduler import lane_of
-from ostraka.server.admission.gate import CHECK_INTERVAL, Applicant, Gate, WaitingCalls
+from ostraka.server.admission.gate import CHECK_INTERVAL, Applicant, Gate, RpcApplicant, WaitingCalls
 from ostraka.server.rpc.backpressure import has_unread_reply
 from ostraka.server.rpc.calls import Rpc
 from ostraka.sharding.read_memory import ReadMemory
@@ -27,10 +27,9 @@ IDLE_SEAT_FACTOR: Final = 4  # An idle node has this many times the seats, since
 SHORT_READ_DIVISOR: Final = 16  # A read needs no seat before it has used this part of a long one's time.
 
 
-class _Read(Applicant):
+class _Read(RpcApplicant):
     def __init__(self, rpc: Rpc, query: object, begin: Callable[[], None]) -> None:
-        super().__init__(rpc.call, rpc.flow, begin, rpc.refuse_for_shortage)
-        self.rpc: Final = rpc
+        super().__init__(rpc, begin)
         # Waiting reads have all used about the same time. Only a limit tells in advance that one is shorter.
         limit = query.limit if isinstance(query, Range) else 0
         self.lane = -limit.bit_length() if limit > 0 else lane_of(rpc.cost)

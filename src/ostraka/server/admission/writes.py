@@ -12,7 +12,15 @@ from typing import Final
 
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
 from ostraka.node.scheduling.accounts import MAX_DEBT, SimilarWrites
-from ostraka.server.admission.gate import CHECK_INTERVAL, LATE_STAYS, Applicant, Gate, WaitingCalls, averaged
+from ostraka.server.admission.gate import (
+    CHECK_INTERVAL,
+    LATE_STAYS,
+    Applicant,
+    Gate,
+    RpcApplicant,
+    WaitingCalls,
+    averaged,
+)
 from ostraka.server.admission.transit import MAX_UNCOUNTED_BYTES, Transit
 from ostraka.server.rpc.calls import Rpc
 from ostraka.transport.http2.server import ServerCall
@@ -25,10 +33,9 @@ MAX_STAY: Final[Duration] = 250 * MILLISECOND  # After this time, a write waits 
 MAX_EARLY_PARSE_BYTES: Final = 1 << 10  # Parsing longer requests before their wait would make a refusal costly.
 
 
-class _Write(Applicant):
+class _Write(RpcApplicant):
     def __init__(self, rpc: Rpc, begin: Callable[[], None]) -> None:
-        super().__init__(rpc.call, rpc.flow, begin, rpc.refuse_for_shortage)
-        self.rpc: Final = rpc
+        super().__init__(rpc, begin)
         self.lane = rpc.size.bit_length()
         self.similar: Final = rpc.flow.writes.setdefault(self.lane, SimilarWrites())
 
@@ -38,6 +45,12 @@ class _Write(Applicant):
             return max(self.flow.account.write_time, UNKNOWN_ESTIMATE)
         is_recent = now - similar.measured_at < ESTIMATE_LIFETIME
         return max(similar.time, MIN_ESTIMATE if is_recent else UNKNOWN_ESTIMATE)
+
+    @property
+    def lacks_leader(self) -> bool:
+        """True if it will fail. Then it must not wait for others to fail first, so that its client can go elsewhere."""
+        keyspace = self.rpc.keyspace
+        return not (keyspace.has_leader() if keyspace.name else self.rpc.member.has_leader)
 
     def measure(self, now: Instant) -> None:
         similar, took = self.similar, self.rpc.cost
@@ -81,7 +94,7 @@ class WriteWindow(Gate):
     def is_ready(self, applicant: Applicant) -> bool:
         assert isinstance(applicant, _Write)
         if not self.transit.has_room(applicant.rpc.size, self.host.clock.now()):
-            return False
+            return applicant.lacks_leader
         # A write is charged when it ends. So a burst passes its caller's cap, and must be slowed here.
         account = applicant.flow.account
         return not account.cap or account.capped_until < self.host.clock.now() + MAX_DEBT // 2
@@ -92,7 +105,7 @@ class WriteWindow(Gate):
         self._release_blocked(now)
         # A lock would wait for a whole window before the log, and for another in it. So it has extra room.
         is_small = applicant.similar.in_window + applicant.size <= UNKNOWN_ESTIMATE
-        return self.used < self._limit * (2 if is_small else 1)
+        return self.used < self._limit * (2 if is_small else 1) or applicant.lacks_leader
 
     def _release_blocked(self, now: Instant) -> None:
         while self.used >= self._limit and not self.host.apply_costs.backlogs:

@@ -481,7 +481,10 @@ class Exchange:
                 converted.set_result(texts)
 
         seats.borrowed += takes_seat
-        scheduler.run(flow, convert, SLICE_TIME if is_long else 0)
+        if flow.account.cap and not is_long:  # It may be the reply to a renewal.
+            scheduler.run_uncapped(flow, convert)
+        else:
+            scheduler.run(flow, convert, SLICE_TIME if is_long else 0)
         return await converted
 
     async def _send_error(self, outcome: Outcome) -> None:

@@ -91,7 +91,8 @@ def find(nodes: Sequence[NodeStatus]) -> list[Finding]:
     """All findings, outages first. Equal findings of several nodes are one."""
     heard = {peer for each in nodes if each.health for peer, works in each.health.links.items() if works}
     running = [each for each in nodes if each.health or each.id in heard]
-    down = [each for each in nodes if not each.health and each.id not in heard]
+    waiting = {each.id for each in nodes for finding in each.findings if finding.kind == "waiting"}
+    down = [each for each in nodes if not each.health and each.id not in heard | waiting]
     reported = [finding for each in nodes for finding in each.findings]
     places: dict[Finding, set[str]] = {}
     for each in (*_leader(nodes, running), *_network(running), *map(_down, down), *reported, *of_health(nodes)):

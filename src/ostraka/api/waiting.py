@@ -17,7 +17,8 @@ WAITING_PATH: Final = "/waiting"
 RESTORE_COMMAND: Final = "ostraka backup restore --newest"
 START_EMPTY_COMMAND: Final = "ostraka backup start-empty"
 FINISHED_RESTORE: Final = "the lost cluster is restored"  # The start of the event that names the backup.
-FAILED_RESTORE: Final = "the automatic restore fails"  # The start of the finding if a member can't restore its backup.
+FAILED_RESTORE: Final = "the ordered restore fails"  # The start of a finding.
+CONSENT_LIFETIME: Final = 5.0  # Seconds. A command repeats its consent, so that it ends with the command.
 
 
 class Consent(msgspec.Struct, frozen=True):

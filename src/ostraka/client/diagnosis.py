@@ -24,6 +24,7 @@ from ostraka.api import etcd
 from ostraka.api.findings import SETTLING_TIME, find
 from ostraka.api.monitoring import MAX_FSYNC_DURATION, NODES, Finding, Health, NodeStatus
 from ostraka.api.services import DATA_NODE
+from ostraka.api.waiting import WAITING_PATH
 from ostraka.client.blocking import Client
 from ostraka.client.connections.endpoints import UNIX, parse_endpoint
 from ostraka.client.waiting import ask_waiting, lasting_wait
@@ -57,6 +58,14 @@ class Access(NamedTuple):
         """The health of a node from its port for clients; None if it does not answer there."""
         return read_health(node, self.metrics(node.url, node.process)) if node.url else None
 
+    def waiting(self, node: NodeStatus) -> tuple[Finding, ...]:
+        """The finding of a process that waits at this node's address, if there is one."""
+        with contextlib.suppress(OstrakaError, OSError, http.client.HTTPException, ValueError, msgspec.DecodeError):
+            tls = self.tls() if parse_endpoint(node.url).tls else None
+            said = msgspec.json.decode(fetch(node.url, WAITING_PATH, self.timeout, tls), type=Finding)
+            return (Finding("waiting", said.what, said.advice, where=(node.name or node.id,)),)
+        return ()
+
 
 def diagnose(
     endpoints: Sequence[str], open_client: Callable[[str], Client], access: Access
@@ -80,10 +89,17 @@ def diagnose(
     for endpoint in sorted(statuses, key=lambda each: not statuses[each].leader):
         try:
             with open_client(endpoint) as client:
-                return statuses, [*_of_cluster(client, list(statuses), access), *found]
+                return statuses, _joined([*_of_cluster(client, list(statuses), access)], found)
         except OstrakaError as error:
             found.append(Finding("endpoint", f"it does not list the nodes: {error}", "read its log", where=(endpoint,)))
     return statuses, found
+
+
+def _joined(of_cluster: list[Finding], of_endpoints: list[Finding]) -> list[Finding]:
+    """Waiting nodes come first, since they explain the other findings, and their advice loses no data."""
+    named = {each.what for each in of_cluster if each.kind == "waiting"}
+    found = of_cluster + [each for each in of_endpoints if each.what not in named]
+    return sorted(found, key=lambda each: each.kind != "waiting")
 
 
 def _examine(endpoint: str, open_client: Callable[[str], Client], timeout: float, deadline: float) -> Any:
@@ -166,8 +182,10 @@ def ask_nodes(client: Client, members: Sequence[Any], access: Access) -> list[No
         status = client.call(_STATUS, etcd.StatusRequest())
         return [_without_reports(each, status, access) for each in members]
     asked = [each for each in nodes if each.health is None or not each.health.version]
-    with ThreadPoolExecutor(MAX_ASKED) as threads:
-        for node, own in zip(asked, threads.map(access.health, asked), strict=True):
+    with ThreadPoolExecutor(2 * MAX_ASKED) as threads:
+        waiting = [threads.submit(access.waiting, each) for each in asked]
+        for node, own, said in zip(asked, threads.map(access.health, asked), waiting, strict=True):
+            node.findings += said.result()
             if node.health and own:  # Earlier releases neither report these fields, nor pass them on.
                 node.health = replace(node.health, version=own.version, tolerated_faults=own.tolerated_faults)
             node.health = node.health or own

@@ -107,14 +107,21 @@ async def test_grpc_is_answered_only_if_no_other_member_can_serve(config):
 
 
 @in_loop
-async def test_only_a_valid_request_of_a_program_is_a_consent_and_texts_stay_text(config, monkeypatch):
+async def test_only_a_valid_request_of_a_program_is_a_consent_and_texts_stay_text(config):
     put = b"PUT /waiting HTTP/1.1\r\nhost: localhost\r\ncontent-length: 2\r\n"
     with closing(WaitingPorts(config)) as waiting:
         await waiting.show(waits_for("<script>", "`<script>`"))
         assert "<script>" not in await get(config.listen_client_urls, "/ui/")
         for request in (put + b"\r\n[]", put + b"origin: http://example.com\r\n\r\n{}", b"\x16\x03\x01"):
             assert (await send(config, request)).startswith(b"HTTP/1.1 40") and waiting.consent is None
-        for lifetime in (WHILE_STARTING, 0):
-            monkeypatch.setattr(ports, "CONSENT_LIFETIME", lifetime)
-            await send(config, put + b"\r\n{}")
-            assert (waiting.consent is not None) == bool(lifetime)
+        await send(config, put + b"\r\n{}")
+        assert waiting.consent is not None
+
+
+@in_loop
+async def test_a_command_that_can_not_act_says_why_and_leaves_no_consent_behind(config, capsys):
+    with closing(WaitingPorts(config)) as waiting:
+        await waiting.show(waits_for("its location", "repair it", outage=True))
+        words = ["backup", "restore", "--newest", f"--endpoints={config.listen_client_urls[0]}", "--timeout=0.1"]
+        assert await asyncio.to_thread(main, words) == 1 and waiting.consent is None
+        assert "".join(capsys.readouterr()).count("waits for its location") == 2  # At once, and in the error.

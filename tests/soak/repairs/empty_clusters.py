@@ -82,6 +82,8 @@ def test_late_volumes_come_back_one_by_one(nodes, application, capfd, late, rest
     for each in folders[:late]:
         if each == folders[late - 1]:
             await_finding(capfd, "waits for its volume", 1)
+            until(lambda: not findings(capfd, "down, or unreachable"), "no waiting member counts as down")
+            assert findings(capfd, "")[0]["kind"] == "waiting"
         if restarts:
             terminate(nodes, each)
         Path(each, "volume").rename(f"{each}/data")  # It fails if the member has written anything.

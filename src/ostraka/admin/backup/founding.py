@@ -12,10 +12,11 @@ from typing import Final
 
 import msgspec
 
+from ostraka.admin.reporter import Reporter
 from ostraka.api import etcd
 from ostraka.api.monitoring import EVENTS, ClusterEvent
 from ostraka.api.services import MIRROR_STATUS
-from ostraka.api.waiting import FAILED_RESTORE, FINISHED_RESTORE, RESTORE_COMMAND, Consent
+from ostraka.api.waiting import CONSENT_LIFETIME, FAILED_RESTORE, FINISHED_RESTORE, RESTORE_COMMAND, Consent
 from ostraka.client import Client
 from ostraka.client.access import calls_of, wait_for
 from ostraka.client.connections.outcomes import is_temporary
@@ -25,28 +26,34 @@ from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import OPEN, Choice, Choose
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, TlsError
 from ostraka.mirror.clusters import Target
+from ostraka.text import printable
 
 FOUNDING_TIMEOUT: Final = 20.0  # Seconds for each step of a founding, unless the client's timeout is longer.
 POLL_INTERVAL: Final = 0.25  # Seconds.
 POLL_TIMEOUT: Final = 1.0  # Seconds.
 
 
-def let_found(client: Client, consent: Consent, start_timeout: float = 0) -> None:
+def let_found(client: Client, consent: Consent, reporter: Reporter, start_timeout: float = 0) -> None:
     """Let waiting members found their cluster. Raises NotExecuted if they still wait; other problems are left to calls.
 
     `start_timeout`: seconds in which members that are just starting must answer.
     """
     deadline = time.monotonic() + start_timeout
+    settled_at = deadline
     reasons: set[str] = set()
     while not _answers(client):
-        waiting = ask_waiting(client, consent)
-        lacks_backup = consent.needs_backup and all(
-            each.outage and RESTORE_COMMAND not in each.advice for each in waiting
-        )
-        if not lacks_backup and not reasons.issuperset(each.what for each in waiting):  # A new reason is progress.
-            reasons.update(each.what for each in waiting)
-            deadline = time.monotonic() + step_timeout(client)
-        if time.monotonic() >= deadline:
+        may_consent = time.monotonic() < deadline or not reasons
+        waiting = ask_waiting(client, consent if may_consent else None)
+        if waiting and may_consent:
+            # An error must mean that nothing follows. So the consent must have ended, and shown any effect.
+            settled_at = time.monotonic() + CONSENT_LIFETIME + POLL_TIMEOUT
+        for each in waiting:
+            if each.what not in reasons:  # A new reason is progress.
+                reasons.add(each.what)
+                reporter.say(printable(f"{each.where[0]}: {each.what}"))
+                if not (consent.needs_backup and each.outage and RESTORE_COMMAND not in each.advice):
+                    deadline = time.monotonic() + step_timeout(client)
+        if time.monotonic() >= max(deadline, settled_at):
             for each in waiting:
                 raise NotExecuted(f"the cluster stays closed: {each.where[0]}: {each.what}; {each.advice}")
             return

@@ -59,7 +59,7 @@ def restore_backup(
     chosen = backup if isinstance(backup, Backup) else Catalog(backup).choose(reporter=reporter)
     chosen.verify(incomplete=incomplete, reporter=reporter)
     with another_client(client, keyspace="") as own:
-        let_found(own, Consent())
+        let_found(own, Consent(), reporter)
         Restore(own, chosen, reporter).run()
 
 

@@ -126,7 +126,7 @@ def restore(arguments: Sequence[str]) -> int:
     with open_client(options) as client:
         backup = _chosen(options)
         backup.verify(incomplete=options.incomplete, reporter=TERMINAL)
-        let_found(client, Consent(options.without), options.timeout)
+        let_found(client, Consent(options.without), TERMINAL, options.timeout)
         restore_backup(client, backup, incomplete=options.incomplete, reporter=TERMINAL)
     return _print_result(options, backup, "is restored")
 

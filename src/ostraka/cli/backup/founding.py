@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from ostraka.admin.backup import founding
 from ostraka.api.waiting import Consent
+from ostraka.cli.backup.progress import TERMINAL
 from ostraka.cli.connection import open_client
 from ostraka.cli.printing import print_result
 from ostraka.cli.request import DONE, command_parser
@@ -25,7 +26,7 @@ def start_empty(arguments: Sequence[str]) -> int:
     add_without_option(parser)
     options = parser.parse_args(arguments)
     with _open(options) as client:
-        founding.let_found(client, Consent(options.without), options.timeout)
+        founding.let_found(client, Consent(options.without), TERMINAL, options.timeout)
         founding.choose(client, Choice.EMPTY)
     print_result(options.output, "the cluster has begun without data; earlier backups are kept", choice="empty")
     return DONE
@@ -34,7 +35,7 @@ def start_empty(arguments: Sequence[str]) -> int:
 def restore_newest(options: argparse.Namespace) -> int:
     """Run `ostraka backup restore --newest`. Returns the exit code."""
     with _open(options) as client:
-        founding.let_found(client, Consent(options.without, needs_backup=True), options.timeout)
+        founding.let_found(client, Consent(options.without, needs_backup=True), TERMINAL, options.timeout)
         report = founding.restore_newest(client)
     print_result(options.output, printable(report), choice="newest", report=report)
     return DONE

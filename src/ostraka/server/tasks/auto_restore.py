@@ -10,6 +10,7 @@ Evidence: tests/process/test_empty_nodes.py. Design: docs/decisions/0078.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from ostraka.api.waiting import FAILED_RESTORE, FINISHED_RESTORE, RESTORE_COMMAND, START_EMPTY_COMMAND
@@ -32,6 +33,7 @@ _RESTORING: Final = Problem(
 )
 _ASKING: Final = Problem(
     "this cluster was lost, and serves no client until an operator decides",
+    "if the old volumes still exist, stop all members, and mount them; "
     f"to go back to the newest backup, run `{RESTORE_COMMAND}`; to begin without data, run `{START_EMPTY_COMMAND}`",
     outage=True,
 )
@@ -84,7 +86,7 @@ class AutoRestore:
             is_chosen = restores and member.id == max(sorted(found), key=lambda node: found[node] or 0)
             if is_chosen and self._next_attempt is not None and host.clock.now() >= self._next_attempt:
                 self._next_attempt = None
-                restorer.restore(is_ordered, self._ended)
+                restorer.restore(is_ordered, partial(self._ended, is_ordered))
             yield Pause(CHECK_INTERVAL)
         if self._next_attempt is None and not member.group.query(ReadMirror()).epoch:  # Its location may hang.
             restorer.stop()
@@ -112,7 +114,7 @@ class AutoRestore:
         has_keys = member.group.query(ReadStatus()).revision > 1
         return bool(has_keys or member.keyspaces.known() or member.buckets.known().buckets)
 
-    def _ended(self, failure: str, description: str) -> None:
+    def _ended(self, is_ordered: bool, failure: str, description: str) -> None:
         host = self._member.host
         self._next_attempt = host.clock.now() + RETRY_INTERVAL
         if failure:
@@ -120,6 +122,7 @@ class AutoRestore:
                 "correct that, and the member tries again; or give `ostraka backup restore` the manifest of a backup; "
                 f"to begin without data, run `{START_EMPTY_COMMAND}`"
             )
-            self._failure = Problem(f"{FAILED_RESTORE}: {failure}", advice, outage=True)
+            what = FAILED_RESTORE if is_ordered else "the automatic restore fails"
+            self._failure = Problem(f"{what}: {failure}", advice, outage=True)
         else:
             host.timeline.record("backup", f"{FINISHED_RESTORE} from {description}", True)

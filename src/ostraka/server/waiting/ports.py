@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from ostraka.api.monitoring import Finding
-from ostraka.api.waiting import Consent, waits_for
+from ostraka.api.waiting import CONSENT_LIFETIME, Consent, waits_for
 from ostraka.server.connections.ports import Ports
 from ostraka.server.process import bootstrap
 from ostraka.server.process.config import ServerConfig
@@ -26,7 +26,6 @@ from ostraka.transport.tls_acceptor import TlsAcceptor
 if TYPE_CHECKING:
     from ostraka.server.waiting.connection import WaitingConnection
 
-CONSENT_LIFETIME = 5.0  # Seconds. A command repeats its consent, so that it ends with the command.
 WARNING_DELAY = 1.0  # Seconds for which a reason must last. An ordinary start passes through several.
 WARNING_INTERVAL: Final = 60.0  # Seconds after which the same warning is repeated.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -13,7 +14,7 @@ from ostraka.api.monitoring import Finding
 from ostraka.api.waiting import WAITING_PATH, Consent
 from ostraka.client.access import arguments_of, wait_for
 from ostraka.client.blocking import Client
-from ostraka.client.connections.endpoints import CONNECT_TIMEOUT, UNIX, parse_endpoint
+from ostraka.client.connections.endpoints import CONNECT_TIMEOUT, UNIX, Address, parse_endpoint
 from ostraka.client.connections.tls import Tls
 from ostraka.errors import PermissionDenied
 from ostraka.transport.resolver import connect_tcp
@@ -25,9 +26,14 @@ _END_OF_HEAD: Final = b"\r\n\r\n"
 
 def ask_waiting(client: Client, consent: Consent | None = None) -> list[Finding]:
     """The findings of the client's endpoints that wait. Raises PermissionDenied if one refuses the consent."""
+    given, tls = arguments_of(client), None
+    addresses = [parse_endpoint(each) for each in client.endpoints]
+    if any(each.tls for each in addresses):  # Loading the certificates must not count toward a timeout.
+        tls = Tls(given["ca_cert"], given["cert"], given["cert_key"], given["server_name"], given["verify"])
+        tls.context()
 
     async def ask_all() -> list[Finding | None]:
-        return await asyncio.gather(*[_ask(client, each, consent) for each in client.endpoints])
+        return await asyncio.gather(*[_ask(each, tls if each.tls else None, consent) for each in addresses])
 
     return [each for each in wait_for(client, ask_all()) if each is not None]
 
@@ -41,25 +47,26 @@ def lasting_wait(client: Client, deadline: float) -> Finding | None:
     return None
 
 
-async def _ask(client: Client, endpoint: str, consent: Consent | None) -> Finding | None:
+async def _ask(address: Address, tls: Tls | None, consent: Consent | None) -> Finding | None:
     try:
-        head, body = await _request(client, endpoint, "GET")
+        head, body = await _request(address, tls, "GET")
         finding = msgspec.json.decode(body, type=Finding)
         if consent is not None:
-            head, body = await _request(client, endpoint, "PUT", msgspec.json.encode(consent))
+            with suppress(OSError):  # The caller repeats it.
+                head, body = await _request(address, tls, "PUT", msgspec.json.encode(consent))
     except (OSError, msgspec.DecodeError, UnicodeError):  # It serves, or it is down.
         return None
     if head.startswith(b"HTTP/1.1 403"):
-        raise PermissionDenied(f"{endpoint}: {body.decode(errors='replace').strip()}; nothing was done")
-    return msgspec.structs.replace(finding, where=(endpoint,))
+        raise PermissionDenied(f"{address}: {body.decode(errors='replace').strip()}; nothing was done")
+    return msgspec.structs.replace(finding, where=(str(address),))
 
 
-async def _request(client: Client, endpoint: str, method: str, body: bytes = b"") -> tuple[bytes, bytes]:
+async def _request(address: Address, tls: Tls | None, method: str, body: bytes = b"") -> tuple[bytes, bytes]:
     """The head and the body of the response. Raises OSError, UnicodeError."""
     head = f"{method} {WAITING_PATH} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-length: {len(body)}"
     reader, response = asyncio.StreamReader(), b""
     async with asyncio.timeout(CONNECT_TIMEOUT):
-        transport = await _connect(client, endpoint, reader)
+        transport = await _connect(address, tls, reader)
         try:
             transport.write(head.encode() + _END_OF_HEAD + body)
             while not _is_whole(response) and (part := await reader.read(MAX_ANSWER_BYTES - len(response))):
@@ -74,12 +81,10 @@ def _is_whole(response: bytes) -> bool:
     return bool(end) and b"content-length: %d" % len(body) in head.lower().splitlines()
 
 
-async def _connect(client: Client, endpoint: str, reader: asyncio.StreamReader) -> asyncio.Transport:
-    address, given = parse_endpoint(endpoint), arguments_of(client)
+async def _connect(address: Address, tls: Tls | None, reader: asyncio.StreamReader) -> asyncio.Transport:
     options: dict[str, Any] = {}
-    if address.tls:
-        options["ssl"] = Tls(given["ca_cert"], given["cert"], given["cert_key"], verify=given["verify"]).context()
-        options["server_hostname"] = given["server_name"] or address.server_name
+    if tls is not None:
+        options = {"ssl": tls.context(), "server_hostname": tls.server_name or address.server_name}
     make = partial(asyncio.StreamReaderProtocol, reader)
     if address.host.startswith(UNIX):
         return (await asyncio.get_running_loop().create_unix_connection(make, address.path, **options))[0]

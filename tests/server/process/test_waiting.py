@@ -16,7 +16,7 @@ from ostraka.harness.cluster import free_ports
 from ostraka.server.process import founding
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.process.main import _find_cluster
-from ostraka.server.waiting import ports
+from ostraka.server.waiting import connection, ports
 from ostraka.server.waiting.ports import WaitingPorts
 from ostraka.transport.http2 import PREFACE, frames
 from ostraka.transport.urls import endpoint
@@ -40,9 +40,10 @@ async def get(urls, path):
     return await asyncio.to_thread(fetch, urls[0], path, WHILE_STARTING)
 
 
-async def send(config, data):
+async def send(config, data, delay=0):
     reader, writer = await asyncio.open_connection(*endpoint(config.listen_client_urls[0]))
     with closing(writer):
+        await asyncio.sleep(delay)
         writer.write(data)
         return await reader.read()
 
@@ -114,7 +115,7 @@ async def test_only_a_valid_request_of_a_program_is_a_consent_and_texts_stay_tex
         assert "<script>" not in await get(config.listen_client_urls, "/ui/")
         for request in (put + b"\r\n[]", put + b"origin: http://example.com\r\n\r\n{}", b"\x16\x03\x01"):
             assert (await send(config, request)).startswith(b"HTTP/1.1 40") and waiting.consent is None
-        await send(config, put + b"\r\n{}")
+        await send(config, put + b"\r\n{}", delay=connection.UNANSWERED_LIFETIME + 0.1)  # As on a busy machine.
         assert waiting.consent is not None
 
 

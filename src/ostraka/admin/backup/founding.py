@@ -51,8 +51,8 @@ def let_found(client: Client, consent: Consent, reporter: Reporter, start_timeou
             if each.what not in reasons:  # A new reason is progress.
                 reasons.add(each.what)
                 reporter.say(printable(f"{each.where[0]}: {each.what}"))
-                if not (consent.needs_backup and each.outage and RESTORE_COMMAND not in each.advice):
-                    deadline = time.monotonic() + step_timeout(client)
+                lacks_backup = consent.needs_backup and each.outage and RESTORE_COMMAND not in each.advice
+                deadline = time.monotonic() + (0 if lacks_backup else step_timeout(client))
         if time.monotonic() >= max(deadline, settled_at):
             for each in waiting:
                 raise NotExecuted(f"the cluster stays closed: {each.where[0]}: {each.what}; {each.advice}")

@@ -26,7 +26,7 @@ def start_empty(arguments: Sequence[str]) -> int:
     add_without_option(parser)
     options = parser.parse_args(arguments)
     with _open(options) as client:
-        founding.let_found(client, Consent(options.without), TERMINAL, options.timeout)
+        founding.let_found(client, Consent(options.without), TERMINAL, founding.step_timeout(client))
         founding.choose(client, Choice.EMPTY)
     print_result(options.output, "the cluster has begun without data; earlier backups are kept", choice="empty")
     return DONE
@@ -35,7 +35,7 @@ def start_empty(arguments: Sequence[str]) -> int:
 def restore_newest(options: argparse.Namespace) -> int:
     """Run `ostraka backup restore --newest`. Returns the exit code."""
     with _open(options) as client:
-        founding.let_found(client, Consent(options.without, needs_backup=True), TERMINAL, options.timeout)
+        founding.let_found(client, Consent(options.without, needs_backup=True), TERMINAL, founding.step_timeout(client))
         report = founding.restore_newest(client)
     print_result(options.output, printable(report), choice="newest", report=report)
     return DONE

@@ -21,7 +21,7 @@ def _refusal(reason: str) -> Failure:
     return Failure(Code.FAILED_PRECONDITION, f"ostraka: {reason}; nothing was done")
 
 
-NOT_WAITING: Final = _refusal("this cluster is open, and waits for no restore: check --endpoints")
+NOT_WAITING: Final = _refusal("this member has a cluster that waits for no restore: see `ostraka doctor`")
 HAS_BEGUN: Final = _refusal("a restore or a mirror has begun in this cluster: finish it, or start a new cluster")
 NOT_AUTOMATIC: Final = _refusal("this cluster has finished no automatic restore")
 

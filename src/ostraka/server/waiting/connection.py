@@ -28,7 +28,8 @@ from ostraka.transport.revoked_keys import read_revoked
 if TYPE_CHECKING:
     from ostraka.server.waiting.ports import WaitingPorts
 
-LIFETIME: Final = 2.0  # Seconds. A connection that gets refusals in gRPC lasts as long as their reason.
+UNANSWERED_LIFETIME: Final = 2.0  # Seconds for which a client of gRPC is kept waiting.
+LIFETIME: Final = 10.0  # Seconds. A connection that gets refusals in gRPC lasts as long as their reason.
 MAX_INPUT_BYTES: Final = 4 << 20  # For each connection.
 MAX_CONNECTIONS: Final = 256
 
@@ -62,10 +63,15 @@ class WaitingConnection(asyncio.Protocol):
             self._ports.connections.pop().close()  # Waiting applications must not keep the operator out.
         self._ports.connections.add(self)
         asyncio.get_running_loop().call_later(LIFETIME, self._expire)
+        asyncio.get_running_loop().call_later(UNANSWERED_LIFETIME, self._close_unanswered)
         self._check_certificate()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._ports.connections.discard(self)
+
+    def _close_unanswered(self) -> None:
+        if self._http2 is None and self._first_bytes.startswith(HTTP2_START):
+            self.close()
 
     def _expire(self) -> None:
         is_refusing = self._http2 is not None and self._first_finding.outage and self in self._ports.connections

@@ -59,6 +59,8 @@ class WaitingPorts:
         """Answer with this finding from now on. Raises ConfigurationError."""
         finding = msgspec.structs.replace(finding, what=printable(finding.what), advice=printable(finding.advice))
         if finding != self.finding:
+            if self.finding.outage and not finding.outage:  # Clients must now turn to the other members.
+                self._disconnect()
             self.finding = finding
             self._cancel_warning()
             if warns:
@@ -71,6 +73,9 @@ class WaitingPorts:
         self._cancel_warning()
         while self._closers:
             self._closers.pop()()
+        self._disconnect()
+
+    def _disconnect(self) -> None:
         for connection in list(self.connections):
             connection.close()
 

@@ -480,6 +480,25 @@ def test_a_list_is_answered_inside_the_loop_of_a_stream(world):
     assert successes(calls) == 2 and backpressure.unread_bytes(caller.server)
 
 
+def test_many_paused_streams_delay_only_further_streams(world, monkeypatch):
+    monkeypatch.setattr(backpressure, "MAX_UNREAD_PER_CONNECTION", 8 << 20)
+    ask, caller, streams = with_large_values(world), world.connect("a"), []
+    for _ in range(16):
+        streams.append(caller.stream(f"{RANGE}Stream", ask))
+        streams[-1].call.half_close()
+        streams[-1].call.pause()
+    for _ in range(10):
+        world.run(SCAN_TIME)
+    call = world.send(caller, RANGE, LIST)
+    world.run(2 * SCAN_TIME)
+    assert successes([call]) and caller.account.waiting
+    for stream in streams:
+        stream.call.resume()
+    for _ in range(100):
+        world.run(SCAN_TIME)
+    assert [stream.outcome.status for stream in streams] == [0] * len(streams)
+
+
 def test_large_lists_that_end_together_are_not_refused(world, monkeypatch):
     monkeypatch.setattr(backpressure, "MAX_UNREAD_PER_CONNECTION", 6 << 20)
     ask, caller, calls = with_large_values(world), world.connect("a"), []

@@ -17,7 +17,7 @@ from ostraka.database.commands import Range
 from ostraka.model.ids import Duration, Instant
 from ostraka.node.scheduling.scheduler import lane_of
 from ostraka.server.admission.gate import CHECK_INTERVAL, Applicant, Gate, RpcApplicant, WaitingCalls
-from ostraka.server.rpc.backpressure import has_unread_reply
+from ostraka.server.rpc.backpressure import is_stream, must_read_first
 from ostraka.server.rpc.calls import Rpc
 from ostraka.sharding.read_memory import ReadMemory
 from ostraka.transport.http2.server import ServerCall
@@ -25,6 +25,7 @@ from ostraka.transport.http2.server import ServerCall
 MAX_LONG_READS: Final = 8  # The seats of a node. A caller's equal reads share one of them.
 IDLE_SEAT_FACTOR: Final = 4  # An idle node has this many times the seats, since its reads wait for other nodes.
 SHORT_READ_DIVISOR: Final = 16  # A read needs no seat before it has used this part of a long one's time.
+_STREAMS: Final = 1000  # A lane of their own, since they may wait for their client while other reads don't.
 
 
 class _Read(RpcApplicant):
@@ -33,6 +34,8 @@ class _Read(RpcApplicant):
         # Waiting reads have all used about the same time. Only a limit tells in advance that one is shorter.
         limit = query.limit if isinstance(query, Range) else 0
         self.lane = -limit.bit_length() if limit > 0 else lane_of(rpc.cost)
+        if is_stream(rpc.call):
+            self.lane = _STREAMS
 
 
 class _Seats(Gate):
@@ -58,7 +61,7 @@ class _Seats(Gate):
         return is_idle and taken < IDLE_SEAT_FACTOR * self._count and not applicant.flow.account.cap
 
     def is_ready(self, applicant: Applicant) -> bool:
-        return not has_unread_reply(applicant.call.connection)
+        return not must_read_first(applicant.call)
 
     def admitted(self, applicant: Applicant, now: Instant) -> None:
         self._last_admitted = now
@@ -100,9 +103,7 @@ class LongReads:
         self.node: Final = _Seats(waiting, MAX_LONG_READS)
         self._waiting: Final = waiting
         self._single: Final[dict[object, _Seats]] = {}  # One seat for each `_key`, and for each capped account.
-        self._unread: Final = _Memory(
-            waiting, "earlier replies still fill this connection", lambda call: has_unread_reply(call.connection)
-        )
+        self._unread: Final = _Memory(waiting, "earlier replies still fill this connection", must_read_first)
         self._scarce: Final = _Memory(waiting, "other reads fill this node's memory", lambda _: memory.is_scarce)
 
     @property
@@ -114,7 +115,7 @@ class LongReads:
         self._unread.leave(rpc.call)
         if self._single and _key(rpc, query) in self._single:
             return self.may_continue(rpc, query, begin)
-        if has_unread_reply(rpc.call.connection):
+        if must_read_first(rpc.call):
             self.leave(rpc, query)
             self._unread.wait(_Read(rpc, query, begin))
             return False

@@ -289,7 +289,6 @@ class _RangeRead:
             sent = send_part(self._rpc, listing) if sends_parts else 0
             if sent:
                 self.sent, self._has_sent = self.sent + sent, True
-                note_long_reply(self.call)
             elif not sends_parts and not self.share.add(listing.size - size):
                 raise CallRefused(RANGE_TOO_LARGE)
             if sent or (not listing.is_complete and self._is_late()):

@@ -100,10 +100,9 @@ def unread_bytes(connection: Connection[ServerCall]) -> int:
 def note_long_reply(call: ServerCall) -> None:
     """Record that the client has not read this long reply yet. It gets no other long reply until it has.
 
-    A program may make other calls before it reads on in a stream. So a stream delays them only if memory is short.
+    A program may make other calls before it reads on in a stream. So a stream does not count.
     """
-    is_stream = call.head.path.endswith("/RangeStream")
-    if call.unsent and (not is_stream or unread_bytes(call.connection) > MAX_UNREAD_PER_CONNECTION // 2):
+    if call.unsent and not is_stream(call):
         call.connection.last_large_reply = call
 
 
@@ -111,3 +110,14 @@ def has_unread_reply(connection: Connection[ServerCall]) -> bool:
     """True if the client must read earlier replies before it gets another long one."""
     before = connection.last_large_reply
     return (before is not None and before.unsent > 0) or sum(map(len, connection.out)) > CLIENT_BYTES_PER_TURN
+
+
+def must_read_first(call: ServerCall) -> bool:
+    """True if a read must wait for its client. Unread streams delay only other streams."""
+    if is_stream(call) and unread_bytes(call.connection) > MAX_UNREAD_PER_CONNECTION // 2:
+        return True
+    return has_unread_reply(call.connection)
+
+
+def is_stream(call: ServerCall) -> bool:
+    return call.head.path.endswith("/RangeStream")

@@ -481,14 +481,15 @@ def test_a_list_is_answered_inside_the_loop_of_a_stream(world):
 
 
 def test_many_paused_streams_delay_only_further_streams(world, monkeypatch):
-    monkeypatch.setattr(backpressure, "MAX_UNREAD_PER_CONNECTION", 8 << 20)
+    monkeypatch.setattr(backpressure, "MAX_UNREAD_PER_CONNECTION", 4 << 20)
     ask, caller, streams = with_large_values(world), world.connect("a"), []
-    for _ in range(16):
+    for _ in range(14):  # With 16, they would fill this client's window for the whole connection.
         streams.append(caller.stream(f"{RANGE}Stream", ask))
         streams[-1].call.half_close()
         streams[-1].call.pause()
-    for _ in range(10):
+    for _ in range(40):
         world.run(SCAN_TIME)
+    assert backpressure.unread_bytes(caller.server) > 2 << 20
     call = world.send(caller, RANGE, LIST)
     world.run(2 * SCAN_TIME)
     assert successes([call]) and caller.account.waiting

@@ -22,6 +22,7 @@ def test_the_examples_run_and_survive_a_kill():
 
 def test_the_service_of_the_readme_keeps_its_bookings_when_its_first_worker_ends(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("ostraka.embed.workers.LOCK_INTERVAL", 1)  # The call comes before the takeover.
     Path("app.py").write_text(SERVICE.replace("shared=True", "shared=True, timeout=60"))
     first, second = runpy.run_path("app.py"), runpy.run_path("app.py")
     with closing(first["node"]), closing(second["node"]):

@@ -122,6 +122,7 @@ class Node:
         """The client of this member, over a Unix socket. It is closed with the node."""
         endpoints = self._wrapped.client().endpoints
         self._client = self._client or Client(endpoints, timeout=self._wrapped._client_timeout)
+        self._client._wrapped._calls.endpoints.expects_restart = self._wrapped._is_shared
         return self._client
 
     @property

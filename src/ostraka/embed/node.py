@@ -290,6 +290,7 @@ class Node:
             raise NotExecuted("this node was started before: create another one")
         self._socket, self._process = f"{UNIX}{self._socket_path()}", os.getpid()
         self._client = AsyncClient([self._socket], timeout=self._client_timeout)
+        self._client._calls.endpoints.expects_restart = self._is_shared
         _nodes.add(self)
         try:
             if self._is_shared:

@@ -277,6 +277,7 @@ class Endpoints:
         self._next_index = random.randrange(len(self.each))  # So that clients start with different endpoints.
         self._removed: list[Endpoint] = []
         self.closed = False
+        self.expects_restart = False  # True if calls wait for a server that is gone, since another worker starts it.
         forks.register(self)
 
     def _after_fork(self) -> None:
@@ -321,7 +322,8 @@ class Endpoints:
             found = self._pick(avoid, probes, preferred)
             if found is not None:
                 return found
-            if now >= deadline or all(each.failure and each.failed_at >= began for each in self.each):
+            have_failed = all(each.failure and each.failed_at >= began for each in self.each)
+            if now >= deadline or (have_failed and not self.expects_restart):
                 raise self.unavailable()
             pending = [*probes.values(), *(each.connecting for each in self.each if each.connecting is not None)]
             if pending:

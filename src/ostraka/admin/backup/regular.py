@@ -25,7 +25,8 @@ from ostraka.admin.backup.founding import note_automatic_restore
 from ostraka.admin.backup.restoring import Restore, source_of
 from ostraka.admin.backup.saving import ClusterSave
 from ostraka.admin.reporter import Reporter
-from ostraka.api.services import WITHOUT_HISTORY
+from ostraka.api import etcd
+from ostraka.api.services import MIRROR_STATUS, WITHOUT_HISTORY
 from ostraka.backup.low_priority import lower_priority
 from ostraka.backup.whole.locations import Directory, Location, location_of
 from ostraka.backup.whole.lost import lost_backups, own_backups
@@ -36,6 +37,7 @@ from ostraka.backup.whole.schedule import JOB_VARIABLE, BackupJob, BackupRecord,
 from ostraka.backup.whole.survey import Survey, survey
 from ostraka.client import Client
 from ostraka.database.commands import Series
+from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, OstrakaError, Refused
 from ostraka.model.paths import is_url
 
@@ -208,7 +210,15 @@ def restore_lost(job: BackupJob) -> str:
     with Client([job.endpoint], timeout=CALL_TIMEOUT, token=job.token) as client:
         if not job.is_ordered:
             note_automatic_restore(client, source_of(chosen), description)
-        Restore(client, chosen, warnings, replaces=True).run()
+        record = Path(job.record)
+        if not Feature.BACKUP_SERIES.is_in(client.call(MIRROR_STATUS, etcd.MirrorStatusRequest()).command_version):
+            # Later backups must descend from this one, or the next loss would find two branches.
+            BackupRecord(job.location, newest=chosen._name).write(record)
+        try:
+            Restore(client, chosen, warnings, replaces=True).run()
+        except (NotExecuted, Refused):  # An operator may have chosen an older one. Then the newer ones must stay.
+            record.unlink(missing_ok=True)
+            raise
     return "; ".join([description, *warnings.texts])
 
 

@@ -8,6 +8,7 @@ no capabilities, and can write only to their volume.
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
 import shlex
@@ -482,6 +483,22 @@ def test_pods_join_and_restore_by_themselves_where_they_can(setting: str) -> Non
     assert variables.get("OSTRAKA_AUTO_RESTORE", "false") == "false"
     variables = pods("--set", f"backups.claim=shared,backups.autoRestore=true,{setting}")[0].variables
     assert variables["OSTRAKA_AUTO_JOIN"] == variables["OSTRAKA_AUTO_RESTORE"] == ("false" if setting else "true")
+
+
+@pytest.mark.parametrize(
+    ("argument", "joined", "awaits"),
+    [("--backup-dir=/mnt", "true", "false"), ("--backup-dir=/mnt", "false", "true"), ("serve", "true", "true")],
+    ids=["it has declined restores", "it had initialClusterState=new", "it had no backups"],
+)
+def test_only_a_release_that_chose_so_opens_empty_beside_backups(tmp_path, monkeypatch, argument, joined, awaits):
+    variables = [{"name": "OSTRAKA_AUTO_JOIN", "value": joined}, {"name": "OSTRAKA_AUTO_RESTORE", "value": "false"}]
+    installed = {
+        "spec": {"replicas": 3, "template": {"spec": {"containers": [{"args": [argument], "env": variables}]}}}
+    }
+    monkeypatch.setitem(globals(), "CHART", shutil.copytree(CHART, tmp_path / "chart"))
+    path = CHART / "templates/_upgrade.tpl"  # `lookup` needs Kubernetes.
+    path.write_text(re.sub(r"{{ lookup .* toJson }}", json.dumps(installed), path.read_text()))
+    assert pods("--set", "backups.claim=shared")[0].variables["OSTRAKA_AWAIT_RESTORE"] == awaits
 
 
 def test_users_can_be_required_with_certificates_of_another_ca() -> None:

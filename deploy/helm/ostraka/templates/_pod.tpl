@@ -136,12 +136,15 @@ spec:
         {{- $isAutomatic := and (ne .Values.initialClusterState "new") (ne (toString (.Values.settings).consensus) "pbft") }}
         - name: OSTRAKA_AUTO_JOIN
           value: {{ quote $isAutomatic }}
-        {{- /* A new release asks before it restores. An installed one keeps its behaviour. */}}
+        {{- /* Pods ask before they restore. A release that has backups keeps its behaviour, if that was a choice. */}}
+        {{- $hadBackups := false }}
         {{- $installed := dict }}
         {{- range include "ostraka.installed" . | fromJson | dig "spec" "template" "spec" "containers" list }}
         {{- range .env }}{{ $_ := set $installed .name .value }}{{ end }}
+        {{- $hadBackups = or $hadBackups (regexMatch "--(backup-dir|config-file)=" (join " " .args)) }}
         {{- end }}
-        {{- $awaits := or (not $installed) (has "true" (list $installed.OSTRAKA_AWAIT_RESTORE $installed.OSTRAKA_AUTO_RESTORE)) }}
+        {{- $hadChoice := and $hadBackups (ne (toString $installed.OSTRAKA_AUTO_JOIN) "false") }}
+        {{- $awaits := or (not $hadChoice) (has "true" (list $installed.OSTRAKA_AWAIT_RESTORE $installed.OSTRAKA_AUTO_RESTORE)) }}
         - name: OSTRAKA_AWAIT_RESTORE
           value: {{ and $isAutomatic $awaits | quote }}
         {{- $restores := kindIs "bool" $backups.autoRestore | ternary (toString $backups.autoRestore) $installed.OSTRAKA_AUTO_RESTORE }}

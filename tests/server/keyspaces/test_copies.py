@@ -108,6 +108,18 @@ def test_a_new_node_is_ready_only_with_its_part_of_a_bucket(available):
     assert node.buckets.driver.replica.has_handed_over()
 
 
+def test_a_further_process_waits_for_the_bucket_of_the_server_whose_port_it_shares():
+    cluster = Cluster()
+    create_bucket(cluster)
+    lose_third_member(cluster)
+    cluster.join(7).host.network.deaf_groups.add(BUCKETS)
+    cluster.join(8, machine=7)
+    cluster.wait(8)
+    assert "bucket hits" in unready(cluster, 8)
+    cluster.nodes[7].host.network.deaf_groups.clear()
+    await_ready(cluster)
+
+
 def test_an_owner_that_has_lost_rows_fetches_them_first():
     cluster = Cluster()
     create_bucket(cluster)

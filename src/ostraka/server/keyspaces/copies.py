@@ -104,7 +104,8 @@ class AwaitedCopies:
     def _awaited_buckets(self, nodes: dict[NodeId, Node]) -> str:
         known = self._buckets.known()
         ring = known.ring
-        if ring is None or not known.buckets or self._id in ring.left:
+        server = nodes[nodes[self._id].machine]  # A further process owns no bucket, but answers its server's probes.
+        if ring is None or not known.buckets or server.id in ring.left:
             return ""
         owners = {each.member for each in ring.before or ring.members}  # A new one counts only after the handover.
         if self._id in owners:
@@ -112,7 +113,7 @@ class AwaitedCopies:
             for bucket in known.buckets:
                 if driver is None or not driver.replica.has_whole_copy(bucket.number):
                     return f"this node still fetches the bucket {bucket.name} from its other owners, which must all run"
-        elif self.is_newcomer and candidates([nodes[self._id]], self._catalog.meta.members.voters):
+        elif self.is_newcomer and server.id not in owners and candidates([server], self._catalog.meta.members.voters):
             has_lost_owner = any(each in ring.lost or each not in nodes for each in owners)
             for bucket in known.buckets:
                 if has_lost_owner or len(owners) < max(bucket.replicas, bucket.wanted_replicas):

@@ -205,3 +205,24 @@ def test_s3_is_silent_at_the_first_start(nodes, capfd, monkeypatch):
         nodes.launch(folders[0])
         assert run(*await_finding(capfd, "s3://backups/cluster does not answer", 3)) == 0
         await_ready(*folders)
+
+
+def test_a_cluster_that_has_grown_from_one_member_is_lost_twice(nodes, application, capfd):
+    folders = found(nodes, OFTEN, size=1)
+    application.start()
+    for option in ("--add-member", "--add-member", "--add-data-node"):
+        init(f"{option} {address()}")
+        [added] = {str(each.parent) for each in Path().glob("cluster/*/ostraka.yaml")} - {*folders}
+        folders.append(added)
+        nodes.launch(added, OFTEN)
+        await_ready(*folders)
+    for _ in range(2):
+        saved = await_backup(application)
+        lose(nodes, *folders)
+        time.sleep(1)  # Replies may be under way.
+        unsaved = application.acknowledged() - saved
+        launch(nodes, folders, OFTEN)
+        assert run(await_finding(capfd, "waits for an operator", 3)[0]) == 0
+        await_ready(*folders)
+        application.check(may_lose=unsaved)
+        assert len(member_ids(folders[0])) == 3

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import shutil
 import subprocess
 
 import pytest
 
+from ostraka.cli.__main__ import main
 from ostraka.harness.cluster import free_ports
 from ostraka.node.flush_policy import FlushPolicy
 from ostraka.server.process import platform
-from tests.server.machines import Machines, add_member, keyspace_on, ostraka, until
+from tests.server.machines import Machines, add_member, keyspace_on, new_url, ostraka, until
 from tests.server.ports import in_loop
 
 from .recovery import recover
@@ -102,4 +104,21 @@ async def test_a_log_that_is_elsewhere_is_copied_for_a_recovery(tmp_path):
             shutil.move(each, member.directory)
         (member.directory / "log-directory").unlink()
         await recover(member)
+        assert await member.has()
+
+
+@in_loop
+async def test_a_lost_member_is_removed_before_another_is_added(tmp_path, capsys):
+    async with Machines(tmp_path) as machines:
+        member, _, lost = await machines.found(3)
+        await member.put()
+        lost_id = lost.id
+        await lost.kill()
+        await until(lambda: lost_id not in member.server.host.connected)
+        assert await member.has()
+        addition = ["member", "add", "new", f"--peer-urls={new_url()}"]
+        assert await asyncio.to_thread(main, [*addition, f"--endpoints={member.url}"]) == 1
+        assert "remove those that are lost" in capsys.readouterr().err
+        await member.command("member", "remove", lost.name)
+        await member.command(*addition)
         assert await member.has()

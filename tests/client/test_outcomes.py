@@ -113,3 +113,17 @@ def test_a_refusal_that_says_so_was_not_executed_whatever_its_status():
     """Such as a new keyspace during an upgrade."""
     outcome = answered(Status.UNAVAILABLE, Feature.SHARDED_KEYSPACES.too_early().message)
     assert type(error_of("n1", outcome, writes=True)) is Refused
+
+
+@pytest.mark.parametrize(
+    ("message", "cause"),
+    [
+        ("no leader", "can't reach a majority"),
+        ("unhealthy cluster", "remove those that are lost"),
+        ("leader changed", "an election"),
+        ("not leader", "only the leader"),
+        ("rpc not supported for learner", "only a voter"),
+    ],
+)
+def test_a_refusal_because_of_the_members_names_its_own_cause(message, cause):
+    assert cause in str(error_of("n1", answered(Status.UNAVAILABLE, f"etcdserver: {message}"), writes=True))

@@ -48,6 +48,17 @@ _BY_TEXT: Final[dict[str, type[OstrakaError]]] = {
     "ostraka: the reply to this request is no longer kept: it may have been executed before": errors.SessionExpired,
 }
 
+_CAUSES: Final = {
+    "etcdserver: no leader": "this member can't reach a majority of the members",
+    "etcdserver: leader changed": "there was an election, so try again",
+    "etcdserver: unhealthy cluster": (
+        "too few members run for a majority after this change: first start the others, or remove those that are lost"
+    ),
+    "etcdserver: not leader": "only the leader takes this call",
+    "etcdserver: rpc not supported for learner": "only a voter takes this call",
+}
+"""Explanations for those of etcd's messages that depend on the state of the members."""
+
 _BY_PART: Final[dict[str, type[OstrakaError]]] = {
     " larger than max ": errors.TooLarge,
     "HTTP status 413": errors.TooLarge,
@@ -142,8 +153,8 @@ def error_of(endpoint: str, outcome: Outcome, writes: bool, size: int | None = N
     if isinstance(named, type) and issubclass(named, OstrakaError):
         return named(text)
     kind = _BY_TEXT.get(message)
-    if kind is NotLeader or kind is NotExecuted:
-        return kind(f"{text}: this member can't reach a majority of the members; see `ostraka status`")
+    if kind is not None and message in _CAUSES:
+        return kind(f"{text}: {_CAUSES[message]}; see `ostraka status`")
     if kind is None:
         if outcome.status == Status.RESOURCE_EXHAUSTED and message == "etcdserver: too many requests":
             return Overloaded(f"{text}: try again later")

@@ -233,3 +233,14 @@ def test_a_saga_ends_although_its_data_and_results_are_refused_halfway(member, k
 
     with Client(member) as client:
         assert saga.run(client, "1", row) == {"book": row, "pay": None, "ship": "changed"}
+
+
+@pytest.mark.parametrize("value", [Decimal("1.10"), PAST, b"a"])
+def test_a_union_keeps_its_type_if_another_field_is_outdated(value):
+    def codec(limit):
+        model = pydantic.create_model("Row", value=(type(value) | str, ...), number=(int, Field(le=limit)))
+        return model, ExactCodec(model)
+
+    model, writer = codec(9)
+    stored = writer.encode(model(value=value, number=9))
+    assert codec(1)[1].read(stored).value.value == value

@@ -38,30 +38,32 @@ class _Blank:
 
 def decode_model(data: bytes, model: Any) -> Any:
     """Raises ValueError if the JSON has other types than the model."""
-    return _validator(model).validate_json(data, by_alias=False, by_name=True)
+    with suppress(Exception):  # A check in a union may raise something that pydantic lets through.
+        return _validator(model, False).validate_json(data, by_alias=False, by_name=True)
+    return _validator(model, True).validate_json(data, by_alias=False, by_name=True)
 
 
 @lru_cache(maxsize=1024)
-def _validator(model: Any) -> Any:
-    return import_module("pydantic_core").SchemaValidator(_unchecked(model.__pydantic_core_schema__))
+def _validator(model: Any, catches: bool) -> Any:
+    return import_module("pydantic_core").SchemaValidator(_unchecked(model.__pydantic_core_schema__, catches))
 
 
-def _unchecked(schema: Schema) -> Schema:
+def _unchecked(schema: Schema, catches: bool) -> Schema:
     copy = {key: each for key, each in schema.items() if key not in _CONSTRAINTS and key != "ref"}
     for key in _INNER.intersection(copy):
         if key in ("fields", "choices") and isinstance(copy[key], dict):
-            copy[key] = {name: _all_unchecked(each) for name, each in copy[key].items()}
+            copy[key] = {name: _all_unchecked(each, catches) for name, each in copy[key].items()}
         else:
-            copy[key] = _all_unchecked(copy[key])
+            copy[key] = _all_unchecked(copy[key], catches)
     match schema.get("type"):
         case "function-before" | "function-after":
             copy["function"] = _through(_call_or_keep, schema["function"])
         case "function-wrap":
             copy["function"] = _through(_call_or_continue, schema["function"])
         case "function-plain" if "schema" in schema.get("serialization", ()):  # Only that has the declared type.
-            copy = _first_of(copy, _unchecked(schema["serialization"]["schema"]))
+            copy = _first_of(copy, _unchecked(schema["serialization"]["schema"], catches), catches)
         case "union":  # Checks may be all that tells its members apart.
-            copy = _first_of(schema, copy)
+            copy = _first_of(schema, copy, catches)
         case "model" | "dataclass":
             blank = copy | {"cls": _Blank, "custom_init": False, "slots": False}
             blank.pop("post_init", None)
@@ -74,20 +76,23 @@ def _unchecked(schema: Schema) -> Schema:
     return copy
 
 
-def _all_unchecked(part: Any) -> Any:
+def _all_unchecked(part: Any, catches: bool) -> Any:
     if isinstance(part, list | tuple):
-        return type(part)(map(_all_unchecked, part))
-    return _unchecked(part) if isinstance(part, dict) else part
+        return type(part)(_all_unchecked(each, catches) for each in part)
+    return _unchecked(part, catches) if isinstance(part, dict) else part
 
 
-def _first_of(checked: Schema, unchecked: Schema) -> Schema:
-    attempt = {"type": "function-wrap", "schema": checked, "function": {"type": "no-info", "function": _attempt}}
+def _first_of(checked: Schema, unchecked: Schema, catches: bool) -> Schema:
+    attempt = checked
+    if catches:  # A wrapper gets Python's values, for which `Decimal | str` would choose `str`. So it passes JSON on.
+        inner = {"type": "json", "schema": checked}
+        attempt = {"type": "function-wrap", "schema": inner, "function": {"type": "no-info", "function": _attempt}}
     return {"type": "union", "mode": "left_to_right", "choices": [attempt, unchecked]}
 
 
 def _attempt(value: Any, handler: Callable[[Any], Any]) -> Any:
     try:
-        return handler(value)
+        return handler(import_module("pydantic_core").to_json(value))
     except Exception as error:  # A union tries its next member only after a ValueError.
         raise ValueError(error) from error
 

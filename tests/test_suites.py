@@ -18,6 +18,8 @@ TEST_THE_TESTS = {"mutants", "soak"}  # These folders belong to no part of the p
 TESTED_BY = {
     "cli/tpcc": "tests/cli/test_bench.py",
     "client/bft": "tests/client/test_quorum_calls.py",
+    "embed/deploying": "tests/embed/test_node.py",
+    "embed/upgrading": "tests/embed/test_node.py",
     "labs/page": "tests/labs/test_labs.py",
     "labs/picture": "tests/labs/test_labs.py",
     "pages": "tests/labs/test_labs.py",

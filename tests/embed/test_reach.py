@@ -104,6 +104,18 @@ def test_a_property_is_reached_through_a_text(use, changes):
     assert changes(text, text.replace("11", "12"))
 
 
+@pytest.mark.parametrize("use", ["print(file=self)", "[print(file=self) for _ in 'a']", "it = self; print(file=it)"])
+def test_a_library_that_gets_the_object_reaches_its_methods(use, changes):
+    text = f"class Bank:\n  def write(self, text): self.n = 11\n  def pay(self): {use}\n"
+    assert changes(text, text.replace("11", "12"))
+    assert not changes(text, text + "  def new(self): ...")
+
+
+def test_a_new_method_is_reached_if_the_old_code_has_tried_it(changes):
+    text = "class Bank:\n  def pay(self):\n    try: self._fee()\n    except AttributeError: pass\n"
+    assert changes(text, text + "  def _fee(self): ...")
+
+
 def test_a_member_that_is_alone_starts_after_each_crash_unless_its_calls_reach_the_edit(started, program):
     documented = source().replace("credit = net", "'Pay.'; credit = net")
 

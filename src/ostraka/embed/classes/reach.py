@@ -10,8 +10,10 @@ Evidence: tests/embed/test_reach.py.
 from __future__ import annotations
 
 import ast
+import dis
 from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property, singledispatchmethod
+from itertools import pairwise
 from operator import attrgetter, methodcaller
 from types import CodeType, FunctionType
 from typing import Any, Final
@@ -77,6 +79,19 @@ def _is_implicit(name: str) -> bool:
     return name == "upgrade_state" or (name.startswith("_") and name.endswith("_"))
 
 
+def _passes_self(code: CodeType) -> bool:
+    """True if a method, or a function in it, uses `self` for anything but an attribute."""
+    own = "self" if "self" in code.co_freevars or not code.co_argcount else code.co_varnames[0]
+    steps = [each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"]
+    for step, following in pairwise(steps):
+        if own.isidentifier() and ("LOAD_FAST" in step.opname or step.opname == "LOAD_DEREF"):
+            *earlier, last = step.argval if type(step.argval) is tuple else (step.argval,)
+            # `self.total += 1` copies it first.
+            if own in earlier or (own == last and not following.opname.endswith(("_ATTR", "_METHOD", "COPY"))):
+                return True
+    return False
+
+
 class _ReachedCode(ValueWalk):
     """A walk that skips each method until something names it."""
 
@@ -87,6 +102,8 @@ class _ReachedCode(ValueWalk):
         self._called: Final = called
         self._old_names: Final = set(map(_last_name, old))
         self._calls_init = False  # True if a method may create an object of the replicated class, or reset its own.
+        self._catches = False  # True if reached code has a `try` or a `with`.
+        self._passes_self = False
         self.add_class(code.cls)
         # Any earlier call may have stored an object of these classes.
         self.add(*[self.class_part(cls) for key, cls in code.loaded.classes.items() if self.full_name(*key) in old])
@@ -123,15 +140,19 @@ class _ReachedCode(ValueWalk):
             return True
         is_new = name not in self._old_names and not any(hasattr(each, name) for each in foreign)
         if is_new and type(method.value) is FunctionType:
-            return self.reflects  # The old code's `self.rows.get` did not mean a new method `get`.
+            # The old code's `self.rows.get` did not mean a new method `get`, unless it has caught an AttributeError.
+            return self.reflects or (self._catches and name in self.names)
         if not is_new and type(method.value) in (property, cached_property):
             return True  # Patterns, format strings and templates read them without a trace in the code.
         # A library may call the methods of any object that it gets, such as `write`.
-        return self.may_name(name) or not (is_own or is_new)
+        return self.may_name(name) or (not is_new and (self._passes_self or not is_own))
 
     def _code_children(self, code: CodeType) -> list[Any]:
         if code.co_name != "__init__" and not {"__init__", self._cls.__name__}.isdisjoint(code.co_names):
             self._calls_init = True
+        self._catches |= bool(code.co_exceptiontable)
+        if any(code.co_qualname.startswith(f"{each.__qualname__}.") for each in self._cls.__mro__):
+            self._passes_self |= _passes_self(code)
         return super()._code_children(code)
 
 

@@ -48,5 +48,7 @@ def test_a_value_is_code_once_the_members_have_agreed(case):
             f"code {word[1:]}", {"source": str("'" in word)}, "", {"value": value} if value else {}
         )
         new = AnnounceCode(int(word[0]), fingerprint, 1)
-        announced[new.member] = replace(new, edited=tuple(agreed_values(new, announced, members, liars)))
+        agreed = tuple(agreed_values(new, announced, members, liars))
+        # A liar can edit a part that has the value's name.
+        announced[new.member] = replace(new, fingerprint=replace(fingerprint, agreed=agreed), edited=("value",))
     assert CodeChoice(announced, members, liars).first().settings == (() if is_code else ("value",))

@@ -7,8 +7,10 @@ import subprocess
 import sys
 
 import pytest
+from msgspec import Raw
+from msgspec.structs import replace
 
-from ostraka.database.commands import COMMAND_VERSION, VERSION_15, AnnounceCode
+from ostraka.database.commands import COMMAND_VERSION, VERSION_15, AnnounceCode, Fingerprint, decode_command, encode
 from ostraka.database.digest import TrackedTable
 from ostraka.database.objects.choice import CodeChoice, CodeVersion
 from ostraka.database.objects.code import Codes
@@ -85,7 +87,7 @@ def test_a_former_fingerprint_never_becomes_active_again(program):
     old, new = [fingerprint_of([Definition(program(text, LIMIT=limit))], "") for limit in (1, 2)]
     assert old.former() == new.former()
     members = enumerate((old.former(), old, new), 1)
-    announced = {member: AnnounceCode(member, each, 1, edited=tuple(old.values)) for member, each in members}
+    announced = {member: AnnounceCode(member, replace(each, agreed=tuple(old.values)), 1) for member, each in members}
     assert CodeChoice(announced, 3, 0).preferred(CodeVersion(old.name), []) == CodeVersion(old.name)
 
 
@@ -97,3 +99,9 @@ def test_a_member_that_has_not_seen_the_end_of_the_upgrade_announces_its_values(
     service.crash(1)
     assert service.run_until(lambda: codes.announcement(1).run != earlier.run, 30 * SECOND)
     assert codes.announcement(1).fingerprint == earlier.fingerprint
+
+
+@pytest.mark.parametrize("extra", [7, {"a": 1}, Raw(b"\x81\xa1\xff\xa0")])
+def test_fields_that_the_release_skips_make_no_announcement_invalid(extra):
+    decoded = decode_command(encode(AnnounceCode(1, ["name", {}, "", extra], 2)))
+    assert decoded == AnnounceCode(1, Fingerprint("name"), 2)

@@ -28,6 +28,7 @@ from ostraka.database.commands import (
     RegisterSession,
     SessionBegun,
     decode_command,
+    decode_strictly,
     encode,
 )
 from ostraka.database.execution import cluster, consents, handlers, queries, revisions, signed
@@ -52,7 +53,7 @@ _RESULTS_OMITTED: Final = encode(error_messages.RESULTS_OMITTED)
 _REPLY_OF_ANOTHER_USER: Final = encode(error_messages.REPLY_OF_ANOTHER_USER)
 _IN_LINEAGE: Final = affecting(Affects.LINEAGE)
 # Compiled code reads a constant of its own module much faster than an imported name.
-_decode_command: Final = decode_command
+_decode_strictly: Final = decode_strictly
 _encode: Final = encode
 
 
@@ -202,9 +203,12 @@ class Database:
 
     def _execute(self, payload: bytes) -> bytes:
         try:
-            command = _decode_command(payload)
+            command = _decode_strictly(payload)  # This saves an uncompiled call.
         except (*UNDECODABLE, RecursionError):
-            return _UNKNOWN_COMMAND
+            try:
+                command = decode_command(payload)
+            except (*UNDECODABLE, RecursionError):
+                return _UNKNOWN_COMMAND
         context = self._context
         return _encode(context.handlers[type(command)](context, command))
 

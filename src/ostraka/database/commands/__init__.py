@@ -25,6 +25,7 @@ from ostraka.database.commands.leases import *
 from ostraka.database.commands.members import *
 from ostraka.database.commands.nodes import *
 from ostraka.database.commands.objects import *
+from ostraka.database.commands.objects import AnnounceCode
 from ostraka.database.commands.queries import *
 from ostraka.database.commands.revisions import *
 from ostraka.database.commands.users import *
@@ -35,10 +36,26 @@ AnyCommand: Final = union_of(Command, __name__)
 encode: Final = msgspec.msgpack.Encoder().encode
 """Encodes a command or reply."""
 
-decode_command: Final[Callable[[bytes], Command]] = msgspec.msgpack.Decoder(AnyCommand).decode
-"""Decodes a command. Raises `msgspec.DecodeError` or `UnicodeDecodeError` for invalid bytes, and `RecursionError` for
-transactions that are nested far deeper than `txn` allows. The exact depth depends on the caller's own stack.
-"""
+decode_strictly: Final[Callable[[bytes], Command]] = msgspec.msgpack.Decoder(AnyCommand).decode
+_decode_fields: Final[Callable[[bytes], list[msgspec.Raw]]] = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+
+
+def decode_command(payload: bytes) -> Command:
+    """Decode a command. Raises `msgspec.DecodeError` or `UnicodeDecodeError` for invalid bytes.
+
+    Raises `RecursionError` for transactions that are nested far deeper than `txn` allows. The exact depth depends on
+    the caller's own stack.
+    """
+    try:
+        return decode_strictly(payload)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        # Older members skip all but three fields of a fingerprint. A liar's other ones must not make members disagree.
+        fields = _decode_fields(payload)
+        if len(fields) < 3 or msgspec.msgpack.decode(fields[0], type=int) != AnnounceCode.__struct_config__.tag:
+            raise
+    fields[2] = msgspec.Raw(encode(_decode_fields(bytes(fields[2]))[:3]))
+    return decode_strictly(encode(fields))
+
 
 decode_reply: Final[Callable[[bytes], Reply]] = msgspec.msgpack.Decoder(union_of(Reply, __name__)).decode
 """Decodes a reply."""

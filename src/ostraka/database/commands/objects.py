@@ -44,6 +44,7 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
     values: dict[str, str] = {}  # A hash for each loaded value: see `database.objects.values`.
     former_name: str = ""  # The name and the parts that the same program has without that feature.
     former_parts: dict[str, str] = {}
+    agreed: tuple[str, ...] = ()  # The database sets it: see `agreed_values`.
 
     def former(self) -> Fingerprint:
         """The fingerprint that older members have for this program."""
@@ -71,7 +72,7 @@ class AnnounceCode(Command, frozen=True, tag=63):
     needs_state: bool = False  # True if it can't execute its journal, and wants a checkpoint instead.
     is_unstorable: bool = False  # True if it has executed the journal, and can't store the objects.
     is_leaving: bool = False  # True if it is about to stop.
-    edited: tuple[str, ...] = ()  # The database sets it: see `edited_parts` and `agreed_values`.
+    edited: tuple[str, ...] = ()  # The database sets it: see `database.objects.choice.edited_parts`.
 
 
 class AnnounceMethods(Command, frozen=True, tag=69):

@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, Final
 
+import msgspec
+
 from ostraka.database import commands, error_messages
 from ostraka.database.access.users import Caller
 from ostraka.database.call_journal import ENVELOPE, SAVE, CallRecorder
@@ -49,6 +51,9 @@ def _execute_if_own(execute: Handler, context: Context, command: Any) -> Reply:
 def _refusal(context: Context, command: Any) -> Reply | None:
     if context.byzantine and not (context.submitter and context.submitter == command.member):
         return error_messages.NOT_THE_MEMBER_ITSELF
+    if isinstance(command, commands.AnnounceCode) and not context.supports(Feature.VALUES_AS_CODE):
+        own = command.fingerprint  # Older members measure only these fields.
+        command = msgspec.structs.replace(command, fingerprint=(own.name, own.parts, own.methods))
     if not isinstance(command, commands.AnswerObjects) and len(commands.encode(command)) > MAX_STATEMENT_BYTES:
         return error_messages.RECORD_TOO_LARGE
     return None

@@ -192,7 +192,7 @@ class Codes:
         announced, members, own = self.counted(), len({command.member, *self.voters()}), command.fingerprint
         edited = edited_parts(command, announced, members, self.liars())
         if has_values:
-            edited += tuple(agreed_values(command, announced, members, self.liars()))
+            own = msgspec.structs.replace(own, agreed=tuple(agreed_values(command, announced, members, self.liars())))
         fingerprint = own if has_values else (own.name, own.parts, own.methods)  # Older members store only these.
         row = encode(msgspec.structs.replace(command, fingerprint=fingerprint, edited=edited))
         self._tracked.put(_key_of(command.member), row)

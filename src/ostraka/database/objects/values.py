@@ -20,7 +20,7 @@ def agreed_values(new: AnnounceCode, announced: Mapping[int, AnnounceCode], memb
     others = [each.fingerprint for each in announced.values() if each.member != new.member]
     present = [new.fingerprint, *others]
     owners = Counter([item for each in present for item in each.values.items()])
-    agreed = {name for each in announced.values() for name in each.edited}
+    agreed = {name for each in announced.values() for name in each.fingerprint.agreed}
     for (name, digest), count in owners.items():
         # One member with another limit must not execute calls. But two of three may well share a host, or a second.
         needed = members - liars if digest.startswith(DRAWN) else members // 2 + 1

@@ -16,7 +16,7 @@ from tests.process.recorder import until
 
 WITHOUT_CLIENT = {
     *("init", "serve", "demo", "recover", "wal", "keys", "evidence", "check", "simulate", "lab", "completion"),
-    *("backup list", "backup verify", "snapshot status", "snapshot restore"),
+    *("backup list", "backup retire", "backup verify", "snapshot status", "snapshot restore"),
 }
 not_with_pbft = pytest.mark.skipif(CONSENSUS == "pbft", reason="PBFT clusters have no buckets and no placement")
 

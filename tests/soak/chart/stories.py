@@ -275,6 +275,9 @@ def unattended(cluster):
     spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
     cluster.create("PersistentVolumeClaim", "backups", spec=spec)
     options = "-n data --wait --set replicaCount=1,backups.claim=backups,settings.backup-interval=10s"
+    for namespace in ("data", "absent"):
+        new = cluster.run(f"helm install db deploy/helm/ostraka {options} -n {namespace} --dry-run=server")
+        assert "OSTRAKA_AWAIT_RESTORE" in new and "OSTRAKA_AUTO_RESTORE" not in new
     cluster.run(f"helm install db release/deploy/helm/ostraka {options}")
     cluster.ostraka("put key kept")
     moment = datetime.now(UTC)

@@ -36,6 +36,7 @@ class SecondGroup:
     def hear_piece(self, source: Scene) -> None:
         """Get the next piece from a source that holds the snapshot for its own group."""
         source.host.links.received(2, wire.encode(msgspec.structs.replace(question(self.scene), group=1, pieces=1)))
+        source.clock.run()  # The piece is background work.
         piece = source.network.sent[-1][1]
         assert isinstance(piece, wire.Chunk)
         self.scene.host.links.received(1, wire.encode(msgspec.structs.replace(piece, group=GROUP)))

@@ -117,7 +117,7 @@ def test_work_stops_when_its_caller_has_gone(world, path, ask):
     world.callers.pop().server.lost("gone")
     before = caller.account.time
     world.run(SECOND // 4)
-    assert caller.account.time - before <= SCAN_TIME + (writes.WINDOW if path == TXN else 0)
+    assert caller.account.time - before <= SCAN_TIME
     assert caller.account.abandoned == len(calls) - successes(calls) > 30
 
 
@@ -226,7 +226,8 @@ def test_scanning_writes_that_fit_are_not_refused_beside_a_light_caller(world, b
         world.run(began + int(number * SCAN_TIME / load) - world.clock.time)
         calls.append(world.send(caller, TXN, GUARDED, 3 * SECOND // 2))
         puts.append(world.send(bystander, PUT, SET))
-        assert successes(puts) >= len(puts) - writes.WINDOW // writes.UNKNOWN_ESTIMATE - 1
+        if number > writes.WINDOW // writes.UNKNOWN_ESTIMATE:  # The first scans enter the log unmeasured, all at once.
+            assert successes(puts) >= len(puts) - 4
     world.run(3 * SECOND // 2)
     assert successes(calls[may_fail:]) == len(calls) - may_fail
 

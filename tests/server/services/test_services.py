@@ -315,7 +315,9 @@ def test_unread_replies_to_writes_are_limited():
     put = etcd.PutRequest(key=b"k", value=bytes(1 << 20), prev_kv=True)
     world.decided(PUT, put)
     waiting = [world.call(PUT, put) for _ in range(90)]
-    world.engine.decide()
+    while world.engine.proposed:  # They pass the window of writes in parts.
+        world.engine.decide()
+        world.clock.turn()
     assert MAX_UNREAD_PER_CONNECTION - (2 << 20) < unread_by(world) <= MAX_UNREAD_PER_CONNECTION + (1 << 20)
     world.deliver()
     refused = [outcome.message for [outcome] in waiting if outcome.status]

@@ -21,8 +21,9 @@ from msgspec.structs import asdict, replace
 from ostraka.api.monitoring import Finding
 from ostraka.api.waiting import waits_for
 from ostraka.errors import WrongIdentity
+from ostraka.model.ids import SECOND
 from ostraka.server.connections.ports import Ports
-from ostraka.server.process import bootstrap, founding, identity, members_file
+from ostraka.server.process import bootstrap, founding, identity, loop_clock, members_file
 from ostraka.server.process.bootstrap import JoinInfo
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.waiting import rule
@@ -66,7 +67,7 @@ class EmptyMember:
         self._hello: Final = hello
         self._ports: Final = ports
         self._began: Final = time.time()
-        self._listens_until: Final = time.monotonic() + CALL_WAIT
+        self._listens_until: Final = loop_clock.now() / SECOND + CALL_WAIT
         self._applies_from = 0.0  # The time of the next request to be added.
         self._replaced_from = 0.0  # The time from which it lets the cluster replace its former self.
         self._credentials: Final = bootstrap.load_credentials(
@@ -208,7 +209,7 @@ class EmptyMember:
 
     async def _apply(self, url: str, joined: JoinInfo) -> Finding:
         """Ask one member to add this one, in place of any member at its address."""
-        config, now = self._config, time.monotonic()
+        config, now = self._config, loop_clock.now() / SECOND
         is_replacement = any(founding.is_among(config, each.peer_urls) for each in joined.members)
         if is_replacement and now < self._replaced_from:
             return waits_for(
@@ -223,7 +224,7 @@ class EmptyMember:
         )
 
     async def _send_application(self, url: str) -> None:
-        config, now = self._config, time.monotonic()
+        config, now = self._config, loop_clock.now() / SECOND
         if now >= self._applies_from:
             self._applies_from = now + bootstrap.JOIN_RETRY_INTERVAL
             urls = config.initial_advertise_peer_urls
@@ -254,11 +255,11 @@ class EmptyMember:
         self._publish(own)
         expected = rule.expected_members(own, peers.answers)
         peers.ask(expected)
-        if len(expected) == 1 and time.monotonic() < self._listens_until:
+        if len(expected) == 1 and loop_clock.now() / SECOND < self._listens_until:
             return _LISTENING
         empty = sum(isinstance(each, Notice) for each in expected.values())
         if empty > 1 and 2 * empty >= len(expected):  # This cluster can run again only if volumes come back.
-            self._replaced_from = time.monotonic() + LATE_VOLUME_WAIT
+            self._replaced_from = loop_clock.now() / SECOND + LATE_VOLUME_WAIT
 
         plan = rule.decide(own, peers.answers, has_begun=bool(peers.founded))
         if isinstance(plan, Finding):

@@ -7,7 +7,6 @@ restart opens the empty cluster. Evidence: tests/process/test_empty_nodes.py.
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -19,7 +18,9 @@ from ostraka.backup.whole.schedule import ClusterFlags
 from ostraka.backup.whole.survey import survey
 from ostraka.errors import OstrakaError
 from ostraka.files import WholeFile
+from ostraka.model.ids import SECOND
 from ostraka.model.paths import is_url
+from ostraka.server.process import loop_clock
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.tasks.auto_restore import Founding
 from ostraka.server.waiting.rule import Plan, Search, Tip, newest_backup
@@ -46,7 +47,7 @@ class Searches:
         """The last result; None at the beginning of the first search."""
         if not self._config.restores_backups:
             return Search()
-        now = time.monotonic()
+        now = loop_clock.now() / SECOND
         if self._thread is None or (now - self._began > SEARCH_INTERVAL and not self._thread.is_alive()):
             self._began = now
             self._thread = threading.Thread(target=self._run, name="ostraka-search", daemon=True)

@@ -225,6 +225,8 @@ def backups(at):
     """[backup of the cluster](../operate/backup.md)"""
     at.run(f"backup save {at.file}")
     at.run(f"backup restore {at.file}", refusal="new cluster")
+    at.run("backup start-empty", refusal="waits for no restore")
+    at.run("backup acknowledge", refusal="no automatic restore")
 
 
 def mirrors(at):

@@ -481,3 +481,14 @@ async def test_closing_also_ends_a_task_that_starts_during_it(endpoint):
         start, late = client._calls.in_background, []
         start(asyncio.Event().wait()).add_done_callback(lambda _: late.append(start(asyncio.Event().wait())))
     assert late[0].cancelled()
+
+
+async def test_a_client_closes_its_connections_even_if_its_closing_is_cancelled(endpoint):
+    async with AsyncClient([endpoint]) as client:
+        await client.get("key")
+        background = client._calls.in_background(asyncio.Event().wait())
+        closing = asyncio.create_task(client.close())
+        background.add_done_callback(lambda _: closing.cancel())
+        await asyncio.wait([closing])
+        assert closing.cancelled()
+        assert not client._calls.open

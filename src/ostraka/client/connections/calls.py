@@ -404,9 +404,11 @@ class Calls:
         """Cancel background tasks, and close all connections."""
         forks.reset_if_forked()
         self._races.is_stopped = True
-        await self._end_tasks()
-        await self.endpoints.close()
-        await self._end_tasks()  # Open calls could start further ones until now.
+        try:
+            await self._end_tasks()
+        finally:  # A caller that is cancelled here won't close the client again.
+            await self.endpoints.close()
+            await self._end_tasks()  # Open calls could start further ones until now.
 
     async def _end_tasks(self) -> None:
         for task in self._background:

@@ -281,8 +281,8 @@ def test_lists_without_a_deadline_succeed_beside_an_impatient_poller(world):
 
 
 @pytest.mark.parametrize("cause", ["window", "cap", "backlog"])
-def test_a_write_without_a_deadline_waits_for_any_time(world, cause):
-    world.member.request_timeout = SECOND // 2
+def test_a_write_without_a_deadline_waits_for_any_time(world, cause, monkeypatch):
+    monkeypatch.setattr(world.member, "request_timeout", SECOND // 2)
     world.host.accounts.set_caps({(ADDRESS, "a"): 0.5 * (cause == "cap")})
     world.host.backlogs.update([], [Pressure("move", "", 2, SCAN_TIME * (cause == "backlog"))])
     caller = world.connect("a")

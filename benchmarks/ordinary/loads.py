@@ -16,6 +16,7 @@ class Load:
     members: int = 3
     splits: Sequence[str] = ()  # The bounds between the groups of a sharded keyspace. Empty: the default keyspace.
     share: float = 1.0  # The part of the time in which the members run.
+    cap: int = 0  # Percent of a node's time for the jobs with the default address. 0: no cap.
 
 
 PODS = "/pods/"
@@ -58,6 +59,15 @@ LOADS = {
         "700 Txns at once without a deadline, with a fifth of a core",
         [replace(IMPORT, count=700, callers=700, size=20), BYSTANDER],
         share=0.2,
+    ),
+    "cap": Load(
+        "a cap of 2 % on a program with 2,000 watches",
+        [
+            Job("capped gets", "get", 10, watch=2000, rate=2, timeout=5),
+            replace(BYSTANDER, count=250, rate=50),
+        ],
+        members=1,
+        cap=2,
     ),
     "stream": Load(
         "a list inside the loop of a stream of 40 MB",

@@ -14,7 +14,7 @@ from subprocess import PIPE
 
 from benchmarks.harness.cluster import DATA, MAX_WAIT, Cluster
 from benchmarks.harness.driver import POSTPONED_WITHIN, Driver, LoadFailed
-from benchmarks.harness.jobs import run_jobs
+from benchmarks.harness.jobs import Job, run_jobs
 from benchmarks.harness.settings import KEYSPACE
 from benchmarks.harness.usage import await_idle, cpu_us, written_bytes
 from benchmarks.ordinary import quiet_object
@@ -50,6 +50,8 @@ def run_on_cluster(driver: Driver, load: Load, build: Build) -> Run:
             driver = replace(driver, options=(f"-keyspace={KEYSPACE}",))
         for data in load.data:
             data.store(driver, nodes)
+        if load.cap:
+            set_cap(build, nodes[0], load.cap)
         await_idle(nodes, POSTPONED_WITHIN)
         meter = Meter([node.process.pid for node in nodes])
         with throttled(nodes, load.share):
@@ -59,6 +61,14 @@ def run_on_cluster(driver: Driver, load: Load, build: Build) -> Run:
             flush(nodes)
         await_idle(nodes, POSTPONED_WITHIN)
         return replace(meter.read(), jobs={job.name: results[job.name] for job in load.jobs if not job.abandons})
+
+
+def set_cap(build: Build, node: MemberProcess, percent: int) -> None:
+    """Cap the jobs' default address. Raises LoadFailed, as for a build without caps."""
+    words = ["cap", "address", f"127.0.0.{Job.address}", str(percent), "--endpoints", node.endpoint]
+    done = subprocess.run([build.python, "-P", "-m", "ostraka", *words], capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise LoadFailed(f"the cap was not set: {done.stderr.strip()}")
 
 
 def flush(nodes: Sequence[MemberProcess]) -> None:

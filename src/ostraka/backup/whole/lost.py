@@ -29,7 +29,7 @@ def lost_backups(text: str, flags: ClusterFlags) -> LostBackups:
 
 
 def own_backups(content: Survey, flags: ClusterFlags) -> LostBackups:
-    """Those backups of a location that a cluster with these flags has saved."""
+    """The backups in a location that a cluster with these flags has saved."""
     found, unreadable = content.manifests, content.unreadable
     # The id depends on the first members, so a cluster that has grown is known only by its token and its addresses.
     ids = {flags.cluster, *[each.origin.cluster for each in found.values() if each.origin and _has_flags(each, flags)]}

@@ -103,7 +103,7 @@ class Walk:
         self.texts: Final[dict[tuple[str, str], list[str]]] = defaultdict(list)  # By the module and name of a part.
         self.logic: Final[set[tuple[str, str]]] = set()  # The parts that get the mark `LOGIC`.
         self.classes: Final[dict[tuple[str, str], type]] = {}  # The program's own, by their parts.
-        self.modules: Final = {module}  # Those of all classes, also in libraries.
+        self.modules: Final = {module}  # The modules of all classes, also in libraries.
         self.names: Final[set[str]] = set()  # The globals and attributes that the code names,
         self.strings: Final[set[str]] = set()  # and its string constants.
         self.data: Final[set[str]] = set()  # All strings, also those in values.

@@ -108,7 +108,7 @@ def is_among(config: ServerConfig, urls: Sequence[str]) -> bool:
 
 
 def unlisted(config: ServerConfig, members: Sequence[str]) -> list[str]:
-    """Those of these peer URLs that `--initial-cluster` lacks."""
+    """The given peer URLs that `--initial-cluster` lacks."""
     listed = {endpoint(url) for urls in config.initial_cluster.values() for url in urls}
     return [url for url in members if endpoint(url) not in listed]
 

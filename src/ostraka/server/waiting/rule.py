@@ -61,8 +61,8 @@ class Notice(msgspec.Struct, frozen=True):
     name: str
     peer_urls: Annotated[tuple[str, ...], msgspec.Meta(min_length=1)]
     listed: tuple[str, ...] = ()  # Its `--initial-cluster`, which may be outdated.
-    members: tuple[str, ...] = ()  # Those that a record names, or that have called it.
-    removed: tuple[str, ...] = ()  # Those of `listed` that a record shows as removed.
+    members: tuple[str, ...] = ()  # The members that a record names, or that have called it.
+    removed: tuple[str, ...] = ()  # The members in `listed` that a record shows as removed.
     has_run: bool = False  # True if it has `--await-restore`, and a record of a running cluster.
     only_joins: bool = False  # True with `--initial-cluster-state existing`.
     search: Search | None = Search()  # None: it has only just begun.

@@ -94,7 +94,7 @@ class Watch:
         self.pinned: Final[dict[range, Pinned]] = {}
         self._turn_is_due = False
         self.payer: Flow | None = None  # The last receiver of a turn pays for it. Over many turns, that is fair.
-        self.deliveries = 0  # Those of this turn, including refused ones.
+        self.deliveries = 0  # Counted in this turn, including refused ones.
         self.capped: Final[dict[WatchStream, int]] = {}  # The same for each capped stream, which pays its exact part.
         self._observe()
         member.access.on_change.append(self._permissions_changed)

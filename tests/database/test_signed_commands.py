@@ -22,7 +22,7 @@ SIGNATURE = bytes(96)
 @pytest.mark.parametrize("seed", range(3))
 def test_no_signed_command_stops_the_database(seed):
     dice, table = Random(seed), DictTable()
-    database, commands = Database(table, byzantine=True), inspect.type_info(c.decode_command.__self__.type)
+    database, commands = Database(table, byzantine=True), inspect.type_info(c.AnyCommand)
 
     def apply(index: int, request: Request) -> c.Reply:
         return c.decode_reply(database.apply(entry(index, (request,), stamp=index * SECOND // 50), table).replies[0][0])

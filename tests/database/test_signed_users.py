@@ -42,7 +42,7 @@ def test_no_command_of_one_member_changes_keys_leases_or_users(four):
     def protected():
         return [list(four.table.scan(start, end)) for start, end in ((b"c", b"d"), (b"k", b"m"), (b"u", b"v"))]
 
-    before, dice, commands = protected(), Random(1), inspect.type_info(c.decode_command.__self__.type)
+    before, dice, commands = protected(), Random(1), inspect.type_info(c.AnyCommand)
     for _ in range(1500):
         four.now += 1
         four.do(3, command := any_value(commands, dice))

@@ -61,7 +61,7 @@ LOADS = {
         share=0.2,
     ),
     "cap": Load(
-        "a cap of 2 % on a program with 2,000 watches",
+        "a cap of 2 percent on a program with 2,000 watches",
         [
             Job("capped gets", "get", 10, watch=2000, rate=2, timeout=5),
             replace(BYSTANDER, count=250, rate=50),

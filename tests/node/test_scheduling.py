@@ -6,7 +6,6 @@ import pytest
 
 from ostraka.model import effects
 from ostraka.model.ids import MILLISECOND, SECOND
-from ostraka.node import group
 from ostraka.node.scheduling import accounts
 from ostraka.node.scheduling.accounts import ADDRESS, MAX_DEBT, USER, Accounts, Flow
 from ostraka.node.scheduling.fair_queue import MAX_EMPTY_BRANCHES, FairQueue
@@ -230,7 +229,7 @@ def test_idle_accounts_are_closed_and_their_caps_stay(loop, monkeypatch):
 
 
 def test_applying_pauses_for_messages_but_keeps_the_order_of_other_effects(monkeypatch):
-    monkeypatch.setattr(group, "MAX_APPLY_TIME", -1)
+    monkeypatch.setattr("ostraka.node.group_parts.applier.MAX_APPLY_TIME", -1)
     scene = Scene()
 
     def step(*wanted):

@@ -113,7 +113,7 @@ class HeldEngine:
     def refuse(self, error):
         """Refuse all waiting requests and reads with this error."""
         proposed, self.proposed = self.proposed, []
-        self.group._refuse((*[answer.args[0] for _, answer in proposed], *self.group.read_waiters.asked), error)
+        self.group.requests.refuse((*[answer.args[0] for _, answer in proposed], *self.group.read_waiters.asked), error)
 
     def configure(self, members):
         """Commit this configuration."""
@@ -136,14 +136,14 @@ class HeldEngine:
         if error is None:
             self.turn(effects.Executed(token, reply))
         else:
-            self.group._refuse((token,), error)
+            self.group.requests.refuse((token,), error)
 
     def _end(self, token, error):
         self._changes = [each for each in self._changes if each[1].args != (token,)]
         if error is None:
             self.turn(effects.Done((token,)))
         else:
-            self.group._refuse((token,), error)
+            self.group.requests.refuse((token,), error)
 
 
 def _restore(own_id, settings, dice, sign, records, applied, now, recovering_log=False):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from ostraka.consensus.engines import ENGINES
-from ostraka.node import group
 from ostraka.simulation.cluster.world import World
 from ostraka.simulation.workloads.overload import KINDS
 from tests.seeds import long_search, share
@@ -31,6 +30,6 @@ def test_each_careless_program(name):
 
 @pytest.mark.parametrize("engine", ["raft", "multipaxos"])
 def test_applying_may_pause_after_any_entry(engine, monkeypatch):
-    monkeypatch.setattr(group, "MAX_APPLY_TIME", -1)
+    monkeypatch.setattr("ostraka.node.group_parts.applier.MAX_APPLY_TIME", -1)
     for seed in range(share(6)):
         World(seed, consensus=ENGINES[engine], nodes=3).run()

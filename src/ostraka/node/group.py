@@ -2,7 +2,7 @@
 
 The group collects the events of a turn, steps the engine once with all of them, and carries out the effects in their
 order: first saves and messages, because others wait for them, and then the rest. It applies committed entries, and
-answers every request exactly once.
+answers every request exactly once. `group_parts` has the parts with a state of their own.
 """
 
 from __future__ import annotations
@@ -17,28 +17,31 @@ from ostraka.consensus.quorum import Quorum, at_least, faulty
 from ostraka.database.commands import ReadStatus
 from ostraka.database.features import Feature
 from ostraka.database.rows.table import MvccTable
-from ostraka.errors import MembersChanged, OstrakaError, OutcomeUnknown, StorageError
+from ostraka.errors import MembersChanged, StorageError
 from ostraka.model import effects, events
 from ostraka.model.effects import Effect, Record
 from ostraka.model.engine import Consensus, Engine, Status
 from ostraka.model.events import Event
-from ostraka.model.ids import DEFAULT_GROUP, ClusterTime, Duration, Epoch, GroupId, Index, Instant, NodeId, Token
+from ostraka.model.ids import DEFAULT_GROUP, ClusterTime, Epoch, GroupId, Index, Instant, NodeId, Token
 from ostraka.model.machine import Machine, Outcome, Query, QueryAnswer
 from ostraka.model.pieces import digest_of_pieces
 from ostraka.model.requests import Entry, Kind, Members, Request, SnapshotMeta, genesis
 from ostraka.node.driver import Driver
 from ostraka.node.durable_log import DurableLog
 from ostraka.node.flushing import Flusher
+from ostraka.node.group_parts.applier import Applier
+from ostraka.node.group_parts.certificates import Certificates
+from ostraka.node.group_parts.group_log import GroupLog
+from ostraka.node.group_parts.open_requests import Answer, OpenRequests, OperationDone
+from ostraka.node.group_parts.priority import LeaderPriority
 from ostraka.node.host_core import HostCore
 from ostraka.node.reads.waiting import ReadWaiters, Ready
-from ostraka.node.recovery.log_damage import has_quorum_without
 from ostraka.node.refresher import Refresher
-from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE, rejection_error, stopped_error, stranded_error
-from ostraka.node.scheduling.scheduler import TURN_TIME
+from ostraka.node.rejections import stopped_error
 from ostraka.node.signing import GroupSigner
 from ostraka.node.snapshots.group_snapshots import GroupSnapshots
 from ostraka.node.snapshots.log_retention import LogRetention
-from ostraka.node.snapshots.state_location import APPLIED, decode_meta, record_decoder, stored_descriptor
+from ostraka.node.snapshots.state_location import APPLIED, decode_meta, stored_descriptor
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.node.turns import Turns
@@ -46,12 +49,6 @@ from ostraka.node.turns import Turns
 if TYPE_CHECKING:
     from ostraka.storage.table.backing import Pinned
     from ostraka.storage.table.table import Table
-
-Answer = Callable[[bytes | None, OstrakaError | None], None]
-"""Called once, with the reply, or with an error that says whether the request was executed."""
-
-OperationDone = Callable[[OstrakaError | None], None]
-"""Called once: with None when the operation is done, or with an error that says whether it was."""
 
 Observer = Callable[[Entry, Outcome], None]
 
@@ -61,12 +58,6 @@ TABLE_CACHE_BYTES: Final = 32 << 20
 KEYSPACE_CACHE_BYTES: Final = 8 << 20
 """The same for each group of a sharded keyspace, since a member may have many of them."""
 
-MAX_APPLY_TIME = TURN_TIME  # After this time, applying pauses before the next entry.
-MAX_PAUSED_ENTRIES: Final = 1024
-MAX_PAUSED_BYTES: Final = 8 << 20
-"""Applying does not pause before more than this. The engine would accept further entries, and they would pile up."""
-
-_NO_CALLERS: Final[dict[int, tuple[Token, ...]]] = {}
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -94,6 +85,8 @@ class Group(Driver):
         self._flusher: Final = flusher
         self.table = self._open_table(stored_descriptor(host.descriptors, group_id).prefix(group_id))
         self.engine: Engine  # Set by `begin`.
+        self.priority: LeaderPriority  # Set by `begin`.
+        self.certificates: Certificates  # Set by `begin`.
         self.machine: Machine = machine(self.table)
         self.meta: SnapshotMeta  # Log position and members of the applied state. Set by `begin`.
         self.initial_members: tuple[NodeId, ...] = ()  # The members with which the group began. Set by `begin`.
@@ -110,26 +103,21 @@ class Group(Driver):
         self._uncommitted = 0  # Number plus bytes of the entries that are applied, but not written to the store yet.
         self.has_partial_entry = False  # True while an entry is being applied; stays true if an error interrupts it.
         self.turn_count = 0  # Number of turns so far. Reads use it to find other reads of the same turn.
-        self._was_stranded = False
-        self._suspended_priority: int | None = None  # The priority that applies after `suspend_priority`.
-        self._has_renounced = False
         self._make_machine: Final = machine
         self.engine_name: Final = consensus.name
         self.byzantine: Final = consensus.signs  # True if members may lie, as with PBFT.
         self.can_transfer_leadership: Final = not consensus.signs  # With PBFT, a view's number names its primary.
         self._decode: Final = msgspec.msgpack.Decoder(consensus.message).decode
-        self._decode_record: Final = record_decoder(consensus.record)
         self._can_wait: Final = consensus.can_wait
         self._later_effects: list[Effect] = []  # Effects of the last turn that are still to be carried out.
-        self._unapplied: effects.Commit | None = None  # Committed entries before which applying has paused.
-        self._proposals: list[tuple[Token, Request]] = []
-        self._token: Token = 0
-        self._answers: dict[Token, Answer] = {}
-        self._operations: dict[Token, OperationDone] = {}
         self.read_waiters: Final = ReadWaiters()
+        self.requests: Final = OpenRequests(host, self.read_waiters)
+        self._applier: Final = Applier(
+            host, turns, self, self.requests, self._apply_entry, self._note_applied, self.byzantine
+        )
         self.snapshots: Final = GroupSnapshots(host, flusher, self, self.byzantine)
         self.retention: Final = LogRetention(host, log.wal, self, self.snapshots, self.byzantine)
-        self._handlers: Final = self._effect_handlers()
+        self._handlers: Final = self._effect_handlers(GroupLog(host, log, self, self.retention, consensus))
         self.refresh_copies: Final = Refresher(host, self, lambda: self.table).begin
 
     def _open_table(self, prefix: bytes) -> MvccTable:
@@ -148,6 +136,8 @@ class Group(Driver):
         self.eras.load(self.table, self.meta.index)
         self.snapshots.drop_leftovers()
         self.engine = restore(self.meta)
+        self.priority = LeaderPriority(self.engine, self.ids)
+        self.certificates = Certificates(self.engine)
         self.deadline = self.engine.deadline
         status = self.engine.status()
         self.epoch = status.epoch
@@ -169,9 +159,7 @@ class Group(Driver):
         if failed is not None:
             self._host.clock.call_soon(lambda: answer(None, stopped_error(failed)))
             return
-        self._token += 1
-        self._answers[self._token] = answer
-        self._proposals.append((self._token, request))
+        self.requests.add_proposal(request, answer)
         self._turns.schedule(self)
 
     def read_index(self, ready: Ready, since: Instant | None = None) -> None:
@@ -221,40 +209,13 @@ class Group(Driver):
 
     def change_replicas(self, replicas: Members, done: OperationDone) -> None:
         """Change the configuration to these ids of replicas. The engine must lead, and does not forward the change."""
-        self._token += 1
-        self._operations[self._token] = done
-        self.inbox.insert(0, events.ChangeMembers(self._token, replicas))  # Before any event that could depose it.
+        token = self.requests.add_operation(done)
+        self.inbox.insert(0, events.ChangeMembers(token, replicas))  # Before any event that could depose it.
         self._turns.schedule(self)
 
     def transfer_leadership(self, to: NodeId, done: OperationDone, alternatives: tuple[NodeId, ...] = ()) -> None:
         """Transfer leadership to this member, or to an alternative that lags less. Only a leader can do that."""
         self._start_operation(lambda token: events.TransferLeadership(token, to, alternatives), done)
-
-    def set_priority(self, priority: int) -> None:
-        """Change this member's priority as leader: see `Settings.priority`."""
-        if self._suspended_priority is not None:
-            self._suspended_priority = priority
-        elif self.engine.settings.priority != priority and not self._has_renounced:
-            self.engine.settings = msgspec.structs.replace(self.engine.settings, priority=priority)
-
-    def suspend_priority(self, is_suspended: bool) -> None:
-        """Stop asking for the leadership, or ask for it again."""
-        priority = self.engine.settings.priority if self._suspended_priority is None else self._suspended_priority
-        self._suspended_priority = None
-        self.set_priority(0 if is_suspended else priority)
-        if is_suspended:
-            self._suspended_priority = priority
-
-    def avoid(self, nodes: frozenset[NodeId]) -> None:
-        """Give the leadership to none of these nodes for their priority: see `Settings.avoided`."""
-        replicas = tuple(sorted([self.ids.replica_on(each) for each in nodes]))
-        if self.engine.settings.avoided != replicas:
-            self.engine.settings = msgspec.structs.replace(self.engine.settings, avoided=replicas)
-
-    def renounce_priority(self) -> None:
-        """Ask for the leadership no more, since this member is about to stop."""
-        self.set_priority(0)
-        self._has_renounced = True
 
     def log_records(self, max_size: int | None) -> list[tuple[bytes, Index]] | None:
         """The encoded records of all entries in the log, with their marks. See `Driver`.
@@ -298,9 +259,8 @@ class Group(Driver):
         if failed is not None:
             self._host.clock.call_soon(lambda: done(stopped_error(failed)))
             return
-        self._token += 1
-        self._operations[self._token] = done
-        self.add_event(event(self._token))
+        token = self.requests.add_operation(done)
+        self.add_event(event(token))
 
     def query(self, query: Query[QueryAnswer]) -> QueryAnswer:
         """Read the applied state of this node at once. The answer is serializable, and may be stale."""
@@ -332,24 +292,6 @@ class Group(Driver):
     def live_size(self) -> int:
         """Approximate size in bytes of the files with the applied state, without a state that a snapshot replaced."""
         return self._host.store.live_size(self.snapshots.prefix)
-
-    def certified_states(self) -> tuple[Any, ...]:
-        """With PBFT, the first state of each configuration: see `pbft.messages.Certified`."""
-        return getattr(self.engine, "first_states", ())
-
-    def is_certainly_removed(self) -> bool:
-        """With PBFT, True if this replica has a certificate of its removal. Its state may be too old to show it."""
-        engine: Any = self.engine
-        return hasattr(engine, "was_removed") and engine.was_removed()
-
-    def has_caught_up(self, node: NodeId) -> bool:
-        """With PBFT, True if this learner may become a voter."""
-        engine: Any = self.engine
-        return bool(engine.has_caught_up(node))
-
-    def stable_checkpoint(self) -> Any:
-        """With PBFT, the latest `pbft.messages.Stable`; otherwise None."""
-        return getattr(self.engine, "stable", None) if self.certified_states() else None
 
     def status(self) -> Status:
         """The engine's status, with the ids of nodes."""
@@ -386,13 +328,7 @@ class Group(Driver):
         arrived, self.inbox = self.inbox, []
         if self.ids.added:
             arrived = [self.ids.for_engine(event) for event in arrived]
-        if self._proposals:
-            arrived.append(events.Propose(tuple(self._proposals)))
-            self._proposals.clear()
-        if self.read_waiters.new:
-            self._token += 1
-            self.read_waiters.ask(self._token, now)
-            arrived.append(events.Read((self._token,)))
+        self.requests.add_events(arrived, now)
         if self.deadline is not None and self.deadline <= now:
             arrived.append(events.Wake())
         wanted = self.engine.step(arrived, now)
@@ -407,12 +343,8 @@ class Group(Driver):
         """Carry out the remaining effects of the last turn."""
         rest, self._later_effects = self._later_effects, []
         for effect in rest:
-            if (
-                self._unapplied is not None
-                and type(effect) is not effects.Commit
-                and type(effect) is not effects.ReadAt
-            ):
-                self._continue_applying(False)  # The engine relies on the order of its effects.
+            if type(effect) is not effects.Commit and type(effect) is not effects.ReadAt:
+                self._applier.finish()  # The engine relies on the order of its effects.
             self._handlers[type(effect)](effect)
 
     def commit_table(self) -> None:
@@ -435,35 +367,26 @@ class Group(Driver):
         self.snapshots.stop_pull()
         self.unsent.clear()
         self._later_effects.clear()
-        self._set_unapplied(None)
+        self._applier.stop()
         self.inbox = [events.SaveFailed(str(failure))]
         self.step(self._host.clock.now())
         self.finish_turn()
-        unknown = OutcomeUnknown(f"this node ended before the outcome was known: {failure}")
-        self._proposals.clear()  # Their answers are also in `_answers`.
-        answers, self._answers = self._answers, {}
-        for token in sorted(answers):
-            answers[token](None, unknown)
-        orders, self._operations = self._operations, {}
-        for token in sorted(orders):
-            orders[token](unknown)
-        for token in sorted(self.read_waiters.asked):
-            self.read_waiters.end(token, stopped_error(failure))
+        self.requests.end(failure)
 
     # Effects of the engine.
 
-    def _effect_handlers(self) -> dict[type[Effect], Callable[[Any], None]]:
+    def _effect_handlers(self, log: GroupLog) -> dict[type[Effect], Callable[[Any], None]]:
         return {
             effects.Save: self._save,
             effects.Send: self._send,
-            effects.Load: self._load,
-            effects.LoadRetained: self._load_retained,
-            effects.Commit: self._commit,
+            effects.Load: log.on_load,
+            effects.LoadRetained: log.on_load_retained,
+            effects.Commit: self._applier.on_commit,
             effects.ReadAt: self._read_at,
-            effects.Done: self._done,
-            effects.Executed: self._executed,
-            effects.Rejected: self._reject,
-            effects.Lost: self._lose,
+            effects.Done: self.requests.on_done,
+            effects.Executed: self.requests.on_executed,
+            effects.Rejected: self.requests.on_rejected,
+            effects.Lost: self.requests.on_lost,
             effects.TakeSnapshot: self._take_snapshot,
             effects.FetchSnapshot: self._fetch_snapshot,
             effects.InstallSnapshot: self._install_snapshot,
@@ -471,8 +394,8 @@ class Group(Driver):
             effects.MembersActive: self._activate_members,
             effects.RoleChanged: self._change_role,
             effects.Discarded: self._discarded,
-            effects.LogRecovered: self._log_recovered,
-            effects.Stranded: self._strand,
+            effects.LogRecovered: log.on_recovered,
+            effects.Stranded: log.on_stranded,
             effects.Verify: self._verify,
             effects.Evidence: self._convict,
         }
@@ -482,76 +405,6 @@ class Group(Driver):
 
     def _send(self, effect: effects.Send) -> None:
         self._log.send(self, effect)
-
-    def _load(self, effect: effects.Load) -> None:
-        def loaded(payloads: list[bytes]) -> None:
-            entries = tuple([self._decode_record(payload).entry for payload in payloads])
-            self.add_event(events.Loaded(effect.token, entries))
-
-        self._log.load(self, effect.first, effect.last, effect.size, loaded)
-
-    def _load_retained(self, effect: effects.LoadRetained) -> None:
-        def loaded(payloads: list[bytes]) -> None:
-            records = tuple([self._decode_record(payload) for payload in payloads])
-            self.add_event(events.RetainedLoaded(effect.peer, effect.first, records))
-
-        self.retention.load(effect, loaded)
-
-    def _commit(self, effect: effects.Commit) -> None:
-        earlier = self._unapplied
-        if earlier is None:
-            self._apply(effect, True)
-            return
-        self._unapplied = effects.Commit(earlier.entries + effect.entries, earlier.named + effect.named, effect.ledger)
-        if not self._may_pause(self._unapplied, 0):
-            self._continue_applying(True)
-
-    def _continue_applying(self, may_pause: bool) -> None:
-        rest = self._unapplied
-        if rest is not None:
-            self._set_unapplied(None)
-            self._apply(rest, may_pause)
-            self._turns.schedule(self)
-
-    def _set_unapplied(self, rest: effects.Commit | None) -> None:
-        self._host.apply_costs.backlogs += (rest is not None) - (self._unapplied is not None)
-        self._unapplied = rest
-
-    def _may_pause(self, effect: effects.Commit, place: int) -> bool:
-        """True if applying may pause before the entry at this place. A `ledger` fits only the state after the last."""
-        if effect.ledger or self.byzantine or len(effect.entries) - place > MAX_PAUSED_ENTRIES:
-            return False
-        return sum([entry.size() for entry in effect.entries[place:]]) <= MAX_PAUSED_BYTES
-
-    def _apply(self, effect: effects.Commit, may_pause: bool) -> None:
-        """Apply entries. After a long turn, the rest waits for the next, so that heartbeats and probes get through."""
-        awaited: dict[Index, dict[int, tuple[Token, ...]]] = {}
-        for named in effect.named:
-            awaited.setdefault(named.index, {})[named.batch] = named.tokens
-        clock = self._host.clock
-        began = clock.now()
-        until = began + MAX_APPLY_TIME
-        for place, entry in enumerate(effect.entries):
-            if may_pause and place and began > until:
-                if self._may_pause(effect, place):
-                    rest = tuple([each for each in effect.named if each.index >= entry.index])
-                    self._set_unapplied(effects.Commit(effect.entries[place:], rest))
-                    clock.call_soon(partial(self._host.attempt, partial(self._continue_applying, True)))
-                    break
-                until = began + MAX_APPLY_TIME
-            callers = awaited.get(entry.index, _NO_CALLERS)
-            outcome = self._apply_entry(entry, effect.ledger, callers)
-            ended = clock.now()
-            self.unflushed_time += ended - began
-            # Now, because the replies of all entries together may not fit into memory.
-            self._answer(callers, outcome, ended - began)
-            began = clock.now() if callers and entry is not effect.entries[-1] else ended
-        self.read_waiters.serve(self.applied)
-        if self._uncommitted > STORE_BATCH_BYTES:  # Not in this call, so that the answers are sent first.
-            self._host.clock.call_soon(partial(self._host.attempt, self.commit_table))
-        self._flusher.commit_later(self)  # In any case, so that `Flusher.commit_tables` includes this table.
-        # This event can wait for the next turn, so it does not schedule one.
-        self.inbox.append(events.Applied(self.applied, self.flushed, self.retention.first))
 
     def _apply_entry(self, entry: Entry, ledger: bytes, callers: dict[int, tuple[Token, ...]]) -> Outcome:
         if self.table.is_full():  # After a start, a single event commits all entries of the log.
@@ -577,50 +430,18 @@ class Group(Driver):
             self.on_members_changed()
         return outcome
 
-    def _answer(self, callers: dict[int, tuple[Token, ...]], outcome: Outcome, took: Duration) -> None:
-        """Pass an entry's replies to their callers, each with its part of the time for which the entry was applied.
-
-        `callers`: their tokens, by the position of their batch.
-        """
-        costs, efforts = self._host.apply_costs, outcome.efforts
-        requests = sum(map(len, outcome.replies))
-        self._host.metrics.proposals_applied += requests
-        unit = took // max(requests + (sum(efforts.values()) if efforts else 0), 1)
-        for batch, tokens in callers.items():
-            position = sum(map(len, outcome.replies[:batch])) if efforts else 0
-            for token, reply in zip(tokens, outcome.replies[batch], strict=True):
-                position += 1
-                costs.present = unit * (1 + efforts.get(position, 0)) if efforts else unit
-                self._answers.pop(token)(reply, None)
-            self._host.metrics.proposals_committed += len(tokens)
-        costs.present = 0
+    def _note_applied(self) -> None:
+        """Serve the reads that waited for the applied entries, and have their changes stored."""
+        self.read_waiters.serve(self.applied)
+        if self._uncommitted > STORE_BATCH_BYTES:  # Not in this call, so that the answers are sent first.
+            self._host.clock.call_soon(partial(self._host.attempt, self.commit_table))
+        self._flusher.commit_later(self)  # In any case, so that `Flusher.commit_tables` includes this table.
+        # This event can wait for the next turn, so it does not schedule one.
+        self.inbox.append(events.Applied(self.applied, self.flushed, self.retention.first))
 
     def _read_at(self, effect: effects.ReadAt) -> None:
         self.read_waiters.wait(effect.index, effect.tokens)
         self.read_waiters.serve(self.applied)
-
-    def _done(self, effect: effects.Done) -> None:
-        for token in effect.tokens:
-            self._operations.pop(token)(None)
-
-    def _executed(self, effect: effects.Executed) -> None:
-        self._answers.pop(effect.token)(effect.reply, None)
-
-    def _reject(self, effect: effects.Rejected) -> None:
-        self._refuse(effect.tokens, rejection_error(effect.why))
-
-    def _lose(self, effect: effects.Lost) -> None:
-        self._refuse(effect.tokens, OutcomeUnknown("the leader changed before the outcome was known"))
-
-    def _refuse(self, tokens: tuple[Token, ...], error: OstrakaError) -> None:
-        for token in tokens:
-            if token in self.read_waiters.asked:
-                self.read_waiters.end(token, error)
-            elif token in self._operations:
-                self._operations.pop(token)(error)
-            else:
-                self._host.metrics.proposals_failed += 1
-                self._answers.pop(token)(None, error)
 
     def _take_snapshot(self, effect: effects.TakeSnapshot) -> None:
         in_time = effect.index == self.applied if effect.exactly else effect.index <= self.applied
@@ -704,25 +525,6 @@ class Group(Driver):
             changed()
         if moved:
             self.on_members_changed()
-
-    def _log_recovered(self, effect: effects.LogRecovered) -> None:
-        if self.is_recovering_log() or any(type(event) is events.LogLost for event in self.inbox):
-            return  # Another loss was reported meanwhile.
-        self.log_damage = ""
-        self._host.say("this member has recovered its log: it votes and serves again")
-
-    def _strand(self, effect: effects.Stranded) -> None:
-        if self.id == DEFAULT_GROUP:
-            members = self._log.hard_states.members  # With an empty table, the engine knows only the first ones.
-            if not self.applied and members is not None and has_quorum_without(members, *effect.recovering):
-                return
-            raise stranded_error(self.log_damage, [each for each in effect.recovering if each != self.ids.own])
-        if not self._was_stranded:
-            self._was_stranded = True
-            self._host.say(
-                f"{self.log_damage}: group {self.id} of a sharded keyspace has no quorum of undamaged replicas, so it "
-                f"does not serve: {REPLACE_KEYSPACE_ADVICE}"
-            )
 
     def _discarded(self, effect: effects.Discarded) -> None:
         self._host.metrics.messages_discarded += 1

@@ -57,7 +57,7 @@ class Handover:
         host = self._host
         is_busy = self._buckets is not None and self._buckets.wind_down()
         for group in () if host.stopped else host.groups.values():
-            group.renounce_priority()  # Otherwise the next leader would give the leadership back.
+            group.priority.renounce()  # Otherwise the next leader would give the leadership back.
             targets = self._targets(group)
             if targets and group.role == "leader" and group.id not in self._under_way:
                 self.has_transferred = True

@@ -8,7 +8,8 @@ import contextlib
 import pytest
 
 from ostraka.api import etcd
-from ostraka.server.connections.listener import MAX_IMMEDIATE_CALLS, MAX_PART_BYTES, PENALTY_TICKS, TICK_SECONDS
+from ostraka.server.connections.detector import PENALTY_TICKS, TICK_SECONDS
+from ostraka.server.connections.grpc_protocol import MAX_IMMEDIATE_CALLS, MAX_PART_BYTES
 from ostraka.transport.http2 import PREFACE
 from ostraka.transport.http2 import frames as f
 from ostraka.transport.http2.client import Outcome

@@ -74,9 +74,9 @@ class Placer:
                     host.links.need(replica.node)  # The configuration of a new replica does not name its leader.
             settings = settings_by_group.get(group.id, _NO_ZONES)
             if placement.leader == host.identity.member:  # A former one with an older catalog has a lower priority.
-                group.set_priority(1 + len(settings.leader_zones) + placement.version)
+                group.priority.set(1 + len(settings.leader_zones) + placement.version)
             else:  # If the preferred leader fails, the next best zone takes over without waiting for the planner.
-                group.set_priority(0 if own is None else settings.zone_priority(own.zone))
+                group.priority.set(0 if own is None else settings.zone_priority(own.zone))
         self._reconfigure()
         nodes = present_nodes(self._catalog.query(ListNodes()))
         self.has_data_nodes = not all(each.is_member for each in nodes)

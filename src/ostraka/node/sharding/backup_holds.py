@@ -13,7 +13,8 @@ from ostraka.api.services import HOLD_INTERVAL
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request
-from ostraka.node.group import Answer, Group
+from ostraka.node.group import Group
+from ostraka.node.group_parts.open_requests import Answer
 from ostraka.node.host import Host
 from ostraka.sharding.commands import HoldHistory, PauseCommits, RenewLeases, Timestamp, decode_command
 

@@ -42,7 +42,8 @@ from ostraka.model.engine import Consensus, Settings
 from ostraka.model.ids import MILLISECOND, SECOND, Duration, GroupId, NodeId
 from ostraka.model.machine import Machine, Outcome, Table
 from ostraka.model.requests import Entry, Members
-from ostraka.node.group import Group, OperationDone
+from ostraka.node.group import Group
+from ostraka.node.group_parts.open_requests import OperationDone
 from ostraka.node.host import Host
 from ostraka.node.placement.placer import Placer
 from ostraka.node.sharding.holdings import NodeHoldings
@@ -320,7 +321,7 @@ class Keyspaces:
         keyspaces = [each for each in self.open() if each.keyspace.number not in self.placer.placements.keyspaces]
         groups = [group for keyspace in keyspaces for group in keyspace.groups.values()]
         for group in groups:
-            group.set_priority(self._priority(group.id))
+            group.priority.set(self._priority(group.id))
         # Each member of a group requests the change: the group's leader may have been removed before it learned of the
         # last change, and the default group's leader may not belong to the group yet.
         own = self._host.identity.member

@@ -205,7 +205,9 @@ class ServerNode:
                 return
             roster = wire.Roster(listed, self._initial_keys)
             if self._has_founding_file:
-                roster = wire.CertifiedRoster(listed, roster.first, changes=encode(self.group.certified_states()[1:]))
+                roster = wire.CertifiedRoster(
+                    listed, roster.first, changes=encode(self.group.certificates.first_states()[1:])
+                )
             tell(msgspec.structs.replace(roster, signature=self.group.signer.sign(wire.roster_statement(roster))))
 
         if self.group.byzantine and not self.group.leader and self.group.status().configured:

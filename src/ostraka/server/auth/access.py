@@ -37,7 +37,8 @@ from ostraka.database.machine import REPEATED_AFTER_LOGIN
 from ostraka.errors import OstrakaError, StorageError
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry, Request
-from ostraka.node.group import Answer, Group
+from ostraka.node.group import Group
+from ostraka.node.group_parts.open_requests import Answer
 from ostraka.node.host import Host
 from ostraka.server.auth.passwords import Passwords
 from ostraka.server.auth.simple_tokens import SimpleTokens

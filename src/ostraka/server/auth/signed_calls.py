@@ -66,7 +66,7 @@ class SignedCalls:
         return EXPIRED if abs(token.time * SECOND - self._wall_clock()) > MAX_CLOCK_DIFFERENCE else None
 
     def _is_for_this_cluster(self, token: CallToken) -> bool:
-        configurations = [self._group.meta, *[each.meta for each in self._group.certified_states()]]
+        configurations = [self._group.meta, *[each.meta for each in self._group.certificates.first_states()]]
         return any(key[:AUDIENCE_BYTES] in token.audience for each in configurations for _, key in each.members.keys)
 
     def caller(self, head: RequestHead, state: AuthState) -> Caller:

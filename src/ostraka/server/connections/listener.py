@@ -1,58 +1,46 @@
-"""The clients' port. The first bytes of a connection decide between gRPC and HTTP/1.1.
+"""The clients' ports, and the limits that all their connections share.
 
-gRPC connections wait until this member is ready to serve clients, as etcd's do. So clients use other members meanwhile.
-Other requests don't wait, also in HTTP/2 (`http2_bridge`).
-
-The output of a gRPC connection is collected and written once in each turn of the loop. The server stops reading from a
-client that does not read, so its unread replies are bounded. Large input is processed in parts, by the scheduler. A
-client that breaks the protocol gets an error, and its connection is closed only after a delay, so that it can't repeat
-this quickly. When there are too many connections, `eviction` chooses one to close for a new one.
+A connection begins as a `ProtocolDetector`, which passes it to a `GrpcProtocol` or to the HTTP/1.1 server. A client
+that breaks the protocol gets an error, and its connection is closed only after a delay, so that it can't repeat this
+quickly. When there are too many connections, `eviction` chooses one to close for a new one.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import fcntl
 import logging
 import socket
-import sys
-import termios
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
-import msgspec
-
-from ostraka.api.waiting import WAITING_PATH
-from ostraka.errors import NotExecuted
 from ostraka.model.certificates import ClientCertificate
-from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant
-from ostraka.node.scheduling.accounts import ADDRESS, USER, Flow
-from ostraka.node.scheduling.scheduler import SLICE_TIME
+from ostraka.model.ids import SECOND
+from ostraka.node.scheduling.accounts import ADDRESS, USER
 from ostraka.server.connections.decompression import DecompressionQueue
-from ostraka.server.connections.eviction import IDLE_SECONDS, ConnectionTable, Evictable, Use
-from ostraka.server.connections.first_request import FirstRequest
-from ostraka.server.connections.plain_http import read_get, text_response
+from ostraka.server.connections.detector import FIRST_BYTES_TICKS, PENALTY_TICKS, TICK_SECONDS, ProtocolDetector
+from ostraka.server.connections.eviction import ConnectionTable
+from ostraka.server.connections.grpc_protocol import (
+    IMMEDIATE_READ_BYTES,
+    MEMORY_CHECK_BYTES,
+    GrpcProtocol,
+)
 from ostraka.server.connections.probes import Probes
 from ostraka.server.connections.sockets import BACKLOG
-from ostraka.server.connections.wrong_scheme import TLS_REQUIRED, TLS_UNSUPPORTED, Only, RefusingRouter
-from ostraka.server.monitoring.status import waiting_finding
+from ostraka.server.connections.wrong_scheme import TLS_REQUIRED, Only
 from ostraka.server.process.counters import Traffic
 from ostraka.server.process.loop_clock import now
-from ostraka.server.rpc.backpressure import unread_bytes
 from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
-from ostraka.server.rpc.flows import flows_of
 from ostraka.server.rpc.member import Member
 from ostraka.server.rpc.router import port_router
 from ostraka.transport.http2.connection import MAX_INCOMPLETE_BYTES
 from ostraka.transport.http2.errors import ErrorCode
-from ostraka.transport.http2.frames import PREFACE
-from ostraka.transport.http2.server import MAX_STREAMS, Receiver, Route, Router, ServerCall, ServerConnection
+from ostraka.transport.http2.server import MAX_STREAMS, Router
 from ostraka.transport.tls import Credentials
-from ostraka.transport.tls_acceptor import MAX_HANDSHAKES, TLS_HANDSHAKE, TlsAcceptor, address_text
+from ostraka.transport.tls_acceptor import MAX_HANDSHAKES, TlsAcceptor
 from ostraka.transport.wire import ClientHello
 
 if TYPE_CHECKING:
@@ -60,18 +48,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("ostraka.clients")
 
-HTTP2_START: Final = PREFACE[:14]  # "PRI * HTTP/2.0" is enough to recognise HTTP/2.
-TICK_SECONDS: Final = 0.1  # The interval at which deadlines are checked.
-FIRST_BYTES_TICKS: Final = 100  # A connection without a request is closed after this number of ticks.
-MAX_EARLY_BYTES: Final = 64 << 10  # Bytes that are read from a gRPC client before this member is ready, roughly.
-PENALTY_TICKS: Final = 10  # Ticks before a connection with a protocol error is closed. It is not read meanwhile.
-IMMEDIATE_READ_BYTES: Final = 2 << 10  # Input up to this size is processed at once, and larger input in parts.
-QUEUED_READ_BYTES: Final = 128 << 10  # Input above this size is always queued.
-PART_TIME: Final = MILLISECOND // 4
-MIN_PART_BYTES: Final = 256  # The smallest part in which queued input is processed.
-MAX_PART_BYTES: Final = 4 << 10  # The largest part. Parts shrink if one takes longer than `PART_TIME`.
-MAX_IMMEDIATE_CALLS: Final = 32  # The input of a connection with more open calls is queued.
-MEMORY_CHECK_BYTES: Final = MAX_INCOMPLETE_BYTES // 8  # Growth of incomplete messages that causes a check.
 MAX_OPEN_CALLS = 1 << 14  # Open calls on all connections, roughly: each takes one to two kilobytes.
 MEAN_CALLS_PER_CONNECTION: Final = 4  # Raises `MAX_OPEN_CALLS` on a machine with room for many connections.
 SWEPT_PER_TICK: Final = 500  # With more connections, the checks of all of them are less frequent than ticks.
@@ -79,8 +55,6 @@ MIN_CALLS_PER_CONNECTION: Final = 16  # The number of open calls that every conn
 PROBLEM_LOG_INTERVAL: Final = 60.0  # Seconds before the same problem of an address is logged again.
 MAX_LOGGED_PROBLEMS: Final = 1000  # Maximum number of logged problems in `PROBLEM_LOG_INTERVAL`.
 SHUTDOWN_SECONDS: Final = 0.5  # Open calls have this time to finish when the server stops.
-_ASKS_IF_WAITING: Final = f"GET {WAITING_PATH} ".encode()
-_TIOCOUTQ: Final[int] = getattr(termios, "TIOCOUTQ", 0) if sys.platform == "linux" else 0
 
 
 class Listener:
@@ -424,425 +398,3 @@ class Listener:
             self.undecided[silent] += not silent.is_early
             if self.undecided[silent] > FIRST_BYTES_TICKS:
                 silent.close()
-
-
-class ProtocolDetector(asyncio.Protocol):
-    """A new connection: its first bytes decide between gRPC and HTTP/1.1."""
-
-    def __init__(
-        self,
-        listener: Listener,
-        monitoring: bool,
-        has_tls: bool = False,
-        refusal: str = "",
-        keyspace: str = "",
-        only: Only | None = None,
-        forwarded: ClientHello | None = None,
-    ) -> None:
-        """`monitoring`: the connection gets only metrics and health checks.
-
-        `refusal`: the error that the client gets for every request; "" if it is served. `keyspace`: the name of the
-        keyspace to which the port belongs; "": the client names it. `forwarded`: the client behind a data node.
-        """
-        self._listener: Final = listener
-        self._monitoring: Final = monitoring
-        self._has_tls: Final = has_tls
-        self._refusal = refusal
-        self._keyspace: Final = keyspace
-        self._only: Final = only
-        self._forwarded: Final = forwarded
-        self._transport: asyncio.Transport
-        self._address = ""
-        self._certificate: ClientCertificate | None = None  # None also if it is refused.
-        self.is_early = False  # True for a gRPC connection while this member isn't ready.
-        self._first_request: FirstRequest | None = None  # Reads the input while `is_early`.
-        self._data = b""
-        self.is_http1 = False
-        self._probing: asyncio.Task[None] | None = None  # Answers a health probe without the HTTP/1.1 server.
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
-        if self._listener.is_stopping:  # The connection was accepted just before.
-            self._transport.abort()
-            return
-        peer = transport.get_extra_info("peername")
-        if self._forwarded is not None:
-            self._address = self._forwarded.address.removeprefix("::ffff:")
-        elif isinstance(peer, tuple):
-            self._address = address_text(peer)
-        if not self._listener.admits(self._address, self._has_tls, self._monitoring):
-            self._transport.abort()
-            return
-        sock = transport.get_extra_info("socket")
-        if sock is not None and sock.family != socket.AF_UNIX:
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        self._listener.undecided[self] = 0
-        if self._has_tls:
-            self._refusal = self._listener.find_objection(transport)
-            self._certificate = None if self._refusal else self._listener.client_of(transport)
-        elif self._forwarded is not None:
-            self._refusal = self._listener.revocation_of(self._forwarded.certificate)
-            self._certificate = None if self._refusal else self._forwarded.certificate
-        self._listener.table.add(self, self._address, self._certificate)
-        if self._refusal:
-            self._listener.log_problem(address_text(transport.get_extra_info("peername")), self._refusal)
-
-    def data_received(self, data: bytes) -> None:
-        if self not in self._listener.undecided:
-            return  # The client already has its answer, and the connection will be closed soon.
-        self._data += data
-        if self.is_http1:
-            return
-        if self._refusal:
-            self._refuse(self._refusal)
-            return
-        if self._data.startswith(HTTP2_START):
-            self._begin_http2()
-        elif data[:1] == TLS_HANDSHAKE and len(self._data) == len(data):
-            self._listener.log_problem(address_text(self._transport.get_extra_info("peername")), TLS_UNSUPPORTED)
-            self._refuse(TLS_UNSUPPORTED)
-        elif not data[:1].isalpha() and len(self._data) == len(data):  # Noise, not a request.
-            self._transport.pause_reading()
-            self._listener.undecided[self] = FIRST_BYTES_TICKS - PENALTY_TICKS
-        elif not HTTP2_START.startswith(self._data):
-            if self._data.startswith(_ASKS_IF_WAITING) and not self._monitoring:
-                self._answer(200, msgspec.json.encode(waiting_finding(self._listener.member)).decode())
-                return
-            if self._only is Only.GRPC:
-                self._answer(404, f"{Only.GRPC.value}\n")
-                return
-            self.is_http1 = True
-            self._transport.pause_reading()
-            self.enqueue()
-
-    def enqueue(self) -> None:
-        """Wait for a turn to begin with HTTP/1.1."""
-        address = _address_of(self._transport)
-        self._listener.scheduler.enqueue(Flow(self._listener.member.host.accounts.of(ADDRESS, address), address), self)
-
-    def _begin_http2(self) -> None:
-        """Serve this connection, unless it is one for gRPC, and this member is not ready."""
-        member = self._listener.member
-        if self._only is Only.HTTP:
-            self._switch_to(self._grpc(RefusingRouter(Only.HTTP.value, NotExecuted)))
-            return
-        if self._monitoring or member.ready:
-            self._switch_to(self._grpc())
-            return
-        self.is_early = True
-        self._first_request = self._first_request or FirstRequest()
-        if self._first_request.is_plain(self._data):
-            self._refuse_calls(RefusingRouter(f"ostraka: {member.unready}", NotExecuted))
-        elif len(self._data) > MAX_EARLY_BYTES:
-            self._transport.pause_reading()
-
-    def _refuse(self, reason: str) -> None:
-        """Answer with this error, in gRPC or HTTP/1.1."""
-        if self._data.startswith(HTTP2_START):
-            self._refuse_calls(RefusingRouter(reason))
-        elif not HTTP2_START.startswith(self._data):
-            # A client that expects TLS can't read this text. But most clients then report that the server has no TLS.
-            self._answer(400, f"{reason}\n")
-
-    def _refuse_calls(self, router: RefusingRouter) -> None:
-        """Refuse the calls of this connection, and end it soon, since the client's next one may be accepted."""
-        protocol = self._grpc(router)
-        self._switch_to(protocol)
-        self._listener.loop.call_later(PENALTY_TICKS * TICK_SECONDS, protocol.connection.shutdown)
-
-    def _answer(self, status: int, text: str) -> None:
-        """Answer in HTTP/1.1, and close the connection, unless the client is gone."""
-        if self in self._listener.undecided:
-            del self._listener.undecided[self]
-            self._transport.write(text_response(status, text))
-            self._listener.finish(self._transport)
-
-    async def _answer_probe(self, path: str, query: str) -> None:
-        self._answer(*await self._listener.probes.respond(path, query, self._keyspace))
-
-    def _grpc(self, refusing: Router | None = None) -> GrpcProtocol:
-        listener = self._listener
-        router = refusing or (Router() if self._monitoring else listener.keyspace_routers.get(self._keyspace))
-        make_plain = partial(
-            ProtocolDetector, listener, self._monitoring, False, self._refusal, self._keyspace, self._only
-        )
-        return GrpcProtocol(listener, router, make_plain)
-
-    def start_grpc(self) -> None:
-        """Serve this connection if it is a gRPC connection, because the member is ready now."""
-        if self.is_early:
-            self._transport.resume_reading()
-            self._switch_to(self._grpc())
-
-    def process_next(self) -> bool:
-        """Start to serve HTTP/1.1, which takes about a millisecond. If the server is not loaded yet, load it first.
-
-        A health probe is answered without the server, since its client may give up after a second.
-        """
-        http1 = self._listener.http1
-        if self._probing is not None:
-            return False  # The server was loaded meanwhile, but `_answer_probe` already answers this client.
-        if http1 is None:
-            path, query = read_get(self._data)
-            if path in self._listener.probes.paths:
-                self._probing = self._listener.loop.create_task(self._answer_probe(path, query))
-            else:
-                self._listener.load_http1()
-        elif self in self._listener.undecided:
-            self._transport.resume_reading()
-            self._switch_to(http1.protocol(self._listener.table, self._monitoring, self._keyspace))
-        return False
-
-    def _switch_to(self, protocol: asyncio.Protocol) -> None:
-        del self._listener.undecided[self]
-        self._listener.table.remove(self)
-        self._listener.table.add(cast(Evictable, protocol), self._address, self._certificate)
-        self._transport.set_protocol(protocol)
-        protocol.connection_made(self._transport)
-        if self._forwarded is not None and isinstance(protocol, GrpcProtocol):  # Never use the node's own certificate.
-            protocol.connection.client_name = self._forwarded.user
-            protocol.connection.client_certificate = self._certificate
-            protocol.connection.client_address = self._forwarded.address
-        protocol.data_received(self._data)
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        self._listener.undecided.pop(self, None)
-        self._listener.table.remove(self)
-        if self._probing is not None:
-            self._probing.cancel()
-
-    def close(self) -> None:
-        if not self._transport.is_closing():  # asyncio's TLS can't be closed twice.
-            self._transport.close()
-
-    def use(self) -> Use:
-        return Use.BUSY if self.is_http1 else Use.SILENT
-
-    def abort(self) -> None:
-        """Close this connection at once, to make room for another."""
-        self._listener.undecided.pop(self, None)
-        self._transport.abort()
-
-
-class GrpcProtocol(asyncio.Protocol):
-    """The connection of a gRPC client."""
-
-    def __init__(self, listener: Listener, router: Router | None, make_plain: Callable[[], asyncio.Protocol]) -> None:
-        """`router`: the methods for this client, if not all. `make_plain` makes the server of any other request."""
-        self._listener: Final = listener
-        self._make_plain: Final = make_plain
-        self._router: Final = router or listener.router
-        self._traffic: Final = listener.traffic
-        self.transport: asyncio.Transport
-        self.connection: ServerConnection
-        self._congested = False  # True while the socket's write buffer is full, because the client doesn't read.
-        self._input = b""
-        self._processed = 0  # Bytes of `_input` that are processed.
-        self._part_bytes = MIN_PART_BYTES
-        self._calls_seen = 0
-        self._called_at = 0  # The time of the last call, to within a tick.
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        listener = self._listener
-        self.transport = cast(asyncio.Transport, transport)
-        listener.grpc[self] = None
-        self.connection = ServerConnection(
-            self._router, lambda: listener.write_later(self), now(), listener.max_message_bytes
-        )
-        self.connection.client_address = _address_of(transport)
-        self.connection.on_large_message = self._wait_for_decompression
-        self.connection.on_large_request = listener.large_requests.handle
-        self.connection.plain_route = Route(None, self._serve_plain)
-        self.connection.client_certificate = certificate = listener.client_of(transport)
-        self.connection.client_name = "" if certificate is None else certificate.user
-        self.connection.delays_ping_acks = True  # `Listener._tick` sends the acknowledgements.
-
-    @property
-    def flow(self) -> Flow:
-        """The flow that pays for the input."""
-        return flows_of(self.connection, self._listener.member.host.accounts).last
-
-    def _serve_plain(self, call: ServerCall) -> Receiver:
-        from ostraka.transport.http2_bridge import Http2Bridge  # A late import saves memory with only gRPC.
-
-        return Http2Bridge(call, self._make_plain(), self.transport)
-
-    def data_received(self, data: bytes) -> None:
-        self._traffic.received += len(data)
-        connection = self.connection
-        if connection.closed:
-            return
-        moment = now()
-        at_once = (
-            not self._input
-            and len(connection.streams) <= MAX_IMMEDIATE_CALLS
-            and len(data) <= QUEUED_READ_BYTES
-            and self._listener.scheduler.may_run_now()
-        )
-        must_wait = connection.incomplete_bytes and self._listener.large_requests.must_wait(self, self.flow)
-        if at_once and len(data) <= IMMEDIATE_READ_BYTES and not must_wait:
-            self._feed(data, moment)
-            return
-        if self._input or len(data) > MAX_PART_BYTES:
-            self.transport.pause_reading()
-        self._input, self._processed = self._input[self._processed :] + data, 0
-        end = now() + SLICE_TIME if at_once else 0
-        while at_once and now() < end:
-            at_once = self.process_next()
-        if self._input:
-            self._listener.scheduler.enqueue(self.flow, self)
-
-    def _feed(self, data: bytes, moment: Instant) -> Duration:
-        """Process these bytes, and return the time that it took."""
-        scheduler, connection = self._listener.scheduler, self.connection
-        began, before = moment - scheduler.charged, connection.incomplete_bytes
-        self._listener.active[self] = None
-        try:
-            self.connection.feed(data, moment)
-        except Exception as error:  # Not in a call, so the state of the connection is unknown.  # noqa: BLE001
-            self._listener.router.on_error("a client's connection", error)
-            self.transport.abort()
-        flow = self.flow
-        took = scheduler.finish_input(flow, began, MILLISECOND)
-        if connection.batched_calls:
-            flow.account.calls += connection.batched_calls
-            connection.batched_calls = 0
-        if flow.account.cap:
-            connection.batched_head = None  # A batch passes no gate.
-        if self.connection.incomplete_bytes // MEMORY_CHECK_BYTES > before // MEMORY_CHECK_BYTES:
-            self._listener.share_message_memory()
-        return took
-
-    def process_next(self) -> bool:
-        """Process the next part of the input. Returns False if there is no more for now.
-
-        The rest of the input may have to wait: until the client has read its replies, until its messages are
-        decompressed, or until fewer large requests are in progress.
-        """
-        if self._congested or self.connection.decompressing or self.transport.is_closing():
-            return False
-        if self.connection.incomplete_bytes and self._listener.large_requests.must_wait(self, self.flow):
-            return False
-        start, self._processed = self._processed, self._processed + self._part_bytes
-        took = self._feed(self._input[start : self._processed], now())
-        if took > PART_TIME:
-            self._part_bytes = max(self._part_bytes // 2, MIN_PART_BYTES)
-        elif 2 * took < PART_TIME:
-            self._part_bytes = min(self._part_bytes * 2, MAX_PART_BYTES)
-        if self._processed < len(self._input) and not self.connection.closed:
-            return True
-        self._input = b""
-        if not self.transport.is_reading():
-            self.continue_reading()
-        return False
-
-    def continue_reading(self) -> None:
-        """Continue with the input, unless the client must read first, or its messages are being decompressed."""
-        if self._congested or self.connection.decompressing:
-            return
-        if self._input:
-            self._listener.scheduler.enqueue(self.flow, self)
-        elif not self.connection.closed:
-            self.transport.resume_reading()
-
-    def _wait_for_decompression(self) -> None:
-        """Stop reading until the large messages of this connection are decompressed."""
-        self.transport.pause_reading()
-        self._listener.decompression.add(self, self.flow)
-
-    def decompress_next(self) -> bool:
-        """Decompress the next part of a large message. Returns False if no message is left."""
-        began = self._listener.scheduler.begin()
-        self.connection.decompress_next(now())
-        self._listener.scheduler.finish(self.flow, began, MILLISECOND)
-        if self.connection.decompressing:
-            return True
-        self.continue_reading()
-        return False
-
-    def flush(self) -> None:
-        """Write the connection's output."""
-        transport = self.transport
-        if transport.is_closing() or transport in self._listener.ending:
-            return
-        data = self.connection.take()
-        self._traffic.sent += len(data)
-        transport.write(data)
-        if self.connection.at_fault:
-            self._listener.penalize(transport)
-        elif self.connection.closed:
-            self._listener.finish(transport)
-
-    @property
-    def unread_bytes(self) -> int:
-        """Bytes of output that the client has not read."""
-        return unread_bytes(self.connection) + self.transport.get_write_buffer_size()
-
-    @property
-    def read_bytes(self) -> int:
-        """Bytes that the client has read after they had to wait for it."""
-        transport = self.transport
-        return self.connection.queued_bytes_sent - transport.get_write_buffer_size() - unacknowledged_bytes(transport)
-
-    @property
-    def is_reading(self) -> bool:
-        """True while the server reads from this client."""
-        return self.transport.is_reading()
-
-    def pause_writing(self) -> None:
-        """Stop reading from the client, since it doesn't read."""
-        self._congested = True
-        self.connection.pause_writing()
-        self.transport.pause_reading()
-
-    def resume_writing(self) -> None:
-        self._congested = False
-        self.connection.resume_writing()
-        self.continue_reading()
-
-    def note_calls(self, moment: int) -> None:
-        """Record the time if there were new calls. Pings don't count, since a leaked client sends them, too."""
-        if self.connection.opened() != self._calls_seen:
-            self._calls_seen = self.connection.opened()
-            self._called_at = moment
-
-    def use(self) -> Use:
-        if self.transport.is_closing():
-            return Use.SILENT
-        if self.connection.streams or self._input or self.connection.out or self.transport.get_write_buffer_size():
-            return Use.BUSY
-        if not self.connection.opened():
-            return Use.UNUSED
-        self.note_calls(now())
-        return Use.IDLE if now() - self._called_at >= IDLE_SECONDS * SECOND else Use.RECENT
-
-    def abort(self) -> None:
-        """Close this connection at once, to make room for another. GOAWAY lets the client repeat calls on their way."""
-        del self._listener.grpc[self]
-        if not self.transport.is_closing() and self.transport not in self._listener.ending:
-            self.connection.close(ErrorCode.NO_ERROR, "this node has too many connections")
-            self.transport.write(self.connection.take())
-        self.transport.abort()
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        self._listener.grpc.pop(self, None)
-        self._listener.active.pop(self, None)
-        self._listener.table.remove(self)
-        self._listener.scheduler.remove(self)
-        self._listener.decompression.remove(self)
-        self._listener.large_requests.forget(self)
-        self.connection.plain_route = None  # It refers to this object.
-        self.connection.lost("the client is gone" if exc is None else str(exc))
-
-
-def _address_of(transport: asyncio.BaseTransport) -> str:
-    address = transport.get_extra_info("peername")
-    return str(address[0]) if isinstance(address, tuple) else ""
-
-
-def unacknowledged_bytes(transport: asyncio.Transport) -> int:
-    """Bytes in the kernel's send buffer that the peer has not acknowledged. Known on Linux only, else 0."""
-    if not _TIOCOUTQ or transport.is_closing():
-        return 0
-    return int.from_bytes(fcntl.ioctl(transport.get_extra_info("socket").fileno(), _TIOCOUTQ, bytes(4)), "little")

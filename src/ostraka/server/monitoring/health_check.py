@@ -192,7 +192,7 @@ class HealthCheck:
         self._is_cut_off = bool(successors)
         for number in sorted(self._member.keyspaces.placer.placements.groups.keys() & self._host.groups.keys()):
             group = self._host.groups[number]
-            group.suspend_priority(self._is_cut_off)  # Otherwise the next leader would give the leadership back.
+            group.priority.suspend(self._is_cut_off)  # Otherwise the next leader would give the leadership back.
             if group.role == "leader":
                 self._transfer(group, [each for each in group.status().members.voters if each in successors], now)
 
@@ -222,7 +222,7 @@ class HealthCheck:
 
     def _tell_groups(self) -> None:
         for group in self._host.groups.values():
-            group.avoid(self._health.avoided)
+            group.priority.avoid(self._health.avoided)
 
 
 def _quorum_among(group: Group, peers: Collection[NodeId]) -> list[NodeId]:

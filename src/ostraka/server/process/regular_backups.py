@@ -24,7 +24,8 @@ from ostraka.database.commands import Series
 from ostraka.database.mirror.actions import ReadChoice, ReadMirror
 from ostraka.errors import NotExecuted
 from ostraka.model.ids import SECOND
-from ostraka.server.connections.listener import Listener, ProtocolDetector
+from ostraka.server.connections.detector import ProtocolDetector
+from ostraka.server.connections.listener import Listener
 from ostraka.server.process import founding
 from ostraka.server.process.backup_surveys import Surveyor
 from ostraka.server.process.config import ServerConfig

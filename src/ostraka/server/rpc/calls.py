@@ -23,7 +23,7 @@ from ostraka.model.effects import Why
 from ostraka.model.ids import Duration, Instant
 from ostraka.model.requests import Request
 from ostraka.node.clock import Clock
-from ostraka.node.group import Answer
+from ostraka.node.group_parts.open_requests import Answer
 from ostraka.node.metrics import Histogram
 from ostraka.server.keyspaces.interface import ServedKeyspace
 from ostraka.server.rpc.backpressure import LARGE_REPLY_BYTES, SMALL_REPLY_BYTES, note_long_reply

@@ -24,7 +24,7 @@ def send_checkpoint(rpc: Rpc, ask: etcd.CheckpointRequest) -> Steps[Result]:
             return _RELEASED
     else:
         yield ReadIndex()  # With PBFT, this adds an entry, so an idle cluster reaches its next checkpoint, too.
-        stable, states = group.stable_checkpoint(), group.certified_states()
+        stable, states = group.certificates.stable_checkpoint(), group.certificates.first_states()
         is_recent = stable is not None and stable.index >= ask.index and stable.index > states[-1].meta.index
         held = group.snapshots.held_at(stable.index) if is_recent else None
         if held is None:

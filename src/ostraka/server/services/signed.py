@@ -36,7 +36,7 @@ from ostraka.database.txn import has_puts, txn_error
 from ostraka.database.watches.watch import ChangeBatch, Watcher
 from ostraka.model.requests import KEY_BYTES, Request, claim_of
 from ostraka.model.signing import Transcript, members_to_sign, reply_to_sign
-from ostraka.node.group import Answer
+from ostraka.node.group_parts.open_requests import Answer
 from ostraka.node.sharding.reservations import Reservations
 from ostraka.server.kv.deletions import when_counted
 from ostraka.server.rpc.calls import Rpc, malformed
@@ -97,7 +97,7 @@ class Signed:
             return _NOTHING_SIGNED
         voters = [each for each in known_members(member) or [] if not each.learner]
         urls = [next((url for url in each.client_urls if url.startswith("http")), "") for each in voters]
-        changes = encode(group.certified_states()[1:])
+        changes = encode(group.certificates.first_states()[1:])
         body = etcd.MemberHistory(cluster_id=member.cluster_id, changes=changes, client_urls=urls).SerializeToString()
         return self._signed(body, members_to_sign(ask.request, body))
 
@@ -165,7 +165,7 @@ class Signed:
 
     def _signed(self, reply: bytes, statement: bytes) -> bytes:
         group = self.member.group
-        states = group.certified_states()
+        states = group.certificates.first_states()
         configured = states[-1].meta.index if len(states) > 1 else 0
         signed = etcd.SignedReply(reply=reply, signature=group.signer.sign(statement), configured=configured)
         return bytes(signed.SerializeToString())

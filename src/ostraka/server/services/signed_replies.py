@@ -16,7 +16,7 @@ from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import KEY_BYTES, Entry, Request, unpack
 from ostraka.node.clock import Clock
-from ostraka.node.group import Answer
+from ostraka.node.group_parts.open_requests import Answer
 
 MAX_KEPT_BYTES: Final = 32 << 20  # The latest reply may be larger.
 OVERHEAD_BYTES: Final = 400  # Memory for a reply besides its bytes.

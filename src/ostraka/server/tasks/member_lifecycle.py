@@ -355,7 +355,7 @@ class MemberLifecycle:
         own, view = self.host.identity.member, membership_view(self.host, self.group)
         if view is None:
             return None
-        if self.group.is_certainly_removed():
+        if self.group.certificates.is_certainly_removed():
             self.host.links.expelled()
             return None
         place = view.addresses.get(own)

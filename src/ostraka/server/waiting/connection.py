@@ -14,8 +14,8 @@ from ostraka.api.waiting import WAITING_PATH, Consent
 from ostraka.database.access import revocations
 from ostraka.database.access.auth import ROOT
 from ostraka.errors import NotExecuted
+from ostraka.server.connections.detector import HTTP2_START
 from ostraka.server.connections.first_request import FirstRequest
-from ostraka.server.connections.listener import HTTP2_START
 from ostraka.server.connections.wrong_scheme import TLS_REQUIRED, RefusingRouter
 from ostraka.server.process.loop_clock import now
 from ostraka.server.waiting import page

@@ -232,7 +232,7 @@ class MemberChange:
     def _lag(self) -> str:
         """The reason not to consent to a promotion yet. An agreed change no longer waits for the learner."""
         consent = self._logged_consent()
-        if consent is None or not consent.promotes or self.group.has_caught_up(consent.member):
+        if consent is None or not consent.promotes or self.group.certificates.has_caught_up(consent.member):
             return ""
         return "the learner is down, or has not caught up: see `ostraka status`, and try again; nothing was done"
 

@@ -301,7 +301,7 @@ class BboltFile:
 
     def _bucket_rows(self, bucket: bytes) -> Iterator[Row]:
         root, _ = _BUCKET.unpack_from(bucket)
-        rows = self._tree(root) if root else self._page_rows(0, bucket[_BUCKET.size :])
+        rows = self._tree(root) if root else iter(self._page_rows(0, bucket[_BUCKET.size :]))
         for key, flags, value in rows:
             if flags:
                 raise self._damaged(root, f"{key!r} is a bucket inside a bucket")
@@ -350,21 +350,24 @@ class BboltFile:
         for _, _, below in branches[::-1] if reverse else branches:
             yield from self._leaves(below, depth + 1, reverse)
 
-    def _page_rows(self, number: int, page: bytes) -> Iterator[tuple[bytes, int, bytes]]:
+    def _page_rows(self, number: int, page: bytes) -> list[tuple[bytes, int, bytes]]:
         """Key, flags and value of each row in a leaf page."""
         rows = _PAGE.unpack_from(page)[2] if len(page) >= _PAGE.size else 1
         headers = page[_PAGE.size : _PAGE.size + rows * _ROW_BYTES]
         if len(headers) < rows * _ROW_BYTES:
             raise self._damaged(number, "the page is too short for its rows")
-        header = _PAGE.size
-        for flags, offset, key_size, value_size in _LEAF_ROW.iter_unpack(headers):
+        found = []
+        header: int = _PAGE.size
+        fields: Iterator[tuple[int, int, int, int]] = _LEAF_ROW.iter_unpack(headers)
+        for flags, offset, key_size, value_size in fields:
             start = header + offset
             middle = start + key_size
             end = middle + value_size
             if end > len(page):
                 raise self._damaged(number, "a row ends after its page")
-            yield page[start:middle], flags, page[middle:end]
+            found.append((page[start:middle], flags, page[middle:end]))
             header += _ROW_BYTES
+        return found
 
     def _damaged(self, page: int, reason: str) -> Corruption:
         return Corruption(f"{self.path}, offset {page * self._page_size}: damaged: {reason}; use another backup")

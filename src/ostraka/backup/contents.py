@@ -15,6 +15,8 @@ from google.protobuf.message import DecodeError
 from ostraka.api import etcd
 from ostraka.backup.bbolt import BboltFile, Buckets, Row
 from ostraka.backup.history import parse_change
+from ostraka.backup.key_rows import census, read_pairs
+from ostraka.database.commands import KeyValue
 from ostraka.errors import Corruption, StorageError
 
 DIGEST_BYTES: Final = 32
@@ -63,8 +65,18 @@ def changes(file: BboltFile, rows: Iterator[tuple[bytes, bytes]]) -> Iterator[Ke
 
 def newest_pairs(file: BboltFile) -> Iterator[Any]:
     """All keys that exist at the backup's revision, each as etcd's `KeyValue`. Raises Corruption."""
-    positions = _newest_positions(changes(file, file.rows(b"key")))
-    return (change.pair for change in changes(file, _at_positions(file.rows(b"key"), positions)))
+    yield from (change.pair for change in changes(file, _newest_rows(file)) if change.pair.key)
+
+
+def present_pairs(file: BboltFile) -> Iterator[KeyValue]:
+    """The same keys, as the history stores them."""
+    return read_pairs(file, _newest_rows(file))
+
+
+def _newest_rows(file: BboltFile) -> Iterator[Row]:
+    if not census(file).has_history:
+        return file.rows(b"key")
+    return _at_positions(file.rows(b"key"), _newest_positions(changes(file, file.rows(b"key"))))
 
 
 def without_history(buckets: Callable[[], Buckets], revision: int) -> Buckets:

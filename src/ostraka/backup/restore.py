@@ -31,7 +31,7 @@ from ostraka.errors import Corruption
 from ostraka.model.ids import SECOND
 from ostraka.model.machine import Table
 
-COMMIT_CHANGES: Final = 1000
+COMMIT_CHANGES: Final = 10_000
 """Maximum number of changes in one commit to the table."""
 
 COMMIT_BYTES: Final = 8 << 20
@@ -50,8 +50,15 @@ class Restored(msgspec.Struct):
     users: int = 0
 
 
-def fill(table: Table, commit: Callable[[], None], file: BboltFile, bump: int | None, mark_compacted: bool) -> Restored:
-    """Write the content of a backup to an empty table. `commit` is called after each part.
+def fill(
+    table: Table,
+    commit: Callable[[], None],
+    file: BboltFile,
+    bump: int | None,
+    mark_compacted: bool,
+    advance: Callable[[int], None] = lambda changes: None,
+) -> Restored:
+    """Write the content of a backup to an empty table. `commit` and `advance` are called after each part.
 
     `bump`: the number by which the revision is raised; None: `first_bump`, and then to the time of the first start.
     `mark_compacted`: remove all history, so that only the last revision can be read. Raises Corruption.
@@ -62,8 +69,9 @@ def fill(table: Table, commit: Callable[[], None], file: BboltFile, bump: int | 
     keys = RestoredKeys(table, file, keeps_history)
     for name, rows in file.buckets():
         if name == b"key":
-            keys.write(rows, PartialCommits(commit).count)
-            commit()
+            while count := keys.write(rows, COMMIT_CHANGES, COMMIT_BYTES):
+                commit()
+                advance(count)
         elif name == b"lease":
             restored.leases = _restore_leases(table, commit, file, rows)
         elif name == b"meta":

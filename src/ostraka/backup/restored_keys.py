@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from typing import Any, Final
+from collections.abc import Iterator
+from typing import Final
 from zlib import crc32
 
 from ostraka.backup.bbolt import BboltFile, Row
-from ostraka.backup.history import parse_change
+from ostraka.backup.key_rows import read_pair, sub_revision
 from ostraka.database import lease, mvcc
 from ostraka.database.commands import KeyValue
 from ostraka.database.stored_pairs import stored_lease
@@ -48,15 +48,19 @@ class RestoredKeys:
         self._keeps_history: Final = keeps_history
         self._seen: Final = _SeenKeys(min(file.size // FILE_BYTES_PER_BIT, MAX_BITS))
 
-    def write(self, rows: Iterator[Row], written: Callable[[int], None]) -> None:
-        """Write the bucket's rows. `written` gets the size of each. Raises Corruption."""
+    def write(self, rows: Iterator[Row], max_rows: int, max_bytes: int) -> int:
+        """Write the bucket's next rows, up to one of the limits. Returns their number. Raises Corruption."""
+        count = size = 0
         for name, value in rows:
-            revision, sub, is_deletion, pair = parse_change(self._file, name, value)
-            self.revision = revision
-            stored = stored_pair(pair, revision, is_deletion)
-            if stored.key:
-                self._append(stored, sub)
-                written(len(value))
+            pair = read_pair(self._file, name, value)
+            self.revision = pair.mod_revision
+            if pair.key:
+                self._append(pair, sub_revision(name))
+            count += 1
+            size += len(value)
+            if count == max_rows or size > max_bytes:
+                break
+        return count
 
     def _append(self, pair: KeyValue, sub: int) -> None:
         table, key = self._table, pair.key
@@ -81,10 +85,3 @@ class RestoredKeys:
             row = mvcc.restored_row(present or deletion, pair, sub)
             table.put(mvcc.history_key(row), row)
             table.put((b"c" if exists else b"d") + key, row)
-
-
-def stored_pair(pair: Any, revision: int, is_deletion: bool) -> KeyValue:
-    """A change of etcd, as the history stores it. `pair`: etcd's `KeyValue`."""
-    if is_deletion:
-        return KeyValue(pair.key, 0, revision, 0, b"")
-    return KeyValue(pair.key, pair.create_revision, revision, pair.version, pair.value, pair.lease)

@@ -274,9 +274,27 @@ def append_change(table: Table, pair: KeyValue, sub: int) -> None:
 
     `sub`: the number of the change in its revision. Earlier changes of the key may be missing.
     """
-    row = restored_row(table.get(b"c" + pair.key) or table.get(b"d" + pair.key), pair, sub)
+    append_after(table, table.get(b"c" + pair.key), pair, sub)
+
+
+def append_after(table: Table, present: bytes | None, pair: KeyValue, sub: int) -> None:
+    """`append_change` for a caller that has read the key's present row."""
+    key = pair.key
+    deletion = table.peek(b"d" + key) if present is None else None
+    row = restored_row(present or deletion, pair, sub)
     table.put(b"h" + change_id_of(row), row)
-    _index_change(table, row)
+    if pair.version:
+        table.put(b"c" + key, row)
+        if deletion is not None:
+            table.delete(b"d" + key)
+    else:
+        table.put(b"d" + key, row)
+        if present is not None:
+            table.delete(b"c" + key)
+    before = 0 if present is None else stored_lease(present, pair_offset(present))
+    now = pair.lease if pair.version else 0
+    if before != now:
+        lease.move_key(table, key, before, now)
 
 
 def restored_row(previous: bytes | None, pair: KeyValue, sub: int) -> bytes:

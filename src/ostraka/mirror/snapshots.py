@@ -6,18 +6,17 @@ import asyncio
 import tempfile
 from collections.abc import Iterable, Iterator
 from heapq import merge
-from itertools import chain, groupby, islice, repeat
+from itertools import chain, islice, repeat
 from math import ceil
-from operator import attrgetter
 from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
 
 from ostraka.backup.bbolt import BboltFile
-from ostraka.backup.contents import changes, lease_ttls, newest_pairs
+from ostraka.backup.contents import changes, lease_ttls
+from ostraka.backup.key_rows import read_pair, stored_pair, whole_revisions
 from ostraka.backup.own_buckets import OBJECTS, with_keyspace_permissions
-from ostraka.backup.restored_keys import stored_pair
 from ostraka.backup.users import read_users
 from ostraka.client.backup import download_backup
 from ostraka.database.commands import KeyValue
@@ -44,14 +43,11 @@ class SourceSnapshot:
 
     def pairs(self) -> Iterator[KeyValue]:
         """The history, in order."""
-        for change in changes(self._file, self._file.rows(b"key")):
-            self.revision = max(self.revision, change.revision)
-            if change.pair.key:
-                yield stored_pair(change.pair, change.revision, change.is_deletion)
-
-    def present_pairs(self) -> Iterator[KeyValue]:
-        """The last change of each key that exists, in order."""
-        return (stored_pair(pair, pair.mod_revision, False) for pair in newest_pairs(self._file))
+        for name, value in self._file.rows(b"key"):
+            pair = read_pair(self._file, name, value)
+            self.revision = max(self.revision, pair.mod_revision)
+            if pair.key:
+                yield pair
 
     async def pairs_after(self, revision: int) -> Iterator[KeyValue]:
         """The history after this revision. A thread skips the older changes, which may take seconds."""
@@ -176,18 +172,13 @@ async def send_leases(target: Target, ttls: list[tuple[int, int]], ended: list[i
         await target.send(SetLeases(ttls[start : start + BATCH_CHANGES], ended[start : start + BATCH_CHANGES]))
 
 
-def batches(pairs: Iterable[KeyValue], target: Target | None = None) -> Iterator[list[KeyValue]]:
-    """Divide changes into lists of whole revisions, each for one step. An action in several parts is written twice."""
-    batch: list[KeyValue] = []
-    size = 0
-    for _, changed in groupby(pairs, attrgetter("mod_revision")):
-        revision = list(changed)
-        added = sum([len(pair.key) + len(pair.value) for pair in revision])
-        room = (FIRST_PART_BYTES if target is None else target.part_bytes) - ENCODING_BYTES
-        if batch and (len(batch) >= BATCH_CHANGES or size + added > room):
-            yield batch
-            batch, size = [], 0
-        batch += revision
-        size += added
-    if batch:
-        yield batch
+def batches(pairs: Iterable[KeyValue], target: Target | None = None, scale: int = 1) -> Iterator[list[KeyValue]]:
+    """Divide changes into lists of whole revisions, each for one step. An action in several parts is written twice.
+
+    `scale` multiplies `BATCH_CHANGES`.
+    """
+
+    def room() -> int:
+        return (FIRST_PART_BYTES if target is None else target.part_bytes) - ENCODING_BYTES
+
+    return whole_revisions(pairs, scale * BATCH_CHANGES, room)

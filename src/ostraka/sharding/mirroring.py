@@ -18,6 +18,7 @@ from ostraka.database.commands import Failure, KeyValue, LeaseId, MirrorStep, Ra
 from ostraka.database.error_messages import COMPACTED, UNKNOWN_COMMAND
 from ostraka.database.mirror import steps
 from ostraka.database.mirror.actions import OPEN, Append, Load, Phase, SetLeases, WithDeletions
+from ostraka.database.mirror.changes import continues_versions, is_in_order, skips_revisions
 from ostraka.model.ids import GroupId
 from ostraka.sharding.cleanup import compact
 from ostraka.sharding.commands import (
@@ -133,8 +134,8 @@ def _refusal(changes: WithDeletions, progress: MirrorProgress) -> Failure | None
         return UNKNOWN_COMMAND
     if not is_load and progress.state.phase is Phase.LOADING:
         return steps.INCOMPLETE
-    has_gaps = steps.skips_revisions(pairs, progress.revision)
-    if not steps.is_in_order(pairs, progress.revision) or (has_gaps and not (is_load or progress.source_keyspace)):
+    has_gaps = skips_revisions(pairs, progress.revision)
+    if not is_in_order(pairs, progress.revision) or (has_gaps and not (is_load or progress.source_keyspace)):
         return steps.OTHER_HISTORY
     return TOO_HIGH if max(revisions) > MAX_RAISED_CLOCK else None
 
@@ -156,7 +157,7 @@ def _versions_refusal(coordinator: Coordinator, pairs: list[KeyValue], revision:
                 found = done.kvs
             if found:
                 present[key] = found[0]
-    return None if steps.continues_versions(pairs, present.get) else steps.OTHER_HISTORY
+    return None if continues_versions(pairs, present.get) else steps.OTHER_HISTORY
 
 
 def _commit(coordinator: Coordinator, step: MirrorStep, changes: WithDeletions, version: int) -> Work[Failure | None]:

@@ -16,23 +16,25 @@ from ostraka.admin.reporter import LOG, Reporter
 from ostraka.api import etcd
 from ostraka.api.services import COPIER
 from ostraka.backup.bbolt import BboltFile
-from ostraka.backup.contents import by_creation, lease_ttls, newest_pairs, open_backup, summary
+from ostraka.backup.contents import by_creation, lease_ttls, newest_pairs, open_backup, present_pairs, summary
 from ostraka.backup.revisions import next_revision
 from ostraka.client import Client, Transaction
 from ostraka.client.access import another_client, calls_of, wait_for
 from ostraka.database.mirror.actions import ClaimSharded, FailOver, Load, Loaded, Phase
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused
 from ostraka.mirror.clusters import Target
-from ostraka.mirror.snapshots import SourceSnapshot, batches, send_leases
+from ostraka.mirror.snapshots import batches, send_leases
 
 KEYSPACES: Final = "/ostraka.v1.Keyspaces"
+CLOSED_CLUSTER_SCALE: Final = 8  # No client waits while the default keyspace is loaded, so its steps are larger.
 
 
 def load_keys(client: Client, target: Target, file: BboltFile, ttls: Iterable[tuple[int, int]]) -> Iterator[int]:
     """Send the leases, and the keys that a claimed mirror lacks. Yields the number of keys after each step."""
     wait_for(client, send_leases(target, list(ttls), []))
-    for pairs in batches(SourceSnapshot(file).present_pairs(), target):
-        if missing := [pair for pair in pairs if pair.mod_revision > target.revision]:
+    for pairs in batches(present_pairs(file), target, 1 if target.keyspace else CLOSED_CLUSTER_SCALE):
+        loaded = target.revision
+        if missing := [pair for pair in pairs if pair.mod_revision > loaded]:
             wait_for(client, target.send(Load(missing, missing[-1].mod_revision)))
         yield len(pairs)
 

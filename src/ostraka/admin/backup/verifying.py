@@ -10,7 +10,8 @@ from typing import NamedTuple
 from ostraka.admin.reporter import Reporter
 from ostraka.backup import bucket_file
 from ostraka.backup.bbolt import BboltFile
-from ostraka.backup.contents import open_backup, summary
+from ostraka.backup.contents import open_backup, present_pairs, revision_of
+from ostraka.backup.key_rows import census
 from ostraka.backup.own_buckets import restored_objects
 from ostraka.backup.whole.manifest import Manifest, Part
 from ostraka.database.commands import encode
@@ -39,10 +40,14 @@ def read_contents(
             if part.kind == "bucket":
                 _, counts[part.title] = bucket_file.check(path)
                 continue
-            found = summary(file := open_backup(path))
-            counts[part.title], revisions[part.title] = found.total_key, max(found.revision, 1)
+            file = open_backup(path)
+            counts[part.title] = _count_keys(file, reporter.progress("read", 0, "keys"))
+            revisions[part.title] = revision_of(file)
+            snapshot = SourceSnapshot(file)
+            snapshot.ttls()
             if part is manifest.parts[0]:
-                users = _read_default(file, reporter.progress("read", found.total_key, "keys"))
+                _require_size(LoadObjects(list(restored_objects(file))), "the replicated objects")
+                users = snapshot.users(), snapshot.whole_users()
     for name in manifest.origin.loading if manifest.origin else ():
         reporter.warn(left_out(name))
     return Contents(*users, counts, revisions)
@@ -52,14 +57,16 @@ def left_out(keyspace: str) -> str:
     return f"the backup lacks the keyspace {keyspace}, a mirror that was loading the keys of its source"
 
 
-def _read_default(file: BboltFile, advance: Callable[[int], None]) -> tuple[SetUsers, SetUsers]:
-    snapshot = SourceSnapshot(file)
-    snapshot.ttls()
-    _require_size(LoadObjects(list(restored_objects(file))), "the replicated objects")
-    for pairs in batches(snapshot.present_pairs()):
-        _require_size(Load(pairs, snapshot.compact_revision), "the keys of one revision")
-        advance(len(pairs))
-    return snapshot.users(), snapshot.whole_users()
+def _count_keys(file: BboltFile, advance: Callable[[int], None]) -> int:
+    """Check that a restore can load all present keys, and count them."""
+    found = census(file, advance)
+    if not found.has_history and found.largest_revision_bytes < MAX_ACTION_BYTES // 2:  # It fits in any encoding.
+        return found.changes
+    count = 0
+    for pairs in batches(present_pairs(file)):
+        _require_size(Load(pairs, pairs[-1].mod_revision), "the keys of one revision")
+        count += len(pairs)
+    return count
 
 
 def _require_size(action: Action, what: str) -> None:

@@ -29,16 +29,14 @@ from ostraka.database.digest import TrackedTable
 from ostraka.database.features import Feature
 from ostraka.database.mirror import actions, choice
 from ostraka.database.mirror.actions import Action, Phase
+from ostraka.database.mirror.changes import append_changes, continues_versions, is_in_order, skips_revisions
 from ostraka.database.mirror.steps import (
     INCOMPLETE,
     NOT_NEW,
     OTHER_HISTORY,
     Executed,
     MirrorSteps,
-    continues_versions,
     decoded,
-    is_in_order,
-    skips_revisions,
 )
 from ostraka.database.state import DatabaseState
 from ostraka.model.ids import ClusterTime
@@ -180,20 +178,10 @@ class DefaultMirror(MirrorSteps):
         return not skips_revisions(pairs, self.revision) and continues_versions(pairs, present)
 
     def _append(self, pairs: list[KeyValue]) -> list[Change]:
-        table, database = self._deletions.table, self._database
-        changes, sub = [], 0
-        for pair in pairs:
-            sub = sub + 1 if pair.mod_revision == database.revision else 0
-            database.revision = pair.mod_revision
-            self._deletions.prepare_put(pair.key)
-            old, new = mvcc.current(table, pair.key), pair if pair.version else None
-            mvcc.append_change(table, pair, sub)
-            if pair.lease and self._leases.get(pair.lease) is None:
-                self._leases.hold(pair.lease, 1)  # It has ended in the source. A later change detaches its keys.
-            if new is not None:
-                self.state.last_key = pair.key
-            if old is not None or new is not None:
-                changes.append(Change(pair.mod_revision, pair.key, mvcc.kept(old), new))
+        changes = append_changes(self._deletions, self._leases, pairs)
+        if pairs:
+            self._database.revision = pairs[-1].mod_revision
+        self.state.last_key = next((pair.key for pair in reversed(pairs) if pair.version), self.state.last_key)
         return changes
 
     def _set_leases(self, action: actions.SetLeases) -> None:

@@ -9,20 +9,18 @@ Evidence: tests/mirror/test_steps.py; docs/decisions/0039-a-mirror-is-fed-throug
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
 
 from ostraka.database import error_messages, lease, txn
 from ostraka.database.commands import (
-    MAX_RAISED_REVISION,
     Code,
     Command,
     Failure,
     ForServer,
     ForUser,
-    KeyValue,
     LeaseTimeToLive,
     MirrorStep,
     Range,
@@ -246,35 +244,6 @@ class MirrorSteps(ABC):
 def adds_data(action: Action | None) -> bool:
     """False for the actions that a mirror still executes under an alarm."""
     return not isinstance(action, actions.CompactHistory | actions.ReportLag | actions.NoteSettings)
-
-
-def is_in_order(pairs: list[KeyValue], revision: int) -> bool:
-    """True if these changes are well-formed, in the order of revisions, and after this revision."""
-    lowest = revision + 1
-    for pair in pairs:
-        if not (pair.key and lowest <= pair.mod_revision <= MAX_RAISED_REVISION and pair.lease < 1 << 63):
-            return False
-        lowest = pair.mod_revision
-        if not (0 <= pair.create_revision <= lowest and 0 <= pair.version <= MAX_RAISED_REVISION):
-            return False
-    return True
-
-
-def skips_revisions(pairs: list[KeyValue], revision: int) -> bool:
-    """True if these changes, which are in order, leave out a revision after this one."""
-    return bool(pairs) and pairs[-1].mod_revision - revision != len({pair.mod_revision for pair in pairs})
-
-
-def continues_versions(pairs: list[KeyValue], present: Callable[[bytes], KeyValue | None]) -> bool:
-    """True if these changes skip no version of a key. `present` returns a key's pair before them."""
-    latest: dict[bytes, KeyValue | None] = {}
-    for pair in pairs:
-        old = latest[pair.key] if pair.key in latest else present(pair.key)
-        expected = (pair.mod_revision, 1) if old is None else (old.create_revision, old.version + 1)
-        if not ((pair.create_revision, pair.version) == expected if pair.version else old is not None):
-            return False
-        latest[pair.key] = pair if pair.version else None
-    return True
 
 
 def decoded(data: bytes) -> Action | None:

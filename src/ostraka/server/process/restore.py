@@ -31,8 +31,14 @@ from ostraka.storage.identity import Identity
 _STATE_BUCKETS: Final = b"auth", b"authRoles", b"authUsers", b"key", b"lease"
 
 
-def restore_backup(config: ServerConfig, file: BboltFile, bump: int | None, mark_compacted: bool) -> Restored:
-    """Restore the backup for the member that `config` describes. `bump`, `mark_compacted`: see `backup.restore.fill`.
+def restore_backup(
+    config: ServerConfig,
+    file: BboltFile,
+    bump: int | None,
+    mark_compacted: bool,
+    advance: Callable[[int], None] = lambda changes: None,
+) -> Restored:
+    """Restore the backup for the member that `config` describes. For the other arguments, see `backup.restore.fill`.
 
     The id of the new cluster is a hash of the backup and the options. So a member with another initial state, or
     without one, is refused by all others. Raises ConfigurationError, StorageError, OSError.
@@ -51,7 +57,7 @@ def restore_backup(config: ServerConfig, file: BboltFile, bump: int | None, mark
 
     def write(table: Table, commit: Callable[[], None]) -> None:
         nonlocal restored
-        restored = fill(table, commit, file, bump, mark_compacted)
+        restored = fill(table, commit, file, bump, mark_compacted, advance)
         if config.engine.signs:
             _adapt_to_pbft(table)
         else:

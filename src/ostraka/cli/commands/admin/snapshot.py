@@ -13,6 +13,7 @@ from ostraka.admin.backup.certified import save_certified
 from ostraka.backup.contents import DIGEST_BYTES, open_backup, summary
 from ostraka.backup.etcd_directory import require_whole_database
 from ostraka.backup.revisions import first_bump
+from ostraka.cli.backup.progress import Progress, clear
 from ostraka.cli.connection import open_client
 from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import FORMATS, print_as
@@ -135,7 +136,9 @@ def restore(arguments: Sequence[str]) -> int:
             require_whole_database(file)
         else:
             print(f"warning: if {options.file} is from a killed etcd, it lacks acknowledged writes", file=sys.stderr)
-    restored = restore_backup(config, file, options.bump_revision, options.mark_compacted)
+    progress = Progress("wrote", 0, "{:,} changes".format)
+    restored = restore_backup(config, file, options.bump_revision, options.mark_compacted, progress.advance)
+    clear()
     print(
         f"{config.data_dir}: {restored.keys} keys, {restored.leases} leases and {restored.users} users restored; "
         + new_revision(restored.old_revision, options.bump_revision)

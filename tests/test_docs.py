@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,8 @@ ROOT = Path(__file__).parent.parent
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 TEST = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
 NAMED = re.compile(r"\[`([\w.]+)`\]\((\S+\.py)\)")
+SECTION_LINK = re.compile(r"\]\(([\w./-]+\.md)?#([^)]+)\)")
+NAMED_PAGE = re.compile(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?")
 LINK = re.compile(r"\[[^\]]+\]\(([^)#\s]+)(?:#[^)]*)?\)")
 
 
@@ -32,6 +35,33 @@ def test_named_tests_exist(page: Path) -> None:
         if not (ROOT / path).exists() or f"def {name}(" not in (ROOT / path).read_text()
     ]
     assert not missing, f"{page.relative_to(ROOT)} names tests that are not there: {missing}"
+
+
+@cache
+def anchors(page: Path) -> set[str]:
+    headings = re.findall(r"^#+ (.*)", page.read_text(), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def exists(page: Path, anchor: str) -> bool:
+    return page.exists() and (not anchor or anchor in anchors(page))
+
+
+def test_linked_sections_exist() -> None:
+    links = [(page, *link) for page in PAGES for link in SECTION_LINK.findall(page.read_text())]
+    assert len(links) > 100
+    assert not [
+        f"{page.name}: {target}#{anchor}"
+        for page, target, anchor in links
+        if not exists(page.parent / (target or page.name), anchor)
+    ]
+
+
+def test_pages_that_errors_and_alerts_name_exist() -> None:
+    files = [*ROOT.glob("src/**/*.py"), *ROOT.glob("src/**/*.proto"), *filter(Path.is_file, ROOT.glob("deploy/**/*"))]
+    named = {each for file in files for each in NAMED_PAGE.findall(file.read_text())}
+    assert len(named) > 10
+    assert not [(page, anchor) for page, anchor in named if not exists(ROOT / page, anchor)]
 
 
 def test_names_of_tests_are_found() -> None:

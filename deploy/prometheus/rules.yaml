@@ -1,4 +1,4 @@
-# Alerts for the findings of docs/operate/findings.md. Add this file to `rule_files` of Prometheus, or use it as the `spec` of a
+# Alerts for the findings of docs/reference/findings.md. Add this file to `rule_files` of Prometheus, or use it as the `spec` of a
 # PrometheusRule. Scrape all nodes of a cluster in one job, and give each cluster its own job or namespace.
 groups:
   - name: ostraka

@@ -31,7 +31,7 @@ def image_command() -> list[str]:
 
 def procedure(title: str) -> list[list[str]]:
     """The commands of the manual's paragraph with this title."""
-    text = (ROOT / "docs/operate/deploying.md").read_text().partition(f"**{title}.**")[2].partition("\n**")[0]
+    text = (ROOT / "docs/operate/kubernetes.md").read_text().partition(f"**{title}.**")[2].partition("\n**")[0]
     return [shlex.split(line) for line in text.splitlines() if line.startswith("    ")]
 
 

@@ -44,14 +44,16 @@ MEMBERS = [f"cluster/n{number}" for number in ((1, 2, 3) if IS_SOAK else (1,))]
 PREFIXES = "products orders payments outbox revenue nightly mails __mails sagas/checkout saga-locks/checkout"
 LONG = (
     r"sites: (serve … --zone (central|west)|keyspace update orders --leader-zones)",
-    r"init: init --move|data-nodes: (node update|serve --name a --processes)|scaling: node (drain|remove) n7",
-    r"deploying: (for n|serve --name n\$n|done|export OSTRAKA_ENDPOINTS)",
+    r"cluster: (init --move|node update)|data-nodes: serve --name a --processes|scaling: node (drain|remove) n7",
+    r"cluster: (for n|serve --name n\$n|done|export OSTRAKA_ENDPOINTS)",
 )
 ELSEWHERE = (
     r"backup: backup (list|retire) ",  # tests/backup/test_branches.py: they need two series.
-    r"dashboard: dashboard --config",  # tests/dashboard/test_certificate_login.py, with Chromium.
-    r"deploying: (helm|kubectl|init --kubernetes) ",  # test_deploy.py and tests/soak/chart: they need Kubernetes.
-    r"empty-nodes: backup (restore --newest|start-empty)$",  # tests/process/test_empty_nodes.py
+    r"monitoring: dashboard --config",  # tests/dashboard/test_certificate_login.py, with Chromium.
+    r"kubernetes: (helm|kubectl|init --kubernetes) ",  # test_deploy.py and tests/soak/chart: they need Kubernetes.
+    r"cluster: backup (restore --newest|start-empty)$",  # tests/process/test_empty_nodes.py
+    r"cluster: (init --add-member|member|move-leader|node drain|mv|recover|curl)",  # test_cluster_guide.py
+    r"install: ",  # They need systemd or Docker. test_cluster_guide.py compares them with the files in deploy.
     r"performance: (make bench|.venv/bin/python -m benchmarks)",  # tests/benchmarks/test_rows.py
 )
 
@@ -140,14 +142,16 @@ def test_the_commands_of_the_manual_work_on_the_defaults_of_init(tmp_path, monke
 
 
 def found(manual, port):
-    hosts = "db1 db2 db3", " ".join(address() for _ in MEMBERS)
-    manual.run("init: init db1", hosts, also=f"--service localhost:{port}")
+    hosts = "db1.example.com db2.example.com db3.example.com", " ".join(address() for _ in MEMBERS)
+    manual.run("cluster: init db1", hosts, also=f"--service localhost:{port}")
     for folder, zone in zip(MEMBERS, ("east", "central", "west"), strict=False):
-        own = manual.text("init: serve", ("cluster/n1", folder)).removeprefix("serve ")
+        own = manual.text("cluster: serve --config-file", ("cluster/n1", folder)).removeprefix("serve ")
         manual.serve(folder, f"sites: serve … --zone {zone}", ("…", own))
     manual.nodes.wait(*MEMBERS)
+    shell(manual.text("cluster: export OSTRAKA_CLIENT_CONFIG"), 'test -f "$OSTRAKA_CLIENT_CONFIG"')
+    assert "Renewed" in manual.run("tls: init --renew")
     init(f"--add-data-node {address()}")
-    manual.serve("cluster/d1", "data-nodes: serve --join", ("http://10.0.0.1:2379", url_of("cluster/n1")))
+    manual.serve("cluster/d1", "data-nodes: serve --join", ("http://db1.example.com:2379", url_of("cluster/n1")))
     manual.nodes.wait("cluster/d1")
 
 
@@ -174,11 +178,15 @@ def move_in(manual, directory):
 
 def look_and_save(manual):
     assert "true" in manual.run("production: auth")
-    for command in ("init: status", "deploying: status", "production: backup"):
+    for command in ("cluster: status", "production: backup"):
         manual.run(command)
     for command in ("scaling: nodes$", "scaling: nodes --groups", "troubleshooting: nodes", "troubleshooting: events"):
         manual.run(command)
     manual.run("troubleshooting: top")
+    assert ", leads" in manual.run("monitoring: doctor", code=None)
+    manual.do("user add batch --no-password")
+    for command in manual.texts("overload: "):
+        manual.do(command)
     manual.do("role add app")
     manual.run("users: role grant-permission")
     assert "/app/" in manual.run("users: role get")
@@ -187,7 +195,7 @@ def look_and_save(manual):
     manual.do("keyspace update shop --replicas 3")
     if IS_SOAK:
         manual.run("sites: keyspace update")
-    init("--add-user ann --prefix /ann/")
+    manual.run("users: init --add-user", ("shop", "ann"))
     shutil.copytree("cluster/ann", "cluster/leaked")
     manual.do("bucket create cart --type set --replicas 1")
     with root_at("cluster/d1") as client, root_at("cluster/d1", keyspace="orders2") as copy:
@@ -217,17 +225,17 @@ def undo(manual):
 
 
 def change_keys(manual):
-    manual.run("init: init --rotate-key", ("shop", "ann"))
-    manual.run("init: init --finish-rotation", ("shop", "ann"))
-    manual.run("init: init --replace-key", ("shop", "ann"))
-    manual.run("init: init --revoke", ("shop", "ann"))
+    manual.run("users: init --rotate-key", ("shop", "ann"))
+    manual.run("users: init --finish-rotation", ("shop", "ann"))
+    manual.run("users: init --replace-key", ("shop", "ann"))
+    manual.run("users: init --revoke", ("shop", "ann"))
 
 
 def change_nodes(manual):
     nodes = manual.nodes
     for name, port in (("n2", port_pair()), ("d1", port_pair())):
-        manual.run("init: init --move", ("n2", name), ("db7", f"localhost:{port}"))
-        manual.run("data-nodes: node update", ("n7", name), ("http://10.0.1.7:2380", f"https://localhost:{port + 1}"))
+        manual.run("cluster: init --move", ("n2", name), ("db7.example.com", f"localhost:{port}"))
+        manual.run("cluster: node update", ("n2", name), ("db7.example.com:2380", f"localhost:{port + 1}"))
         nodes.kill(f"cluster/{name}")
         nodes.start(f"cluster/{name}")
         with root_at(f"cluster/{name}") as client:
@@ -241,7 +249,7 @@ def change_nodes(manual):
 def fail_over(manual):
     nodes, command = manual.nodes, ("mirror: mirror follow --from new1", ("new1:2379", url_of("cluster/n1")))
     lost = [*nodes.processes]
-    manual.run("init: init db4", ("db4 db5 db6", address()))
+    manual.run("cluster: init db4", ("db4.example.com db5.example.com db6.example.com", address()))
     nodes.start("standby/n1")
     manual.directory = "standby"
     advice = manual.run(*command, ("cluster/admin/ca.crt", "cluster/admin/peer-ca.crt"), code=1)
@@ -372,7 +380,9 @@ def secure_by_hand(manual):
     """The pages on TLS and users do without `init`."""
     client, peer = map(str, free_ports(2))
     ports = {"2379": client, "2380": peer}
-    *certificates, serve, put, get = [re.sub("2379|2380", lambda m: ports[m[0]], each) for each in manual.texts("tls:")]
+    *certificates, serve, put, get = [
+        re.sub("2379|2380", lambda m: ports[m[0]], each) for each in manual.texts("tls: (?!init)")
+    ]
     shell(*certificates)
     manual.nodes.spawn("by hand", *SERVE[:-1], *serve.removesuffix("&").split())
     assert main([*put.split(), f"--timeout={WHILE_STARTING}"]) == 0 and shell(get) == "hello\nworld\n"
@@ -385,7 +395,7 @@ def secure_by_hand(manual):
 
 
 def start_an_open_cluster(manual):
-    loop, serve, done, export = manual.texts(r"deploying: (for n|serve|done|export)")
+    loop, serve, done, export = manual.texts(r"cluster: (for n|serve --name|done|export OSTRAKA_ENDPOINTS)")
     assert (loop, done) == ("for n in 1 2 3; do", "done")
     ports = dict(zip([f"{base}{n}" for base in (2379, 2380) for n in "123"], map(str, free_ports(6)), strict=True))
 
@@ -395,4 +405,4 @@ def start_an_open_cluster(manual):
     for n in "123":
         manual.nodes.spawn(n, *SERVE[:-1], *own(serve.replace("$n", n)).removesuffix("&").split())
     options = "--endpoints", own(export).partition("=")[2], f"--timeout={WHILE_STARTING}"
-    assert main(["put", "key", "value", *options]) == main([*manual.texts("deploying: status"), *options]) == 0
+    assert main(["put", "key", "value", *options]) == main([manual.text("cluster: status"), *options]) == 0

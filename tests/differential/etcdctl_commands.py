@@ -18,7 +18,7 @@ class Command(NamedTuple):
     user: str = ROOT  # Only used while users must log in.
     until: str = ""  # The output after which the command is interrupted, for those that never end.
     since: tuple[int, int] = (3, 4)  # The first version of etcd that has the same checks as Ostraka.
-    deliberate: str = ""  # A part of Ostraka's result that etcd's lacks: docs/use/semantics.md has the reasons.
+    deliberate: str = ""  # A part of Ostraka's result that etcd's lacks: docs/start/coming_from.md has the reasons.
 
 
 def lines(text: str, user: str = ROOT, since: tuple[int, int] = (3, 4)) -> list[Command]:

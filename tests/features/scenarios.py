@@ -27,7 +27,7 @@ def _unused_url():
 
 
 def keys(at):
-    """[keys](semantics.md)"""
+    """[keys](../start/coming_from.md#compatibility-with-etcd)"""
     at.call("KV/Put", key=at.key, value=b"first")
     at.call("KV/Range", "first", key=at.key)
     at.call("KV/RangeStream", "first", key=at.key)
@@ -148,7 +148,7 @@ def signed_replies(at):
 
 
 def monitoring(at):
-    """status, [findings](../operate/findings.md), [events](../operate/events.md)"""
+    """status, [findings](../reference/findings.md), [events](../operate/monitoring.md#events)"""
     at.call("Maintenance/Status", "leader")
     at.call("Health/Check", ": SERVING")
     at.call("Health/Watch", ": SERVING")
@@ -165,7 +165,7 @@ def monitoring(at):
 
 
 def caps(at):
-    """[caps on callers](../operate/callers.md#caps)"""
+    """[caps on callers](../operate/overload.md#rate-limit-a-client)"""
     at.call("Monitoring/Cap", "192.0.2.1", kind="address", name="192.0.2.1", percent=50)
     at.run("cap address 192.0.2.1 off")
 
@@ -248,7 +248,7 @@ def leadership(at):
 
 
 def members(at):
-    """[changes of members](../operate/deploying.md)"""
+    """[changes of members](../operate/cluster.md)"""
     if at.site.signs:
         at.metadata["ostraka-key"] = at.site.new_key(f"{at.name}m")
     added = at.call("Cluster/MemberAdd", peerURLs=[_unused_url()], isLearner=True, seconded=True).member.ID

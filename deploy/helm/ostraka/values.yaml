@@ -13,7 +13,7 @@ init:
   files: {}  # The chart makes a Secret of them.
   secret: ""  # Instead: an existing Secret with the files of the folder `pods`.
 
-# Number of members: 1, 3 or 5. An upgrade adds and removes nodes: see docs/operate/deploying.md.
+# Number of members: 1, 3 or 5. An upgrade adds and removes nodes: see docs/operate/kubernetes.md.
 replicaCount: 3
 
 # Number of data nodes, for sharded keyspaces and buckets.

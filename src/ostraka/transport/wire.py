@@ -74,8 +74,10 @@ class Objection(IntEnum):
 
 
 OBJECTIONS: Final = {
-    Objection.FOREIGN: ("node {member:x} comes with disk {disk:x} of another lineage: see docs/operate/lineages.md"),
-    Objection.FORKED: "the lineages of the two nodes have forked: see docs/operate/lineages.md",
+    Objection.FOREIGN: (
+        "node {member:x} comes with disk {disk:x} of another lineage: see docs/operate/troubleshooting.md"
+    ),
+    Objection.FORKED: "the lineages of the two nodes have forked: see docs/operate/troubleshooting.md",
     Objection.PROBING: "another process of this node is still connected, and is asked if it runs",
     Objection.CLONE: "another process runs with a copy of the same data directory",
 }

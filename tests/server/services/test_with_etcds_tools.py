@@ -169,18 +169,15 @@ def test_the_documentation_lists_all_metrics(ours, theirs):
         found = re.findall(r"^([a-z_\d]+)[ {]", server.get("/metrics"), re.MULTILINE)
         return {re.sub("_(bucket|count|sum)$", "", name) for name in found}
 
-    page = (Path(__file__).parents[3] / "docs/operate/metrics.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/reference/metrics.md").read_text()
     given, rest = page.split("Not given, because", 1)
     missing = [name.replace("*", ".*") for name in re.findall(r"`([a-z_*\d]+)`", rest.split("## ")[0])]
     told = {
         name for name in re.findall(r"`([a-z_\d]+)`", given) if name.startswith(("etcd_", "grpc_", "process_", "ostr"))
     }
     mine, his = names(ours), names(theirs)
-    not_here = {name for name in told if re.match("etcd_network_(?!client|known)", name)}  # No other members.
-    not_here.add("ostraka_link_works")
-    not_here |= {"ostraka_certificate_end_seconds", "ostraka_mirror_lag_seconds"}  # No TLS, and no mirror.
-    not_here |= {name for name in told if name.startswith("ostraka_bucket_")}  # No buckets.
-    assert told - mine == not_here | {"grpc_server_handling_seconds"} and mine <= told
+    # They need other members, and a flag. tests/cli/test_reference.py checks the page's generated list.
+    assert told - mine == {"etcd_network_peer_round_trip_time_seconds", "grpc_server_handling_seconds"}
     absent = {name for name in his if any(re.fullmatch(pattern, name) for pattern in missing)}
     assert absent == his - mine
     assert [pattern for pattern in missing if not any(re.fullmatch(pattern, name) for name in his)] == []

@@ -48,7 +48,7 @@ EXPIRY_GRACE: Final[Duration] = 2 * SECOND  # A lease counts if it has been due 
 SWEEP_GRACE: Final = 10  # Samples after a sharded compaction in which its sweep must begin: see `RETAINING_ROUNDS`.
 _ADVICE: Final = (
     "first solve the other findings; if there are none, write less to this keyspace, or give its nodes faster disks "
-    "and more CPU time (docs/operate/background-work.md)"
+    "and more CPU time (docs/internals/scheduling.md)"
 )
 
 

@@ -42,7 +42,7 @@ def record_members(member: Member, config_file: Path, token: str, platform: Plat
         try:
             members_file.write(path, token, urls)
         except OSError as error:  # A read-only configuration is common, as in the chart.
-            log.info("the members are not recorded in %s: %s; see docs/operate/empty-nodes.md", path, error.strerror)
+            log.info("the members are not recorded in %s: %s; see docs/internals/failures.md", path, error.strerror)
 
     recorded: list[str] = []
     while True:

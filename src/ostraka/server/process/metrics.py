@@ -127,7 +127,7 @@ class NodeCollector(Collector):
             ("ostraka_version", "version", __version__),
             ("etcd_server_id", "server_id", f"{self.member.id:x}"),
         ):
-            labelled = GaugeMetricFamily(name, "1, labelled.", labels=[label])
+            labelled = GaugeMetricFamily(name, f"Always 1. The label {label} has the value.", labels=[label])
             labelled.add_metric([value], 1)
             yield labelled
 
@@ -179,7 +179,7 @@ class NodeCollector(Collector):
     def _placement(self) -> Iterator[Metric]:
         groups = [each for each in self.member.host.groups.values() if each is not self.member.group]
         yield _gauge("ostraka_replicas", "Replicas of keyspaces' groups on this node.", len(groups))
-        yield _gauge("ostraka_replicas_leading", "Those that lead.", sum(each.role == "leader" for each in groups))
+        yield _gauge("ostraka_replicas_leading", "Replicas that lead.", sum(each.role == "leader" for each in groups))
         keyspaces = self.member.keyspaces
         if self.member.failed or not keyspaces.is_member:
             return
@@ -202,17 +202,18 @@ class NodeCollector(Collector):
         yield _gauge("ostraka_disk_free_bytes", "Bytes until the disk counts as full.", member.disk_headroom)
         ends = [([flag], end) for flag, end in member.host.metrics.certificate_ends.items()]
         yield _labelled(GaugeMetricFamily, "ostraka_certificate_end_seconds", "Time of expiry.", ["flag"], ends)
+        lag = GaugeMetricFamily("ostraka_mirror_lag_seconds", "The mirror has all changes that are older.")
         if times := [each.complete_at for each in closed_mirrors(member).values() if each.complete_at]:
-            lag = max(time.time() - min(times) / 1000, 0)
-            yield _gauge("ostraka_mirror_lag_seconds", "The mirror has all changes that are older.", lag)
+            lag.add_metric([], max(time.time() - min(times) / 1000, 0))
+        yield lag
 
     def _backlogs(self) -> Iterator[Metric]:
         backlogs = self.member.host.backlogs
         of_kind = {kind: [each for job, each in backlogs.of.items() if job.kind == kind] for kind in WORK}
         for name, text, value in (
             ("ostraka_backlog", "Background work that waits.", attrgetter("last.size")),
-            ("ostraka_backlog_idle_seconds", "Time since its last progress.", attrgetter("idle")),
-            ("ostraka_backlog_behind_seconds", "Time since it last kept up.", attrgetter("behind")),
+            ("ostraka_backlog_idle_seconds", "Time since a task's last progress.", attrgetter("idle")),
+            ("ostraka_backlog_behind_seconds", "Time since a task last kept up.", attrgetter("behind")),
         ):
             values = [([kind], max(map(value, found), default=0)) for kind, found in of_kind.items()]
             yield _labelled(GaugeMetricFamily, name, text, ["task"], values)
@@ -246,7 +247,7 @@ class NodeCollector(Collector):
         if status is None:
             return
         yield _gauge("ostraka_bucket_hints", "Writes kept for members that can't be reached.", status.hints)
-        yield _gauge("ostraka_bucket_hint_bytes", "Bytes of these writes.", status.hint_bytes)
+        yield _gauge("ostraka_bucket_hint_bytes", "Bytes of all hints.", status.hint_bytes)
         yield _gauge("ostraka_bucket_siblings", "Maximum number of siblings in a read.", status.siblings)
         yield _gauge("ostraka_bucket_tombstones", "Deleted keys that not all owners have confirmed.", status.tombstones)
         lag = status.repair_lag / SECOND

@@ -1,0 +1,49 @@
+"""The generated pages in docs/reference lack nothing that the source declares."""
+
+import re
+from pathlib import Path
+from runpy import run_path
+
+import pytest
+
+from ostraka.cli.command_table import TOP_LEVEL, Group
+from ostraka.cli.serve.flags import KINDS
+
+ROOT = Path(__file__).parents[2]
+SOURCE = ROOT / "src/ostraka"
+
+
+def generated(page):
+    with_list = run_path(str(ROOT / "docs/generated_reference.py"))["with_list"]
+    return with_list(page, (ROOT / f"docs/reference/{page}.md").read_text())
+
+
+def test_all_commands_and_their_options_are_listed(monkeypatch):
+    monkeypatch.setenv("OSTRAKA_ENDPOINTS", "private.example.com:2379")
+    page = generated("commands")
+    assert "private.example.com" not in page
+
+    groups = {name: each for name, each in TOP_LEVEL.commands.items() if isinstance(each, Group)}
+    inner = {f"{name} {command}" for name, group in groups.items() for command in group.commands}
+    assert {"serve", *re.findall(r"(?m)^#+ ostraka (.*)", page)} == TOP_LEVEL.commands.keys() | inner
+
+    source = "".join(path.read_text() for path in SOURCE.glob("cli/**/*.py"))
+    options = set(re.findall(r'add_argument\(\s*(?:"-\w",\s*)?"(--[\w-]+)"(?!.*help=argparse.SUPPRESS)', source))
+    assert len(options) > 100
+    assert not options - set(re.findall(r"--[\w-]+", page))
+
+
+def test_all_flags_of_the_server_are_listed():
+    page = generated("settings")
+    assert set(re.findall(r"`--([\w-]+)`", page)) == {"version", *KINDS}
+    assert r"https://example.org; \*: all" in page, "a help text is no Markdown"
+
+
+@pytest.mark.process
+def test_all_metrics_are_listed():
+    listed = re.findall(r"(?m)^\| `(\w+)` \| (?:gauge|counter|histogram|untyped) \| \S", generated("metrics"))
+    texts = [path.read_text() for path in SOURCE.rglob("*.py")]
+    source = "".join(text for text in texts if "MetricFamily(" in text)
+    declared = set(re.findall(r'"((?:etcd|ostraka|grpc_server)_\w+)"', source))
+    assert len(declared) > 80
+    assert not [name for name in declared if name not in listed and f"{name}_total" not in listed]

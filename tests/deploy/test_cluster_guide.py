@@ -1,0 +1,101 @@
+"""The guide to clusters, from one member to a lost quorum; and the examples of settings, limits and installations."""
+
+import re
+import shutil
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from ostraka.cli.serve.command import configure
+from ostraka.client import Put
+from ostraka.errors import OstrakaError
+from tests.conftest import CONSENSUS
+from tests.deploy.manual import PAGES, Manual, commands_of, shell
+from tests.deploy.shipped import ROOT
+from tests.process.recorder import until
+from tests.process.secured import Nodes, address, client_at, url_of
+from tests.timeouts import WHILE_STARTING
+
+
+@pytest.mark.process
+@pytest.mark.skipif(CONSENSUS != "raft", reason="the page shows the default engine")
+@pytest.mark.timeout(300)
+def test_a_cluster_grows_loses_its_quorum_and_is_repaired(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    with closing(Nodes("--backup-dir=")) as nodes:
+        manual = Manual(nodes, capsys)
+        manual.do(f"init {address()}")
+        nodes.start("cluster/n1")
+        check_the_size_limits()
+        second = address()
+        add_member(manual, "n2", second)
+        assert " leads" in manual.run("cluster: move-leader")
+        manual.do("put key value")
+
+        nodes.close()
+        shutil.rmtree("cluster/n2/data")
+        shell(manual.text("cluster: mv"))
+        manual.run("cluster: recover")
+        nodes.start("cluster/n1")
+        assert "n2" not in manual.run("cluster: members")
+        add_member(manual, "n3", second)
+
+        assert "node n3 is drained" in manual.run("cluster: node drain", ("n4", "n3"))
+        assert " is removed" in manual.run("cluster: member remove", ("n4", "n3"))
+        assert nodes.processes["cluster/n3"].wait() == 0
+        assert manual.do("get key") == "key\nvalue\n"
+
+
+def add_member(manual, name, host):
+    manual.run("cluster: init --add-member", ("db4.example.com", host))
+    manual.nodes.start(f"cluster/{name}")
+    probe = manual.text("cluster: curl", ("https://db1.example.com:2379", url_of(f"cluster/{name}")))
+    until(lambda: shell(f"no_proxy='*' {probe}").strip() == "ok", f"{name} is ready")
+    until(lambda: re.search(rf" {name} .* False", manual.run("cluster: members")), f"{name} votes")
+
+
+def check_the_size_limits():
+    """The first table of limits.md."""
+    limit = 3 << 19
+    with client_at("cluster/n1", timeout=WHILE_STARTING) as client:
+        client.put("big", bytes(limit - 20))
+        with pytest.raises(OstrakaError) as refusal:
+            client.put("big", bytes(limit))
+        [shown] = re.findall(r"etcdserver: request is too large.*", (PAGES / "limits.md").read_text())
+        assert shown in str(refusal.value)
+
+        puts = [Put(str(number), "") for number in range(129)]
+        client.txn().then(*puts[:128]).otherwise(*puts[:128]).commit()
+        with pytest.raises(OstrakaError, match="too many operations in txn request"):
+            client.txn().then(*puts).commit()
+
+        @client.transactional
+        def put_many(transaction, size):
+            for number in range(1024):
+                transaction.put(str(number), bytes(size))
+
+        put_many(1)
+        with pytest.raises(OstrakaError, match="too large"):
+            put_many(limit // 1024)
+
+
+@pytest.mark.parametrize("page", ["configuration.md", "monitoring.md"])
+def test_the_server_accepts_the_examples_of_settings(page, tmp_path):
+    examples = re.findall(r"```yaml\n(.*?)```", (PAGES / page).read_text(), re.DOTALL)
+    assert examples
+    file = Path(tmp_path, "ostraka.yaml")
+    file.write_text("")
+    default, _ = configure([f"--config-file={file}"], {})
+    for example in examples:
+        file.write_text(example)
+        config, _ = configure([f"--config-file={file}"], {})
+        assert config != default, example
+
+
+def test_the_commands_for_installing_are_those_in_the_shipped_files():
+    files = "".join(
+        (ROOT / "deploy" / name).read_text() for name in ("ostraka.service", "Containerfile", "compose.yaml")
+    )
+    commands = commands_of(PAGES / "install.md")
+    assert commands and not [each for each in commands if each not in files]

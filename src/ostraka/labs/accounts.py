@@ -242,7 +242,7 @@ class Accounts(Clients):
             step = next(work)
             while True:
                 try:
-                    result = yield step
+                    result: Any = yield step
                 except OstrakaError as error:
                     step = work.throw(error)
                     continue

@@ -89,7 +89,7 @@ class Cleanup:
         if self._idle_rounds % ROUNDS_PER_COUNT:
             return False
         query = IsCrowded(snapshot.timestamp, MAX_IDLE_RECORDS)
-        answers = yield Together(tuple([ask(group, query) for group in snapshot.needed]))
+        answers: list[bool | Exception] = yield Together(tuple([ask(group, query) for group in snapshot.needed]))
         return True in answers
 
     def _release_old_locks(self, group: GroupId) -> Work[None]:

@@ -135,7 +135,7 @@ class Leases:
         if _size(keys) > results.MAX_RESULT_BYTES:
             return RESULTS_TOO_LARGE
         now = yield from self._expire_due(())
-        found: LeaseState | None = (yield Ask(self._ledger, ReadLeases((command.id,)))).get(command.id)
+        found = (yield from ask(self._ledger, ReadLeases((command.id,)))).get(command.id)
         snapshot = yield from fresh_snapshot(self._ledger)
         if found is None:
             return LeaseTimeLeft(snapshot.timestamp, -1)
@@ -241,7 +241,8 @@ class Leases:
 
     def _count(self, lease: LeaseId, size: int) -> Work[bool]:
         # The sum is read before the keys. So a put in between counts twice, and none is missed.
-        known: LeaseState | None = (yield Ask(self._ledger, ReadLeases((lease,)))).get(lease)
+        states: dict[LeaseId, LeaseState] = yield Ask(self._ledger, ReadLeases((lease,)))
+        known = states.get(lease)
         if known is None or registry.has_room(known.size, size):
             return True
         if lease in self._full:

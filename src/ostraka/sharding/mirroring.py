@@ -108,7 +108,7 @@ def _next_step(coordinator: Coordinator, step: MirrorStep, alarm: Failure | None
     if step.more:
         return alarm or (yield from _propose(ledger, step))
     parts = [step.action]
-    while progress.state.stored_bytes and (part := (yield Ask(ledger, ReadActionPart(step.number - len(parts))))):
+    while progress.state.stored_bytes and (part := (yield from ask(ledger, ReadActionPart(step.number - len(parts))))):
         parts.append(part)
     action = steps.decoded(b"".join(reversed(parts)))
     if alarm is not None and steps.adds_data(action):

@@ -47,6 +47,7 @@ from ostraka.sharding.commands import (
     Snapshot,
     SweepCopies,
     Timestamp,
+    TxnId,
     VersionPage,
 )
 from ostraka.sharding.groups.holdings import EARLIER_COPY, READABLE
@@ -181,7 +182,7 @@ class Moves:
             _require(Done, (yield from propose(copy.source, BeginCopy(copy.keys, copy.epoch))))
         snapshot = yield from fresh_snapshot(self._ledger)
         yield ReadIndex(copy.source)
-        holders = yield Ask(copy.source, ListPrepared())
+        holders: tuple[TxnId, ...] = yield Ask(copy.source, ListPrepared())
         copy.upto, copy.pages = min([snapshot.timestamp, *[holder.start for holder in holders]]), 0
 
     def _copy_page(self, copy: _Copy) -> Work[None]:

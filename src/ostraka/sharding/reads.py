@@ -292,7 +292,7 @@ def _read_piece(
         found: FoundAt | NotMine | Failure = yield Ask(group, query)
         if not isinstance(found, FoundAt) or not found.holders:
             return found
-        outcomes = yield Ask(ledger, ReadOutcomes(found.holders))
+        outcomes: tuple[Outcome | Forgotten | None, ...] = yield Ask(ledger, ReadOutcomes(found.holders))
         committed = [
             (holder, outcome.for_groups)
             for holder, outcome in zip(found.holders, outcomes, strict=True)
@@ -355,7 +355,7 @@ def complete_snapshot(ledger: GroupId) -> Work[Snapshot]:
 def wait_for_versions(ledger: GroupId, group: GroupId, snapshot: Snapshot) -> Work[None]:
     """Wait until all writes of a snapshot in a group are versions. Transactions that lock keys later commit later."""
     yield from await_needed(group, snapshot, snapshot.timestamp)
-    holders = yield Ask(group, ListPrepared())
+    holders: tuple[TxnId, ...] = yield Ask(group, ListPrepared())
     if holders:
         yield from are_versions(ledger, group, holders, snapshot.timestamp, _wait_of(snapshot))
 
@@ -367,7 +367,7 @@ def are_versions(
 
     `wait`: that of a `KnownSnapshot`.
     """
-    outcomes = yield Ask(ledger, ReadOutcomes(holders))
+    outcomes: tuple[Outcome | Forgotten | None, ...] = yield Ask(ledger, ReadOutcomes(holders))
     return (yield from _are_versions(group, holders, outcomes, at, wait))
 
 
@@ -393,7 +393,7 @@ def _are_versions(
                 yield from resolving
                 continue
             yield Start(resolving)
-            is_released = yield Released(group, holder, wait - grace)
+            is_released: bool = yield Released(group, holder, wait - grace)
             while not is_released and (yield HasLeader(group)):
                 is_released = yield Released(group, holder, WEAK_READ_WAIT)
             if not is_released:

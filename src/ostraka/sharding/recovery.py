@@ -107,7 +107,7 @@ def wait_for_holder(ledger: GroupId, group: GroupId, busy: Busy, age: tuple[Time
     holder = busy.holder
     if (yield Released(group, holder, HOLDER_GRACE)):
         return
-    [outcome] = yield Ask(ledger, ReadOutcomes((holder,)))
+    [outcome] = yield from ask(ledger, ReadOutcomes((holder,)))
     if outcome is not None:
         timeout = RESOLVE_TIMEOUT
     elif age is not None and age < (busy.first_start, holder):
@@ -125,7 +125,8 @@ def recover(ledger: GroupId, group: GroupId, holders: Sequence[TxnId]) -> Work[N
         return
     outcomes = list((yield Ask(ledger, ReadOutcomes(tuple(holders)))))
     undecided = [place for place, outcome in enumerate(outcomes) if outcome is None]
-    aborts = yield Together(tuple([propose(ledger, Abort(holders[place])) for place in undecided]))
+    works = tuple([propose(ledger, Abort(holders[place])) for place in undecided])
+    aborts: list[Reply | Exception] = yield Together(works)
     for place, reply in zip(undecided, aborts, strict=True):
         outcomes[place] = reply
     known = [

@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from ostraka.database.commands import KeyValue, Range, RangeDone, ReserveKeys
+from ostraka.database.commands import Failure, KeyValue, Range, RangeDone, ReserveKeys
 from ostraka.errors import OstrakaError
 from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import ABORTED, RESERVER, Busy, KeyRange, Reserve, Reserved, Resolve, Timestamp, TxnId
@@ -112,7 +112,9 @@ def wait_in_order(
     yield Granted(ledger, command.id)
     # The replica has applied the command and the commits of all earlier holders, so it needs no read index.
     snapshot = yield from permitted(ledger, permissions, snapshot_since(ledger, 0), is_local=True)
-    found = yield Together(tuple([coordinator.read(Range(key), snapshot.timestamp) for key in keys]))
+    found: list[RangeDone | Failure | Exception] = yield Together(
+        tuple([coordinator.read(Range(key), snapshot.timestamp) for key in keys])
+    )
     pairs = [pair for each in found if isinstance(each, RangeDone) for pair in each.kvs]
     return Reservation(WITHOUT_LOCKS, snapshot.timestamp, tuple(pairs))
 

@@ -43,12 +43,12 @@ def find_tear(ledger: GroupId, group: GroupId) -> Work[Tear | None]:
     The group must have what the ledger knew before, and the ledger must afterwards know what the group had.
     """
     before: Snapshot = yield from ask(ledger, READ_CLOCK, is_current=True)
-    committed, _ = yield Ask(ledger, ReadLastCommit(group))
+    committed, _ = yield from ask(ledger, ReadLastCommit(group))
     progress: Progress = yield Ask(group, ReadProgress(committed))
     after: Snapshot = yield from ask(ledger, READ_CLOCK, is_current=True)
     if progress.last_commit is not None:
         txn, timestamp = progress.last_commit
-        [outcome] = yield Ask(ledger, ReadOutcomes((txn,)))
+        [outcome] = yield from ask(ledger, ReadOutcomes((txn,)))
         if not (isinstance(outcome, Forgotten) or (isinstance(outcome, Outcome) and outcome.timestamp == timestamp)):
             return Tear.AHEAD
     if progress.held.newest > after.timestamp:

@@ -81,7 +81,7 @@ class Relay:
                 if clock.now() >= deadline:
                     raise TimedOut(self._deploys.obstacle())
                 with suppress(TimedOut):
-                    answer = yield within(clock, min(timeout, deadline - clock.now()), Wait(ask))
+                    answer: bytes | None = yield within(clock, min(timeout, deadline - clock.now()), Wait(ask))
                     return decode_results(answer) if answer else None
                 timeout *= 2
         finally:

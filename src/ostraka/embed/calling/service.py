@@ -11,7 +11,7 @@ import msgspec
 from ostraka.api import etcd
 from ostraka.database.access.users import NOBODY, Caller
 from ostraka.database.call_journal import EXACT
-from ostraka.database.commands import CallObjects, Failure, RegisterSession, decode_reply, encode
+from ostraka.database.commands import CallObjects, Failure, RegisterSession, SessionBegun, decode_reply, encode
 from ostraka.database.features import Feature
 from ostraka.embed.calling.calls import CallQueue
 from ostraka.embed.calling.relay import results_of
@@ -64,7 +64,7 @@ class ObjectService:
         elif not self._queue.deploys.is_ready():
             raise _not_executed(self._queue.deploys.obstacle() or "this member is starting")
         else:
-            begun = yield Propose(RegisterSession(member.host.dice.getrandbits(62)))
+            begun: SessionBegun | Failure = yield Propose(RegisterSession(member.host.dice.getrandbits(62)))
             if isinstance(begun, Failure):
                 return begun
             reply.client = begun.client

@@ -150,7 +150,9 @@ class Keyspaces:
         spawn(self._host, self._delete(keyspace, done, force))
 
     def _delete(self, keyspace: OpenKeyspace, done: OperationDone, force: bool) -> Waits[None]:
-        known, last, reply = keyspace.keyspace, None, None
+        known = keyspace.keyspace
+        last: int | None = None
+        reply = None
         closing = Wait(partial(keyspace.run_even_if_torn, close(known.ledger)))
         try:
             last = yield within(self._host.clock, self._timeout // 2, closing) if force else closing

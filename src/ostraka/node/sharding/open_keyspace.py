@@ -240,7 +240,7 @@ class OpenKeyspace:
         yield from require(self.keyspace.ledger, permissions)  # Usually, the ledger requires this version already.
         needed = self.ledger.last_snapshot().needed
         unknown = [each for each in self.keyspace.data if each not in needed]
-        added = yield Together(tuple([self.coordinator.add_group(each) for each in unknown]))
+        added: list[bool | Exception] = yield Together(tuple([self.coordinator.add_group(each) for each in unknown]))
         self.retired = [group for group, result in zip(unknown, added, strict=True) if result is False]
         replica = self.ledger.local()
         share = max([self.routes.host.backlogs.share(kind, self.keyspace.name) for kind in ("compaction", "removal")])

@@ -64,7 +64,8 @@ class RemovedReplicas:
     def _seek_proof(self, group: GroupId, log: GroupId) -> Waits[None]:
         host, attempts, has_seen_loss = self._host, 0, False
         while self.kept.get(group) == log:
-            (applied, era), answer = self._last_entry(group), None
+            applied, era = self._last_entry(group)
+            answer: bytes | None = None
             if others := [each for each in self._nodes_of(group) if each != host.identity.member]:
                 request = encode(RemoteStep(Action.READ_INDEX, 0, b"", b"", 0, 0, era_at=applied))
                 callee = host.links.calls.to(others[attempts % len(others)])

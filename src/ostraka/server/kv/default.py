@@ -28,6 +28,7 @@ from ostraka.database.commands import (
     Range,
     RangeDone,
     ReadCurrent,
+    Reply,
     Sweep,
     SweepDone,
     Txn,
@@ -123,7 +124,7 @@ class DefaultKV(KeyspaceKV):
         put, query = command.success
         assert isinstance(query, Range)
         proposed = replace(command, success=(put,))
-        encoded = yield Wait(partial(_propose, rpc, self._reservations, proposed, request_of(rpc, proposed)))
+        encoded: bytes = yield Wait(partial(_propose, rpc, self._reservations, proposed, request_of(rpc, proposed)))
         done = decode_reply(encoded)
         if not isinstance(done, TxnDone):
             return _refusal_for(done)
@@ -136,7 +137,7 @@ class DefaultKV(KeyspaceKV):
 
     def _write_with_previous(self, rpc: Rpc, command: DeleteRange | Txn, expected: type) -> Steps[Result]:
         proposed = yield from deletions.without_large_results(rpc, command)
-        encoded = yield Wait(partial(_propose, rpc, self._reservations, proposed, request_of(rpc, proposed)))
+        encoded: bytes = yield Wait(partial(_propose, rpc, self._reservations, proposed, request_of(rpc, proposed)))
         yield StopTimeout()
         reply: Any = decode_reply(encoded)
         if type(reply.partial if type(reply) is Deleting else reply) is not expected:
@@ -152,8 +153,9 @@ class DefaultKV(KeyspaceKV):
             raise CallRefused(failure)
 
     def compact(self, rpc: Rpc, revision: int, physical: bool) -> Steps[Result]:
-        reply = yield Wait(partial(rpc.propose, request_of(rpc, Compact(revision))))
-        done, clock = decode_reply(reply), self._member.host.clock
+        reply: bytes = yield Wait(partial(rpc.propose, request_of(rpc, Compact(revision))))
+        done: Reply = decode_reply(reply)
+        clock = self._member.host.clock
         while physical and not rpc.call.over and (type(done) is CompactDone or (type(done) is SweepDone and done.more)):
             last_revision, next_due = done.revision, clock.now() + BUSY_SWEEP_INTERVAL
             yield StopTimeout()

@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
 from ostraka.api.packing import Packer, varint
-from ostraka.database.commands import DeleteRange, Failure, Range, ReserveKeys, Txn
+from ostraka.database.commands import DeleteRange, Failure, Range, Reply, ReserveKeys, Txn
 from ostraka.database.error_messages import EMPTY_KEY, LEASE_NOT_FOUND, NO_TRANSACTIONS_YET
 from ostraka.database.features import Feature
 from ostraka.errors import LeaseNotFound, OutcomeUnknown
@@ -196,7 +196,7 @@ def _coordinate_commit(rpc: Rpc, ask: CommitFields) -> Steps[Result]:
     if not isinstance(result, tuple) or result[0] != Status.PERMISSION_DENIED or not version:
         return result
     # An earlier call may have executed the commit before its user lost the permission.
-    earlier = yield Coordinate(_earlier_commit(coordinator, ask, version))
+    earlier: Committed | None = yield Coordinate(_earlier_commit(coordinator, ask, version))
     return result if earlier is None else _response(rpc.keyspace.packer, earlier)
 
 
@@ -206,7 +206,7 @@ def _recall_commit(rpc: Rpc, message: bytes) -> Steps[Result]:
     except DecodeError:
         return None
     rpc.writes = True
-    found = yield Coordinate(
+    found: Reply | None = yield Coordinate(
         refuse_request(rpc.sharded.coordinator.ledger, rpc.member.access.state.version, request, 0)
     )
     return rpc.keyspace.packer.header(found.timestamp) if isinstance(found, ExecutedBefore) else None

@@ -19,7 +19,7 @@ from ostraka.database import commands, error_messages
 from ostraka.database.access.auth import ROOT, ROOT_PERMISSION, AuthState
 from ostraka.database.access.tokens import token_digest
 from ostraka.database.access.users import Caller, is_stored_key
-from ostraka.database.commands import Command, Failure, ReadStatus
+from ostraka.database.commands import Command, Failure, ReadStatus, TokenCreated
 from ostraka.database.features import Feature
 from ostraka.model.ids import SECOND
 from ostraka.server.auth.access import refusal_of
@@ -117,11 +117,13 @@ class Auth:
             if len(ask.password.encode()) > MAX_PASSWORD_BYTES:
                 return PASSWORD_TOO_LONG
             hash_password = partial(self.member.access.passwords.hash, ask.password)
-            digest = yield Wait(lambda done: hash_password(done) or done(None), has_timeout=False)
+            digest: bytes | None = yield Wait(lambda done: hash_password(done) or done(None), has_timeout=False)
             if digest is None:
                 return TOO_MANY_REQUESTS
             ask.hashedPassword = b64encode(digest).decode()
-        done = yield from execute(rpc, self._command(command_of, keyspace_named_by(rpc.call) or "", ask))
+        done: commands.AuthDone | Failure = yield from execute(
+            rpc, self._command(command_of, keyspace_named_by(rpc.call) or "", ask)
+        )
         if self.member.keyspaces is not None:
             yield Wait(self.member.keyspaces.end_old_permissions)
         return done if isinstance(done, Failure) else self.member.packer.header(done.revision)
@@ -186,7 +188,9 @@ class Auth:
         if user is not None and not user.password:
             raise CallRefused(NO_PASSWORD_USER)
         stored = None if user is None else user.password
-        is_correct = yield Wait(partial(access.passwords.check, name, stored, password, address), has_timeout=False)
+        is_correct: bool | None = yield Wait(
+            partial(access.passwords.check, name, stored, password, address), has_timeout=False
+        )
         if is_correct is None:
             raise CallRefused(TOO_MANY_REQUESTS)
         if not is_correct:
@@ -203,7 +207,9 @@ class Auth:
         letters = tokens.new_letters()
         create = commands.TokenCreate(name, token_digest(letters), tokens.lifetime // SECOND, revision)
         if self.member.read(ReadStatus()).knows(Feature.MANY_TOKENS):
-            done = yield Propose(commands.TokenCreateUpTo(create, tokens_allowed(tokens.memory, name)))
+            done: TokenCreated | Failure = yield Propose(
+                commands.TokenCreateUpTo(create, tokens_allowed(tokens.memory, name))
+            )
         else:
             done = yield Propose(create)
         if done == error_messages.AUTH_OLD_REVISION:

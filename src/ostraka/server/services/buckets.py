@@ -39,6 +39,7 @@ from ostraka.database.commands import (
     ListNodes,
     NodeState,
     Put,
+    Reply,
     UpdateBucket,
 )
 from ostraka.database.features import Feature
@@ -136,7 +137,7 @@ class Buckets:
         before = _known(member).buckets
         if isinstance(command, CreateBucket | CreateGrowingBucket):
             yield Wait(buckets.with_session_key)
-        done = yield Propose(command)
+        done: Reply = yield Propose(command)
         if isinstance(done, Failure):
             return done
         if isinstance(command, DeleteBucket):
@@ -263,7 +264,7 @@ class Buckets:
                 request = make(bucket, ask)
             except Refused as invalid:
                 return Status.INVALID_ARGUMENT, f"ostraka: {invalid}"
-            reply = yield Wait(partial(self._ask, rpc.call, request))
+            reply: object = yield Wait(partial(self._ask, rpc.call, request))
         except CallTimedOut:
             done = "it may have been executed" if rpc.writes else "nothing was changed"
             return Status.UNAVAILABLE, f"ostraka: the replicas have not answered in time: {done}"

@@ -21,9 +21,11 @@ from ostraka.database.commands import (
     DeleteKeyspace,
     Failure,
     Keyspace,
+    KeyspaceCreated,
     ListKeyspaces,
     ListPlacements,
     ReadStatus,
+    Reply,
     SetLeaderZones,
     SetReplicas,
 )
@@ -121,7 +123,7 @@ class Keyspaces:
             yield from require_mirrors(rpc, Feature.SHARDED_MIRRORS)
         _check_split_keys(ask.splits)
         yield from read_index_for_root(rpc)
-        done = yield Propose(self._creation(ask))
+        done: KeyspaceCreated | Failure = yield Propose(self._creation(ask))
         if isinstance(done, Failure):
             return done
         response = etcd.KeyspaceCreateResponse(keyspace=_message(self.member, done.keyspace))
@@ -157,7 +159,7 @@ class Keyspaces:
         if reason := member.keyspaces.change_refusal():
             return Status.FAILED_PRECONDITION, f"ostraka: {reason}"
         members = member.group.meta.members
-        done = yield Propose(SetReplicas(ask.name, ask.replicas, members.voters, members.learners))
+        done: Reply = yield Propose(SetReplicas(ask.name, ask.replicas, members.voters, members.learners))
         return done if isinstance(done, Failure) else member.packer.header(0)
 
     def set_leader_zones(self, rpc: Rpc, ask: etcd.KeyspaceSetLeaderZonesRequest) -> Steps[Result]:
@@ -165,7 +167,7 @@ class Keyspaces:
         if refused := (yield from wait_for_feature(rpc, Feature.LEADER_ZONES)):
             return refused
         yield from read_index_for_root(rpc)
-        done = yield Propose(SetLeaderZones(ask.name, tuple(ask.zones)))
+        done: Reply = yield Propose(SetLeaderZones(ask.name, tuple(ask.zones)))
         return done if isinstance(done, Failure) else self.member.packer.header(0)
 
     def configure(self, rpc: Rpc, ask: etcd.KeyspaceConfigureRequest) -> Steps[Result]:
@@ -173,7 +175,7 @@ class Keyspaces:
         if refused := (yield from wait_for_feature(rpc, Feature.KEYSPACE_SETTINGS)):
             return refused
         yield from read_index_for_root(rpc)
-        done = yield Propose(ConfigureKeyspace(ask.name, ask.setting, ask.value))
+        done: Reply = yield Propose(ConfigureKeyspace(ask.name, ask.setting, ask.value))
         return done if isinstance(done, Failure) else self.member.packer.header(0)
 
     def delete(self, rpc: Rpc, ask: etcd.KeyspaceDeleteRequest) -> Steps[Result]:
@@ -183,7 +185,7 @@ class Keyspaces:
             return refused
         yield from read_index_for_root(rpc)
         if not member.read(ReadStatus()).knows(Feature.KEYSPACE_CLOSING):
-            done = yield Propose(DeleteKeyspace(ask.name))
+            done: Reply = yield Propose(DeleteKeyspace(ask.name))
             return done if isinstance(done, Failure) else member.packer.header(0)
         while (found := find_keyspace(member, ask.name)) == OPENING:
             yield Pause(OPENING_CHECK_INTERVAL)
@@ -238,7 +240,7 @@ class Keyspaces:
         rpc.keyspace = keyspace
         if pack is not _description:
             rpc.begin_write()
-        done = yield Coordinate(work_of(rpc.sharded.coordinator, ask))
+        done: object = yield Coordinate(work_of(rpc.sharded.coordinator, ask))
         return done if isinstance(done, Failure) else pack(rpc, done)
 
 
@@ -284,7 +286,9 @@ def _message(member: Member, keyspace: Keyspace) -> etcd.Keyspace:
 def _describe(coordinator: Coordinator, _: Any) -> Work[tuple[Snapshot, dict[GroupId, tuple[TxnId, ...]]]]:
     """A snapshot, and the transactions with locks in each group that answers."""
     snapshot = yield from coordinator.snapshot()
-    found = yield Together(tuple([steps.ask(group, ListPrepared()) for group in snapshot.needed]))
+    found: list[tuple[TxnId, ...] | Exception] = yield Together(
+        tuple([steps.ask(group, ListPrepared()) for group in snapshot.needed])
+    )
     return snapshot, {
         group: each for group, each in zip(snapshot.needed, found, strict=True) if isinstance(each, tuple)
     }

@@ -120,9 +120,9 @@ def _sharded_step(rpc: Rpc, step: MirrorStep) -> Steps[Result]:
     def begin(version: int) -> Work[MirrorProgress | Failure]:
         return permitted_before(coordinator.ledger, version, mirroring.execute(coordinator, step, alarm, version))
 
-    before = yield Coordinate(mirroring.current_progress(coordinator.ledger))
+    before: MirrorProgress = yield Coordinate(mirroring.current_progress(coordinator.ledger))
     rpc.writes = True
-    done = yield from reply_of(rpc, step, begin)
+    done: MirrorProgress | Failure = yield from reply_of(rpc, step, begin)
     if isinstance(done, Failure):
         return done
     if (state := done.state).phase != before.state.phase and not member.read(ReadMirror()).restores:

@@ -12,7 +12,7 @@ import msgspec
 from ostraka.api import etcd
 from ostraka.api.monitoring import CALLERS, CAP, EVENTS, LOADS, NODES, SAMPLES, Callers, Cap
 from ostraka.database.cluster.caps import ListCaps
-from ostraka.database.commands import CapCaller, Code, Failure
+from ostraka.database.commands import CapCaller, Code, Failure, Reply
 from ostraka.database.features import Feature
 from ostraka.node.scheduling.accounts import ADDRESS, USER
 from ostraka.server.monitoring.status import node_statuses
@@ -54,7 +54,9 @@ class Monitoring:
         access = self.member.access
         if ask.kind == USER and ask.percent and not (access.enabled and access.state.user(ask.name)):
             raise _invalid("there is no such user, or users are not enabled: `ostraka top` lists the callers")
-        done = yield Propose(CapCaller(ask.kind, ask.name if ask.kind == USER else _address(ask.name), ask.percent))
+        done: Reply = yield Propose(
+            CapCaller(ask.kind, ask.name if ask.kind == USER else _address(ask.name), ask.percent)
+        )
         return done if isinstance(done, Failure) else _answer(self._caps, rpc, ask)
 
     def _callers(self) -> Callers:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from ostraka.api import etcd
 from ostraka.api.packing import varint
-from ostraka.database.commands import Failure, RegisterSession
+from ostraka.database.commands import Failure, RegisterSession, SessionBegun
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.router import Methods
 from ostraka.server.rpc.steps import Result, Steps
@@ -21,5 +21,5 @@ class Sessions:
 
     def begin(self, rpc: Rpc, ask: etcd.RegisterRequest) -> Steps[Result]:
         """Begin a session. A repeated call begins another one, which does no harm."""
-        done = yield from rpc.keyspace.execute(rpc, RegisterSession(ask.nonce))
+        done: SessionBegun | Failure = yield from rpc.keyspace.execute(rpc, RegisterSession(ask.nonce))
         return done if isinstance(done, Failure) else rpc.keyspace.packer.header(0) + b"\x10" + varint(done.client)

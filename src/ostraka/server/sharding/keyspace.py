@@ -195,7 +195,7 @@ class ShardedKeyspace(ServedKeyspace):
 
     def hash(self, rpc: Rpc, revision: int | None) -> Steps[KeyspaceHash]:
         snapshot: Snapshot = yield from self._permitted(rpc, _AS_ROOT, self._opened.coordinator.snapshot)
-        held = yield Coordinate(steps.ask(self._ledger, ListHeldRanges()))
+        held: HeldRanges = yield Coordinate(steps.ask(self._ledger, ListHeldRanges()))
         at = revision or snapshot.timestamp
         if not 0 < at <= snapshot.timestamp:
             raise CallRefused(FUTURE_REVISION if at > 0 else COMPACTED)
@@ -305,7 +305,9 @@ class ShardedKeyspace(ServedKeyspace):
 
     def status(self, rpc: Rpc) -> Steps[KeyspaceStatus]:
         member, ledger, groups = self.member, self._opened.ledger, self._opened.keyspace.groups
-        sizes = yield Wait(partial(self._opened.contacts.survey, groups, member.leader_timeout // 2))
+        sizes: dict[GroupId, int] = yield Wait(
+            partial(self._opened.contacts.survey, groups, member.leader_timeout // 2)
+        )
         if not self.knows_permissions():
             yield ReadIndex()
         if member.access.enabled and (refusal := member.access.keyspace_refusal(rpc.call, self.name)) is not None:

@@ -349,7 +349,7 @@ def coordinate(
         refusal = access.command_refusal(rpc.call, needs(), rpc.keyspace.name) if access.enabled else None
         if refusal is None:
             try:
-                done = yield Coordinate(begin(access.state.version), payer)
+                done: object = yield Coordinate(begin(access.state.version), payer)
             except PermissionsChanged:
                 pass
             except NoSeat:

@@ -127,7 +127,7 @@ class KeyspaceBackup(BackupProcess):
     def _send_page(self) -> Waits[None]:
         for _ in range(PAGE_ATTEMPTS):
             try:
-                page = yield Wait(partial(self._keyspace.run, self._pages.next()))
+                page: bytes = yield Wait(partial(self._keyspace.run, self._pages.next()))
             except OstrakaError as error:
                 failure = f"{error}: try again"
             else:

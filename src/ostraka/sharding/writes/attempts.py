@@ -213,7 +213,7 @@ class Attempts:
         """Ask the groups without locks if they would refuse an attempt, so that it blocks no other one."""
         self._cautious -= 1
         for group, command in commands.items():
-            reply = yield Ask(group, command)
+            reply: Reply | None = yield Ask(group, command)
             if isinstance(reply, Changed | Busy):
                 self._cautious = CAUTIOUS_ATTEMPTS
             if isinstance(reply, Changed):

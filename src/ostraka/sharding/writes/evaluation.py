@@ -38,6 +38,7 @@ from ostraka.sharding import footprints
 from ostraka.sharding.commands import (
     UNDECIDED_REVISION,
     DeletedRange,
+    FoundKeys,
     KeyRange,
     ListHeldRanges,
     ReadKeys,
@@ -152,7 +153,7 @@ class Evaluation:
         for group, some in places.items():
             query = ReadKeys([keys[place] for place in some], [at] * len(some), self._snapshot.needed.get(group, 0))
             yield from await_needed(group, self._snapshot, at)
-            answers = yield Ask(group, query)
+            answers: FoundKeys = yield Ask(group, query)
             self._share.add(size_of([pairs[0] for pairs in answers if pairs]))
             if self._share.used > results.MAX_RESULT_BYTES:
                 return RESULTS_TOO_LARGE

@@ -64,7 +64,7 @@ from ostraka.sharding.reads import (
     snapshot_since,
 )
 from ostraka.sharding.recovery import propose
-from ostraka.sharding.steps import Ask, ReadIndex, Work
+from ostraka.sharding.steps import Ask, ReadIndex, Work, ask
 from ostraka.sharding.tickets import CommitId, Ticket, ticket_of
 from ostraka.sharding.writes.attempts import Attempts, with_room_for
 
@@ -185,7 +185,8 @@ class Committer:
             return Outcome(ABORTED)
         yield from fresh_snapshot(self._ledger)
         if isinstance(reply, TooLate):  # The reason is its age, or another transaction has aborted this attempt.
-            [reply] = yield Ask(self._ledger, ReadOutcomes((txn,)))
+            [outcome] = yield from ask(self._ledger, ReadOutcomes((txn,)))
+            reply = outcome or reply
         if reply == LEASE_NOT_FOUND:
             yield from self._leases.alive(terms.attached)
             raise LeaseNotFound(LEASE_NOT_FOUND.message)

@@ -190,7 +190,7 @@ class BucketClients(RecordedWorkload):
         return "add", (key, element), self._change(key, memory, ChangeSet((b"%d" % element,)), element)
 
     def _read(self, key: str, memory: Memory) -> Program:
-        found = yield Get(0, key.encode(), session=memory.session)
+        found: BucketReply = yield Get(0, key.encode(), session=memory.session)
         assert isinstance(found, Found)
         if memory.session is not None:
             memory.session = found.session
@@ -203,7 +203,7 @@ class BucketClients(RecordedWorkload):
     def _change(
         self, key: str, memory: Memory, operation: AnyOperation, changed: Value, seen: Seen | None = None
     ) -> Program:
-        done = yield Change(0, key.encode(), operation, seen, session=memory.session)
+        done: BucketReply = yield Change(0, key.encode(), operation, seen, session=memory.session)
         assert isinstance(done, Changed)
         if memory.session is not None:
             memory.session = done.session

@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from ostraka.checkers import domain
 from ostraka.checkers.history import Event, FrozenMap, Operation, Type, Value, operations
 from ostraka.checkers.isolation import Level
 from ostraka.checkers.lists import check_list_append
 from ostraka.database import commands
-from ostraka.database.commands import Compare, DeleteRange, Put, Range, Txn
+from ostraka.database.commands import Compare, DeleteRange, Put, Range, RangeDone, Txn, TxnDone
 from ostraka.database.etcd_enums import CompareResult, CompareTarget, SortOrder, SortTarget
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.ids import MILLISECOND, Dice, NodeId, roll
@@ -276,21 +276,21 @@ class Bank(RecordedWorkload):
         assert amount == self.INITIAL_BALANCE * len(self.ACCOUNTS), f"the total is {amount}: {last}"
 
     def _read(self) -> Program:
-        found = yield Txn(success=tuple(Range(account) for account in self.ACCOUNTS))
+        found: TxnDone = yield Txn(success=tuple(Range(account) for account in self.ACCOUNTS))
         return FrozenMap(
-            (a.decode(), self._balance(each)) for a, each in zip(self.ACCOUNTS, found.responses, strict=True)
+            (a.decode(), self._balance(each)) for a, each in zip(self.ACCOUNTS, _reads_of(found), strict=True)
         )
 
     def _transfer(self, source: bytes, to: bytes, amount: int) -> Program:
-        found = yield Txn(success=(Range(source), Range(to)))
-        here, there = (self._balance(each) for each in found.responses)
+        found: TxnDone = yield Txn(success=(Range(source), Range(to)))
+        here, there = (self._balance(each) for each in _reads_of(found))
         if here < amount:
             raise OperationFailed
         unchanged = tuple(
             Compare(account, target=CompareTarget.MOD, number=each.kvs[0].mod_revision if each.kvs else 0)
-            for account, each in zip((source, to), found.responses, strict=True)
+            for account, each in zip((source, to), _reads_of(found), strict=True)
         )
-        done = yield Txn(unchanged, (Put(source, b"%d" % (here - amount)), Put(to, b"%d" % (there + amount))))
+        done: TxnDone = yield Txn(unchanged, (Put(source, b"%d" % (here - amount)), Put(to, b"%d" % (there + amount))))
         if not done.succeeded:
             raise OperationFailed
         return (source.decode(), to.decode(), amount)
@@ -319,7 +319,7 @@ class GrowingSet(RecordedWorkload):
         return element
 
     def _read(self) -> Program:
-        found = yield Range(b"set/", b"set0", keys_only=True)
+        found: RangeDone = yield Range(b"set/", b"set0", keys_only=True)
         return tuple(int(each.key.removeprefix(b"set/")) for each in found.kvs)
 
 
@@ -340,7 +340,7 @@ class IncrementedCounter(RecordedWorkload):
         return 1
 
     def _read(self) -> Program:
-        found = yield Range(b"tally")
+        found: RangeDone = yield Range(b"tally")
         return found.kvs[0].version if found.kvs else 0
 
 
@@ -378,11 +378,11 @@ class Queue(RecordedWorkload):
         return element
 
     def _dequeue(self) -> Program:
-        found = yield Range(b"queue/", b"queue0", 1, 0, SortOrder.ASCEND, SortTarget.CREATE)
+        found: RangeDone = yield Range(b"queue/", b"queue0", 1, 0, SortOrder.ASCEND, SortTarget.CREATE)
         if not found.kvs:
             return None
         key = found.kvs[0].key
-        done = yield Txn(
+        done: TxnDone = yield Txn(
             (Compare(key, target=CompareTarget.VERSION, relation=CompareResult.GREATER),), (DeleteRange(key),)
         )
         if not done.succeeded:
@@ -390,7 +390,7 @@ class Queue(RecordedWorkload):
         return int(key.removeprefix(b"queue/"))
 
     def _read_element(self, element: int) -> Program:
-        found = yield Range(b"queue/%d" % element)
+        found: RangeDone = yield Range(b"queue/%d" % element)
         return element if found.kvs else None
 
 
@@ -426,12 +426,12 @@ class AppendedLists(RecordedWorkload):
             else:
                 key = b"list%d/" % name
                 operations.append(Range(key, key[:-1] + b"0", 0, 0, SortOrder.ASCEND, SortTarget.CREATE))
-        done = yield Txn(success=tuple(operations))
+        done: TxnDone = yield Txn(success=tuple(operations))
         return tuple(
             step
             if step[0] == "append"
             else ("r", step[1], tuple(int(each.key.partition(b"/")[2]) for each in found.kvs))
-            for step, found in zip(steps, done.responses, strict=True)
+            for step, found in zip(steps, _reads_of(done), strict=True)
         )
 
 
@@ -447,3 +447,8 @@ HISTORIES: Final[dict[str, Callable[[Simulation, Dice], RecordedWorkload]]] = {
 def _read(group: Group, command: commands.Command) -> commands.Reply:
     assert isinstance(command, commands.Range | commands.Txn), f"{command} is no read"
     return group.query(command)
+
+
+def _reads_of(done: TxnDone) -> tuple[RangeDone, ...]:
+    """A transaction's responses, for a caller that uses only those of its reads."""
+    return cast(tuple[RangeDone, ...], done.responses)

@@ -17,7 +17,7 @@ from ostraka.checkers.models import Independent, Register
 from ostraka.checkers.sessions import check_sessions
 from ostraka.checkers.staleness import by_recorded_time, check_bounded
 from ostraka.database import commands
-from ostraka.database.commands import Put, Range
+from ostraka.database.commands import Put, Range, RangeDone
 from ostraka.errors import OstrakaError
 from ostraka.model.consistency import Consistency, ReadLevel
 from ostraka.model.ids import MILLISECOND, Dice, NodeId, roll
@@ -61,7 +61,7 @@ class Levels(RecordedWorkload):
         return key, element
 
     def _read(self, key: int) -> Program:
-        found = yield Range(b"k%d" % key)
+        found: RangeDone = yield Range(b"k%d" % key)
         return key, int(found.kvs[0].value) if found.kvs else None
 
     def _begin_read(self, call: Call, command: commands.Command) -> None:

@@ -17,6 +17,7 @@ from ostraka.database.commands import (
     CreatePlacedKeyspace,
     Failure,
     Range,
+    RangeDone,
     ReadStatus,
     encode,
 )
@@ -27,9 +28,10 @@ from ostraka.model.placement import DEFAULT_REPLICAS
 from ostraka.model.requests import Request
 from ostraka.node.placement.planner import first_nodes
 from ostraka.node.sharding.open_keyspace import OpenKeyspace
-from ostraka.sharding.commands import BeginMove, EndMove, KeyRange, ListPrepared, Merge, Split, Write
+from ostraka.sharding.commands import BeginMove, EndMove, KeyRange, ListPrepared, Merge, Snapshot, Split, Write
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.steps import Work
+from ostraka.sharding.writes.interactive import Committed
 from ostraka.simulation.cluster.simulation import Simulation
 from ostraka.simulation.faults.fault_plan import PlannedFault, draw_faults
 from ostraka.simulation.faults.faults import Fault
@@ -56,7 +58,7 @@ class Transaction:
     def range(self, first: bytes, end: bytes) -> Program:
         """The keys and values from `first` up to `end`; of the key `first` if `end` is empty."""
         query = Range(first, end)
-        found = yield lambda coordinator: coordinator.read(query, self.start)
+        found: RangeDone | Failure = yield lambda coordinator: coordinator.read(query, self.start)
         if isinstance(found, Failure):
             raise Refused(found.message)
         self.start = self.start or found.revision
@@ -82,7 +84,7 @@ class Transaction:
         unknown = False
         for _ in range(MAX_ATTEMPTS):
             try:
-                committed = yield lambda coordinator: coordinator.commit(
+                committed: Committed = yield lambda coordinator: coordinator.commit(
                     self.start, reads, writes, request, first_start
                 )
             except Conflict:
@@ -228,7 +230,8 @@ class ShardedWorkload(RecordedWorkload):
             result = yield from function(transaction)
             if transaction.writes and not transaction.start:
                 # Otherwise, nothing would show that a repeated call is more than an hour old.
-                transaction.start = (yield Coordinator.snapshot).timestamp
+                snapshot: Snapshot = yield Coordinator.snapshot
+                transaction.start = snapshot.timestamp
             first_start = first_start or transaction.start
             try:
                 if transaction.writes:

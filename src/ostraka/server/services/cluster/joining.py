@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from ostraka.api import etcd
-from ostraka.database.commands import AddNode, Failure, ListNodes, Node, ReadStatus
+from ostraka.database.commands import AddNode, Failure, ListNodes, Node, ReadStatus, Reply
 from ostraka.database.features import Feature
 from ostraka.errors import ConfigurationError
 from ostraka.server.process.config import check_label, parse_urls
@@ -45,8 +45,10 @@ class Joining:
         yield from read_index_for_root(rpc)
         if node.version < self._version():
             return _refusal(f"the cluster has command version {self._version()}: upgrade the new node")
-        if not ask.dry_run and isinstance(done := (yield Propose(AddNode(node))), Failure):
-            return done
+        if not ask.dry_run:
+            done: Reply = yield Propose(AddNode(node))
+            if isinstance(done, Failure):
+                return done
         urls = [url for each in self.member.read(ListNodes()) if each.is_member for url in each.peer_urls]
         return self.member.packer.header(0) + bytes(etcd.JoinResponse(member_urls=urls).SerializeToString())
 

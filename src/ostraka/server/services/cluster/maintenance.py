@@ -17,6 +17,7 @@ from ostraka.database.commands import (
     Alarm,
     AlarmSet,
     DatabaseStatus,
+    Done,
     Failure,
     FindNode,
     ListNodes,
@@ -181,7 +182,7 @@ class Maintenance:
         if not ask.alarm:
             return header  # As in etcd.
         if overview.knows(Feature.CLIENT_ALARMS):
-            done = yield Propose(SetAlarm(ask.memberID, ask.alarm, raises))
+            done: AlarmSet | Done | Failure = yield Propose(SetAlarm(ask.memberID, ask.alarm, raises))
         elif raises:
             return Status.FAILED_PRECONDITION, Feature.CLIENT_ALARMS.too_early().message
         elif alarm in overview.alarms:

@@ -17,6 +17,7 @@ from ostraka.database.commands import (
     ListNodes,
     Node,
     NodeState,
+    Reply,
     SetNodeState,
 )
 from ostraka.database.features import Feature
@@ -104,7 +105,7 @@ class NodesService:
         ):
             return refusal(reason)
         active = sum(each.state is NodeState.ACTIVE for each in self.member.read(ListNodes()))
-        done = yield Propose(SetNodeState(node.id, state, active))
+        done: Reply = yield Propose(SetNodeState(node.id, state, active))
         if done == nodes.FEWER_ACTIVE:
             return (yield from self._set_state(node, state))
         if isinstance(done, Failure):

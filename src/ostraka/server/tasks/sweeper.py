@@ -30,7 +30,7 @@ def _sweep(host: Host, group: Group) -> Waits[None]:
             yield Pause(group.engine.settings.heartbeat)
             continue
         share = host.backlogs.share("deletion" if is_deleting else "compaction")
-        add_sweeps(group, IDLE_SWEEPS if is_idle and not is_deleting else min(share, IDLE_SWEEPS))
+        add_sweeps(group, max(min(share, IDLE_SWEEPS), _idle_sweeps(group) if is_idle else 1))
         done = decode_reply((yield proposal(group, Sweep())))
         if not isinstance(done, SweepDone):
             return
@@ -44,6 +44,10 @@ def add_sweeps(group: Group, total: int = 0) -> None:
 
     `total`: the number of sweeps with that one; 0: as many as while no client writes.
     """
-    # Each sweep also takes a step of the deletions, which is much longer.
-    for _ in range((total or (1 if group.query(ListDeletions()) else IDLE_SWEEPS)) - 1):
+    for _ in range((total or _idle_sweeps(group)) - 1):
         group.propose(Request(encode(Sweep())), lambda reply, error: None)
+
+
+def _idle_sweeps(group: Group) -> int:
+    # Each sweep also takes a step of the deletions, which has twice as many keys.
+    return IDLE_SWEEPS // 2 if group.query(ListDeletions()) else IDLE_SWEEPS

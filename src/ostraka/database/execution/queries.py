@@ -43,7 +43,7 @@ def answer(context: Context, query: Any) -> Any:
         case Range():
             return _read_range(context, query)
         case GetIndexes():
-            return _indexes_for(context, query.query, query.revision)
+            return _indexes_for(context, query.query, query.revision, query.is_cached)
         case Txn() if txn.is_read_only(query):
             return keys.execute_txn(context, query, ResultBudget())
         case ReadHistory():
@@ -122,8 +122,8 @@ def _due_leases(context: Context, query: commands.ListDueLeases) -> commands.Due
     return commands.DueLeaseList(*context.leases.due(query.now, query.limit), len(context.leases))
 
 
-def _indexes_for(context: Context, query: Range, revision: int) -> RangeIndexes | None:
-    if not needs_indexes(query, revision, context.state.revision):
+def _indexes_for(context: Context, query: Range, revision: int, is_cached: bool = False) -> RangeIndexes | None:
+    if not is_cached and not needs_indexes(query, revision, context.state.revision):
         return None
     stop = None if query.range_end == mvcc.OPEN_END else query.range_end
     if any(each.overlaps(query.key, stop) for each in context.deletions.pending):

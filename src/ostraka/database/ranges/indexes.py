@@ -12,6 +12,7 @@ from ostraka.database import mvcc
 from ostraka.database.commands import Range
 from ostraka.database.ranges.creation_order import CreationOrder
 from ostraka.database.ranges.key_counts import KeyCounts
+from ostraka.database.ranges.page_cache import PageCache
 from ostraka.model.machine import Change, TableView
 
 MAX_INDEXES: Final = 8
@@ -34,11 +35,14 @@ class RangeIndexes:
         """`newest`: the table has no later change."""
         self.keys: Final = KeyCounts(newest)
         self.orders: Final[dict[bytes, CreationOrder]] = {}  # By their prefixes.
+        self.pages: Final = PageCache()
         self._counts: Final = [self.keys]  # The counts of items follow.
 
     def note_changes(self, changes: Sequence[Change]) -> None:
         """Report the changes of an entry."""
         for change in changes:
+            if self.pages.size:
+                self.pages.note_changes(change.key, change.key)
             if change.old is None or change.new is None:
                 for counts in self._counts:
                     counts.note(change.key, change.revision, 1 if change.old is None else -1)
@@ -53,9 +57,10 @@ class RangeIndexes:
         """Report hidden keys whose rows are gone now. They were deleted earlier, but no read has used their blocks."""
         if keys:
             self.orders.clear()  # The entry may have created one of these keys, before or after its removal.
+            ordered = sorted(keys)
+            self.pages.note_changes(ordered[0], ordered[-1])
             for counts in self._counts:
-                for key in keys:
-                    counts.note(key, revision, -1)
+                counts.note_deleted(ordered, revision)
 
     def note_compaction(self, compacted: int) -> None:
         """Report the compact revision."""

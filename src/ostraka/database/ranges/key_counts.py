@@ -73,9 +73,20 @@ class KeyCounts:
 
     def note(self, key: bytes, revision: int, difference: int) -> None:
         """Report the creation (1) or deletion (-1) of a key."""
-        if not is_counted(key, self.item_depth):
-            return
-        block = bisect_right(self._starts, b"c" + key) - 1
+        if is_counted(key, self.item_depth):
+            self._resize(bisect_right(self._starts, b"c" + key) - 1, revision, difference)
+
+    def note_deleted(self, keys: list[bytes], revision: int) -> None:
+        """Report the deletions of sorted keys."""
+        names = [b"c" + key for key in keys if is_counted(key, self.item_depth)]
+        first = 0
+        while first < len(names):
+            block = bisect_right(self._starts, names[first]) - 1
+            end = bisect_left(names, self._starts[block + 1])
+            self._resize(block, revision, first - end)
+            first = end
+
+    def _resize(self, block: int, revision: int, difference: int) -> None:
         self._sizes[block] += difference
         self._since[block] = max(self._since[block], revision)
         self.last_change = max(self.last_change, revision)
@@ -128,6 +139,11 @@ class KeyCounts:
             elif kinds == "c":
                 yield table.scan(begin, end, reverse)
             most += high - low
+
+    def skips_later_keys(self, start: bytes, stop: bytes, revision: int) -> bool:
+        """True if `scans` may leave out keys that were created after this revision."""
+        blocks = range(bisect_right(self._starts, start) - 1, bisect_left(self._starts, stop))
+        return any(self._since[block] > revision and self._size_at(block, revision) == 0 for block in blocks)
 
     def _kinds_of_rows(self, block: int, revision: int) -> str:
         """The kinds of rows of `mvcc` that a read of this block needs."""

@@ -33,11 +33,15 @@ from ostraka.database.ranges.creation_order import asks_for_waiters
 from ostraka.database.ranges.indexes import RangeIndexes
 from ostraka.database.ranges.key_counts import is_counted
 from ostraka.database.ranges.order import ends_at_limit, has_surplus, sort
+from ostraka.database.ranges.page_cache import CachedPage
 from ostraka.database.stored_pairs import add_stored_key
 from ostraka.model.machine import TableView
 
 LOOKUP_COST: Final = 3
 """The cost of finding an earlier version of a key, in rows of a scan."""
+
+MIN_CACHED_KEYS = 16
+"""Number of keys from which a page is cached. Locks and queues read a few keys, and change them soon."""
 
 _PRESENT: Final = ord("c")
 _Rows = Iterator[tuple[bytes, bytes]]
@@ -78,6 +82,35 @@ class PageReader:
         self._indexes: Final = indexes
         self._max_rows: Final = max_rows
         self._more_rows: Final = more_rows
+        self._is_outdated = False  # True once a page may have differed from the present keys.
+        self._last_name = b""  # The row at which the last scan has stopped early.
+
+    def read_cached(self, query: Range, revision: int, max_cached_bytes: int) -> Page:
+        """Like `read` for packed keys, but through the cache of pages. The page may have more than `max_rows`."""
+        start, stop = present_rows(query.key, query.range_end)
+        if self._indexes is None or start >= stop:
+            return self.read(query, revision, False, True)
+        cache, has_values = self._indexes.pages, needs_values(query)
+        cached = cache.first_from(start, has_values)
+        if cached is not None and cached.start <= start:
+            if revision < cached.since:
+                return self.read(query, revision, False, True)
+            cache.note_use(cached)
+            return _part_of(cached, start, stop, query.limit)
+
+        # Read only up to the next cached page.
+        end = stop if cached is None else min(cached.start, stop)
+        page = self.read(query if end == stop else replace(query, range_end=end[1:]), revision, False, True)
+        if page.bound:
+            end = b"c" + page.bound
+        count, packed_end = page.count, end
+        if 0 < query.limit < count:  # The last key is counted, but not packed.
+            count = query.limit
+            packed_end = self._last_name
+        closes_gap = cached is not None and packed_end == cached.start
+        if not self._is_outdated and (count >= MIN_CACHED_KEYS or closes_gap):
+            cache.add(CachedPage(start, packed_end, has_values, revision, page.packed, count), max_cached_bytes)
+        return Page([], page.packed, page.count, end[1:] if end < stop else b"")
 
     def read(self, query: Range, revision: int, backwards: bool, packs: bool, item_depth: int = 0) -> Page:
         """The first page of a valid query at a readable revision. The other arguments are those of its `Listing`."""
@@ -100,11 +133,14 @@ class PageReader:
             keys.count = order.count
             return keys.page(b"")
         name, skipped = self._collect(self._scan(table, start, stop, revision, backwards), last, keys)
+        self._last_name = name
         bound = b"c" + name[1:] + (b"" if backwards else b"\0")
         if not name or not start < bound < stop:
             bound = b""
         if indexes is not None:
             start, stop = (bound or start, stop) if backwards else (start, bound or stop)
+            if last and indexes.keys.skips_later_keys(start, stop, revision):
+                self._is_outdated = True
             indexes.keys.note_skipped(table, start, stop, revision, skipped)
             if asks_for_waiters(query):
                 indexes.add_order(table, query, keys.count)
@@ -124,6 +160,7 @@ class PageReader:
         for name, row in rows:
             left -= read_cost(row)
             if is_past and change_id_of(row) > last:
+                self._is_outdated = True
                 row = existing_row_upto(self._table, row, last) or b""
                 left -= LOOKUP_COST + read_cost(row)
             elif is_past and name[0] != _PRESENT:
@@ -145,6 +182,20 @@ class PageReader:
         if self._indexes is None:
             return scan_last_changes(table, start, stop, backwards)
         return chain.from_iterable(self._indexes.keys.scans(table, start, stop, revision, backwards))
+
+
+def _part_of(cached: CachedPage, start: bytes, stop: bytes, limit: int) -> Page:
+    """The first page between two present rows. The cached page's range has `start`."""
+    first = cached.place_of(start)
+    count = cached.place_of(stop) - first
+    if 0 < limit < count:
+        packed = cached.part(first, first + limit)
+        count = limit + 1
+        end = cached.name_at(first + limit) + b"\0"
+    else:
+        packed = cached.part(first, first + count)
+        end = cached.stop
+    return Page([], packed, count, end[1:] if end < stop else b"")
 
 
 class _PageBuilder:

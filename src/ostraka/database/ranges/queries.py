@@ -14,3 +14,4 @@ class GetIndexes(msgspec.Struct, Query[RangeIndexes | None], frozen=True, gc=Fal
 
     query: Range
     revision: int
+    is_cached: bool = False  # True if the read uses the cache of pages.

@@ -238,6 +238,7 @@ class ServerNode:
             call_last=platform.call_last,
         )
         self.member.gates.large_requests.scale = platform.scale
+        self.member.page_cache_bytes = platform.page_cache_bytes
         self._configure_logins()
         self._restore = None if platform.lost_backup is None else AutoRestore(self.member, platform.lost_backup)
         self.monitor = Monitor(

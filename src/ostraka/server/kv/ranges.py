@@ -299,10 +299,15 @@ class _RangeRead:
         query, revision = listing.unread, max(listing.unread.revision, 0) or listing.revision
         if refused := revision_error(revision, status.revision, status.compact_revision):
             raise CallRefused(refused)
-        indexes = None if pinned else self._member.group.query(GetIndexes(query, revision))
+        cache_bytes = 0 if self._is_stream else self._member.page_cache_bytes  # A stream's parts are smaller.
+        is_cached = cache_bytes > 0 and listing.packs and bool(query.range_end) and not query.count_only
+        indexes = None if pinned else self._member.group.query(GetIndexes(query, revision, is_cached))
         table = pinned or self._visible(self._member.group.table)
         reader = PageReader(table, status.revision, indexes, self._take_rows(), self._more_rows)
-        page = reader.read(query, revision, listing.backwards, listing.packs, listing.item_depth)
+        if is_cached:
+            page = reader.read_cached(query, revision, cache_bytes)
+        else:
+            page = reader.read(query, revision, listing.backwards, listing.packs, listing.item_depth)
         if indexes is None or not query.count_only:
             self.cost += min(page.count, ROWS_PER_TURN)
         return page

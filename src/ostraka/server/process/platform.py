@@ -81,6 +81,7 @@ class ServerPlatform(Platform):
         self.jitter = partial(self.dice.uniform, 0.5, 1.5)  # A fixed interval could fall in step with a CPU limit.
         self.watchdog: Final = SyncWatchdog()
         self.memory = memory_bytes() // config.processes
+        self.page_cache_bytes = block_cache_bytes() // config.processes // 2
         self.open_files: Final = raise_file_limit()
         adopt_etcd_data(config)
         self.data_disk: Final = self._open_disk("--data-dir", config.data_dir)

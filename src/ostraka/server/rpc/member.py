@@ -74,6 +74,7 @@ class Member:
     raises_alarms = True  # False on a data node, which only reports its lack of space: see `DiskSpaceMonitor`.
     disk_headroom = 0  # Bytes by which the state can grow before the disk is full: see `DiskSpaceMonitor`.
     full_members: tuple[NodeId, ...] = ()  # The members without disk space: see `DiskSpaceMonitor`.
+    page_cache_bytes = 0  # Maximum size of `database.ranges.page_cache`; 0: lists don't use it.
     slow_call_time: Duration = 0
     # Gets each unary call that took at least that time, with its gRPC status and its duration.
     on_slow_call: Callable[[Rpc, int, Duration], None] | None = None

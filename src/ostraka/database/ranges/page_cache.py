@@ -1,0 +1,137 @@
+"""The packed pages of recent lists, so that programs that list the same keys share the work.
+
+A cached page has exactly the present keys between its bounds, and any change between them drops it. So it is valid from
+the revision at which it was read. Pages don't overlap, and a list may use any part of one.
+
+Evidence: tests/database/test_page_cache.py.
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left, bisect_right
+from collections import OrderedDict
+from collections.abc import Sequence
+from typing import Final
+
+PAGE_OVERHEAD_BYTES: Final = 600
+"""Memory in bytes that a page takes besides its bounds, keys and offsets."""
+
+_OFFSET_BYTES: Final = 8
+
+
+class CachedPage:
+    """The keys between two present rows, as fields of a `RangeResponse`."""
+
+    def __init__(self, start: bytes, stop: bytes, has_values: bool, since: int, packed: bytes, count: int) -> None:
+        self.start: Final = start
+        self.stop: Final = stop
+        self.has_values: Final = has_values
+        self.since: Final = since  # The revision from which it is valid.
+        self.size: Final = PAGE_OVERHEAD_BYTES + len(start) + len(stop) + len(packed) + _OFFSET_BYTES * count
+        self._packed: Final = packed
+        self._count: Final = count
+        self._offsets: Sequence[int] = ()  # Of each key, and of the end. Empty until a list needs a part of the page.
+
+    def place_of(self, name: bytes) -> int:
+        """The number of keys before this present row."""
+        if name <= self.start:
+            return 0
+        if name >= self.stop:
+            return self._count
+        return bisect_left(range(self._count), name, key=self.name_at)
+
+    def name_at(self, place: int) -> bytes:
+        """The present row of the key at this place."""
+        pair, _ = _field_at(self._packed, self._offset(place))
+        start, end = _field_at(self._packed, pair)
+        return b"c" + self._packed[start:end]
+
+    def part(self, first: int, end: int) -> bytes:
+        """The packed keys between two places."""
+        if end - first == self._count:
+            return self._packed
+        return self._packed[self._offset(first) : self._offset(end)]
+
+    def _offset(self, place: int) -> int:
+        if not self._offsets:
+            offsets = [0]
+            for _ in range(self._count):
+                offsets.append(_field_at(self._packed, offsets[-1])[1])
+            self._offsets = array("Q", offsets)
+        return self._offsets[place]
+
+
+def _field_at(packed: bytes, at: int) -> tuple[int, int]:
+    """The start and end of a protobuf field's content. The field has a tag of one byte, and a length."""
+    length = shift = 0
+    while True:
+        at += 1
+        length |= (packed[at] & 0x7F) << shift
+        if packed[at] < 0x80:
+            return at + 1, at + 1 + length
+        shift += 7
+
+
+class _SortedPages:
+    """The pages with values, or those without."""
+
+    def __init__(self) -> None:
+        self._stops: Final[list[bytes]] = []
+        self._pages: Final[list[CachedPage]] = []
+
+    def first_from(self, name: bytes) -> CachedPage | None:
+        if not self._pages:
+            return None
+        place: int = bisect_right(self._stops, name)
+        return self._pages[place] if place < len(self._pages) else None
+
+    def add(self, page: CachedPage) -> None:
+        place = bisect_left(self._stops, page.stop)
+        self._stops.insert(place, page.stop)
+        self._pages.insert(place, page)
+
+    def remove(self, page: CachedPage) -> None:
+        place = bisect_left(self._stops, page.stop)
+        del self._stops[place]
+        del self._pages[place]
+
+
+class PageCache:
+    """The cached pages of one table."""
+
+    def __init__(self) -> None:
+        self.size = 0  # In bytes.
+        self._with_values: Final = _SortedPages()
+        self._without_values: Final = _SortedPages()
+        self._by_use: Final[OrderedDict[CachedPage, None]] = OrderedDict()  # The least recently used is first.
+
+    def first_from(self, name: bytes, has_values: bool) -> CachedPage | None:
+        """The page whose range has this present row, or else the next page."""
+        return self._kind(has_values).first_from(name)
+
+    def add(self, page: CachedPage, max_bytes: int) -> None:
+        """Add a page that overlaps no other, and evict pages down to this total size."""
+        self._kind(page.has_values).add(page)
+        self._by_use[page] = None
+        self.size += page.size
+        while self.size > max_bytes:
+            self._drop(next(iter(self._by_use)))
+
+    def note_use(self, page: CachedPage) -> None:
+        self._by_use.move_to_end(page)
+
+    def note_changes(self, first: bytes, last: bytes) -> None:
+        """Report that any keys from the first to the last one may have changed."""
+        name = b"c" + first
+        for kind in (self._with_values, self._without_values):
+            while (page := kind.first_from(name)) is not None and page.start <= b"c" + last:
+                self._drop(page)
+
+    def _drop(self, page: CachedPage) -> None:
+        self._kind(page.has_values).remove(page)
+        del self._by_use[page]
+        self.size -= page.size
+
+    def _kind(self, has_values: bool) -> _SortedPages:
+        return self._with_values if has_values else self._without_values

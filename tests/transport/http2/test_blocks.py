@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from hpack import Decoder, Encoder
+from hpack import Decoder, Encoder, HPACKError
+from hpack.huffman_table import decode_huffman
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.seeds import share
@@ -14,7 +15,14 @@ from ostraka.transport.http2 import header_cache
 from ostraka.transport.http2.client import ClientConnection
 from ostraka.transport.http2.errors import ConnectionFault
 from ostraka.transport.http2.header_cache import BlockCache, BlockReader
-from ostraka.transport.http2.headers import RequestHead, indexed_literal, literal, read_request
+from ostraka.transport.http2.headers import (
+    RequestHead,
+    indexed_literal,
+    literal,
+    read_huffman_timeout,
+    read_request,
+    read_timeout,
+)
 
 from .wire import request
 
@@ -240,3 +248,16 @@ def test_blocks_of_our_own_client_are_decoded_without_the_library(counted: list[
         block = client._block("/s/m", [("a", "x" * length)])
         assert one.read(block, cache)[0].metadata["a"] == "x" * length
     assert len(counted) == 2, "a length of 127 takes two bytes"
+
+
+@given(st.from_regex(rb"[0-9]{0,10}[HMSmun]", fullmatch=True) | st.binary(max_size=4))
+def test_a_timeout_in_huffman_code_is_decoded_as_by_the_library(text: bytes) -> None:
+    """Also with one wrong bit, and with a byte more or less."""
+    code = Encoder().huffman_coder.encode(text)
+    flipped = [(int.from_bytes(code) ^ 1 << bit).to_bytes(len(code)) for bit in range(8 * len(code))]
+    for value in (code, code[:-1], code + b"\xff", *flipped):
+        try:
+            expected = read_timeout(decode_huffman(value))
+        except HPACKError:
+            expected = None
+        assert read_huffman_timeout(value) == expected

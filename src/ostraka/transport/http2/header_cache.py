@@ -13,8 +13,7 @@ Departs:  §4.2 requires a size update at the start of the peer's next block. We
           HAProxy and .NET send none. Fields that such a peer adds to the table are not kept (§4.4), and a reference to
           the table is an error.
 Evidence: tests/transport/http2/test_blocks.py: cache and library decode random blocks in the same way.
-          A block of grpc-go takes 0.15 µs, or 2.7 µs with a timeout. The library needs 51 µs
-          (benchmarks/rows/http2.py).
+          benchmarks/rows/http2.py measures both.
 """
 
 from __future__ import annotations
@@ -23,7 +22,6 @@ from collections.abc import Callable, Sequence
 from typing import Final, Generic, TypeVar
 
 from hpack import Decoder, HPACKError
-from hpack.huffman_table import decode_huffman
 
 from ostraka.model.ids import Duration
 from ostraka.transport.http2.errors import ConnectionFault, ErrorCode
@@ -32,6 +30,7 @@ from ostraka.transport.http2.headers import (
     Field,
     RequestHead,
     ResponseHead,
+    read_huffman_timeout,
     read_request,
     read_response,
     read_timeout,
@@ -76,12 +75,7 @@ class BlockCache(Generic[HeadType]):
         if head is None:
             return None
         value = block[start + 1 : end]
-        if block[start] & 0x80:
-            try:
-                value = decode_huffman(value)
-            except HPACKError:
-                return None
-        timeout = read_timeout(value)
+        timeout = read_huffman_timeout(value) if block[start] & 0x80 else read_timeout(value)
         return None if timeout is None else (head, timeout)
 
     def keep(self, block: bytes, fields: Sequence[Field], entry: Entry[HeadType]) -> None:

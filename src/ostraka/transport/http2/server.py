@@ -55,6 +55,10 @@ EARLY_RESETS_PERIOD: Final = 100_000_000  # The period in nanoseconds.
 LARGE_OUTPUT_BYTES: Final = 4 << 10
 """Minimum size in bytes of an output with which delayed acknowledgements of pings are sent."""
 
+BANDWIDTH_PING: Final = bytes([2, 4, 16, 16, 9, 14, 7, 7])
+"""The payload of the pings with which grpc-go measures the bandwidth. Unlike its keepalives, they have no timeout."""
+_BANDWIDTH_ACK: Final = frames.ping(BANDWIDTH_PING, ack=True)
+
 DEADLINE_TOLERANCE: Final = 1_000_000_000
 """Nanoseconds before the deadline of a call. A reset in this time counts as a timeout, because the client's timer
 starts before ours, and `grpc-timeout` may be rounded up."""
@@ -528,8 +532,11 @@ class ServerConnection(Connection[ServerCall]):
             self.emit(ack)
 
     def send_ping_acks(self) -> None:
-        """Send the acknowledgements of pings that still wait."""
-        if self.ping_acks:
+        """Send the acknowledgements of pings that still wait. A `BANDWIDTH_PING` alone waits for a large output.
+
+        Otherwise, each event of a quiet watch would cost a read and a second write.
+        """
+        if self.ping_acks and self.ping_acks != _BANDWIDTH_ACK:
             ping_acks, self.ping_acks = self.ping_acks, b""
             self.emit(ping_acks)
 

@@ -114,7 +114,7 @@ class Driver:
     ) -> Iterator[Measurement]:
         """Start the load program for one row. It sends no load before the first slice."""
         nodes, lead = self.leader_first(cluster_nodes)
-        command = self._command(nodes, row.do, f"-callers={row.callers}", f"-keys={self.keys}", f"-value={self.value}")
+        command = self.command(nodes, row.do, f"-callers={row.callers}", f"-keys={self.keys}", f"-value={self.value}")
         command += [f"-warmup={self.warmup}s", f"-measured={self.seconds}s", f"-connections={self.connections}"]
         with subprocess.Popen(command, stdin=PIPE, stdout=PIPE, stderr=STDOUT, bufsize=0) as process:
             try:
@@ -124,12 +124,12 @@ class Driver:
 
     def ask(self, nodes: Sequence[MemberProcess], do: str, *more: str) -> str:
         """Let the load program do this. Returns its output. Raises LoadFailed."""
-        done = subprocess.run(self._command(nodes, do, *more), capture_output=True, text=True, check=False)
+        done = subprocess.run(self.command(nodes, do, *more), capture_output=True, text=True, check=False)
         if done.returncode != 0:
             raise LoadFailed(done.stderr.strip())
         return done.stdout
 
-    def _command(self, nodes: Sequence[MemberProcess], do: str, *more: str) -> list[str]:
+    def command(self, nodes: Sequence[MemberProcess], do: str, *more: str) -> list[str]:
         endpoints = ",".join(node.client_url for node in nodes)
         return [str(self.program), f"-do={do}", f"-endpoints={endpoints}", *self.options, *more]
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
+from subprocess import PIPE, Popen
 
 import msgspec
 
@@ -18,6 +20,7 @@ class Job:
     put, get        one random key;
     list            the keys of the prefix;
     list-in-stream  the same, after the first part of a stream of these keys;
+    page            `limit` keys of the prefix, from a random one on;
     import          a Txn that puts the next `batch` keys;
     scatter         a Txn that puts `batch` random keys;
     update          the Txn with which Kubernetes changes a key;
@@ -33,6 +36,7 @@ class Job:
     batch: int = 100
     limit: int = 0  # Maximum keys in a list; 0: all.
     watch: int = 0  # Its watches of the prefix.
+    observers: int = 0  # Further connections that watch it with `prev_kv`. Each must get an event for each call.
     callers: int = 1  # Each waits for its reply before its next call.
     rate: float = 0  # Calls per second, whatever becomes of them. It replaces `callers`.
     delay: float = 0  # Seconds before its first call.
@@ -62,6 +66,26 @@ def run_jobs(driver: Driver, nodes: Sequence[MemberProcess], jobs: Sequence[Job]
     output = driver.ask(nodes, "jobs", f"-jobs={msgspec.json.encode(jobs).decode()}")
     results = msgspec.json.decode(output, type=list[JobResult])
     return {job.name: result for job, result in zip(jobs, results, strict=True)}
+
+
+@contextmanager
+def repeatable(driver: Driver, nodes: Sequence[MemberProcess], job: Job) -> Iterator[Callable[[], None]]:
+    """A function that runs the job, each time on the same connections. It raises LoadFailed if a call fails."""
+
+    def run() -> None:
+        print(file=load.stdin, flush=True)
+        if not (line := load.stdout.readline()):
+            raise LoadFailed(f"{job.name}: the load program has ended")
+        [result] = msgspec.json.decode(line, type=list[JobResult])
+        if result.errors:
+            raise LoadFailed(f"{job.name}: {result}")
+
+    command = driver.command(nodes, "repeat", f"-jobs={msgspec.json.encode([job]).decode()}")
+    with Popen(command, stdin=PIPE, stdout=PIPE, text=True) as load:
+        try:
+            yield run
+        finally:
+            load.kill()
 
 
 @dataclass(frozen=True)

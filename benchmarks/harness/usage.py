@@ -89,7 +89,7 @@ def written_bytes(pid: int) -> int:
 
 def main_thread_cpu_us(pid: int) -> int:
     """User and system time of the main thread in microseconds. In a member of Ostraka, it runs the event loop."""
-    return _stat_us(Path(f"/proc/{pid}/task/{pid}/stat"), 14)
+    return int(Path(f"/proc/{pid}/schedstat").read_text().split()[0]) // 1000
 
 
 def _stat_us(stat: Path, field: int) -> int:

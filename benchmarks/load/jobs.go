@@ -3,6 +3,7 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	cryptorand "crypto/rand"
 	"encoding/json"
@@ -10,6 +11,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"net"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -26,12 +28,13 @@ const maxJobsDuration = 2 * time.Minute // Then all calls are cancelled, and cou
 
 type job struct {
 	Name, Call, Prefix, Client               string
-	Count, Callers, Connections              int
+	Count, Callers, Connections, Observers   int
 	Keys, Size, Batch, Limit, Address, Watch int
 	Rate, Timeout, Delay                     float64
 	Spread, Abandons                         bool
 
 	clients []*clientv3.Client
+	events  atomic.Int64 // Those that the observers have received in this run.
 	mutex   sync.Mutex
 	took    []float64
 	errors  map[string]int
@@ -46,12 +49,39 @@ type jobReport struct {
 
 // runJobs runs the jobs of a JSON list, and returns their reports in the same order.
 func runJobs(endpoints []string, list string, work workload) ([]jobReport, error) {
+	ctx := limited(work.context())
+	jobs, err := connectJobs(ctx, endpoints, list)
+	if err != nil {
+		return nil, err
+	}
+	return runSideBySide(ctx, jobs), nil
+}
+
+// repeatJobs runs the jobs for each line on stdin, on the same connections, and prints their reports.
+func repeatJobs(endpoints []string, list string, work workload) error {
+	ctx, cancel := context.WithCancel(work.context())
+	defer cancel()
+	giveUp := time.AfterFunc(maxJobsDuration, cancel)
+	jobs, err := connectJobs(ctx, endpoints, list)
+	giveUp.Stop()
+	for lines := bufio.NewScanner(os.Stdin); err == nil && lines.Scan(); {
+		err = json.NewEncoder(os.Stdout).Encode(runSideBySide(limited(ctx), jobs))
+	}
+	return err
+}
+
+// limited is cancelled after maxJobsDuration. Servers would see a deadline.
+func limited(ctx context.Context) context.Context {
+	ctx, cancel := context.WithCancel(ctx)
+	time.AfterFunc(maxJobsDuration, cancel)
+	return ctx
+}
+
+func connectJobs(ctx context.Context, endpoints []string, list string) ([]*job, error) {
 	var jobs []*job
 	if err := json.Unmarshal([]byte(list), &jobs); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithCancel(work.context())
-	time.AfterFunc(maxJobsDuration, cancel) // Servers would see a deadline.
 	shared := map[string][]*clientv3.Client{}
 	for _, j := range jobs {
 		if j.Client != "" {
@@ -62,13 +92,17 @@ func runJobs(endpoints []string, list string, work workload) ([]jobReport, error
 		}
 		shared[j.Client] = j.clients
 	}
+	return jobs, nil
+}
+
+func runSideBySide(ctx context.Context, jobs []*job) []jobReport {
 	reports := make([]jobReport, len(jobs))
 	var running sync.WaitGroup
 	for n, j := range jobs {
 		running.Go(func() { reports[n] = j.run(ctx) })
 	}
 	running.Wait()
-	return reports, nil
+	return reports
 }
 
 // connect opens the job's missing connections, to the endpoints in turn, and its watches.
@@ -96,7 +130,37 @@ func (j *job) connect(ctx context.Context, endpoints []string) error {
 			}
 		}()
 	}
+	return j.observe(ctx, endpoints)
+}
+
+// observe opens the watches of the job's observers.
+func (j *job) observe(ctx context.Context, endpoints []string) error {
+	clients, err := connect(endpoints, j.Observers)
+	if err != nil {
+		return err
+	}
+	for _, client := range clients {
+		responses := client.Watch(ctx, j.Prefix, clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
+		if first := <-responses; !first.Created || first.Err() != nil {
+			return fmt.Errorf("the watch of %s was not created: %v", j.Prefix, first.Err())
+		}
+		go func() {
+			for response := range responses {
+				j.events.Add(int64(len(response.Events)))
+			}
+		}()
+	}
 	return nil
+}
+
+// awaitEvents waits until the observers have an event for each call, unless a call has failed.
+func (j *job) awaitEvents(ctx context.Context) {
+	for j.events.Load() < int64(j.Count*j.Observers) && len(j.errors) == 0 {
+		if ctx.Err() != nil {
+			j.errors["events are missing"]++
+		}
+		time.Sleep(time.Millisecond)
+	}
 }
 
 func inSeconds(seconds float64) time.Duration { return time.Duration(seconds * float64(time.Second)) }
@@ -104,6 +168,8 @@ func inSeconds(seconds float64) time.Duration { return time.Duration(seconds * f
 func (j *job) run(ctx context.Context) jobReport {
 	time.Sleep(inSeconds(j.Delay))
 	j.errors = map[string]int{}
+	j.took = nil
+	j.events.Store(0)
 	begin := time.Now()
 	var running sync.WaitGroup
 	if j.Rate > 0 {
@@ -122,6 +188,7 @@ func (j *job) run(ctx context.Context) jobReport {
 		}
 	}
 	running.Wait()
+	j.awaitEvents(ctx)
 	slices.Sort(j.took)
 	return jobReport{j.took[j.Count/2], j.took[j.Count*99/100], time.Since(begin).Seconds(), j.errors}
 }
@@ -189,6 +256,10 @@ func (j *job) request(n int) (method string, request any) {
 		return "Range", &pb.RangeRequest{Key: key}
 	case "list", "list-in-stream":
 		return "Range", prefixRange(j.Prefix, j.Limit)
+	case "page":
+		page := prefixRange(j.Prefix, j.Limit)
+		page.Key = j.key(rand.IntN(j.Keys - j.Limit + 1))
+		return "Range", page
 	case "import":
 		for each := range j.Batch {
 			txn.Success = append(txn.Success, j.put(j.key(j.Batch*n+each)))

@@ -15,6 +15,7 @@
 //	careful, careless
 //	        a light load with locks, and one beyond the capacity: see neighbours.go;
 //	jobs    several programs side by side: see jobs.go;
+//	repeat  the same for each line on stdin, with one line of results each;
 //	operation
 //	        a fixed amount of lists, locks or other work: see operations.go.
 //
@@ -61,10 +62,10 @@ func main() {
 
 func run() error {
 	var work workload
-	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, previous, transact, stm, lock, renew, watch, careful, careless, jobs or operation")
+	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, previous, transact, stm, lock, renew, watch, careful, careless, jobs, repeat or operation")
 	name := flag.String("operation", "", "for operation and careless: its name")
 	rate := flag.Float64("rate", 0, "for careless: calls per second; 0: a closed loop")
-	jobs := flag.String("jobs", "", "for jobs: their list, as JSON")
+	jobs := flag.String("jobs", "", "for jobs and repeat: their list, as JSON")
 	older := flag.Int64("older", 0, "for operation: the revision of older lists")
 	updates := flag.Int("updates", 8000, "for watch: the number of updates")
 	endpoints := flag.String("endpoints", "", "the nodes' client URLs, with commas between them; the first is used first")
@@ -74,6 +75,7 @@ func run() error {
 	flag.IntVar(&work.valueSize, "value", 256, "bytes in a value")
 	flag.IntVar(&work.touched, "touched", 2, "for transact: how many keys a transaction reads and writes")
 	flag.StringVar(&login, "login", "", "the user to log in as: name:password")
+	flag.StringVar(&certificate, "certificate", "", "a folder with client.crt and client.key")
 	flag.StringVar(&work.keyspace, "keyspace", "", "the sharded keyspace of Ostraka to use; empty: the default one")
 	flag.StringVar(&work.bucket, "bucket", "", "for fill, put and get: the bucket of Ostraka to use instead of a keyspace")
 	flag.StringVar(&work.metadata, "metadata", "", "metadata of all requests: name=value, with spaces between them")
@@ -106,6 +108,8 @@ func run() error {
 		result, err = careless(nodes, *name, *rate, work)
 	case "jobs":
 		result, err = runJobs(nodes, *jobs, work)
+	case "repeat":
+		return repeatJobs(nodes, *jobs, work)
 	case "operation":
 		result, err = operate(nodes, *name, work.keyspace, *older)
 	default:
@@ -128,6 +132,13 @@ func connect(endpoints []string, count int, options ...grpc.DialOption) ([]*clie
 	var security *tls.Config
 	if strings.HasPrefix(endpoints[0], "https://") {
 		security = &tls.Config{InsecureSkipVerify: true} // The nodes' certificates are generated.
+		if certificate != "" {
+			pair, err := tls.LoadX509KeyPair(certificate+"/client.crt", certificate+"/client.key")
+			if err != nil {
+				return nil, err
+			}
+			security.Certificates = []tls.Certificate{pair}
+		}
 	}
 	name, password, _ := strings.Cut(login, ":")
 	for i := range clients {

@@ -11,6 +11,9 @@ import (
 // login is the user of all connections, as name:password; empty: they don't log in.
 var login string
 
+// certificate is the folder from `ostraka init` whose key all connections use; empty: they have none.
+var certificate string
+
 // enableUsers creates the administrator `root` and the user `bench`, who may only use the benchmark's keys. Then it
 // makes the cluster require a login. The passwords are the names.
 func enableUsers(endpoints []string) (string, error) {

@@ -1,0 +1,60 @@
+"""Clusters with the certificates of `ostraka init`, and with an application's user."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+from benchmarks.harness.cluster import Cluster, System
+from benchmarks.harness.driver import Driver
+from benchmarks.harness.systems import find_etcdctl
+from ostraka.harness import cluster as local
+from ostraka.harness.cluster import ClusterFailed, MemberProcess
+
+USER_COMMANDS = (
+    "user add root --no-password",
+    "user grant-role root root",
+    "user add app --no-password",
+    "role add app",
+    "role grant-permission app readwrite / --prefix",
+    "user grant-role app app",
+    "auth enable",
+)
+
+
+class SecuredCluster(Cluster):
+    """etcd or Ostraka with mutual TLS for clients and peers. The user `app` may use the keys below `/`."""
+
+    def __init__(self, system: System) -> None:
+        super().__init__(replace(system, tls=True))
+        self._folders = self.directory / "init"
+
+    def start(self) -> None:
+        init = sys.executable, "-P", "-m", "ostraka.cli", "init", "--dir", self._folders
+        _run(*init, *[node.endpoint for node in self.nodes])
+        _run(*init, "--add-user", "app")
+        admin = self._folders / "admin"
+        self.tls.load_cert_chain(admin / "client.crt", admin / "client.key")
+        super().start()
+        keys = f"--cacert={admin}/ca.crt", f"--cert={admin}/client.crt", f"--key={admin}/client.key"
+        for command in USER_COMMANDS:
+            _run(find_etcdctl(), f"--endpoints={self.nodes[0].client_url}", *keys, *command.split())
+
+    def node_flags(self, node: MemberProcess) -> list[str]:
+        flags = [*local.Cluster.node_flags(self, node), "--log-level=warn"]
+        folder = self._folders / node.name
+        for side, name in (("", "server"), ("peer-", "peer")):
+            flags += [f"--{side}cert-file={folder}/{name}.crt", f"--{side}key-file={folder}/{name}.key"]
+            flags += [f"--{side}trusted-ca-file={folder}/{side}ca.crt", f"--{side}client-cert-auth"]
+        return flags
+
+    def as_application(self, driver: Driver) -> Driver:
+        return replace(driver, options=(*driver.options, f"-certificate={self._folders / 'app'}"))
+
+
+def _run(*command: str | Path) -> None:
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise ClusterFailed(f"{' '.join(map(str, command))}: {done.stderr.strip()}")

@@ -38,6 +38,7 @@ MAX_GROWTH_MB = 1.0
 def serve_with_small_caches():
     group.TABLE_CACHE_BYTES = default.MAX_CACHE_BYTES = CACHE_BYTES
     platform.block_cache_bytes = lambda: 4 * CACHE_BYTES
+    platform.memory_bytes = lambda: 1 << 30  # More would enlarge the cache of rows.
     header_cache.MAX_CACHED_BLOCKS = 64
     records.MAX_SAMPLES = records.MAX_EVENTS = 12  # The dashboard's history usually grows for an hour.
     policy = platform.staggered_policy  # The index of the log grows until a segment is full.

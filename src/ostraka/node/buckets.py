@@ -99,7 +99,9 @@ class BucketDriver(Driver):
         from ostraka.buckets.engine import BucketEngine  # Imported here to save memory if there are no buckets.
 
         super().__init__(BUCKETS, can_recover_log=True)
-        self.table: Final = host.store.table(Descriptor().prefix(BUCKETS), TABLE_CACHE_BYTES)
+        self.table: Final = host.store.table(
+            Descriptor().prefix(BUCKETS), int(TABLE_CACHE_BYTES * host.row_cache_scale)
+        )
         self._host: Final = host
         decode = record_decoder(BUCKET_RECORDS)
         records: list[Any] = list(host.log.take_records(BUCKETS, decode))

@@ -54,7 +54,7 @@ Observer = Callable[[Entry, Outcome], None]
 
 STORE_BATCH_BYTES: Final = 32 << 10  # Applied entries above this size are written to the store without delay.
 TABLE_CACHE_BYTES: Final = 32 << 20
-"""Maximum size of the default group's cached rows. A put reads the row that it replaces."""
+"""Size of the default group's cached rows, before `row_cache_scale`. A put reads the row that it replaces."""
 KEYSPACE_CACHE_BYTES: Final = 8 << 20
 """The same for each group of a sharded keyspace, since a member may have many of them."""
 
@@ -124,7 +124,8 @@ class Group(Driver):
         if self.id != DEFAULT_GROUP:  # In a sharded keyspace, the history does not grow only at its end.
             return MvccTable(self._host.store, prefix, KEYSPACE_CACHE_BYTES, is_plain=True)
         commit_later = partial(self._flusher.commit_later, self)
-        return MvccTable(self._host.store, prefix, TABLE_CACHE_BYTES, request_commit=commit_later)
+        cache_bytes = int(TABLE_CACHE_BYTES * self._host.row_cache_scale)
+        return MvccTable(self._host.store, prefix, cache_bytes, request_commit=commit_later)
 
     def begin(self, restore: Callable[[SnapshotMeta], Engine], members: Members, log_damage: str) -> None:
         """Restore the engine from the durable state and its position. `log_damage`: see `Driver`."""

@@ -73,6 +73,7 @@ class HostCore:
         self.disk_room: Callable[[], int] = lambda: sys.maxsize
         self.table_free: Callable[[], int] = lambda: sys.maxsize  # The free bytes of the table's volume.
         self.disk_margin = 0  # A volume with fewer free bytes is nearly full.
+        self.row_cache_scale = 1.0  # The factor for the cached rows of the default group and of the buckets.
         self.task_keys: Final[set[object]] = set()  # See `tasks.runner.spawn`.
         self.resting_tasks = 0  # See `tasks.runner.rest`.
         self.drivers: Final[dict[GroupId, Driver]] = {}  # The drivers of all groups, and that of the buckets.

@@ -47,6 +47,7 @@ from ostraka.server.monitoring.monitor import Monitor
 from ostraka.server.process import bootstrap
 from ostraka.server.process.config import ServerConfig
 from ostraka.server.process.counters import Traffic
+from ostraka.server.process.resources import row_cache_scale
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.member import Member
 from ostraka.server.services.cluster.service import known_members
@@ -125,6 +126,7 @@ class ServerNode:
             say=platform.say,
             on_failure=self._failed,
         )
+        self.host.row_cache_scale = row_cache_scale(platform.memory)
         self._closers: Final[list[Callable[[], None]]] = [self.host.stop]
         try:
             self._open_groups(birth)

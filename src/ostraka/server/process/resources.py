@@ -9,9 +9,12 @@ from pathlib import Path
 from typing import Final
 
 CGROUP: Final = Path("/sys/fs/cgroup")  # In a container, this is the container's own group.
+OWN_CGROUP: Final = Path("/proc/self/cgroup")
 DEFAULT_CACHE_BYTES: Final = 64 << 20
 MIN_CACHE_BYTES: Final = 16 << 20
 MAX_CACHE_BYTES: Final = 1 << 30
+MIN_ROW_CACHE_SCALE: Final = 0.5
+MAX_ROW_CACHE_SCALE: Final = 4.0  # Half of a cache is freed in one turn, which must stay short.
 MIN_THREADS: Final = 2  # One for flushes, and one for compactions.
 MAX_THREADS: Final = 6
 MAX_OPEN_FILES: Final = 1 << 20 if sys.platform == "linux" else 10_240  # The limits that Linux and macOS allow.
@@ -22,28 +25,52 @@ RESERVED_FILES: Final = 640  # Open files for the table (512 at most), the log a
 
 def block_cache_bytes(cgroup: Path = CGROUP) -> int:
     """A sixteenth of the container's memory limit. Without a limit, the memory may belong to other programs."""
-    limit = _read_numbers(cgroup / "memory.max")
-    return min(max(limit[0] // 16, MIN_CACHE_BYTES), MAX_CACHE_BYTES) if limit else DEFAULT_CACHE_BYTES
+    limits = _memory_limits(cgroup)
+    return min(max(min(limits) // 16, MIN_CACHE_BYTES), MAX_CACHE_BYTES) if limits else DEFAULT_CACHE_BYTES
+
+
+def row_cache_scale(memory: int) -> float:
+    """The factor for the caches of rows, whose sizes are chosen for a process with 1 GiB of memory."""
+    return min(max(memory / (1 << 30), MIN_ROW_CACHE_SCALE), MAX_ROW_CACHE_SCALE)
 
 
 def background_threads(cgroup: Path = CGROUP) -> int:
     """Half of the cores that this process may use."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    if limit := _read_numbers(cgroup / "cpu.max"):
-        quota, period = limit
+    for quota, period in _limits(cgroup, "cpu.max"):
         cores = min(cores, quota // period)
     return min(max(cores // 2, MIN_THREADS), MAX_THREADS)
 
 
 def memory_bytes(cgroup: Path = CGROUP) -> int:
     """The memory of the machine, or the container's limit."""
-    return min([os.sysconf("SC_PHYS_PAGES") * resource.getpagesize(), *_read_numbers(cgroup / "memory.max")])
+    return min([os.sysconf("SC_PHYS_PAGES") * resource.getpagesize(), *_memory_limits(cgroup)])
 
 
 def resident_bytes() -> int | None:
     """The memory of this process. None on other systems than Linux."""
     pages = _read_numbers(Path("/proc/self/statm"))
     return pages[1] * resource.getpagesize() if pages else None
+
+
+def _memory_limits(cgroup: Path) -> list[int]:
+    return [numbers[0] for numbers in _limits(cgroup, "memory.max")]
+
+
+def _limits(cgroup: Path, name: str) -> list[list[int]]:
+    """The limits in the files with this name: of this process's group, such as a systemd unit, and of all above it."""
+    own = _own_group()
+    found = [_read_numbers(cgroup / group / name) for group in (own, *own.parents)]
+    return [numbers for numbers in found if numbers]
+
+
+def _own_group() -> Path:
+    """The group of this process, relative to `CGROUP`."""
+    try:
+        lines = os.fsdecode(OWN_CGROUP.read_bytes()).splitlines()
+    except OSError:
+        return Path()
+    return next((Path(line.removeprefix("0::/")) for line in lines if line.startswith("0::/")), Path())
 
 
 def _read_numbers(path: Path) -> list[int]:

@@ -6,9 +6,12 @@ from collections import Counter
 from random import Random
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from ostraka.checkers.watch import Request, Response, check
 from ostraka.database import commands as c
+from ostraka.database.mvcc import MAX_KEPT_VALUE_BYTES, UNREAD
 from ostraka.database.watches import watch_index
 from ostraka.database.watches.watch_index import EmptyRangeError, Interval, WatchIndex, interval_of
 from ostraka.model import requests
@@ -106,6 +109,22 @@ def test_earlier_changes_are_sent_in_batches_of_whole_revisions():
     db.do(put(b"0"))
     db.settle()
     assert events_of(watcher)[-1].revision == 6, "new changes come last"
+
+
+@given(st.lists(st.tuples(st.sampled_from([None, 0, 1024, 1025, 2048, 3000]), st.booleans()), max_size=6))
+def test_a_change_keeps_a_previous_value_of_about_its_commands_size_and_it_equals_that_of_the_history(puts):
+    db = WatchedDatabase()
+    live = db.watch(Request(b"a", prev_kv=True))
+    db.do(put(b"a", bytes(3000)))
+    for size, in_txn in puts:
+        command = c.Put(b"a", bytes(size or 0), ignore_value=size is None)
+        db.do(c.Txn(success=(command,)) if in_txn else command)
+        before, change = db.changes[-2:]
+        assert (change.old is UNREAD) == (len(before.new.value) > len(command.value) + MAX_KEPT_VALUE_BYTES)
+    late = db.watch(Request(b"a", start=1, prev_kv=True))
+    db.settle()
+    assert len(events_of(live)) == 1 + len(puts)
+    assert events_of(live) == events_of(late)
 
 
 def test_a_watch_can_start_at_the_compact_revision_and_not_before():

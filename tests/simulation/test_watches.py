@@ -131,7 +131,7 @@ def drops_large_events(patch: Patch) -> None:
     deliver = WatchStream.deliver
 
     def mutant(stream: WatchStream, watcher: Watcher, batch: ChangeBatch) -> int:
-        return 0 if stream._call.unsent > 50 else deliver(stream, watcher, batch)
+        return 0 if stream.call.unsent > 50 else deliver(stream, watcher, batch)
 
     patch.setattr(WatchStream, "deliver", mutant)
 

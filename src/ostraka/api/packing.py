@@ -112,21 +112,20 @@ def pack_snapshot_part(remaining: int, data: Sequence[bytes]) -> bytes:
 
 def pack_put_event(pair: KeyValueLike, previous: KeyValueLike | None) -> bytes:
     """Pack the `mvccpb.Event` of a put, as a field of `etcdserverpb.WatchResponse`."""
-    packed = pack_key_value(pair)
-    return _pack_event(b"\x12" + varint(len(packed)) + packed, previous)
+    return _pack_event(list(_key_value_field(b"\x12", pair)), previous)
 
 
 def pack_delete_event(key: bytes, revision: int, previous: KeyValueLike | None) -> bytes:
     """Pack the `mvccpb.Event` of a deletion, as a field of `etcdserverpb.WatchResponse`."""
     packed = b"\n" + varint(len(key)) + key + b"\x18" + varint(revision)
-    return _pack_event(b"\x08\x01\x12" + varint(len(packed)) + packed, previous)
+    return _pack_event([b"\x08\x01\x12", varint(len(packed)), packed], previous)
 
 
-def _pack_event(packed: bytes, previous: KeyValueLike | None) -> bytes:
+def _pack_event(parts: list[bytes], previous: KeyValueLike | None) -> bytes:
+    """Join the parts of an event, so that each value is copied only once."""
     if previous is not None:
-        before = pack_key_value(previous)
-        packed += b"\x1a" + varint(len(before)) + before
-    return b"Z" + varint(len(packed)) + packed
+        parts += _key_value_field(b"\x1a", previous)
+    return b"".join([b"Z", varint(sum(len(part) for part in parts)), *parts])
 
 
 def pack_watch_id(number: int) -> bytes:

@@ -58,7 +58,7 @@ GAP: Final = b""
 UNREAD: Final = KeyValue(b"", 0, 0, 0, b"")
 """A placeholder for a key's previous pair that was not read, or not kept. Only this pair has an empty key."""
 MAX_KEPT_VALUE_BYTES: Final = 1 << 10
-"""Maximum size of the previous value in a `Change`. A short command can replace more data than fits into memory."""
+"""Bytes by which a `Change`'s previous value may exceed the new one. A short command can replace very much data."""
 
 _CHANGE_ID: Final = 9
 """The offset of a row's own change id."""
@@ -372,9 +372,12 @@ def delete_into(
     return tuple(previous)
 
 
-def kept(old: KeyValue | None) -> KeyValue | None:
-    """The previous pair as a `Change` has it. Watchers read a large one from the history."""
-    return old if old is None or len(old.value) <= MAX_KEPT_VALUE_BYTES else UNREAD
+def kept(old: KeyValue | None, sent_bytes: int = 0) -> KeyValue | None:
+    """The previous pair as a `Change` has it. Watchers read a larger one from the history.
+
+    `sent_bytes`: the size of the value in the command. So the memory of an entry's changes follows the entry's size.
+    """
+    return old if old is None or len(old.value) <= MAX_KEPT_VALUE_BYTES + sent_bytes else UNREAD
 
 
 def _delete_each(

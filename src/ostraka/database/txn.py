@@ -111,6 +111,13 @@ def has_puts(txn: Txn) -> bool:
     )
 
 
+def wants_previous_ranges(command: object) -> bool:
+    """True if a command may delete a range with `prev_kv`."""
+    if isinstance(command, Txn):
+        return any(wants_previous_ranges(each) for each in command.success + command.failure)
+    return isinstance(command, DeleteRange) and command.prev_kv and command.range_end != b""
+
+
 def execute(
     table: Table,
     txn: Txn,
@@ -398,7 +405,7 @@ class _Execution:
         put = mvcc.put(self._table, operation, before + 1, len(changes))
         assert type(put) is tuple, f"checked before: {put}"
         old, new = put
-        changes.append(_Change(before + 1, operation.key, mvcc.kept(old), new))
+        changes.append(_Change(before + 1, operation.key, mvcc.kept(old, len(operation.value)), new))
         return _PutDone(before + 1, old if operation.prev_kv and self._with_results else None)
 
     def _delete(self, operation: DeleteRange) -> DeleteDone:

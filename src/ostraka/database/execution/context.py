@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from ostraka.database import error_messages, lease, mvcc
 from ostraka.database.access.auth import AuthState
@@ -37,6 +37,8 @@ Handler = Callable[["Context", Any], Reply]
 
 MakeApplication = Callable[[TrackedTable, bool], Application]
 """Loads an `Application` from this table. The second argument is `byzantine`."""
+
+_STEPS_VERSION: Final = Feature.DELETION_IN_STEPS.version  # Each transaction asks, and `knows` is not compiled.
 
 
 class Context:
@@ -148,7 +150,7 @@ class Context:
 
     def may_hide_keys(self) -> bool:
         """True if a large deletion may run in steps. Older members would remove all keys at once."""
-        return self.state.knows(Feature.DELETION_IN_STEPS)
+        return self.state.cluster_version >= _STEPS_VERSION
 
     def has_transactions(self) -> bool:
         if self.byzantine and not self.state.knows(Feature.TRANSACTIONS):  # Release 77ad1288 has them at version 1.

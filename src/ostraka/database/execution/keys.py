@@ -36,7 +36,7 @@ def put(context: Context, command: Put) -> Reply:
         return done
     old, new = done
     state.revision = revision
-    context.changes.append(_Change(revision, command.key, mvcc.kept(old), new))
+    context.changes.append(_Change(revision, command.key, mvcc.kept(old, len(command.value)), new))
     return _PutDone(revision, old if command.prev_kv else None) if with_results else error_messages.RESULTS_OMITTED
 
 

@@ -30,6 +30,7 @@ import msgspec
 
 from ostraka.database.commands import Deletion, HistoryPage, KeyValue, RevisionInParts
 from ostraka.database.mvcc import UNREAD
+from ostraka.database.watches.sizes import memory_size, split_by_size
 from ostraka.database.watches.unsynced import Cohort, UnsyncedWatchers
 from ostraka.database.watches.watch_index import Interval, WatchedRange, WatchIndex
 from ostraka.model.machine import Change
@@ -412,7 +413,7 @@ class Watchers:
         watched.sending, watched.pending = watched.pending, []
         batches = [
             ChangeBatch(watched, part, part[-1].revision, part[-1].revision, list(watched.watchers))
-            for part in self._split(watched.sending)
+            for part in split_by_size(watched.sending, self._limits.batch_bytes)
         ]
         batches[-1].upto, batches[-1].pending_bytes = self.revision, watched.pending_bytes
         watched.pending_bytes = 0
@@ -433,16 +434,6 @@ class Watchers:
                 room -= cost
                 del self._changed[watched]
                 self._round.extendleft(reversed(self._take_batches(watched)))
-
-    def _split(self, changes: Sequence[Change]) -> Iterator[Sequence[Change]]:
-        """Split changes into parts of whole revisions. A part ends with the revision that exceeds `batch_bytes`."""
-        start = size = 0
-        for at, change in enumerate(changes):
-            if size > self._limits.batch_bytes and change.revision != changes[at - 1].revision:
-                yield changes[start:at]
-                start, size = at, 0
-            size += memory_size(change)
-        yield changes[start:]
 
     def _finish_batch(self, batch: ChangeBatch) -> None:
         if batch.pending_bytes and batch.watched_range is not None:
@@ -677,11 +668,3 @@ def _has_sent_exactly(watcher: Watcher, revision: int) -> bool:
     return watcher.ended or (
         watcher.watched_range is not None and watcher.start <= revision and watcher.next_revision <= revision + 1
     )
-
-
-def memory_size(change: Change) -> int:
-    """The approximate size of a change in memory, in bytes."""
-    size = 300 + len(change.key)
-    for pair in (change.old, change.new):
-        size += 0 if pair is None else len(pair.value)
-    return size

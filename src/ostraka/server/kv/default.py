@@ -39,6 +39,7 @@ from ostraka.database.commands import (
 from ostraka.database.compaction import BUSY_SWEEP_INTERVAL
 from ostraka.database.mvcc import decode_pair
 from ostraka.database.ranges.creation_order import asks_for_waiters
+from ostraka.database.txn import wants_previous_ranges
 from ostraka.errors import NotExecuted, OstrakaError
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import Instant
@@ -104,7 +105,7 @@ class DefaultKV(KeyspaceKV):
         if rpc.level is not None:
             rpc.call.reply_trailers = self._levels.token_trailers
         if not isinstance(command, Put):
-            if deletions.wants_previous_ranges(command):
+            if wants_previous_ranges(command):
                 return self._write_with_previous(rpc, command, expected)
             if (
                 isinstance(command, Txn)

@@ -71,13 +71,6 @@ def packed(packer: Packer, done: DeleteDone | TxnDone) -> Steps[bytes]:
     return response_in_steps(packer, done, Pause(PAGE_PAUSE))
 
 
-def wants_previous_ranges(command: object) -> bool:
-    """True if a command may delete a range with `prev_kv`."""
-    if isinstance(command, Txn):
-        return any(wants_previous_ranges(each) for each in command.success + command.failure)
-    return isinstance(command, DeleteRange) and command.prev_kv and command.range_end != b""
-
-
 def without_large_results(rpc: Rpc, command: DeleteRange | Txn) -> Steps[Any]:
     """The command to propose. If its results may exceed their limit, it is refused here or in the log."""
     member, deletions = rpc.member, [each for each in separate_deletions(command) if each.prev_kv]

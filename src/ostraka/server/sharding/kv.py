@@ -26,6 +26,7 @@ from ostraka.database.features import Feature
 from ostraka.database.mirror.steps import FINISHED
 from ostraka.database.mvcc import is_point_read
 from ostraka.database.ranges.listing import Counting
+from ostraka.database.txn import wants_previous_ranges
 from ostraka.errors import OstrakaError
 from ostraka.model.consistency import Consistency
 from ostraka.model.ids import GroupId
@@ -71,7 +72,7 @@ class ShardedKV(KeyspaceKV):
         rpc.begin_write()
         if "ostraka-client" in rpc.call.head.metadata:
             return _write_in_session(rpc, command)
-        if not isinstance(command, Put) and deletions.wants_previous_ranges(command):
+        if not isinstance(command, Put) and wants_previous_ranges(command):
             return _write_with_previous(rpc, command)
         if self._writes.add(rpc, command):
             return None

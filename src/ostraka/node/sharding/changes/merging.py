@@ -14,7 +14,7 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from ostraka.database.mvcc import UNREAD
-from ostraka.database.watches.watch import memory_size
+from ostraka.database.watches.sizes import memory_size
 from ostraka.database.watches.watch_index import Interval
 from ostraka.model.ids import GroupId, Index
 from ostraka.model.machine import Change

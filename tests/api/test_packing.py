@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ostraka.api import etcd
-from ostraka.api.packing import Packer, varint
+from ostraka.api.packing import Packer, pack_delete_event, pack_put_event, varint
 from ostraka.database.commands import KeyValue
 
 signed = st.integers(-(2**63), 2**63 - 1) | st.sampled_from(
@@ -57,3 +57,12 @@ def test_range_response(packer: Packer, revision: int, kvs: list[KeyValue], more
 @given(packers, signed)
 def test_a_header_alone_is_a_reply(packer: Packer, revision: int) -> None:
     assert etcd.LeaseRevokeResponse.FromString(packer.header(revision)).header == header(packer, revision)
+
+
+@given(pairs, st.none() | pairs)
+def test_events(pair: KeyValue, previous: KeyValue | None) -> None:
+    before = previous and message(previous)
+    put = etcd.Event(kv=message(pair), prev_kv=before)
+    deletion = etcd.Event(type="DELETE", kv={"key": pair.key, "mod_revision": pair.mod_revision}, prev_kv=before)
+    packed = pack_put_event(pair, previous) + pack_delete_event(pair.key, pair.mod_revision, previous)
+    assert packed == etcd.WatchResponse(events=[put, deletion]).SerializeToString()

@@ -147,8 +147,11 @@ class Disk(Files, Protocol):
 LOCK: Final = "LOCK"
 BLOCK: Final = 4096  # Bytes. The kernel reads whole pages, so with one unreadable sector, the whole page is unreadable.
 MAX_UNREADABLE: Final = 16  # Blocks per file. A disk may try for many seconds to read each of them.
-QUICK: Final = 0.002
-"""Average duration of syncs in seconds, up to which the event loop does them itself."""
+QUICK: Final = 0.0007
+"""Average duration of syncs in seconds, up to which the event loop does them itself.
+
+Reads wait for such a sync, while a thread costs writes a tenth or more: see docs/internals/where_the_time_goes.md.
+"""
 STALLED: Final = 4 * QUICK
 """Maximum duration in seconds that one sync adds to the average, so that a single stall has little effect on it."""
 DECAY: Final = 0.99

@@ -192,6 +192,7 @@ class Cluster:
         self.faults = faults or Faults()
         self.tokens = count(1)
         self.is_upgraded = True
+        self.records_lifetimes = True
         self.is_lost: Callable[[Any], bool] = lambda message: False
         self.counts: Counter[str] = Counter()
         self.trace: list[str] = []  # The events of members and network.
@@ -292,7 +293,8 @@ class Cluster:
     def tell(self, member: Member) -> None:
         """Tell a member the newest ring and buckets."""
         if member.id in self.members and self.has_majority(member.id):
-            member.step(Configure(self.ring, self.buckets, tuple(sorted(self.members)), True, self.is_upgraded))
+            features = True, self.is_upgraded, self.records_lifetimes
+            member.step(Configure(self.ring, self.buckets, tuple(sorted(self.members)), *features))
 
     def change_ring(self, numbers: Iterable[int]) -> None:
         """Begin a change to these members."""

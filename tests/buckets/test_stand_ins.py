@@ -204,6 +204,45 @@ def test_an_owner_adopts_the_clock_only_with_the_last_batch(monkeypatch):
     assert isinstance(cluster.ask(homes[0], Get(1, late, session=session)), TooFewReplicas)
 
 
+def test_an_owner_that_restarts_in_a_round_adopts_no_clock(monkeypatch):
+    """Its older disk lacks the first batch."""
+    monkeypatch.setattr(handoff, "BATCH_ROWS", 1)
+    cluster, homes, others = five()
+    cluster.divide(homes, others[:1], others[1:])
+    early, late = sorted([b"key", NEIGHBOUR], key=position_of)
+    session = change(cluster, others[0], X, early).session
+    change(cluster, others[0], X, late)
+    owner = cluster.members[homes[0]]
+    disk = owner.copy_disk()
+    cluster.is_lost = lambda message: isinstance(message, HandOff) and late in dict(message.rows)
+    cluster.divide([owner.id, others[0]], [*homes[1:], others[1]])
+    assert cluster.run(3, lambda: rows(cluster, owner.id))
+    cluster.run(0.2)
+    owner.restart(disk)
+    owner.step(Configure(cluster.ring, cluster.buckets, tuple(cluster.members)))
+    cluster.is_lost = lambda message: isinstance(message, HandOff) and early in dict(message.rows)
+    cluster.run(3)
+    assert not owner.replica.has_seen(session)
+
+
+def test_a_write_during_a_round_keeps_its_clock_for_the_next_one():
+    cluster, homes, others = five()
+    cluster.divide(homes, others)
+    change(cluster, others[0], X)
+    cluster.divide([*homes, others[0]], others[1:])
+    life = cluster.members[homes[0]].replica.life
+    cluster.is_lost = lambda message: isinstance(message, HandOff) and message.life != life  # The round stays open.
+    assert cluster.run(6, lambda: rows(cluster, homes[0]))
+    cluster.run(0.2)
+    cluster.divide(homes, others)
+    session = change(cluster, others[0], Y).session
+    cluster.run(3)
+    cluster.lose()
+    cluster.divide([*homes, others[0]], others[1:])
+    cluster.run(3)
+    assert cluster.members[homes[0]].replica.has_seen(session)
+
+
 def field(operation):
     return ChangeMap(((b"f", SET, operation),))
 

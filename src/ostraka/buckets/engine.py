@@ -30,7 +30,6 @@ from ostraka.buckets.requests import (
 from ostraka.buckets.serving import (
     coordination,
     deletions,
-    late_hints,
     pruning,
     reading,
     retries,
@@ -257,7 +256,7 @@ REQUESTS: Final[dict[type[Message], Callable[[BucketReplica, NodeId, Any], None]
     messages.AskRights: rights.on_ask_rights,
     messages.ReadHint: stand_ins.on_read_hint,
     messages.KeepHint: handoff.on_keep_hint,
-    messages.HandOff: late_hints.on_hand_off,
+    messages.HandOff: handoff.on_hand_off,
     messages.AskHinted: polls.on_ask_hinted,
     messages.AskClocks: pruning.on_ask_clocks,
 }

@@ -1,40 +1,103 @@
-"""Expiry of keys in buckets with a TTL. The numbers of writes follow the time of day, so rows need no timestamp.
+"""Expiry in buckets with a TTL: a pure function of the row, the bucket's settings and the time.
 
-Reads hide an expired row, and a change deletes its value first. The first owner deletes it when all owners have the
-same row, and find it expired. So neither one wrong clock nor one outdated replica deletes a key in the background.
+The numbers of writes follow the time of day, so each entry belongs to one of the row's `values.lifetimes`. Reads hide
+the entries of lifetimes that have ended. Writes keep them, since another replica may have a renewal that closes the
+gap. Only `background.tombstones` removes them, once all owners have the same row.
+
+Design:   docs/decisions/0086-rows-record-their-lifetimes.md.
+Evidence: tests/buckets/test_expiry_laws.py.
 """
 
 from __future__ import annotations
 
+from typing import Final
+
 from ostraka.buckets.causality import NUMBER_INTERVAL
-from ostraka.buckets.contexts import joined
-from ostraka.buckets.values import Cell
+from ostraka.buckets.messages import Row
+from ostraka.buckets.operations import AnyOperation, Expire
+from ostraka.buckets.values import Cell, counters, is_deleted
+from ostraka.buckets.values.lifetimes import Lifetimes, start_of, unbroken, united
 from ostraka.model.buckets import Bucket, ValueType
+from ostraka.model.ids import Count
+
+MAX_LIFETIMES: Final = 32
+"""Above this number, a write joins the oldest lifetimes. They only pile up while an owner is away."""
+
+_BOUNDED: Final = ValueType.BOUNDED_COUNTER.encode()
 
 
-def first_write(cell: Cell) -> int:
-    """The time of day of the earliest write that the cell still names."""
-    numbers = [*cell.context.values(), *[number for _, (_, number), _ in cell.entries]]
-    return min(numbers, default=0) * NUMBER_INTERVAL
+def lifetimes_of(row: Row) -> Lifetimes:
+    return row.lifetimes or unbroken(row.cell.context)
 
 
-def has_lapsed(bucket: Bucket, cell: Cell, hints: list[Cell]) -> bool:
-    """True if the cell had expired before one of the hints was written, though the earlier hints have renewed it."""
-    for hint in sorted(hints, key=first_write):
-        if is_expired(bucket, cell, first_write(hint)):
-            return True
-        cell = Cell(joined(cell.context, hint.context), cell.entries)
-    return False
+def live_cell(bucket: Bucket, row: Row, wall_clock: int) -> Cell:
+    """The row's cell as clients see it: as if its expired entries had been removed."""
+    if not row.cell.entries:
+        return row.cell
+    cutoff = _cutoff(bucket, row, wall_clock)
+    if cutoff < lifetimes_of(row)[0][1]:
+        return row.cell
+    entries = []
+    for entry in row.cell.entries:
+        dot = entry[1]
+        if dot[1] > cutoff or counters.is_mark(entry):
+            entries.append(entry)
+        elif counters.is_total(entry):  # The actor's later totals include this one.
+            entries.append((counters.mark_for(entry), dot, None))
+    return Cell(row.cell.context, tuple(sorted(entries)))
 
 
-def is_expired(bucket: Bucket, cell: Cell, wall_clock: int) -> bool:
-    """True if the TTL has passed since the last write. A map with a bounded counter can't be deleted, so it stays."""
-    if not bucket.has_expiry:
-        return False
-    last_write = max(cell.context.values(), default=0) * NUMBER_INTERVAL
+def lifetimes_after(bucket: Bucket, row: Row, operation: AnyOperation, number: Count, wall_clock: int) -> Lifetimes:
+    """The row's lifetimes after the write with this number, which renews all that has not expired."""
+    before = lifetimes_of(row)
+    if isinstance(operation, Expire):  # It renews nothing, and the gaps before it no longer hide anything.
+        return united(before, ((0, operation.until + 1),))
+    end = max(number, before[-1][1]) if before else number
+    after = united(before, ((_cutoff(bucket, row, wall_clock), end),))
+    if len(after) > MAX_LIFETIMES:
+        return united(after, ((after[0][0], after[-MAX_LIFETIMES][1]),))
+    return after
+
+
+def next_removal(row: Row) -> Expire:
+    """The next step in freeing a row's space: it removes the earlier lifetimes, or else the only one.
+
+    It depends on no clock. So all owners that confirm a row with `has_garbage` mean the same entries.
+    """
+    lifetimes = lifetimes_of(row)
+    start, end = lifetimes[-1]
+    return Expire(start if len(lifetimes) > 1 else end)
+
+
+def has_garbage(bucket: Bucket, row: Row, wall_clock: int) -> bool:
+    """True if all that `next_removal` would remove is expired or deleted."""
+    if len(row.lifetimes) > 1:
+        return row.lifetimes[-2][1] <= _cutoff(bucket, row, wall_clock)
+    return is_deleted(live_cell(bucket, row, wall_clock))
+
+
+def _cutoff(bucket: Bucket, row: Row, wall_clock: int) -> Count:
+    """The time up to which the row's writes have expired."""
+    lifetimes = lifetimes_of(row)
+    now = wall_clock // NUMBER_INTERVAL
+    # A clock that is a little behind must not undo an expiry that a writer has seen. But a lifetime that has not even
+    # begun is from a clock that is far ahead, and must not end the others.
+    latest = max([now, *[end for start, end in lifetimes if start < now]])
+    horizon = _horizon(bucket, latest * NUMBER_INTERVAL) // NUMBER_INTERVAL
+    cutoff = min([horizon, *[start for start, end in lifetimes if end > horizon]])
+    if bucket.type is ValueType.MAP and lifetimes and lifetimes[0][1] <= cutoff:
+        # A bounded counter can't be removed, so its lifetime never ends.
+        endless = [start_of(lifetimes, dot[1]) for place, dot, _ in row.cell.entries if _BOUNDED in place[1::2]]
+        return min([cutoff, *endless])
+    return cutoff
+
+
+def _horizon(bucket: Bucket, wall_clock: int) -> int:
+    """The time of day up to which writes have expired, unless they were renewed."""
+    horizon = 0
+    if bucket.ttl and wall_clock >= bucket.ttl_since + bucket.ttl:
+        horizon = wall_clock - bucket.ttl
     former = bucket.former_ttl
-    by_present = bucket.ttl > 0 and wall_clock >= max(last_write, bucket.ttl_since) + bucket.ttl
-    by_former = former is not None and min(wall_clock, former.until) >= max(last_write, former.since) + former.ttl
-    if not (by_present or by_former):
-        return False
-    return not any(ValueType.BOUNDED_COUNTER.encode() in place[1::2] for place, _, _ in cell.entries)
+    if former is not None and wall_clock >= former.since + former.ttl:
+        horizon = max(horizon, min(wall_clock, former.until) - former.ttl)
+    return horizon

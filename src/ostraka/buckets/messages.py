@@ -13,6 +13,7 @@ from ostraka.buckets.requests import BucketRequest, Changed, Failed, Found, Scan
 from ostraka.buckets.values import Cell, Delta
 from ostraka.buckets.values.cells import Place
 from ostraka.buckets.values.deferred import Removal
+from ostraka.buckets.values.lifetimes import Lifetimes
 from ostraka.model.buckets import Bucket, Ring
 from ostraka.model.events import Message
 from ostraka.model.ids import Count, Duration, NodeId
@@ -24,6 +25,7 @@ class Row(msgspec.Struct, frozen=True, array_like=True):
     cell: Cell
     after: Session = Session()  # The writes that this state depends on. A session that reads it must see them, too.
     deferred: tuple[Removal, ...] = ()  # Sorted. Only buckets with sloppy quorums have any.
+    lifetimes: Lifetimes = ()  # Empty: they are `unbroken`.
 
 
 class Forward(Message, frozen=True, tag=1):
@@ -69,6 +71,7 @@ class Write(Message, frozen=True, tag=3):
     early: bool  # Answer when the write is accepted, and again when it is durable.
     purges: int = -1  # The number in `NeedRow`, if this is the answer to it.
     home: NodeId = 0  # The owner that can't be reached. The receiver keeps the row as a hint for it. 0: no hint.
+    lifetimes: Lifetimes = ()  # With `delta`: those of the coordinator's row after the write.
 
 
 class Written(Message, frozen=True, tag=4):

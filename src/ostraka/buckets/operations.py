@@ -6,6 +6,7 @@ import msgspec
 
 from ostraka.buckets.causality import Actor
 from ostraka.model.buckets import ValueType
+from ostraka.model.ids import Count
 
 
 class Operation(msgspec.Struct, frozen=True, array_like=True):
@@ -65,4 +66,10 @@ class TakeOver(Operation, frozen=True, tag=8):
     actors: tuple[Actor, ...]
 
 
-AnyOperation = Add | SetFlag | ChangeSet | Assign | ChangeMap | Delete | Transfer | TakeOver
+class Expire(Operation, frozen=True, tag=9):
+    """Remove the seen entries whose writes have numbers up to `until`. Only replicas request this, of themselves."""
+
+    until: Count
+
+
+AnyOperation = Add | SetFlag | ChangeSet | Assign | ChangeMap | Delete | Transfer | TakeOver | Expire

@@ -17,7 +17,7 @@ from ostraka.buckets import (
     messages,
 )
 from ostraka.buckets.causality import Actor, Context
-from ostraka.buckets.expiry import is_expired
+from ostraka.buckets.expiry import live_cell
 from ostraka.buckets.outbox import Outbox
 from ostraka.buckets.placement import Owners, Placement, partition_of
 from ostraka.buckets.records import AnyRecord
@@ -30,7 +30,7 @@ from ostraka.buckets.state.peers import Peers
 from ostraka.buckets.state.recent_writes import RecentWrites
 from ostraka.buckets.state.request_ids import RememberedRequests
 from ostraka.buckets.tasks import Tasks
-from ostraka.buckets.values import Cell, is_deleted
+from ostraka.buckets.values import Cell, Value, is_deleted, value
 from ostraka.model.buckets import Bucket, Ring
 from ostraka.model.effects import Discarded, Effect
 from ostraka.model.events import Message
@@ -65,6 +65,7 @@ class BucketReplica:
         self._layouts: Final[dict[Count, list[Owners]]] = {}  # By bucket.
         self._shared: Final[dict[tuple[Count, NodeId], tuple[int, ...]]] = {}
         self.is_upgraded = False  # See `Configure`.
+        self.records_lifetimes = False  # See `Configure`.
         self.is_stopping = False
         self.open_forwards = 0  # Requests of other members that it has not answered yet.
         self.peers: Final = Peers(now)
@@ -169,14 +170,19 @@ class BucketReplica:
         hint = self.durable_hints.row(bucket.number, key)
         return row if hint is None else merged(row, hint)
 
-    def is_expired(self, bucket: Bucket, cell: Cell) -> bool:
-        """Judges by the present TTL, since a request may have begun with an earlier one."""
+    def live_cell(self, bucket: Bucket, row: messages.Row) -> Cell:
+        """The cell without expired entries, by the present TTL. A request may have begun with an earlier one."""
         present = self.buckets.get(bucket.number, bucket)
-        return present.has_expiry and is_expired(present, cell, self.peers.agreed_time(self.now))
+        return live_cell(present, row, self.peers.agreed_time(self.now)) if present.has_expiry else row.cell
 
-    def is_absent(self, bucket: Bucket, cell: Cell) -> bool:
-        """True if the key is deleted or expired."""
-        return is_deleted(cell) or self.is_expired(bucket, cell)
+    def value(self, bucket: Bucket, row: messages.Row) -> Value:
+        """The value that a read finds; None: the key is deleted or expired."""
+        cell = self.live_cell(bucket, row)
+        return None if is_deleted(cell) else value(bucket.type, cell)
+
+    def is_expired(self, bucket: Bucket, row: messages.Row) -> bool:
+        """True if the row has a value, and all of it has expired."""
+        return is_deleted(self.live_cell(bucket, row)) and not is_deleted(row.cell)
 
     def knowledge(self, bucket: Count, partition: int) -> Knowledge:
         return self.data.knowledge(bucket, partition)

@@ -165,6 +165,7 @@ class Configure(Event, frozen=True, gc=False):
     members: tuple[NodeId, ...]
     stores_deltas: bool = True  # False while this member may return to a version that does not know `store.DELTA`.
     is_upgraded: bool = True  # False while a member may not know the messages of command version 15.
+    records_lifetimes: bool = True  # False while a member may not know `Row.lifetimes`.
 
 
 class DataLost(Event, frozen=True, gc=False):

@@ -116,6 +116,7 @@ class Feature(Enum):
     STUBS = VERSION_15, "tables of format 8"
     FOUNDING_CHOICES = VERSION_16, "the choices of an empty cluster beside backups"
 
+    BUCKET_LIFETIMES = VERSION_16, "expiries in buckets that respect renewals across a partition"
     BACKUP_SERIES = VERSION_16, "series of regular backups"
     CHECKS_WITHOUT_OBJECTS = VERSION_16, "corruption checks that leave out replicated objects"
     VALUES_AS_CODE = VERSION_16, "fingerprints of replicated classes with their values, and without docstrings"

@@ -388,6 +388,7 @@ class Buckets:
             tuple(present),
             Feature.BUCKET_DELTAS.is_in(version),
             Feature.BUCKET_POLLS.is_in(version),
+            Feature.BUCKET_LIFETIMES.is_in(version),
         )
         if settings != self._configured:
             self._configured = settings

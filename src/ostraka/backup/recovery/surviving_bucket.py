@@ -13,7 +13,7 @@ from ostraka.api import etcd
 from ostraka.backup import bucket_file
 from ostraka.backup.recovery.survivors import Survivor
 from ostraka.buckets.contexts import includes
-from ostraka.buckets.expiry import is_expired
+from ostraka.buckets.expiry import live_cell
 from ostraka.buckets.messages import Row
 from ostraka.buckets.placement import PARTITIONS, Placement
 from ostraka.buckets.records import BUCKET_RECORDS, OwnActor
@@ -67,8 +67,8 @@ class SurvivingBuckets:
             clocks = [self._data[each].knowledge(bucket.number, partition) for each in owners]
             scans += [_new_hints(each.scan(bucket.number, partition), clocks) for each in hints]
             for place, found in groupby(merge(*scans, key=itemgetter(0)), itemgetter(0)):
-                cell = _merged(found).cell
-                if not is_deleted(cell) and not is_expired(bucket, cell, time.time_ns()):
+                cell = live_cell(bucket, _merged(found), time.time_ns())
+                if not is_deleted(cell):
                     yield etcd.BucketPair(key=key_in(place), value=value_message(bucket.type, value(bucket.type, cell)))
 
 

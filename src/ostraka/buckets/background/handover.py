@@ -37,6 +37,7 @@ def on_configure(replica: BucketReplica, event: Configure) -> None:
     replica.handover.set_members(ring_members, set(event.members))
     replica.data.stores_deltas = event.stores_deltas
     replica.is_upgraded = event.is_upgraded
+    replica.records_lifetimes = event.records_lifetimes
     replica.data.keeps_purged_marks = not event.is_upgraded
     adopt_buckets(replica, event.buckets)
     if event.ring.epoch == replica.epoch:

@@ -3,7 +3,7 @@
 The first owner of a partition asks the others. `Knowledge.purged` then contains the key's writes, so that late messages
 don't bring the key back: see `Data.absorb`.
 
-An expired row is confirmed in the same way, and then deleted by an ordinary write. If it were removed without a
+A row with expired entries is confirmed in the same way, and then cleared by a write. If it were removed without a
 tombstone, an owner that missed the removal would add the next write to the expired value. The same holds for
 the marks in a tombstone: that owner would subtract the old total from a new counter. So only empty rows are removed.
 """
@@ -17,12 +17,13 @@ from typing import Final
 from ostraka.buckets.background.handover import delete_bucket
 from ostraka.buckets.background.polls import Answers, find_unhinted, poll
 from ostraka.buckets.contexts import includes, joined
-from ostraka.buckets.messages import AskDeleted, Deleted, Purge
+from ostraka.buckets.expiry import has_garbage
+from ostraka.buckets.messages import AskDeleted, Deleted, Purge, Row
 from ostraka.buckets.placement import PARTITIONS, partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.state.data import digest_of
 from ostraka.buckets.tasks import Task
-from ostraka.buckets.values import Cell, is_deleted
+from ostraka.buckets.values import is_deleted
 from ostraka.model.buckets import Bucket
 from ostraka.model.ids import MILLISECOND, Count, NodeId
 
@@ -32,7 +33,7 @@ _STEP_PAUSE: Final = 5 * MILLISECOND
 
 Digests = tuple[tuple[bytes, int], ...]
 """Keys, with the digests of their rows."""
-ClearRow = Callable[[BucketReplica, Bucket, bytes, Cell], None]
+ClearRow = Callable[[BucketReplica, Bucket, bytes, Row], None]
 
 
 class Purging(Task):
@@ -58,9 +59,10 @@ class Purging(Task):
             self._after = None if is_last else found[-1][0]
             if is_last:
                 self._partition += 1
-            absent = [(key, row) for key, row in found if replica.is_absent(bucket, row.cell)]
-            if absent:
-                rows = tuple([(key, digest_of(self._bucket, key, row)) for key, row in absent])
+            time = replica.peers.agreed_time(replica.now)
+            garbage = [(key, row) for key, row in found if has_garbage(bucket, row, time)]
+            if garbage:
+                rows = tuple([(key, digest_of(self._bucket, key, row)) for key, row in garbage])
                 find_unhinted(replica, bucket, partial(self._ask, partition, owners, rows))
             elif found:
                 self._continue()
@@ -83,15 +85,15 @@ class Purging(Task):
         poll(replica, owners, question, partial(self._purge, owners, rows))
 
     def _purge(self, owners: tuple[NodeId, ...], rows: Digests, answers: Answers) -> None:
-        """Of the rows that all owners have confirmed, remove the empty ones, and empty the others."""
+        """Of the rows that all owners have confirmed, remove the empty ones, and clear the others."""
         replica, bucket = self._replica, self._replica.buckets.get(self._bucket)
         empty = []
-        for key, digest in confirmed_rows(owners, rows, answers):
+        for key, digest in _confirmed_rows(owners, rows, answers):
             row = replica.data.row(self._bucket, key)
             if bucket is None or row is None or replica.data.digest(self._bucket, key) != digest:
                 continue
             if row.cell.entries and replica.is_upgraded:  # Earlier versions may build on a mark: see `counters.add`.
-                self._clear(replica, bucket, key, row.cell)
+                self._clear(replica, bucket, key, row)
             else:
                 empty.append((key, digest))
         if empty:
@@ -103,7 +105,7 @@ class Purging(Task):
         self._replica.tasks.wake(self, self._replica.now + _STEP_PAUSE)
 
 
-def confirmed_rows(owners: tuple[NodeId, ...], rows: Digests, answers: Answers) -> Digests:
+def _confirmed_rows(owners: tuple[NodeId, ...], rows: Digests, answers: Answers) -> Digests:
     """The rows that all owners have confirmed in their answers to `AskDeleted`."""
     confirmed = [set(answers[each].keys if each in answers else ()) for each in owners]
     return tuple([each for each in rows if all(each[0] in keys for keys in confirmed)])
@@ -129,7 +131,7 @@ def _may_purge(replica: BucketReplica, bucket: Bucket, key: bytes, digest: int) 
     """True if the replica has this tombstone or expired row, and all data of its partition."""
     row = replica.data.row(bucket.number, key)
     known = replica.knowledge(bucket.number, partition_of(key))
-    if row is None or not replica.is_absent(bucket, row.cell) or not known.whole:
+    if row is None or not has_garbage(bucket, row, replica.peers.agreed_time(replica.now)) or not known.whole:
         return False
     if (bucket.has_stand_ins or known.beyond) and not includes(known.seen, row.cell.context):
         return False  # A late hint with these writes would look new. It may outlast the sloppy quorums.

@@ -15,7 +15,7 @@ from ostraka.buckets.messages import Beat, Forward, Forwarded, Row
 from ostraka.buckets.placement import PARTITIONS, partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import BucketReply, BucketRequest, Change, Failed, Get, Scan, error, failed, received
-from ostraka.buckets.serving import late_hints, reading, scanning, writing
+from ostraka.buckets.serving import reading, scanning, writing
 from ostraka.buckets.serving.catching_up import when_caught_up
 from ostraka.buckets.serving.fetching import when_fetched
 from ostraka.buckets.serving.quorum_reads import SLOPPY_TIMEOUT
@@ -58,12 +58,8 @@ def handle(
     wall_clock: int,
     reply: Reply,
     forwarded: Forward | None = None,
-    checks_expiry: bool = True,
 ) -> None:
-    """Answer a client's request. `forwarded`: its message, if another member has received it.
-
-    `checks_expiry`: False once the request has waited for `late_hints.when_deleted`.
-    """
+    """Answer a client's request. `forwarded`: its message, if another member has received it."""
     bucket = replica.buckets.get(request.bucket)
     if bucket is None:
         text = f"there is no bucket {request.bucket}: it was deleted, or this member does not know it yet"
@@ -83,13 +79,8 @@ def handle(
         bucket = bucket.with_strict_quorums()
     if writing.may_coordinate(replica, bucket, partition, request):
         if bucket.has_stand_ins and not isinstance(request, Scan):
-            hints = _hints_for(replica, request, forwarded)
-            if hints and checks_expiry and late_hints.revived_rows(replica, bucket, hints):
-                again = partial(handle, replica, request, wall_clock, reply, forwarded, False)
-                late_hints.when_deleted(replica, bucket, partition, hints, again)
-                return
-            for key, hint in hints:
-                replica.data.absorb_hint(bucket.number, key, hint)
+            for hint in _hints_for(replica, request, forwarded):
+                replica.data.absorb_hint(bucket.number, request.key, hint)
         if request.session is None:
             _coordinate(replica, bucket, request, wall_clock, reply, None)
         else:
@@ -109,10 +100,10 @@ def handle(
         replica.tasks.begin(task, replica.now)
 
 
-def _hints_for(replica: BucketReplica, request: Get | Change, forwarded: Forward | None) -> list[tuple[bytes, Row]]:
+def _hints_for(replica: BucketReplica, request: Get | Change, forwarded: Forward | None) -> list[Row]:
     """The durable hints that a request must see: this member's, and that of the member which has received it."""
     found = [replica.durable_hints.row(request.bucket, request.key), forwarded.hint if forwarded else None]
-    return [(request.key, hint) for hint in found if hint is not None]
+    return [hint for hint in found if hint is not None]
 
 
 def _needs_strict_quorum(bucket: Bucket, request: BucketRequest) -> bool:

@@ -37,7 +37,7 @@ def when_fetched(
     A client without a context may have read the key with R. So R owners are asked, but no more than the write needs.
     `was_refused`: the replica's own row has ruled out the change, but that row may be outdated.
     """
-    # An expired row may be outdated, too. The change would delete a value that others have renewed.
+    # An expired row may be outdated, too. The reply would lack a value that others have renewed.
     is_expired = expired_row(replica, bucket, request.key) is not None
     doubts_row = was_refused or is_expired
     if request.seen is not None and (was_refused or not doubts_row):

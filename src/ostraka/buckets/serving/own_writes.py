@@ -8,21 +8,24 @@ import msgspec
 
 from ostraka.buckets.causality import MAX_EARLIER_WRITES, NUMBER_INTERVAL, Actor, Context, Dot, Seen
 from ostraka.buckets.contexts import joined
+from ostraka.buckets.expiry import lifetimes_after, next_removal
 from ostraka.buckets.messages import Origin, Row
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Change, Session
 from ostraka.buckets.serving.pruning import MAX_DEPENDENCIES, unstable_part, without_stable_marks
 from ostraka.buckets.sessions import dependencies
-from ostraka.buckets.state.data import changed_by, new_row
+from ostraka.buckets.state.data import changed_by, is_within_limit, new_row
 from ostraka.buckets.state.formats import StoredDelta
 from ostraka.buckets.state.peers import MAX_SKEW
 from ostraka.buckets.state.request_ids import place_of
-from ostraka.buckets.values import Delta, change, is_deleted
+from ostraka.buckets.values import Cell, Delta, change
 from ostraka.buckets.values.deferred import Removal, removals
+from ostraka.buckets.values.lifetimes import Lifetimes
 from ostraka.buckets.values.write import RESTORE_FACTOR
 from ostraka.errors import Refused
 from ostraka.model.buckets import Bucket
+from ostraka.model.ids import Count
 
 TOO_LARGE: Final = "the value is too large to grow further: divide it among several keys; nothing was done"
 
@@ -40,32 +43,31 @@ class OwnWrite:
 
 def change_own_row(replica: BucketReplica, bucket: Bucket, request: Change, wall_clock: int) -> OwnWrite:
     """Change the replica's own row, under a new number. Raises a subclass of NotExecuted if that is not possible."""
+    present = replica.buckets.get(bucket.number, bucket)  # The TTL may have changed since the request began.
     data, partition = replica.data, partition_of(request.key)
     known, old = data.knowledge(bucket.number, partition), data.row(bucket.number, request.key)
-    actor, count = _next_dot(replica, bucket, partition, wall_clock)
+    actor, count = _next_dot(replica, present, partition, wall_clock)
     cell = None if old is None else old.cell
     time, factor = replica.hybrid_time(wall_clock), RESTORE_FACTOR if request.restores else 1
+    lifetimes = next_lifetimes(replica, present, old, request, count)
+    has_purged = actor in known.purged
     delta = change(
-        bucket.type, cell, request.operation, (actor, count), request.seen, time, factor, actor in known.purged
+        bucket.type, cell, request.operation, (actor, count), request.seen, time, factor, has_purged, lifetimes
     )
     if cell is not None:
         delta = without_stable_marks(replica, bucket, request.key, cell, delta)
     deferred = deferred_by(bucket, request, actor, joined(known.seen, delta.before)) if bucket.has_stand_ins else []
     after = unstable_part(replica, dependencies(request.session))
-    row = changed_by(old, delta, after)
+    row = changed_by(old, delta, after, lifetimes)
     assert row is not None, f"write {count} of {actor} does not follow from its own state"
-    # A removal may let the row grow a little, by its context and its session.
-    stored = StoredDelta(bucket.number, request.key, delta, after)
-    if not data.write(stored, row, factor) and not (
-        delta.only_removes() and data.write(stored, row, 2 * RESTORE_FACTOR)
-    ):
+    if not _store(replica, bucket, StoredDelta(bucket.number, request.key, delta, after, lifetimes), row, factor):
         raise Refused(TOO_LARGE)
     still_needed = unstable_part(replica, row.after)
     # A large row is not worth sending for the few bytes of its dependencies.
     needless = len(row.after.seen) - len(still_needed.seen)
     needs_row = bool(deferred) or needless > MAX_DEPENDENCIES + len(row.cell.entries)
     if needs_row:
-        row = new_row(row.cell, still_needed, [*row.deferred, *deferred])
+        row = new_row(row.cell, still_needed, [*row.deferred, *deferred], row.lifetimes)
         data.put(bucket.number, request.key, row)
     data.store.numbers.write = max(data.store.numbers.write, count)
     replica.recent_writes.add(bucket.number, request.key, replica.now)
@@ -75,6 +77,40 @@ def change_own_row(replica: BucketReplica, bucket: Bucket, request: Change, wall
     if request.request:
         replica.requests.remember(place_of(bucket.number, request.key, request.request), (actor, count), replica.now)
     return OwnWrite(origin, row, delta, after, needs_row)
+
+
+def _store(replica: BucketReplica, bucket: Bucket, stored: StoredDelta, row: Row, factor: int) -> bool:
+    """Store a change, unless its row is too large. Returns whether it did."""
+    if replica.data.write(stored, row, factor):
+        return True
+    if stored.delta.only_removes():  # The row may grow a little, by its context and its session.
+        return replica.data.write(stored, row, 2 * RESTORE_FACTOR)
+    return fits_without_expired(replica, bucket, row) and replica.data.write(stored, row, RESTORE_FACTOR)
+
+
+def fits_without_expired(replica: BucketReplica, bucket: Bucket, row: Row) -> bool:
+    """True if a row is within the limit of a value, and its expired entries leave it small enough for a message."""
+    live = msgspec.structs.replace(row, cell=replica.live_cell(bucket, row))
+    return is_within_limit(live) and (live.cell is row.cell or is_within_limit(row, RESTORE_FACTOR))
+
+
+def records_lifetimes(replica: BucketReplica, row: Row | None) -> bool:
+    """True if all members know lifetimes. Until then a write renews the whole row, so it removes an expired value."""
+    return replica.records_lifetimes or (row is not None and bool(row.lifetimes))
+
+
+def next_lifetimes(
+    replica: BucketReplica, bucket: Bucket, row: Row | None, request: Change, number: Count
+) -> Lifetimes:
+    """`Row.lifetimes` after the write with this number."""
+    if not bucket.has_expiry or not records_lifetimes(replica, row):
+        return ()
+    time = replica.peers.agreed_time(replica.now)
+    return lifetimes_after(bucket, row or Row(Cell({})), request.operation, number, time)
+
+
+def removal_of_expired(bucket: Bucket, key: bytes, row: Row) -> Change:
+    return Change(bucket.number, key, next_removal(row), Seen(row.cell.context))
 
 
 def _next_dot(replica: BucketReplica, bucket: Bucket, partition: int, wall_clock: int) -> Dot:
@@ -104,9 +140,9 @@ def deferred_by(bucket: Bucket, request: Change, actor: Actor, known: Context) -
 
 
 def expired_row(replica: BucketReplica, bucket: Bucket, key: bytes) -> Row | None:
-    """The key's row, if it has an expired value. A change must delete that first."""
+    """The key's row, if it has an expired value."""
     row = replica.data.row(bucket.number, key) if bucket.has_expiry else None
-    return row if row is not None and replica.is_expired(bucket, row.cell) and not is_deleted(row.cell) else None
+    return row if row is not None and replica.is_expired(bucket, row) else None
 
 
 def seen_after(request: Change, own: Dot, delta: Delta | None, row: Row) -> Seen:

@@ -15,7 +15,6 @@ from ostraka.buckets.requests import Found, Get, Session
 from ostraka.buckets.serving.quorum_reads import QuorumRead, Reply
 from ostraka.buckets.sessions import after_seeing
 from ostraka.buckets.state.data import digest_of, merged
-from ostraka.buckets.values import value
 from ostraka.model.buckets import Bucket, ValueType
 from ostraka.model.events import Message
 from ostraka.model.ids import SECOND, NodeId
@@ -80,7 +79,7 @@ class _Reading(QuorumRead):
         if row is None:
             return Found(None, Seen({}), session or Session())
         session = after_seeing(session, self._bucket.number, self._partition, row, self._replica.data.deleted)
-        found = None if self._replica.is_absent(self._bucket, row.cell) else value(self._bucket.type, row.cell)
+        found = self._replica.value(self._bucket, row)
         if self._bucket.type is ValueType.MULTI_VALUE_REGISTER and isinstance(found, tuple):
             self._note_siblings(len(found))
         return Found(found, Seen(row.cell.context), session)

@@ -19,7 +19,7 @@ from ostraka.buckets.serving.quorum_reads import QuorumRead, Reply
 from ostraka.buckets.sessions import after_seeing, join
 from ostraka.buckets.state.data import merged
 from ostraka.buckets.state.store import row_key
-from ostraka.buckets.values import Cell, value
+from ostraka.buckets.values import Cell
 from ostraka.model.buckets import Bucket
 from ostraka.model.events import Message
 from ostraka.model.ids import NodeId
@@ -69,12 +69,8 @@ class _Scanning(QuorumRead):
         number, end = self._bucket.number, min(self._ends, default=None)
         places = sorted((row_key(number, key), key) for key in self._rows)
         found = [key for place, key in places if end is None or place <= end]
-        rows = [(key, self._rows[key].cell) for key in found]
-        exist = [
-            (key, value(self._bucket.type, cell), Seen(cell.context))
-            for key, cell in rows
-            if not self._replica.is_absent(self._bucket, cell)
-        ]
+        values = [(key, self._replica.value(self._bucket, self._rows[key])) for key in found]
+        exist = [(key, each, Seen(self._rows[key].cell.context)) for key, each in values if each is not None]
         return Scanned(tuple(exist), None if end is None else found[-1], self._session_after(found))
 
     def _session_after(self, keys: list[bytes]) -> Session | None:

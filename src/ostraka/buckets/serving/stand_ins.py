@@ -17,15 +17,22 @@ from ostraka.buckets.background.polls import Answers, poll
 from ostraka.buckets.causality import NUMBER_INTERVAL, Dot, Seen
 from ostraka.buckets.contexts import seen
 from ostraka.buckets.messages import KeepHint, ReadDone, ReadHint, Row
-from ostraka.buckets.operations import Delete
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Change, Changed, Found, Get, Session
-from ostraka.buckets.serving.own_writes import TOO_LARGE, deferred_by, seen_after
+from ostraka.buckets.serving.own_writes import (
+    TOO_LARGE,
+    deferred_by,
+    fits_without_expired,
+    next_lifetimes,
+    records_lifetimes,
+    removal_of_expired,
+    seen_after,
+)
 from ostraka.buckets.serving.quorum_reads import SLOPPY_TIMEOUT, Reply
 from ostraka.buckets.serving.writing import clock_refusal, quorum_sizes
 from ostraka.buckets.sessions import after_seeing
-from ostraka.buckets.state.data import MAX_ROW_BYTES, changed_by, encoded, merged, new_row
+from ostraka.buckets.state.data import changed_by, merged, new_row
 from ostraka.buckets.state.request_ids import place_of
 from ostraka.buckets.values import Cell, Delta, change, value
 from ostraka.errors import OstrakaError, OutcomeUnknown, Refused, TooFewReplicas
@@ -71,7 +78,7 @@ class StandIn:
                 self._row = merged(self._row, row)
         if isinstance(request, Get):
             cell = self._row.cell
-            found = None if replica.is_absent(bucket, cell) else value(bucket.type, cell)
+            found = replica.value(bucket, self._row)
             replica.when_saved(partial(self._reply, Found(found, Seen(cell.context), self._session())))
             return
         try:
@@ -79,7 +86,7 @@ class StandIn:
         except OstrakaError as error:
             self._reply(error)
             return
-        found = None if request.omits_value else value(bucket.type, self._row.cell)
+        found = None if request.omits_value else value(bucket.type, replica.live_cell(bucket, self._row))
         acknowledge = partial(self._reply, Changed(found, seen_after(request, dot, delta, self._row), self._session()))
         # Even with W = 1, the first peer gets a copy: the other members of this side read there.
         copies = max(1, quorum_sizes(bucket, request)[0] - 1)
@@ -106,8 +113,8 @@ class StandIn:
             )
         if (refusal := clock_refusal(replica, bucket)) is not None:
             raise refusal
-        if self._row.cell.entries and replica.is_expired(bucket, self._row.cell):
-            self._write(Change(bucket.number, request.key, Delete(), Seen(self._row.cell.context)))
+        if not records_lifetimes(replica, self._row) and replica.is_expired(bucket, self._row):
+            self._write(removal_of_expired(bucket, request.key, self._row))
         delta = self._write(request)
         replica.requests.remember(place, delta.dot, replica.now)
         return delta.dot, delta
@@ -118,14 +125,17 @@ class StandIn:
         actor, last = hints.last_writes.get((bucket.number, self._partition)) or (replica.new_actor(), 0)
         count = max(last, replica.peers.agreed_time(replica.now) // NUMBER_INTERVAL) + 1
         time = replica.hybrid_time(self._wall_clock)
-        delta = change(bucket.type, self._row.cell, request.operation, (actor, count), request.seen, time)
-        row = changed_by(self._row, delta, Session())
+        lifetimes = next_lifetimes(replica, replica.buckets[bucket.number], self._row, request, count)
+        cell = self._row.cell
+        delta = change(bucket.type, cell, request.operation, (actor, count), request.seen, time, lifetimes=lifetimes)
+        row = changed_by(self._row, delta, Session(), lifetimes)
         assert row is not None, f"write {count} of {actor} does not follow from its own state"
-        row = new_row(row.cell, row.after, [*row.deferred, *deferred_by(bucket, request, actor, delta.before)])
-        if not delta.only_removes() and len(encoded(row)) > MAX_ROW_BYTES:
+        deferred = deferred_by(bucket, request, actor, delta.before)
+        row = new_row(row.cell, row.after, [*row.deferred, *deferred], row.lifetimes)
+        if not delta.only_removes() and not fits_without_expired(replica, bucket, row):
             raise Refused(TOO_LARGE)
-        if bucket.ttl and not delta.before:
-            # `late_hints` needs the time of the first write, but the context keeps only each actor's last one.
+        if bucket.ttl and not lifetimes and not delta.before:
+            # An owner of 0.6.0 needs the time of the first write, but the context keeps only each actor's last one.
             # So a second actor makes an empty write, once for each key.
             witness = actor ^ 1
             row = merged(row, Row(Cell({witness: count})))

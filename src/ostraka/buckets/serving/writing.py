@@ -16,12 +16,18 @@ import msgspec
 
 from ostraka.buckets.causality import Dot, Seen
 from ostraka.buckets.messages import KeepHint, NeedRow, NewerRing, Origin, Row, Stored, Write, Written
-from ostraka.buckets.operations import Delete
+from ostraka.buckets.operations import Delete, Expire
 from ostraka.buckets.placement import Owners, partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import BucketReply, BucketRequest, Change, Changed
 from ostraka.buckets.serving.actors import is_confirmed, when_confirmed
-from ostraka.buckets.serving.own_writes import OwnWrite, change_own_row, expired_row, seen_after
+from ostraka.buckets.serving.own_writes import (
+    OwnWrite,
+    change_own_row,
+    records_lifetimes,
+    removal_of_expired,
+    seen_after,
+)
 from ostraka.buckets.serving.quorum_reads import SLOPPY_TIMEOUT
 from ostraka.buckets.serving.retries import when_new
 from ostraka.buckets.serving.rights import Rights, spends
@@ -164,8 +170,8 @@ def _execute(
 ) -> None:
     """Make a write of this replica. `again`: begins the change again."""
     try:
-        if (deletion := _expiry(replica, bucket, request.key)) is not None and deletion != request:
-            _replicate(replica, bucket, deletion, change_own_row(replica, bucket, deletion, wall_clock), lambda _: None)
+        if bucket.has_expiry and not isinstance(request.operation, Expire):
+            _remove_expired_first(replica, bucket, request.key, wall_clock)
         made = change_own_row(replica, bucket, request, wall_clock)
     except TooFewRights as error:
         own, amount, refusal = Rights(replica, bucket, request.key, error.place), error.amount, str(error)
@@ -177,24 +183,20 @@ def _execute(
     _replicate(replica, bucket, request, made, reply)
 
 
-def _expiry(replica: BucketReplica, bucket: Bucket, key: bytes) -> Change | None:
-    """The change that deletes the key's value, if it has expired."""
-    row = expired_row(replica, bucket, key)
-    return None if row is None else Change(bucket.number, key, Delete(), Seen(row.cell.context))
+def _remove_expired_first(replica: BucketReplica, bucket: Bucket, key: bytes, wall_clock: int) -> None:
+    """Only during an upgrade: see `records_lifetimes`."""
+    row = replica.data.row(bucket.number, key)
+    if row is not None and not records_lifetimes(replica, row) and replica.is_expired(bucket, row):
+        removal = removal_of_expired(bucket, key, row)
+        _replicate(replica, bucket, removal, change_own_row(replica, bucket, removal, wall_clock), lambda _: None)
 
 
-def delete_expired(replica: BucketReplica, bucket: Bucket, key: bytes, then: Callable[[object], None]) -> None:
-    """Delete a key if it has expired, and call `then`. After a failure, `tombstones.Purging` finds the key again."""
-    if (deletion := _expiry(replica, bucket, key)) is not None:
-        begin(replica, bucket, deletion, replica.peers.time_of_day(replica.now), then)
-    else:
-        then(None)
-
-
-def clear_row(replica: BucketReplica, bucket: Bucket, key: bytes, cell: Cell) -> None:
-    """Delete an expired value, or the marks of a deleted one. All owners must have confirmed this cell."""
-    if not is_deleted(cell):
-        delete_expired(replica, bucket, key, lambda _: None)
+def clear_row(replica: BucketReplica, bucket: Bucket, key: bytes, row: Row) -> None:
+    """Remove expired entries, or the marks of a deleted value. All owners must have confirmed this row."""
+    cell = row.cell
+    if len(row.lifetimes) > 1 or not is_deleted(cell):
+        removal = removal_of_expired(bucket, key, row)
+        begin(replica, bucket, removal, replica.peers.time_of_day(replica.now), lambda _: None)
         return
 
     def end(result: object) -> None:
@@ -225,7 +227,7 @@ class Writing(Task):
         self._dot: Final[Dot] = made.origin.actor, made.origin.count
         self._reply: Final = reply
         self._write, self._durable_write = quorum_sizes(bucket, request)
-        found = None if request.omits_value else value(bucket.type, row.cell)
+        found = None if request.omits_value else value(bucket.type, replica.live_cell(bucket, row))
         session = after_seeing(request.session, bucket.number, self._partition, row, replica.data.deleted)
         self._result: Final = Changed(found, seen_after(request, self._dot, made.delta, row), session)
         self._began: Final[Instant] = replica.now
@@ -266,7 +268,11 @@ class Writing(Task):
         origin, after = self._made.origin, self._made.after
         early = self._write > self._durable_write
         epoch, number = replica.epoch, self._bucket.number
-        replica.send(to, Write(self.number, epoch, number, request.key, origin, delta, row, after, early, purges, home))
+        lifetimes = self._made.row.lifetimes
+        write = Write(
+            self.number, epoch, number, request.key, origin, delta, row, after, early, purges, home, lifetimes
+        )
+        replica.send(to, write)
 
     def on_answer(self, sender: NodeId, message: Message) -> None:
         if isinstance(message, Written):
@@ -444,8 +450,9 @@ def _apply(replica: BucketReplica, message: Write, delta: Delta, known: Knowledg
     old = replica.data.row(message.bucket, message.key)
     if known.purged and known.may_be_purged([delta.dot], {} if old is None else old.cell.context):
         return False
-    row = changed_by(old, delta, message.after)
-    return row is not None and replica.data.write(StoredDelta(message.bucket, message.key, delta, message.after), row)
+    row = changed_by(old, delta, message.after, message.lifetimes)
+    stored = StoredDelta(message.bucket, message.key, delta, message.after, message.lifetimes)
+    return row is not None and replica.data.write(stored, row)
 
 
 def repeated(request: Change, age: Duration) -> Change:

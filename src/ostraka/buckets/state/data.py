@@ -14,6 +14,8 @@ from typing import Final
 import msgspec
 
 from ostraka.buckets.causality import Actor
+from ostraka.buckets.contexts import joined
+from ostraka.buckets.expiry import lifetimes_of
 from ostraka.buckets.messages import Row
 from ostraka.buckets.placement import PARTITIONS, partition_of
 from ostraka.buckets.records import AnyRecord
@@ -25,6 +27,7 @@ from ostraka.buckets.state.merkle import RecentChanges, Tree, digest, root_of, r
 from ostraka.buckets.state.store import DELETED, DELTA, ROW, TOMBSTONE, Store, key_in, row_key, span
 from ostraka.buckets.values import Cell, Delta, applied, is_deleted, merge
 from ostraka.buckets.values.deferred import Removal, apply_removals
+from ostraka.buckets.values.lifetimes import Lifetimes, unbroken, united
 from ostraka.errors import Corruption
 from ostraka.model.ids import Count
 from ostraka.model.machine import Table
@@ -64,37 +67,49 @@ def merged(first: Row | None, second: Row) -> Row:
         after = join(first.after, second.after)
     else:  # The newer row has all dependencies, except for those that its writer found at all owners.
         after = first.after if first.cell.context == cell.context else second.after
-    return new_row(cell, after, first.deferred + second.deferred)
+    lifetimes = united(lifetimes_of(first), lifetimes_of(second)) if first.lifetimes or second.lifetimes else ()
+    return new_row(cell, after, first.deferred + second.deferred, lifetimes)
 
 
-def changed_by(row: Row | None, delta: Delta, after: Session) -> Row | None:
-    """The row after a write that depends on `after`. None: the row lacks earlier writes."""
+def changed_by(row: Row | None, delta: Delta, after: Session, lifetimes: Lifetimes) -> Row | None:
+    """The row after a write that depends on `after`. None: the row lacks earlier writes.
+
+    `lifetimes`: those of the coordinator's row after the write.
+    """
     cell = applied(None if row is None else row.cell, delta)
     if cell is None:
         return None
-    return (
-        Row(cell, after)
-        if row is None
-        else new_row(cell, join(row.after, after) if after.seen else row.after, row.deferred)
-    )
+    if row is None:
+        return new_row(cell, after, (), lifetimes)
+    if lifetimes or row.lifetimes:
+        lifetimes = united(lifetimes_of(row), lifetimes or unbroken(joined(delta.before, dict([delta.dot]))))
+    return new_row(cell, join(row.after, after) if after.seen else row.after, row.deferred, lifetimes)
 
 
-def new_row(cell: Cell, after: Session, deferred: Sequence[Removal]) -> Row:
+def new_row(cell: Cell, after: Session, deferred: Sequence[Removal], lifetimes: Lifetimes) -> Row:
     """A row, with the deferred removals applied to its cell."""
+    if lifetimes and lifetimes == unbroken(cell.context):
+        lifetimes = ()  # Equal states must have equal bytes.
     if not deferred:
-        return Row(cell, after)
+        return Row(cell, after, (), lifetimes)
     cell, waiting = apply_removals(cell, deferred)
-    return Row(cell, after, waiting)
+    return Row(cell, after, waiting, lifetimes)
 
 
 def encoded(row: Row) -> bytes:
-    """Encode a row for the table. Without deferred removals, all versions get the same bytes and digests."""
-    return _encode(row if row.deferred else (row.cell, row.after))
+    """Encode a row for the table. Empty fields at the end are left out, so all versions get the same digests."""
+    if row.lifetimes:
+        return _encode(row)
+    return _encode((row.cell, row.after, row.deferred) if row.deferred else (row.cell, row.after))
 
 
 def digest_of(bucket: Count, key: bytes, row: Row | None) -> int:
     """The digest of a row; 0: there is none."""
     return 0 if row is None else digest(row_key(bucket, key), encoded(row))
+
+
+def is_within_limit(row: Row, factor: int = 1) -> bool:
+    return len(encoded(row)) <= factor * MAX_ROW_BYTES
 
 
 def _counted_size(row: Row, size: int) -> int:
@@ -220,7 +235,7 @@ class Data:
             entries = tuple(
                 [each for each in entries if (keeps_marks and each[2] is None) or not known.is_purged(each[1], present)]
             )
-            row = Row(Cell(row.cell.context, entries), row.after, row.deferred)
+            row = Row(Cell(row.cell.context, entries), row.after, row.deferred, row.lifetimes)
         self.put(bucket, key, merged(old, row))
         known.note_row(row.cell.context)
         self.changed(bucket, partition)
@@ -311,7 +326,7 @@ class Data:
         """After a start, store the rows that were open."""
         for place, value in list(self.store.scan(DELTA, DELTA + b"\xff" * 9)):
             change = _decode_delta(value)
-            row = changed_by(self.row(change.bucket, change.key), change.delta, change.after)
+            row = changed_by(self.row(change.bucket, change.key), change.delta, change.after, change.lifetimes)
             if row is None:  # Damage has destroyed an earlier change. The other owners repair the row.
                 self.store.put(place, None)
             else:

@@ -7,6 +7,7 @@ import msgspec
 from ostraka.buckets.causality import Actor, Dot
 from ostraka.buckets.requests import Session
 from ostraka.buckets.values import Delta
+from ostraka.buckets.values.lifetimes import Lifetimes
 from ostraka.model.ids import Count
 
 
@@ -30,6 +31,7 @@ class StoredDelta(msgspec.Struct, frozen=True, array_like=True):
     key: bytes
     delta: Delta
     after: Session
+    lifetimes: Lifetimes = ()
 
 
 class Remembered(msgspec.Struct, frozen=True, gc=False, array_like=True):

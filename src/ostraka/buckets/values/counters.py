@@ -2,6 +2,7 @@
 
 Each actor has one entry: the total of all that it ever added. A removal must keep concurrent additions. So it marks,
 for each actor, the total that it has removed, and the value is the sum of what was added beyond that.
+With a TTL, an actor has one entry for each lifetime of the key, and only the last one counts.
 
 An entry is (place, dot, total). A mark is (place + (actor, number of the removed entry, removed total), dot, None).
 """
@@ -55,23 +56,42 @@ def grow(write: Write, place: Place, operation: Add) -> None:
 
 def remove(write: Write, place: Place) -> None:
     """Remove all additions that this replica knows."""
-    entries = list(write.cell.below(place))
-    totals = {entry[1][0]: entry for entry in entries if entry[0] == place}
-    if not all(write.saw(entry) for entry in totals.values()):
+    totals = [entry for entry in write.cell.below(place) if entry[0] == place]
+    if not all(write.saw(entry) for entry in totals if write.is_live(entry)):
         raise Conflict("The counter has changed since the client read it. Read it again, then remove it.")
-    for entry in entries:
-        where, (actor, number), total = entry
-        if where == place:
-            write.add((*place, actor, number, int(total or 0)), None)
-            write.remove(entry)
-        elif where[len(place)] in totals:
-            write.remove(entry)  # The actor's new mark replaces it.
+    remove_totals(write, totals)
+
+
+def remove_totals(write: Write, totals: list[Entry]) -> None:
+    """Replace these sorted entries, and the earlier marks about their actors, by one mark for each actor."""
+    for entry in totals:
+        write.remove(entry)
+    last = {(*entry[0], entry[1][0]): entry for entry in totals}
+    for place_of_marks, entry in last.items():
+        for mark in write.cell.below(place_of_marks):
+            write.remove(mark)
+        write.add(mark_for(entry), None)
+
+
+def mark_for(total: Entry) -> Place:
+    """The place of the mark that removes an entry."""
+    place, dot, amount = total
+    return (*place, *dot, int(amount or 0))
+
+
+def is_total(entry: Entry) -> bool:
+    return type(entry[2]) is int
+
+
+def is_mark(entry: Entry) -> bool:
+    return entry[2] is None and isinstance(entry[0][-1], int)
 
 
 def value(entries: Iterable[Entry], place: Place) -> int:
     entries = list(entries)
     removed = _removed(entries, place)
-    return sum(int(total or 0) - removed.get(dot[0], 0) for where, dot, total in entries if where == place)
+    last = {dot[0]: int(total or 0) for where, dot, total in entries if where == place}
+    return sum(total - removed.get(actor, 0) for actor, total in last.items())
 
 
 def checked(write: Write, total: int) -> int:

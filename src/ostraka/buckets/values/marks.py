@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ostraka.buckets.causality import Context, Dot
 from ostraka.buckets.contexts import seen
+from ostraka.buckets.values import counters
 from ostraka.buckets.values.cells import Cell, Entry, Place
 
 
@@ -22,5 +23,4 @@ def needless_marks(cell: Cell, stable: Context) -> list[tuple[Place, Dot]]:
 
 def _subject(entry: Entry) -> Place:
     """The place of the element or counter to which an entry belongs. A counter's mark ends with three numbers."""
-    place, _, content = entry
-    return place[:-3] if content is None and isinstance(place[-1], int) else place
+    return entry[0][:-3] if counters.is_mark(entry) else entry[0]

@@ -26,7 +26,7 @@ def assign(write: Write, place: Place, operation: Assign) -> None:
         write.replace_seen(place, operation.value)
     else:  # The client has seen no value, so it replaces none, except an equal one.
         write.replace_equal(place, operation.value)
-    siblings = sum(entry[:2] not in write.removed for entry in write.cell.below(place))
+    siblings = sum(entry[:2] not in write.removed and write.is_live(entry) for entry in write.cell.below(place))
     if siblings >= write.factor * MAX_SIBLINGS:
         raise Refused(
             f"The register has {siblings} concurrent values. Read them, and send the context of the read together with "

@@ -19,12 +19,14 @@ from ostraka.buckets.operations import (
     ChangeMap,
     ChangeSet,
     Delete,
+    Expire,
     SetFlag,
     TakeOver,
     Transfer,
 )
 from ostraka.buckets.values import bounded_counters, counters, flags, registers, sets
 from ostraka.buckets.values.cells import Cell, Delta, Entry, Place
+from ostraka.buckets.values.lifetimes import Lifetimes
 from ostraka.buckets.values.merging import exists
 from ostraka.buckets.values.write import Write
 from ostraka.errors import Refused
@@ -62,18 +64,22 @@ def change(
     time: int,
     factor: int = 1,
     has_purged: bool = False,
+    lifetimes: Lifetimes = (),
 ) -> Delta:
     """Compute the delta of an operation on the coordinator's cell, under the new dot `dot`.
 
     `seen` is what the client has seen of the key; None: it has not read the key. The cell should include it, since a
     write removes only what the coordinator has. `time` is the coordinator's hybrid clock in nanoseconds.
-    `factor` multiplies the limits of the value. `has_purged`: see `Write`.
+    `factor` multiplies the limits of the value. `has_purged` and `lifetimes`: see `Write`.
 
     Raises a subclass of `NotExecuted` if the operation does not fit the type, its limits or the present value.
     """
     if isinstance(operation, Delete) and seen is None:
         raise Refused("A delete removes only what the client has read. Read the key, and send the context of the read.")
-    write = Write(cell or Cell({}), dot, seen, time, factor, has_purged)
+    write = Write(cell or Cell({}), dot, seen, time, factor, has_purged, lifetimes)
+    if isinstance(operation, Expire):
+        _expire(write, operation)
+        return write.delta()
     _change(write, (), value_type, operation)
     growth = len(write.added) - len(write.removed)
     if growth > 0 and len(write.cell.entries) + growth > factor * MAX_ENTRIES and _has_too_many_parts(write):
@@ -81,12 +87,20 @@ def change(
     return write.delta()
 
 
+def _expire(write: Write, operation: Expire) -> None:
+    expired = [entry for entry in write.cell.entries if entry[1][1] <= operation.until and write.saw(entry)]
+    counters.remove_totals(write, [entry for entry in expired if counters.is_total(entry)])
+    for entry in expired:
+        if not counters.is_mark(entry):  # A later total may build on it.
+            write.remove(entry)
+
+
 def _has_too_many_parts(write: Write) -> bool:
     """True if a write lets its value grow over the limit.
 
     Only what a client can remove counts: no marks, and a counter once, however many actors have added to it.
     """
-    entries = [entry for entry in write.cell.entries if entry[2] is not None]
+    entries = [entry for entry in write.cell.entries if entry[2] is not None and write.is_live(entry)]
     before = {entry[0] for entry in entries}
     kept = {entry[0] for entry in entries if entry[:2] not in write.removed}
     added = {place for place, content in write.added.items() if content is not None}

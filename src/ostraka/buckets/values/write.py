@@ -6,6 +6,7 @@ from typing import Final
 
 from ostraka.buckets.causality import Dot, Seen
 from ostraka.buckets.values.cells import Cell, Content, Delta, Entry, Place
+from ostraka.buckets.values.lifetimes import Lifetimes, start_of
 
 RESTORE_FACTOR: Final = 4
 """The factor by which a restored value may exceed the limits. Merges of concurrent changes exceed them, too."""
@@ -15,7 +16,14 @@ class Write:
     """One write of a coordinator."""
 
     def __init__(
-        self, cell: Cell, dot: Dot, seen: Seen | None, time: int, factor: int = 1, has_purged: bool = False
+        self,
+        cell: Cell,
+        dot: Dot,
+        seen: Seen | None,
+        time: int,
+        factor: int = 1,
+        has_purged: bool = False,
+        lifetimes: Lifetimes = (),
     ) -> None:
         self.cell: Final = cell  # The coordinator's state before the write.
         self.dot: Final = dot
@@ -23,6 +31,7 @@ class Write:
         self.time: Final = time  # The coordinator's hybrid clock.
         self.factor: Final = factor  # It multiplies the limits of the value.
         self.has_purged: Final = has_purged  # True if a removed tombstone may have had writes of this actor.
+        self.lifetimes: Final = lifetimes  # Those of the key after this write, which belongs to the last one.
         self.added: Final[dict[Place, Content]] = {}
         self.removed: Final[set[tuple[Place, Dot]]] = set()
 
@@ -35,6 +44,10 @@ class Write:
     def saw(self, entry: Entry) -> bool:
         """True if the client has seen this entry. Without a context, all that the coordinator has counts as seen."""
         return self.seen is None or self.seen.contains(entry[1])
+
+    def is_live(self, entry: Entry) -> bool:
+        """False if the entry has expired, as far as the coordinator knows."""
+        return not self.lifetimes or entry[1][1] > self.lifetimes[-1][0]
 
     def remove_seen(self, place: Place) -> None:
         """Remove the entries that the client has seen, there and below. Concurrent ones remain."""
@@ -55,15 +68,18 @@ class Write:
         self.replace_equal(place, content)
 
     def own_total(self, place: Place) -> int | None:
-        """The content of this actor's entry there, which no other actor replaces. None: it has none."""
+        """The content of this actor's last entry there, which no other actor replaces. None: it has none."""
         own = [int(content or 0) for where, dot, content in self.cell.below(place) if self._is_own(where, dot, place)]
-        return own[0] if own else None
+        return own[-1] if own else None
 
     def replace_own(self, place: Place, total: int) -> None:
-        """Replace this actor's entry there."""
-        for entry in self.cell.below(place):
+        """Replace this actor's entry there. The last one of each earlier lifetime stays: it says how much expired."""
+        later = self.dot
+        for entry in reversed(self.cell.below(place)):
             if self._is_own(entry[0], entry[1], place):
-                self.remove(entry)
+                if entry[1][1] > start_of(self.lifetimes, later[1]):
+                    self.remove(entry)
+                later = entry[1]
         self.add(place, total)
 
     def _is_own(self, where: Place, dot: Dot, place: Place) -> bool:

@@ -13,13 +13,11 @@ from ostraka.database.objects.values import agreed_values
 # The number of members, f, the announcements, and whether the value is code after them.
 CASES = {
     "alone": (1, 0, "1a 1b", True),
-    "alone, with the time": (1, 0, "1~a", False),
     "two names": (2, 0, "1a 2b", False),
     "three names": (3, 0, "1a 2b 3c", False),
     "three names of five": (5, 0, "1a 2b 3c", False),
     "two sites": (4, 0, "1a 2a 3b 4b", False),
     "a member moves to a third site": (4, 0, "1a 2a 3b 4b 1c", False),
-    "two members on one host": (3, 0, "1~a 2~a 3~b", False),
     "one stale value": (3, 0, "3b 1a 2a", True),
     "a canary and its correction": (3, 0, "1 2 3 1'a 2'b", True),
     "a rollout": (3, 0, "1a 2a 3a 1b", True),
@@ -30,10 +28,14 @@ CASES = {
     "a variable of one member": (3, 0, "1a 2 3", False),
     "a deploy brings names": (3, 0, "1 2 3 1'a 2'b 3'c", False),
     "a late agreement": (3, 0, "1a 2b 3c 2a 3a 1b", True),
-    "starts in the same second": (3, 0, "1~a 2~a 3~a 1~b 2~c", False),
-    "a limit beside the time": (3, 0, "1~a 2~a 3~a 1~b", True),
+    "starts in the same second": (3, 0, "1a 2a 3a 1b 2c 3d", False),
+    "a second rollout": (3, 0, "1a 2a 3a 1b 2c 3c 2d", True),
+    "a new variable with PBFT": (4, 1, "1 2 3 4 1a 2a", True),
+    "a new variable beside a liar": (4, 1, "1 2 3 4x 1a 2a", True),
+    "a liar ends no agreement": (4, 1, "1a 2a 3a 1b 2c 4x", True),
+    "a liar knows a future value": (4, 1, "1 2 3 4 4x 1'a 4 2'b 3'c", False),
     "a liar prevents no agreement": (4, 1, "4x 1a 2a 3a 1b", True),
-    "a liar makes no setting": (4, 1, "1 2 3 4~x", True),
+    "a liar makes no setting": (4, 1, "1 2 3 4x", True),
     "a liar makes no agreement": (4, 1, "1a 2b 3c 4a 4x", False),
 }
 

@@ -1,11 +1,15 @@
 """A changed setting is new code, however a method spells its use. The members' own values are not."""
 
 import asyncio
+import decimal
+import re
+from contextlib import nullcontext
+from types import SimpleNamespace
 
 import pytest
 
-from ostraka.database.commands import DRAWN
 from ostraka.embed.classes.definition import Definition
+from ostraka.embed.replica import objects, witness
 from ostraka.errors import ConfigurationError
 from ostraka.model.ids import MILLISECOND
 from tests.embed.banks import source
@@ -56,24 +60,7 @@ def test_a_setting_has_a_value_that_members_can_agree_on(definition, use, progra
     def values(limit, name):
         return Definition(program(limited(use, definition), LIMIT=limit, NAME=name)).values.items()
 
-    changed = (values(1, "a") & values(1, "b")) - values(2, "a")
-    assert any(not digest.startswith(DRAWN) for _, digest in changed)
-
-
-@pytest.mark.parametrize(
-    "definition",
-    [
-        "OWN = os.getpid()",
-        "from time import monotonic as now\nOWN = int(now())",
-        "def new():\n  import secrets\n  return secrets.token_hex()\nOWN = new()",
-        "class Metrics:\n  def __init__(self): self.since = datetime.datetime.now()\nOWN = Metrics()",
-        "OWN = None\ndef main():\n  global OWN\n  OWN = f'{NAME}-{uuid.uuid4()}'\nmain()",
-        "OWN = socket.gethostname()",
-        "OWN = list({'a', 'b'})",
-    ],
-)
-def test_a_value_of_one_process_is_drawn(definition, program):
-    assert Definition(program(limited("OWN", definition), LIMIT=1, NAME="a")).values["OWN"].startswith(DRAWN)
+    assert (values(1, "a") & values(1, "b")) - values(2, "a")
 
 
 def test_values_that_are_only_logged_or_read_do_not_count(program):
@@ -116,3 +103,79 @@ def test_after_a_crash_only_a_setting_in_reach_prevents_the_start(started, progr
                 assert await it.all() == {"ann": 81}
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize(
+    ("use", "result", "has_checksums", "expected"),
+    [
+        ("min(amount, 20, LIMIT)", "credit", True, "silent"),
+        ("20", "LIMIT", True, "another outcome"),
+        ("min(amount, LIMIT)", "0", True, "refused"),
+        ("min(amount, 20, LIMIT)", "credit", False, "no checksum covers"),
+        ("int(os.getenv('LIMIT'))", "credit", False, "refused"),
+        ("amount - LIMIT", "0", False, "refused"),
+    ],
+)
+def test_after_a_crash_the_outcome_decides(use, result, has_checksums, expected, started, program, monkeypatch, caplog):
+    text = limited(use).replace("return credit", f"return {result}")
+    if not has_checksums:
+        monkeypatch.setattr(objects, "MAX_CHECKSUM_BYTES", -1)
+
+    async def run():
+        async with started(program(text, LIMIT=20, NAME="pod 1"), crashes=True) as it:
+            await it.pay("ann", 100)
+        with pytest.raises(ConfigurationError, match="LIMIT") if expected == "refused" else nullcontext() as refusal:
+            async with started(program(text, LIMIT=50, NAME="pod 2")) as it:
+                assert await it.all() == {"ann": 20}
+            assert "repeated" not in caplog.text if expected == "silent" else expected in caplog.text
+        if refusal:
+            async with started(program(text), replay=re.findall(r'replay="(\w+)"', str(refusal.value))[0]) as it:
+                assert await it.all() == {"ann": 50}
+
+    asyncio.run(run())
+
+
+def test_a_crash_that_loses_a_checkpoint_does_not_look_like_other_results(started, program, caplog):
+    async def run():
+        async with started(program(limited(), LIMIT=20, NAME="pod 1"), crashes=True) as it:
+            for name in ("x" * objects.CHECKPOINT_BYTES, "ann"):
+                await it.pay(name, 100)
+        async with started(program(limited() + "    def new(self): ...", NAME="pod 2")) as it:
+            assert (await it.all())["ann"] == 20
+
+    asyncio.run(run())
+    assert "repeated" not in caplog.text
+
+
+def test_another_state_without_a_known_change_is_reported(started, program, monkeypatch, caplog):
+    text = limited("float(decimal.Decimal(1) / 3)", "import decimal").replace("return credit", "return 0")
+
+    async def run():
+        async with started(program(text, LIMIT=1, NAME="a"), crashes=True) as it:
+            await it.pay("ann", 1)
+
+    for precision in (2, 2, 4):
+        monkeypatch.setattr(decimal.getcontext(), "prec", precision)
+        asyncio.run(run())
+        assert ("another outcome" in caplog.text) == (precision == 4)
+
+
+def test_a_cluster_repeats_no_unverified_call_with_another_agreed_value(program, quick_deploys):
+    def member(limit):
+        own = Definition(program(limited(), LIMIT=limit, NAME="a"))
+        assert own.values
+        return own
+
+    service = Service(edits=3 * [member(20)])
+    service.deploy(member(50), *service.nodes, crashes=True)
+    assert any("value of Bank:LIMIT" in str(service.call(1, "all")) for _ in range(5))
+
+
+def test_checksums_take_a_bounded_share_of_the_time(tmp_path, monkeypatch):
+    costs = []
+    clock = SimpleNamespace(monotonic=lambda: 100 + call / 100, thread_time=lambda: sum(costs))
+    monkeypatch.setattr(witness, "time", clock)
+    own = witness.Witness(tmp_path / "calls", [], "", "")
+    for call in range(1000):
+        own.note_state(call.to_bytes(8), lambda: costs.append(0.01))
+    assert sum(costs) == pytest.approx(witness.CHECKSUM_BURST + 10 * witness.CHECKSUM_SHARE, abs=0.02)

@@ -20,3 +20,12 @@ def test_rare_calls_do_not_each_save_a_large_object(engine, nodes, monkeypatch):
         service.run_for(SECOND)
         assert objects.journal.envelopes == calls
     assert service.run_until(lambda: not objects.journal.is_unsaved, 3 * SECOND)
+
+
+@pytest.mark.usefixtures("quick_deploys")
+def test_a_large_object_is_not_saved_again_right_after_a_clean_stop(monkeypatch):
+    monkeypatch.setitem(SOURCES, "larger", source().replace("credits = {}", "credits = {'x' * 100_000: 0}"))
+    service = Service(nodes=1, edits=["larger"])
+    service.roll("larger")
+    service.run_for(3 * SECOND)
+    assert not service.queues[1].application.journal.checkpoint_size

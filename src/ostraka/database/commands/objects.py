@@ -10,7 +10,6 @@ from ostraka.database.commands.base import Command, Reply, Unsigned
 
 PROGRAM: Final = "\0program"  # Stands for the user in the calls of a member's own program.
 LOGIC: Final = "!"  # Begins the hash of a part of a `Fingerprint` that is no configuration, such as a function.
-DRAWN: Final = "~"  # Begins the hash of a value that may change at each start, such as the time or the process id.
 
 
 class Calls(Command, frozen=True, tag=60):
@@ -44,7 +43,7 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
     values: dict[str, str] = {}  # A hash for each loaded value: see `database.objects.values`.
     former_name: str = ""  # The name and the parts that the same program has without that feature.
     former_parts: dict[str, str] = {}
-    agreed: tuple[str, ...] = ()  # The database sets it: see `agreed_values`.
+    agreed: tuple[tuple[str, str], ...] = ()  # The database sets it: see `agreed_values`.
 
     def former(self) -> Fingerprint:
         """The fingerprint that older members have for this program."""

@@ -133,8 +133,7 @@ class CodeChoice:
         programs: dict[tuple[tuple[str, str], ...], list[Fingerprint]] = {}
         for each in fingerprints:
             programs.setdefault(counted_parts(Fingerprint("", each.parts), settings), []).append(each)
-        agreed = {name for each in fingerprints for name in each.agreed}
-        own = own_values(list(programs.values()), agreed, present, self._members, self._liars)
+        own = own_values(list(programs.values()), present, self._members, self._liars)
         return tuple(sorted({*settings, *own}))
 
     def _is_setting(self, part: str, was_setting: bool) -> bool:

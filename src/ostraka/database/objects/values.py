@@ -2,6 +2,7 @@
 
 A limit from the environment and a member's name look the same in a program. But most members have had the same limit,
 and never the same name. So a value in which members differ is a setting (see `choice`), unless a majority has agreed.
+Members may agree by chance, as on the second of their start. So an agreement ends when its last member has left it.
 
 Design:   docs/decisions/0084-a-value-is-code-once-members-agree.md.
 Evidence: tests/database/test_code_values.py, tests/embed/test_changed_values.py.
@@ -12,59 +13,61 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Mapping
 
-from ostraka.database.commands import DRAWN, AnnounceCode, Fingerprint
+from ostraka.database.commands import AnnounceCode, Fingerprint
+
+Agreement = tuple[str, str]  # The name of a value, and its digest. An empty digest: the members lacked the value.
 
 
-def agreed_values(new: AnnounceCode, announced: Mapping[int, AnnounceCode], members: int, liars: int) -> list[str]:
-    """The values on which the members have ever agreed. Each announcement repeats them, so they outlast a member."""
+def agreed_values(
+    new: AnnounceCode, announced: Mapping[int, AnnounceCode], members: int, liars: int
+) -> list[Agreement]:
+    """The agreements after an announcement. Each announcement repeats them, so they outlast a member."""
     others = [each.fingerprint for each in announced.values() if each.member != new.member]
     present = [new.fingerprint, *others]
     owners = Counter([item for each in present for item in each.values.items()])
-    agreed = {name for each in announced.values() for name in each.fingerprint.agreed}
-    for (name, digest), count in owners.items():
-        # One member with another limit must not execute calls. But two of three may well share a host, or a second.
-        needed = members - liars if digest.startswith(DRAWN) else members // 2 + 1
-        if count >= max(2, needed):
-            agreed.add(name)
+    agreed = {item for each in announced.values() for item in each.fingerprint.agreed}
+    agreed.update([item for item, count in owners.items() if count >= max(2, members // 2 + 1)])
     if new.member in announced:
         agreed.update(_left_values(announced[new.member].fingerprint, new.fingerprint, others, liars))
-    return sorted(agreed & {name for name, _ in owners})
+    used = {name for name, _ in owners}
+    return sorted([item for item in agreed if item[0] in used and _is_held(item, present)])
 
 
-def _left_values(earlier: Fingerprint, new: Fingerprint, others: list[Fingerprint], liars: int) -> list[str]:
-    """The values that a member changes, after all with its source had the same, or none. Others may still be down."""
+def agreed_names(members: list[Fingerprint]) -> set[str]:
+    """The values with an agreement that has not ended."""
+    agreed = {item for each in members for item in each.agreed}
+    return {item[0] for item in agreed if _is_held(item, members)}
+
+
+def _is_held(agreement: Agreement, members: list[Fingerprint]) -> bool:
+    name, digest = agreement
+    return any(each.values.get(name, "") == digest for each in members)
+
+
+def _left_values(earlier: Fingerprint, new: Fingerprint, others: list[Fingerprint], liars: int) -> list[Agreement]:
+    """The values that a member changes, after those with its source had the same, or none. Others may still be down."""
     peers = [each for each in others if each.parts == earlier.parts]
-    if len(peers) <= liars:
-        return []
-    # Other source may begin to use a member's name.
-    names = [name for name in new.values if name in earlier.values or new.parts == earlier.parts]
-    changed = [name for name in names if new.values[name] != earlier.values.get(name)]
-    return [name for name in changed if all(each.values.get(name) == earlier.values.get(name) for each in peers)]
+    left = []
+    for name, digest in new.values.items():
+        before = earlier.values.get(name, "")
+        differing = len([each for each in peers if each.values.get(name, "") != before])
+        if before:
+            was_common = not differing and len(peers) > liars
+        else:
+            # Other source may begin to use a member's name. And f members may invent a value that a later deploy has.
+            was_common = new.parts == earlier.parts and liars <= differing < len(peers)
+        if was_common and digest != before:
+            left.append((name, before))
+    return left
 
 
 def own_values(
-    programs: Collection[list[Fingerprint]],
-    agreed: Collection[str],
-    settings: Collection[str],
-    members: int,
-    liars: int,
+    programs: Collection[list[Fingerprint]], settings: Collection[str], members: int, liars: int
 ) -> list[str]:
     """The values that are settings. `programs`: the members, grouped by their source. `settings`: the present ones."""
-    digests: dict[str, list[str]] = {}
-    for program in programs:
-        for member in program:
-            for name, digest in member.values.items():
-                digests.setdefault(name, []).append(digest)
-    own = []
-    for name, found in digests.items():
-        is_drawn = len([each for each in found if each.startswith(DRAWN)]) > liars
-        if name in agreed:  # Members may have started in the same second. A rollout has only two values.
-            is_own = is_drawn and len(set(found)) > liars + (1 if name in settings else 2)
-        else:
-            is_own = is_drawn or name in settings or any(_differs(name, each, members, liars) for each in programs)
-        if is_own:
-            own.append(name)
-    return sorted(own)
+    everyone = [member for program in programs for member in program]
+    names = sorted({name for each in everyone for name in each.values} - agreed_names(everyone))
+    return [name for name in names if name in settings or any(_differs(name, it, members, liars) for it in programs)]
 
 
 def _differs(name: str, program: list[Fingerprint], members: int, liars: int) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from ostraka.database.commands import DRAWN
 from ostraka.embed.classes.fingerprint import (
     Walk,
 )
@@ -29,9 +28,6 @@ class ClassCode:
         self.values: dict[str, str] = {}
         if self.has_source:
             add_named_items(self.loaded)
-            self.values = value_digests(self.loaded, self.sources)
-            # A setting may be taken for drawn by mistake. That must not cost it the protection that it had before.
-            for name in self.former.counted_values & self.values.keys():
-                self.values[name] = self.values[name].removeprefix(DRAWN)
+            self.values = value_digests(self.loaded)
         else:  # Then nothing tells a value from an edit.
             self.parts = self.loaded.parts()

@@ -13,7 +13,7 @@ from ostraka.embed.classes.definition import Definition
 from ostraka.embed.classes.fingerprint import digest_of
 from ostraka.embed.classes.reach import changed_parts
 
-_VALUE: Final = "value of "  # Begins the name of a value, which a part of the source has, too.
+VALUE: Final = "value of "  # Begins the name of a value, which a part of the source has, too.
 _NO_CALLS: Final = Annotated[list[None], msgspec.Meta(max_length=0)]
 
 
@@ -31,7 +31,7 @@ def fingerprint_of(definitions: Sequence[Definition], code: str) -> Fingerprint:
     if not definitions:
         return Fingerprint("", {}, methods)
     parts = _joined({each.name: each.code.parts for each in definitions})
-    values = _joined({_VALUE + each.name: each.values for each in definitions})
+    values = _joined({VALUE + each.name: each.values for each in definitions})
     former = {each.name: each.code.former.parts for each in definitions}
     former_name = digest_of(sorted((name, digest_of(each)) for name, each in former.items()))
     name = digest_of(sorted(parts.items()), sorted(values.items()))
@@ -66,16 +66,20 @@ class Program:
             list[Union[tuple(self.targets)]] if methods else _NO_CALLS  # type: ignore[misc]  # noqa: UP007
         ).decode
 
+    def former_values(self) -> set[str]:
+        """The values that the former fingerprint has, too."""
+        return {f"{VALUE}{each.name}:{name}" for each in self.definitions for name in each.code.former.counted_values}
+
     def changes_in_reach(self, old: dict[str, str], called: Collection[str], with_init: bool) -> set[str]:
         """The differences from these parts of an earlier code that calls can reach. `called`: the methods' keys."""
         changed = set(called) - self.by_key.keys()
         for each in self.definitions:
             names = [name for name, method in each.methods.items() if method.key in called]
-            old_parts, old_values = _parts_of(each.name, old), _parts_of(_VALUE + each.name, old)
+            old_parts, old_values = _parts_of(each.name, old), _parts_of(VALUE + each.name, old)
             if old_parts or names:
                 parts, values = changed_parts(
                     each.code, old_parts, old_values, [*names, "__init__"] if with_init else names
                 )
                 changed.update(f"{each.name}:{name}" for name in parts)
-                changed.update(f"{_VALUE}{each.name}:{name}" for name in values - parts)
+                changed.update(f"{VALUE}{each.name}:{name}" for name in values - parts)
         return changed

@@ -18,7 +18,6 @@ from operator import attrgetter, methodcaller
 from types import CodeType, FunctionType
 from typing import Any, Final
 
-from ostraka.database.commands import DRAWN
 from ostraka.embed.classes.class_code import ClassCode
 from ostraka.embed.classes.fingerprint import (
     METHODS,
@@ -50,9 +49,7 @@ def changed_parts(
     _ReachedSources(hashed, code.cls.__module__, walk.skipped).add(list(walk.classes))
     parts = {code.sources.part_name(*each) for each in hashed.texts}
     values = _changed(old_values, code.values, walk.parts(), walk)
-    # No start of the old program would bring a drawn value back. `Witness` still compares the results.
-    drawn = {name for name, digest in code.values.items() if digest.startswith(DRAWN)}
-    return _changed(old_parts, code.parts, parts, walk), values - drawn
+    return _changed(old_parts, code.parts, parts, walk), values
 
 
 def reached_values(code: ClassCode, called: Collection[str]) -> dict[str, str]:

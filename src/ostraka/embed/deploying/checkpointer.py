@@ -80,8 +80,8 @@ class Checkpointer:
         budget = FREE_IDLE_BYTES + IDLE_BYTES_PER_SECOND * elapsed // SECOND
         if objects.journal.is_postponed:  # A failed attempt leaves the journal, which must not pay twice.
             return objects.journal.checkpoint_size + objects.journal.size <= budget
-        is_first = objects.journal.checkpoint_code != active.code.name
-        return is_first or objects.journal.checkpoint_size <= budget + objects.journal.size
+        is_first = objects.journal.checkpoint_code != active.code.name and not objects.journal.stop_size
+        return is_first or objects.journal.state_size <= budget + objects.journal.size
 
     def _ask_for_checkpoint(self, active: ActiveCode) -> Waits[None]:
         if not self._context.transfer().has_voted(self._context.member):

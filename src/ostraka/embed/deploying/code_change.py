@@ -1,14 +1,13 @@
 """A change of the active code: members hand the objects over, and those with the next code adopt them.
 
 The state comes from the active code. The next code replays the journal only if no such state can be expected, and
-the calls reach no edit (`classes.reach`), or the user permits it.
+the calls reach no edit (`classes.reach`), or the user permits it. If they reach changed values, their outcome decides.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 from enum import Enum, auto
 from functools import cached_property
 from typing import Final
@@ -16,6 +15,8 @@ from typing import Final
 from ostraka.database.commands import AdoptObjects
 from ostraka.database.objects.choice import CodeVersion
 from ostraka.database.objects.code import ActiveCode
+from ostraka.database.objects.values import agreed_names
+from ostraka.embed.classes.program import VALUE
 from ostraka.embed.deploying.deploy_context import STEP_TIMEOUT, DeployContext
 from ostraka.embed.deploying.load_trial import load_failure
 from ostraka.embed.deploying.offers import Offer
@@ -25,9 +26,15 @@ from ostraka.embed.replica.executor import Diverged
 from ostraka.embed.replica.objects import ReplicatedObjects
 from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.model.ids import Instant
+from ostraka.node.host_core import Problem
 from ostraka.node.tasks.steps import Waits
 
 MAX_NAMED_CHANGES: Final = 3
+
+_UNVERIFIED_ADVICE: Final = (
+    "that is harmless if the values are only logged, for example. Otherwise check the objects' state, and see "
+    "docs/use/deploying.md#after-a-crash"
+)
 
 log = logging.getLogger("ostraka.server")
 
@@ -44,7 +51,7 @@ class Replay(Enum):
     """The reasons for which the next code may repeat the calls of the active one."""
 
     PERMITTED = auto()  # The user has said so, or the objects can't be stored.
-    UNAFFECTED = auto()  # The calls reach no edit.
+    UNAFFECTED = auto()  # The calls reach no edit, but perhaps changed values.
     VOUCHING = auto()  # Too few of PBFT's members offer a state. If this code reaches the same, that counts, too.
 
 
@@ -61,6 +68,9 @@ class _Step:
     @cached_property
     def changes_in_reach(self) -> list[str] | None:
         return self._context.objects.changes_in_reach()
+
+    def named_changes(self) -> str:
+        return ", ".join(map(ascii, (self.changes_in_reach or [])[:MAX_NAMED_CHANGES]))
 
 
 class CodeChange:
@@ -193,7 +203,8 @@ class CodeChange:
 
     def _is_unaffected(self) -> bool:
         changes = self._step.changes_in_reach
-        return changes is not None and not changes
+        has_failed = self._step.replayed.get(Replay.UNAFFECTED, True) is None
+        return changes is not None and all(each.startswith(VALUE) for each in changes) and not has_failed
 
     def _runners(self, active: ActiveCode) -> set[int]:
         """The voters that run the active code, and that this member can reach."""
@@ -211,19 +222,40 @@ class CodeChange:
         """The state that this code gets from the journal, if it may replace that of the active code."""
         reason, attempts = self._reason_for_replay(active), self._step.replayed
         if reason not in attempts:
-            replay = self._permitted_replay if reason is Replay.PERMITTED else self._tentative_replay
-            attempts[reason] = replay(active)
+            is_permitted = reason is Replay.PERMITTED
+            attempts[reason] = (
+                self._permitted_replay(active) if is_permitted else self._tentative_replay(active, reason)
+            )
         replayed = attempts[reason]
         if replayed is None or reason is not Replay.VOUCHING:
             return replayed
         outcomes = {each.outcome for each in self._context.transfer().offers()}
         return replayed if outcomes == {replayed.command.outcome} else None
 
-    def _tentative_replay(self, active: ActiveCode) -> Offer | None:
-        with suppress(Exception):  # This runs the user's `upgrade_state`.
-            if (stored := self._context.objects.replayed().writer.exported()) is not None:
-                return self._offer_of(active, active.position, stored)
-        return None
+    def _tentative_replay(self, active: ActiveCode, reason: Replay) -> Offer | None:
+        try:
+            replayed = self._context.objects.replayed()
+            stored = replayed.writer.exported()
+        except Exception:  # noqa: BLE001 - this runs the user's `upgrade_state`.
+            return None
+        if stored is None or (reason is Replay.UNAFFECTED and not self._accept_values(replayed)):
+            return None
+        self._context.objects.executor.has_other_outcome |= replayed.executor.has_other_outcome
+        return self._offer_of(active, active.position, stored)
+
+    def _accept_values(self, replayed: ReplicatedObjects) -> bool:
+        """Accept a replay with this program's values, or return False. Calls that no checksum covers are reported."""
+        changes, rows = self._step.changes_in_reach, replayed.journal.keys
+        if not changes or not rows or replayed.executor.verified_row == rows[-1]:
+            return True
+        # Values that are known to be code need proof. Any other may be a process id, which no operator can bring back.
+        agreed = agreed_names([each.fingerprint for each in replayed.codes.counted().values()])
+        if replayed.executor.has_other_outcome or (agreed | replayed.program.former_values()).intersection(changes):
+            return False
+        what = f"calls of replicated objects were repeated with another {self._step.named_changes()}"
+        problem = Problem(f"{what}, and no checksum covers the last of them", _UNVERIFIED_ADVICE)
+        self._context.host.report("objects unverified", problem)
+        return True
 
     def _permitted_replay(self, active: ActiveCode) -> Offer | None:
         log.warning("calls that the code %s has executed are repeated with this code", active.code.name)
@@ -252,7 +284,7 @@ class CodeChange:
         newest = [each for each in transfer.offers() if each.position == active.position]
         if len(newest) > self._context.liars and not any(map(transfer.is_confirmed, newest)):
             way_out = "its members offer different states, so roll back, and check that its methods are deterministic"
-        changes = ", ".join(map(ascii, (self._step.changes_in_reach or [])[:MAX_NAMED_CHANGES]))
+        changes = self._step.named_changes()
         cause = f" (they reach {changes}, which this program has changed)" if changes else ""
         self.failure = self._context.objects.executor.failure or ConfigurationError(
             f"only the earlier code {name} can repeat the last calls of the replicated objects, "

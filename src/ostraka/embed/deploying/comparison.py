@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from typing import Final
 from weakref import ref
-from zlib import crc32
 
 from ostraka.database.commands import CompareObjects, ReportObjects
 from ostraka.embed.deploying.checkpointer import IDLE_BYTES
@@ -154,12 +153,8 @@ class ObjectComparison:
 
 
 def _checksums(objects: ReplicatedObjects) -> dict[str, int]:
-    """The checksum of each attribute. Those of different state versions can't be compared."""
-    found = {}
-    for owner, each in objects.objects.items():
-        try:
-            for name, encoded in each.definition.encoded_attributes(each.value).items():
-                found[f"{owner}.{name} (version {each.definition.version})"] = crc32(encoded)
-        except Exception:  # noqa: BLE001 - it can't be stored, which is logged elsewhere.
-            found["the checksum of all results"] = objects.checksum
+    found: dict[str, int] = {}
+    for each in objects.objects.values():
+        own = each.checksums()
+        found |= {"the checksum of all results": objects.checksum} if own is None else own
     return found

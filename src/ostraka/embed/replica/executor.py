@@ -65,6 +65,7 @@ class Executor:
         self.checksum = 0  # Of all replies.
         self.journal_checksum = 0  # Of the replies since the last checkpoint.
         self.has_other_outcome = False  # True if repeated calls had another outcome at first.
+        self.verified_row = b""  # The repeated row after which the state had its recorded checksums.
 
     @property
     def executes(self) -> bool:
@@ -156,7 +157,15 @@ class Executor:
         """Check the outcome of the journal up to this row. Raises ConfigurationError."""
         if self._witness is None or not self.executes or not key:
             return
-        if not self._witness.check(key, self.journal_checksum, self.instances.values()):
+        total = self.checksum if self._mode.replays else None
+        if not self._witness.check(key, self.journal_checksum, total, self.instances.values()):
+            self.note_other_outcome()
+        if self._witness.has_other_code and not self._mode.replays:
+            return  # In an unfinished upgrade, an edited class may store the same state in another form.
+        is_same = self._witness.has_same_state(key, self.instances.checksums)
+        if is_same:
+            self.verified_row = key
+        elif is_same is not None:
             self.note_other_outcome()
 
     def note_other_outcome(self) -> None:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import logging
 from typing import Any, Final
+from zlib import crc32
 
 from ostraka.embed.classes.definition import Definition, failure_of
+from ostraka.embed.replica.signals import is_from_signal
 from ostraka.embed.state.snapshots import Snapshot
 from ostraka.errors import ConfigurationError
 
@@ -40,6 +42,17 @@ class ReplicatedObject:
             if is_first:
                 self._report(self.mistake)
             return None
+
+    def checksums(self) -> dict[str, int] | None:
+        """The checksum of each attribute. None: the object can't be stored, which is logged elsewhere."""
+        try:
+            attributes = self.definition.encoded_attributes(self.value)
+        except Exception as error:
+            if is_from_signal(error):
+                raise
+            return None
+        owner, version = self.definition.name, self.definition.version  # Different versions can't be compared.
+        return {f"{owner}.{name} (version {version})": crc32(encoded) for name, encoded in attributes.items()}
 
     def agrees_with(self, saved: Snapshot) -> bool:
         """True if this object has the values of a stored state, except for attributes that only one code knows."""

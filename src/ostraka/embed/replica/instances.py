@@ -44,6 +44,15 @@ class Instances:
     def values(self) -> dict[str, Any]:
         return {name: each.value for name, each in self.objects.items()}
 
+    def checksums(self) -> dict[str, int] | None:
+        """`ReplicatedObject.checksums` of all objects. None: one can't be stored."""
+        found: dict[str, int] = {}
+        for each in self.objects.values():
+            if (checksums := each.checksums()) is None:
+                return None
+            found |= checksums
+        return found
+
     def stored(self, is_exact: bool) -> dict[str, tuple[Snapshot, Any]] | None:
         """`ReplicatedObject.stored` of each object. None: one can't be stored."""
         stored = {name: found for name, each in self.objects.items() if (found := each.stored(is_exact)) is not None}

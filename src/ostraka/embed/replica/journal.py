@@ -51,6 +51,7 @@ class Journal:
         self.size = 0
         self.envelopes = 0  # Their number, including those of the present log entry.
         self.checkpoint_size = 0
+        self.stop_size = 0  # Of the state that a clean stop has saved since the checkpoint.
         self.checkpoint_code = ""  # The code that has written the checkpoint, if that is known.
         self.depends_on_stop = False  # True if this code can't get the objects from checkpoint and journal alone.
         self.postponed_until = 0 if mode.rules is Rules.CONFIRMED else int.from_bytes(rows.get(_POSTPONED) or b"")
@@ -70,9 +71,15 @@ class Journal:
         self.size -= replaced.size
         self.envelopes -= replaced.envelopes
         self.checkpoint_size = checkpoint_size
+        self.stop_size = 0
         self.checkpoint_code = self._mode.active_code
         self.depends_on_stop = False
         assert bool(self.keys) == (self.size > 0), "the size is that of the rows"
+
+    @property
+    def state_size(self) -> int:
+        """The size of the objects when this member last saved them."""
+        return self.stop_size or self.checkpoint_size
 
     @property
     def is_unsaved(self) -> bool:

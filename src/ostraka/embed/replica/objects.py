@@ -46,6 +46,7 @@ CHECKPOINT_BYTES: Final = 256 << 10  # Minimum size of the journal at which a ch
 TRIAL_BYTES: Final = 256 << 10  # After a start, objects are stored for a trial after each entry, up to this total size.
 MIN_TRIAL_BYTES: Final = 1 << 10  # Each trial counts as at least this size.
 
+MAX_CHECKSUM_BYTES: Final = 2 << 20  # The checksum of larger objects would delay a call too much.
 MAX_UNSTORED_BYTES: Final = 64 << 20  # From this size of the journal on, calls are refused if a checkpoint fails.
 
 decode_replies: Final = msgspec.msgpack.Decoder(Replies[msgspec.Raw]).decode
@@ -151,7 +152,9 @@ class ReplicatedObjects:
             self.storing.limit_journal()
         self.executor.ask_witness(key)
         if self.witness is not None:
-            self.witness.note(key, self.executor.journal_checksum)
+            if self.journal.state_size <= MAX_CHECKSUM_BYTES:
+                self.witness.note_state(key, self.executor.instances.checksums)
+            self.witness.note(key, self.executor.journal_checksum, self.checksum if self.mode.active_code else None)
         is_exact = bool(self.mode.active_code) or Feature.EXACT_OBJECTS.is_on(version, self._byzantine)
         if self.mode.rules is not Rules.CONFIRMED and self.journal.is_checkpoint_due(version, requests):
             self.writer.write(is_exact)

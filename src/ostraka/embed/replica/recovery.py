@@ -138,6 +138,8 @@ class Recovery:
             self._repeat(key, row)
         checkpoint = Checkpoint.decode(stored)
         assert checkpoint.header is not None, "`exported` writes one"
+        if stop.position != NO_POSITION:
+            self._journal.stop_size = checkpoint.size()
         is_alone = len(member_ids(self._table.table)) <= 1
         is_edited = checkpoint.header.code != self._mode.code
         # Only a header tells which attributes and fields are new.

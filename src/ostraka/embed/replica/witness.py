@@ -1,16 +1,17 @@
 """A member's own record of the outcome of its calls. A changed program that repeats them must get the same outcome.
 
 The active code prevents most such repetitions. This covers the others: a held upgrade, objects that can't be stored,
-and a changed setting. The record is a file, since the table lags behind the answered calls, and PBFT's members
+and a changed value. The record is a file, since the table lags behind the answered calls, and PBFT's members
 must have the same rows. It is not synced: an older record still checks the calls up to its own.
 
-Evidence: tests/embed/test_new_code.py.
+Evidence: tests/embed/test_new_code.py, tests/embed/test_changed_values.py.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -18,14 +19,22 @@ from zlib import crc32
 
 import msgspec
 
-from ostraka.database.commands import DRAWN
-from ostraka.database.objects.choice import version_of
 from ostraka.embed.classes.definition import Definition, encode
 from ostraka.embed.classes.fingerprint import digest_of
 from ostraka.embed.classes.program import code_of, fingerprint_of
 from ostraka.embed.state.snapshots import Snapshot
 from ostraka.errors import ConfigurationError
 from ostraka.model.shapes import SCALARS, field_names
+
+CHECKSUM_SHARE: Final = 0.05  # The share of a member's time that checksums of the state may take,
+CHECKSUM_BURST: Final = 0.1  # and the seconds of it that a quiet member saves up.
+
+
+class _State(msgspec.Struct, frozen=True, array_like=True):
+    """The checksum of each attribute after a row of the journal."""
+
+    row: bytes = b""
+    checksums: dict[str, int] = {}
 
 
 class _Record(msgspec.Struct, array_like=True):
@@ -35,8 +44,10 @@ class _Record(msgspec.Struct, array_like=True):
     checksum: int = 0  # Of the replies to the journal up to this row.
     attributes: dict[str, bytes] = {}  # After this row. Only a clean stop records them.
     losses: set[int] = set()  # The checksums of stored states with a field that this code lacks.
-    name: str = ""  # Of the source and the values that each start has again. `code` is the former fingerprint.
+    name: str = ""  # Of the source and the values. `code` is the former fingerprint.
     source: str = ""  # Without the values.
+    total: int | None = None  # The checksum of all replies up to `row`, if there is an active code.
+    state: _State = _State()  # It lags behind `row` while the member has no time for it.
 
 
 class Witness:
@@ -46,14 +57,15 @@ class Witness:
         """`given_code`: the user's name for this version. `replay`: a code whose calls may get another outcome."""
         self._path: Final = path
         fingerprint = fingerprint_of(definitions, given_code)
-        drawn = tuple(name for name, digest in fingerprint.values.items() if digest.startswith(DRAWN))
-        self._name: Final = version_of(fingerprint, drawn).name
+        self._name: Final = fingerprint.name
         self._source: Final = given_code or code_of(definitions)
         loaded = sorted(digest_of(each.code.former.loaded_parts) for each in definitions if not given_code)
         self._loaded: Final = given_code or digest_of(loaded)
         self._replay = replay
         self._file: int | None = None
         self._losses: Final[set[int]] = set()
+        self._state = _State()
+        self._next_checksum = 0.0  # The monotonic time from which the budget allows it.
         self._last = _Record()
         with suppress(OSError, ValueError):
             self._last = msgspec.msgpack.decode(_read(path), type=_Record)
@@ -84,24 +96,36 @@ class Witness:
         """Act as if `replay` named the recorded code. With settings, the active code has another name."""
         self._replay = self._last.code
 
-    def check(self, row: bytes, checksum: int, objects: Mapping[str, Any]) -> bool:
+    def has_same_state(self, row: bytes, checksums: Callable[[], dict[str, int] | None]) -> bool | None:
+        """Compare the objects after a repeated row with the recorded ones. None: this row has no checksums."""
+        recorded = self._last.state
+        if row != recorded.row or self._last.code == self._replay or (found := checksums()) is None:
+            return None
+        if self._last.source != self._source:  # An edit may add attributes.
+            return recorded.checksums.items() <= found.items()
+        return recorded.checksums == found
+
+    def check(self, row: bytes, checksum: int, total: int | None, objects: Mapping[str, Any]) -> bool:
         """False if this code had another outcome after this row. Raises ConfigurationError if another code had.
 
         Unchanged code must start: its global may be the id of this process, which looks like a changed setting.
+        `total`: the checksum of all replies in a replay, whose journal may go back to an earlier checkpoint.
         """
         last = self._last
-        if row != last.row or last.loaded == self._loaded or last.code == self._replay:
+        is_unchanged = last.loaded == self._loaded and last.name in ("", self._name)
+        if row != last.row or is_unchanged or last.code == self._replay:
             return True
         changed = []
         for name, value in _values(objects).items():
             with suppress(KeyError, TypeError, ValueError, OverflowError):  # It is new, or no plain data.
                 if not _is_same(msgspec.msgpack.decode(last.attributes[name]), value):
                     changed.append(name)
-        if checksum == last.checksum and not changed:
+        has_same_results = checksum == last.checksum or (total is not None and total == last.total)
+        if has_same_results and not changed:
             return True
-        if not self.has_other_code:
+        if not self.has_other_code or last.loaded == self._loaded:
             return False
-        outcome = "other results" if checksum != last.checksum else f"another effect on {changed[0]}"
+        outcome = f"another effect on {changed[0]}" if has_same_results else "other results"
         raise ConfigurationError(
             f"this program must repeat answered calls, and gives them {outcome}: start the earlier program with "
             f'its settings again, and see docs/use/deploying.md. Node(…, replay="{last.code}") accepts the change'
@@ -118,38 +142,49 @@ class Witness:
         self._losses.add(checksum)
         return False
 
-    def note(self, row: bytes, checksum: int) -> None:
+    def note_state(self, row: bytes, checksums: Callable[[], dict[str, int] | None]) -> None:
+        """Compute the checksums for the next `note`, if the budget allows it."""
+        now = time.monotonic()
+        if row <= self._last.row or now < self._next_checksum:
+            return
+        began = time.thread_time()
+        if (found := checksums()) is not None:
+            self._state = _State(row, found)
+        cost = time.thread_time() - began
+        self._next_checksum = max(self._next_checksum, now - CHECKSUM_BURST / CHECKSUM_SHARE) + cost / CHECKSUM_SHARE
+
+    def note(self, row: bytes, checksum: int, total: int | None = None) -> None:
         if row > self._last.row:
-            self._write(_Record(self._code, self._loaded, row, checksum, {}, self._losses, self._name, self._source))
+            self._write(row, checksum, total, {})
 
     def note_stop(self, row: bytes, checksum: int, objects: Mapping[str, Any]) -> None:
         """Record the attributes, since a method may return nothing."""
         if row >= self._last.row:
-            self._write(
-                _Record(
-                    self._code,
-                    self._loaded,
-                    row,
-                    checksum,
-                    _attributes(objects),
-                    self._losses,
-                    self._name,
-                    self._source,
-                )
-            )
+            self._write(row, checksum, None, _attributes(objects))
 
     def close(self) -> None:
         if self._file is not None:
             os.close(self._file)
             self._file = None
 
-    def _write(self, record: _Record) -> None:
-        self._last = record
+    def _write(self, row: bytes, checksum: int, total: int | None, attributes: dict[str, bytes]) -> None:
+        self._last = _Record(
+            self._code,
+            self._loaded,
+            row,
+            checksum,
+            attributes,
+            self._losses,
+            self._name,
+            self._source,
+            total,
+            self._state,
+        )
         with suppress(OSError):  # The log reports a full or failing disk.
             if self._file is None:
                 self._write_initial_states()
                 self._file = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-            os.pwrite(self._file, _framed(record), 0)
+            os.pwrite(self._file, _framed(self._last), 0)
 
     def _write_initial_states(self) -> None:
         new = self._initial_path.with_suffix(".new")

@@ -244,3 +244,56 @@ def test_a_union_keeps_its_type_if_another_field_is_outdated(value):
     model, writer = codec(9)
     stored = writer.encode(model(value=value, number=9))
     assert codec(1)[1].read(stored).value.value == value
+
+
+class Open(pydantic.BaseModel):
+    size: Annotated[int, AfterValidator(check)]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Annotated[datetime, AfterValidator(check)] | str, lambda: PAST),
+        (Annotated[date, AfterValidator(check)] | str | None, PAST.date),
+        (Open | Large, lambda: Open(size=1)),
+        (Annotated[Open | dict, Field(union_mode="left_to_right")], lambda: Open(size=1)),
+        (dict[str, list[Open | Large]], lambda: {"a": [Open(size=1), Open(size=2)]}),
+    ],
+)
+def test_an_outdated_member_of_a_union_keeps_its_class(annotation, value):
+    row = model(annotation)(x=value())
+    codec = ExactCodec(type(row))
+    stored = codec.encode(row)
+    SETTINGS["open"] = False
+    assert repr(codec.decode(stored)) == repr(row)
+    assert repr(codec.decode(codec.for_changes_of(stored).encode(row, stored))) == repr(row)
+
+
+def test_a_stored_class_counts_only_while_it_is_declared():
+    earlier = model(pydantic.PastDate | str)
+    stored = ExactCodec(earlier).encode(earlier(x=PAST.date()))
+    assert ExactCodec(model(pydantic.FutureDate | str)).decode(stored).x == PAST.date()
+    assert ExactCodec(model(UUID | str)).decode(stored).x == "2001-07-01"
+    assert ExactCodec(earlier).encode(earlier(x="soon")) == b'{"x":"soon"}'
+
+
+@pytest.mark.parametrize("change", [{"note": "long"}, {"day": date(2000, 1, 1)}])
+def test_an_outdated_value_gets_no_further_failure(change):
+    codec = ExactCodec(pydantic.create_model("Row", day=(pydantic.FutureDate, ...), note=(str, Field(max_length=1))))
+    row = codec.decode(stored := b'{"day":"2001-07-01","note":""}')
+    assert codec.for_changes_of(stored).encode(row.model_copy(update={"note": "a"}), stored)
+    with pytest.raises(ValueError):
+        codec.for_changes_of(stored).encode(row.model_copy(update=change), stored)
+
+
+def test_a_dataclass_of_pydantic_has_its_types():
+    @pydantic.dataclasses.dataclass
+    class Row:
+        at: pydantic.FutureDatetime
+
+    codec, row = ExactCodec(Row), Row(PAST.replace(year=2999))
+    assert repr(codec.decode(codec.encode(row))) == repr(row)
+    outdated = codec.decode(msgspec.json.encode({"at": PAST}))
+    assert outdated.at == PAST
+    with pytest.raises(ValueError, match="future"):
+        codec.encode(outdated)

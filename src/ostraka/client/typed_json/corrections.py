@@ -44,7 +44,7 @@ def add_corrections(decoded: Node, found: Iterable[Difference]) -> None:
             if is_named or not is_same:
                 by_field.setdefault((nodes[depths[-1]], nodes[depths[-1] + 1]), []).extend([part] * is_named)
     for (record, field), parts in by_field.items():
-        record.json[f"{field.slot}{SUFFIX}"] = [_checksum(field), b64encode(encode_corrections(parts)).decode()]
+        record.json[f"{field.slot}{SUFFIX}"] = [checksum_of(field), b64encode(encode_corrections(parts)).decode()]
 
 
 def _can_encode(part: Difference) -> bool:
@@ -59,7 +59,7 @@ def apply_corrections(decoded: Node, as_stored: Callable[[Node, Types], Any]) ->
     for _, record in list(decoded.records()):
         for name, field in record.parts.items():
             match record.json.get(f"{field.slot}{SUFFIX}"):
-                case [checksum, str(text)] if checksum == _checksum(field):
+                case [checksum, str(text)] if checksum == checksum_of(field):
                     try:
                         if (corrections := b64decode(text)) == _AS_STORED:
                             set_field(record.value, str(name), as_stored(field, record.fields[str(name)].types))
@@ -85,9 +85,9 @@ def is_correction(key: str, json: dict[str, Any]) -> bool:
     return key.endswith(SUFFIX) and isinstance(json[key], list) and key.removesuffix(SUFFIX) in json
 
 
-def _checksum(field: Node) -> int:
-    """The checksum for a correction.
+def checksum_of(field: Node, cls: type | None = None) -> int:
+    """The checksum for a correction. `cls`: as if the value had this class.
 
     It includes the decoded class, so a retyped field gets no value of its former type.
     """
-    return crc32(msgspec.json.encode([type(field.value).__name__, without_corrections(field.json)]))
+    return crc32(msgspec.json.encode([(cls or type(field.value)).__name__, without_corrections(field.json)]))

@@ -6,10 +6,11 @@ Evidence: tests/client/test_value_rules.py.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
+from copy import copy
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -18,7 +19,9 @@ from ostraka.client.typed_json.codec import Codec, Decoded
 from ostraka.client.typed_json.corrections import without_corrections
 from ostraka.client.typed_json.losses import changes, is_loss
 from ostraka.client.typed_json.nodes import Node, node_of
-from ostraka.model.declarations import fields_of
+from ostraka.client.typed_json.unchecked_models import decode_model
+from ostraka.client.typed_json.unions import add_classes, has_unions, misread_parts
+from ostraka.model.declarations import fields_of, is_model, item_types
 from ostraka.model.differences import is_same_data, with_part
 from ostraka.model.shapes import set_field
 
@@ -32,6 +35,15 @@ class ExactCodec(Codec):
     _guesses = False
     _unchecked: UncheckedCodec | None = None
 
+    def __init__(self, annotation: Any, indexed: Collection[str] = (), key: Collection[str] = ()) -> None:
+        super().__init__(annotation, indexed, key)
+        self._has_unions: Final = has_unions(self._types)
+
+    def _decoder(self) -> Callable[[bytes], Any]:
+        if _needs_pydantic(self._annotation):
+            return partial(self._annotation.__pydantic_validator__.validate_json, by_alias=False, by_name=True)
+        return super()._decoder()
+
     def read(self, data: bytes, is_validated: bool = True) -> Decoded:
         try:
             return super().read(data, is_validated)
@@ -41,11 +53,42 @@ class ExactCodec(Codec):
             raise
 
     def for_changes_of(self, stored: bytes, reader: Codec | None = None) -> Codec:
-        """A value that already fails its checks must not stop a rewrite or a saga halfway."""
-        with suppress(Exception):
-            (reader or self)._validated(stored)
-            return self
-        return self._without_checks()
+        """A check that the stored value already fails must not stop a rewrite or a saga halfway."""
+        try:
+            value = (reader or self)._validated(stored)
+        except Exception as error:  # noqa: BLE001 - a validator may raise anything.
+            known = _failures(error)
+        else:
+            if not (self._has_unions and any(misread_parts(Node(value, msgspec.json.decode(stored))))):
+                return self
+            known = set()
+        codec = copy(self._without_checks())
+        codec.check = partial(self._refuse_new_failures, known)
+        return codec
+
+    def _refuse_new_failures(self, known: set[str], value: Any) -> None:
+        try:
+            self._validated(msgspec.json.encode(node_of(value).json))
+        except Exception as error:
+            if not _failures(error) <= known:
+                raise
+
+    def encode_unchanged(self, value: Any) -> bytes | None:
+        data = super().encode_unchanged(value)
+        return data and self._with_classes(value, data)
+
+    def _corrected(self, value: Any, json: Any) -> bytes:
+        # Classes are added last: they must not replace a correction, which older readers need.
+        return self._with_classes(value, super()._corrected(value, json))
+
+    def _with_classes(self, value: Any, data: bytes) -> bytes:
+        if not self._has_unions:
+            return data
+        add_classes(root := Node(value, msgspec.json.decode(data)))
+        return msgspec.json.encode(root.json)
+
+    def _decoded_copy(self, value: Any) -> Any:
+        return self.decode(msgspec.json.encode(node_of(value).json))
 
     def _without_checks(self) -> UncheckedCodec:
         if self._unchecked is None:
@@ -57,7 +100,7 @@ class ExactCodec(Codec):
 
     def _encode_changed(self, value: Any, stored: bytes | None) -> bytes:
         # The decoded value is stored, so that indexes see converted parts as readers do.
-        result = self.decode(msgspec.json.encode(node_of(value).json))
+        result = self._decoded_copy(value)
         found = list(changes(value, result, self._types))
         for each in found:
             if is_loss(each, value, result) or not is_same_data(each.before, each.after):
@@ -67,6 +110,10 @@ class ExactCodec(Codec):
         return self._corrected(result, node_of(result).json)
 
     def _put_back(self, stored: Node, data: bytes, is_changed: bool, is_validated: bool) -> tuple[Any, bool]:
+        # Inner parts come first, since their paths lead through the misread classes.
+        for path, part, kind in reversed(list(misread_parts(stored))) if self._has_unions else ():
+            written = UncheckedCodec(kind).decode(msgspec.json.encode(part.json))
+            stored = Node(with_part(stored.value, path, written), stored.json)
         # A field is decoded anew as a whole, since its class may have sorted or extended it.
         for record in _outer_records(Node(stored.value, without_corrections(stored.json))):
             own = node_of(record.value).json
@@ -87,8 +134,24 @@ class ExactCodec(Codec):
 class UncheckedCodec(ExactCodec):
     """The same rule for values that need only have the right types."""
 
+    check: Callable[[Any], None] | None = None  # Refuses a value before it is written.
+
     def _decoder(self) -> Callable[[bytes], Any]:
+        if _needs_pydantic(self._annotation):
+            return partial(decode_model, model=self._annotation)
         return partial(unchecked.decode, annotation=self._annotation)
+
+    def encode_unchanged(self, value: Any) -> bytes | None:
+        if self.check is not None:
+            self.check(value)
+        return super().encode_unchanged(value)
+
+    def _decoded_copy(self, value: Any) -> Any:
+        return self.decode(self._with_classes(value, msgspec.json.encode(node_of(value).json)))
+
+    def _corrected(self, value: Any, json: Any) -> bytes:
+        marked = self._with_classes(value, msgspec.json.encode(json))
+        return super()._corrected(value, msgspec.json.decode(marked))
 
     def read(self, data: bytes, is_validated: bool = True) -> Decoded:
         decoded = Codec.read(self, data, is_validated)
@@ -96,6 +159,21 @@ class UncheckedCodec(ExactCodec):
         if not _agrees(node_of(decoded.value), without_corrections(msgspec.json.decode(data))):
             raise ValueError("only a validator that refuses it can parse it")
         return decoded
+
+
+def _needs_pydantic(kind: Any) -> bool:
+    """True for a dataclass of pydantic with a type that msgspec can't decode, such as `FutureDatetime`."""
+    if is_model(kind) or not hasattr(kind, "__pydantic_validator__"):
+        return False
+    types = [each for field in (fields_of(kind) or {}).values() for each in (*field.types, *item_types(field.types))]
+    return any(each.__module__.startswith("pydantic.") for each in types)
+
+
+def _failures(error: Exception) -> set[str]:
+    """A text for each failed check. Only pydantic continues after the first, and tells the refused values."""
+    if not type(error).__module__.startswith("pydantic_core") or not hasattr(error, "errors"):
+        return {repr(error)}
+    return {repr((each["msg"], None if isinstance(each["input"], dict) else each["input"])) for each in error.errors()}
 
 
 def _outer_records(node: Node) -> Iterator[Node]:

@@ -96,17 +96,17 @@ def test_the_preferred_code(case):
     assert choice(members, liars, before="a").preferred(code(active), former) == code(preferred)
 
 
-def test_methods_are_never_a_setting():
+def test_methods_are_never_excluded():
     assert code("a*").matches(fingerprint("a2"))
     assert not code("a*").matches(fingerprint("a2", "other methods"))
 
 
-def test_a_name_from_the_user_is_never_a_setting():
+def test_a_name_from_the_user_is_never_excluded():
     announced = {each: AnnounceCode(each, fingerprint_of([], f"fee {each}"), 1) for each in (1, 2, 3)}
     assert CodeChoice(announced, 3, 0).first().name == "fee 1"
 
 
-def test_edits_that_come_with_replaced_members_are_no_setting():
+def test_edits_that_come_with_replaced_members_are_not_excluded():
     announced = {each: AnnounceCode(each, fingerprint("a"), 1) for each in (1, 2, 3)}
     for member, word in ((4, "b"), (5, "c")):
         del announced[member - 3]
@@ -116,7 +116,7 @@ def test_edits_that_come_with_replaced_members_are_no_setting():
 
 
 @pytest.mark.parametrize(
-    ("use", "own_module", "other_module", "is_setting"),
+    ("use", "own_module", "other_module", "is_excluded"),
     [
         ("int(RATE)", "RATE = {}", "", False),
         ("RATES[0]", "RATES = [{}]", "", False),
@@ -126,7 +126,7 @@ def test_edits_that_come_with_replaced_members_are_no_setting():
     ],
 )
 def test_a_deploy_can_bring_a_setting_but_new_logic_is_never_one(
-    use, own_module, other_module, is_setting, tmp_path, monkeypatch
+    use, own_module, other_module, is_excluded, tmp_path, monkeypatch
 ):
     def announcement(member, text):
         return AnnounceCode(member, fingerprint_of([Definition(load(text, tmp_path / "bank.py"))], ""), 1)
@@ -141,4 +141,4 @@ def test_a_deploy_can_bring_a_setting_but_new_logic_is_never_one(
             member, f"{source().replace('amount - FEE', use)}import own_config\n{own_module.format(member)}"
         )
         announced[member] = replace(new, edited=edited_parts(new, announced, 3, 0))
-    assert bool(CodeChoice(announced, 3, 0).first().settings) == is_setting
+    assert bool(CodeChoice(announced, 3, 0).first().excluded) == is_excluded

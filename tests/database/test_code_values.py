@@ -32,7 +32,7 @@ CASES = {
     "a second rollout": (3, 0, "1a 2a 3a 1b 2c 3c 2d", True),
     "a new variable with PBFT": (4, 1, "1 2 3 4 1a 2a", True),
     "a new variable beside a liar": (4, 1, "1 2 3 4x 1a 2a", True),
-    "a liar ends no agreement": (4, 1, "1a 2a 3a 1b 2c 4x", True),
+    "a liar ends no agreement": (4, 1, "1a 2a 3a 1b 2b 4x", True),
     "a liar knows a future value": (4, 1, "1 2 3 4 4x 1'a 4 2'b 3'c", False),
     "a liar prevents no agreement": (4, 1, "4x 1a 2a 3a 1b", True),
     "a liar makes no setting": (4, 1, "1 2 3 4x", True),
@@ -53,4 +53,4 @@ def test_a_value_is_code_once_the_members_have_agreed(case):
         agreed = tuple(agreed_values(new, announced, members, liars))
         # A liar can edit a part that has the value's name.
         announced[new.member] = replace(new, fingerprint=replace(fingerprint, agreed=agreed), edited=("value",))
-    assert CodeChoice(announced, members, liars).first().settings == (() if is_code else ("value",))
+    assert CodeChoice(announced, members, liars).first().excluded == (() if is_code else ("value",))

@@ -106,7 +106,8 @@ def run_guide() -> None:
     Path("counter.py").write_text(counter.replace("print(", "print(flush=True, *(").replace("add(1))", "add(1)))"))
     count_together(Path("counter.py").absolute())
     [guide] = (ROOT / "docs").rglob("embedding.md")  # Its folder depends on the release.
-    text = "".join(page.read_text() for page in (guide, *ROOT.glob("docs/use/deploying.md")))
+    pages = guide, *ROOT.glob("docs/use/deploying.md"), *ROOT.glob("docs/use/changing-classes.md")
+    text = "".join(page.read_text() for page in pages)
     for number, block in enumerate(BLOCK.findall(text)):
         for port, address in zip((7101, 7102), free_addresses(2), strict=True):
             block = block.replace(f"127.0.0.1:{port}", address)

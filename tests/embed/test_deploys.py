@@ -260,7 +260,7 @@ def test_objects_that_can_not_be_stored_do_not_depend_on_their_founder(others, m
         alone.setattr(Service, "wait_for_calls", lambda _: None)
         service = Service(edits=[f"{host}: unstorable" for host in ("host 1", *others)])
         assert any(service.call(1, "pay", 10) == 10 for _ in range(4))
-        assert not service.active(1).code.settings
+        assert not service.active(1).code.excluded
     service.wait_for_calls()
     service.check_without_each_member()
 
@@ -283,7 +283,7 @@ def test_a_stop_from_before_the_first_active_code_is_never_handed_over():
 def test_settings_hide_no_changed_effect_and_end_when_the_members_agree(engine, hosts, seed, quick_deploys):
     service = Service(seed, len(hosts), engine=engine, edits=[f"host {each}" for each in hosts])
     service.wait_until_all_execute()
-    assert service.active(1).code.settings
+    assert service.active(1).code.excluded
     service.workload.run(80 * MILLISECOND)
     service.roll("constant", 1)
     assert {service.credit(node) for node in service.nodes} == {100}
@@ -294,7 +294,7 @@ def test_settings_hide_no_changed_effect_and_end_when_the_members_agree(engine, 
         service.deploy("host 1: constant", node)
         service.wait_for_calls()
     service.check()
-    assert not service.active(1).code.settings
+    assert not service.active(1).code.excluded
     service.compare_rows()
 
 

@@ -24,6 +24,7 @@ pytestmark = [pytest.mark.process, needs_history]
 PAGES_HERE = (
     "docs/operate/backup.md",
     "docs/use/buckets.md",
+    "docs/use/changing-classes.md",
     "docs/use/deploying.md",
     "docs/use/embedding.md",
     "docs/use/testing.md",
@@ -43,13 +44,13 @@ def with_other_embedded_programs():
     def programs(text_of):
         counter = [block for block in BLOCK.findall(text_of("README.md")) if "ostraka.Node" in block]
         files = [text_of(f"examples/{name}.py") for name in ("key_value_store", "replicated_list", "locks", "counter")]
-        guides = text_of("docs/use/embedding.md") + text_of("docs/use/deploying.md")
+        guides = "".join(text_of(f"docs/use/{page}.md") for page in ("embedding", "deploying", "changing-classes"))
         return *counter, *files, *BLOCK.findall(guides)
 
     if not HAS_HISTORY:
         return since("76601742")
     versions = {programs(partial(read, release)): release for release in since("76601742")}
-    versions.pop(programs(lambda path: (ROOT / path).read_text()), None)
+    versions.pop(programs(lambda path: (ROOT / path).read_text() if (ROOT / path).exists() else ""), None)
     return [*versions.values()]
 
 

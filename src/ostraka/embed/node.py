@@ -337,7 +337,7 @@ class Node:
         elif is_edited and not queue.deploys.is_on:
             log.warning(
                 "this member's replicated classes have changed, and it executes calls with them at once: if a method "
-                "has another effect, pause its calls, and see docs/use/deploying.md#during-an-upgrade"
+                "has another effect, pause its calls, and see docs/use/changing-classes.md#during-an-upgrade"
             )
         return queue
 

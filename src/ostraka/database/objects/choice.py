@@ -4,8 +4,8 @@ Calls wait during a change, so a code needs a majority: then each quorum has a m
 PBFT, no rule rests on the word of f members or fewer.
 
 The fingerprints of one program may differ between members, for example in a global with the member's name. Calls must
-not depend on a minority for that reason. So such parts become *settings*, which a code's name leaves out. An
-edit must never become one, since members would then execute calls differently: see `_is_setting`. The module
+not depend on a minority for that reason. So such parts become *excluded*, which a code's name leaves out. An
+edit must never be excluded, since members would then execute calls differently: see `_is_excluded`. The module
 `values` has the rule for loaded values.
 
 Evidence: tests/database/test_code_choice.py.
@@ -28,23 +28,23 @@ class CodeVersion(msgspec.Struct, frozen=True, array_like=True):
     """One version of the classes."""
 
     name: str
-    settings: tuple[str, ...] = ()  # The parts of the fingerprint that may differ between its members.
+    excluded: tuple[str, ...] = ()  # The parts of the fingerprint that may differ between its members.
 
     def matches(self, fingerprint: Fingerprint) -> bool:
-        return self == version_of(fingerprint, self.settings) or self == version_of(fingerprint.former(), self.settings)
+        return self == version_of(fingerprint, self.excluded) or self == version_of(fingerprint.former(), self.excluded)
 
 
-def version_of(fingerprint: Fingerprint, settings: tuple[str, ...]) -> CodeVersion:
-    if not settings or not fingerprint.name:
+def version_of(fingerprint: Fingerprint, excluded: tuple[str, ...]) -> CodeVersion:
+    if not excluded or not fingerprint.name:
         return CodeVersion(fingerprint.name)
-    kept = counted_parts(fingerprint, settings)
-    return CodeVersion(blake2b(encode((kept, settings, fingerprint.methods)), digest_size=6).hexdigest(), settings)
+    kept = counted_parts(fingerprint, excluded)
+    return CodeVersion(blake2b(encode((kept, excluded, fingerprint.methods)), digest_size=6).hexdigest(), excluded)
 
 
-def counted_parts(fingerprint: Fingerprint, settings: tuple[str, ...]) -> tuple[tuple[str, str], ...]:
+def counted_parts(fingerprint: Fingerprint, excluded: tuple[str, ...]) -> tuple[tuple[str, str], ...]:
     """The names and hashes of the parts and values that all members of a code have in common."""
     parts = fingerprint.parts | fingerprint.values
-    return tuple([(part, parts[part]) for part in sorted(set(parts) - set(settings))])
+    return tuple([(part, parts[part]) for part in sorted(set(parts) - set(excluded))])
 
 
 def edited_parts(new: AnnounceCode, announced: Mapping[int, AnnounceCode], members: int, liars: int) -> tuple[str, ...]:
@@ -90,7 +90,7 @@ class CodeChoice:
         """The code that should be active. `former`: see `ActiveCode`."""
         if self._is_refused(active):  # It can't hand the objects over.
             return active
-        candidates = self._candidates(active.settings)
+        candidates = self._candidates(active.excluded)
         for code in candidates:
             if code != active and (self.has_majority(code) or self._is_halfway(code, former)):
                 return code
@@ -115,36 +115,36 @@ class CodeChoice:
         is_last_chance = self._liars > 0 and self._members - len(runners) <= self._liars + 1
         return is_last_chance and any(each.member in former for each in runners)
 
-    def _candidates(self, present_settings: tuple[str, ...]) -> list[CodeVersion]:
+    def _candidates(self, present_excluded: tuple[str, ...]) -> list[CodeVersion]:
         """The codes that could become active, the most frequent first."""
-        settings = self._settings(set(present_settings))
+        excluded = self._excluded(set(present_excluded))
         running = [each.fingerprint for each in self._running]
         if len([each for each in self._announced if each.fingerprint.former_name]) > self._liars:
             # The upgrade has ended. A former fingerprint must not return, since members with any values match it.
             # A name from the user has no hashes, and no former form.
             running = [each for each in running if each.former_name or not any(each.parts.values())]
-        counts = Counter([version_of(each, settings) for each in running])
+        counts = Counter([version_of(each, excluded) for each in running])
         return [code for code, count in counts.most_common() if count > self._liars and not self._is_refused(code)]
 
-    def _settings(self, present: set[str]) -> tuple[str, ...]:
+    def _excluded(self, present: set[str]) -> tuple[str, ...]:
         fingerprints = [each.fingerprint for each in self._announced]
         parts = present.union(*[each.parts for each in fingerprints])
-        settings = tuple([part for part in sorted(parts) if self._is_setting(part, part in present)])
+        excluded = tuple([part for part in sorted(parts) if self._is_excluded(part, part in present)])
         programs: dict[tuple[tuple[str, str], ...], list[Fingerprint]] = {}
         for each in fingerprints:
-            programs.setdefault(counted_parts(Fingerprint("", each.parts), settings), []).append(each)
+            programs.setdefault(counted_parts(Fingerprint("", each.parts), excluded), []).append(each)
         own = own_values(list(programs.values()), present, self._members, self._liars)
-        return tuple(sorted({*settings, *own}))
+        return tuple(sorted({*excluded, *own}))
 
-    def _is_setting(self, part: str, was_setting: bool) -> bool:
+    def _is_excluded(self, part: str, was_excluded: bool) -> bool:
         values = Counter([each.fingerprint.parts.get(part) for each in self._announced])
         agreeing = max(values.values(), default=0)
-        if was_setting and self._liars:  # A liar could agree with some members only to exclude the others.
+        if was_excluded and self._liars:  # A liar could agree with some members only to exclude the others.
             return agreeing < self._members
         if 2 * agreeing > self._members:  # These are enough to execute the calls.
             return False
         # Two values are what any deploy has. More can come from several deploys, but then a member has left one.
-        return was_setting or (len(values.keys() - {None}) > max(2, self._liars + 1) and part not in self._edited)
+        return was_excluded or (len(values.keys() - {None}) > max(2, self._liars + 1) and part not in self._edited)
 
 
 def _with_code(code: CodeVersion, announced: list[AnnounceCode]) -> list[AnnounceCode]:

@@ -154,8 +154,8 @@ class Codes:
     def _record_parts(self, code: CodeVersion) -> None:
         """After a crash, the next code compares itself with these parts. By then, no announcement has them."""
         fingerprints = [each.fingerprint for each in self.counted().values() if each.fingerprint.former_name]
-        matching = [each for each in fingerprints if version_of(each, code.settings) == code]
-        found = Counter([counted_parts(each, code.settings) for each in matching]).most_common(1)
+        matching = [each for each in fingerprints if version_of(each, code.excluded) == code]
+        found = Counter([counted_parts(each, code.excluded) for each in matching]).most_common(1)
         if found and found[0][1] > self.liars():
             self.rows.put(_ACTIVE_PARTS, encode(dict(found[0][0])))
         elif self.rows.get(_ACTIVE_PARTS) is not None:

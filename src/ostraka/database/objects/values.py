@@ -1,7 +1,7 @@
 """The rule about loaded values: a value is code once the members have agreed on it.
 
 A limit from the environment and a member's name look the same in a program. But most members have had the same limit,
-and never the same name. So a value in which members differ is a setting (see `choice`), unless a majority has agreed.
+and never the same name. So a value in which members differ is excluded (see `choice`), unless a majority has agreed.
 Members may agree by chance, as on the second of their start. So an agreement ends when its last member has left it.
 
 Design:   docs/decisions/0084-a-value-is-code-once-members-agree.md.
@@ -62,12 +62,12 @@ def _left_values(earlier: Fingerprint, new: Fingerprint, others: list[Fingerprin
 
 
 def own_values(
-    programs: Collection[list[Fingerprint]], settings: Collection[str], members: int, liars: int
+    programs: Collection[list[Fingerprint]], excluded: Collection[str], members: int, liars: int
 ) -> list[str]:
-    """The values that are settings. `programs`: the members, grouped by their source. `settings`: the present ones."""
+    """The values that are excluded. `programs`: the members, grouped by their source. `excluded`: the present ones."""
     everyone = [member for program in programs for member in program]
     names = sorted({name for each in everyone for name in each.values} - agreed_names(everyone))
-    return [name for name in names if name in settings or any(_differs(name, it, members, liars) for it in programs)]
+    return [name for name in names if name in excluded or any(_differs(name, it, members, liars) for it in programs)]
 
 
 def _differs(name: str, program: list[Fingerprint], members: int, liars: int) -> bool:

@@ -26,7 +26,7 @@ def fingerprint_of(definitions: Sequence[Definition], code: str) -> Fingerprint:
     """`code`: the user's name for this version, if any."""
     methods = digest_of(sorted((one.key, *one.parameters) for each in definitions for one in each.methods.values()))
     if code:
-        # Each name is a part of its own. As values of one part, three names would make a setting.
+        # Each name is a part of its own. As values of one part, three names would exclude it.
         return Fingerprint(code, {f"code {code}": ""}, methods)
     if not definitions:
         return Fingerprint("", {}, methods)

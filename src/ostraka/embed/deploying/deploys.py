@@ -235,10 +235,10 @@ class Deploys:
             self._log_code(active.code)
 
     def _log_code(self, code: CodeVersion) -> None:
-        if code.settings and len(self._group.meta.members.everyone()) > 1:
+        if code.excluded and len(self._group.meta.members.everyone()) > 1:
             log.warning(
                 "these parts of the replicated classes differ between members, and must not change what calls do: %s",
-                ", ".join(map(ascii, code.settings)),
+                ", ".join(map(ascii, code.excluded)),
             )
         if self.objects.executes:
             log.info("this member executes the calls of replicated objects, with the code %s", code.name)

@@ -30,7 +30,7 @@ def load_failure(active: ActiveCode, error: Exception) -> OstrakaError:
     kind = NewerFormat if isinstance(error, NewerFormat) else ConfigurationError
     return kind(
         f"this code can't load the replicated objects ({type(error).__name__}: {error}). They stay with the "
-        f"code {active.code.name}: start that again, or correct this one; see docs/use/deploying.md#edits"
+        f"code {active.code.name}: start that again, or correct this one; see docs/use/changing-classes.md#edits"
     )
 
 

@@ -27,7 +27,7 @@ class Mode:
         self.replays: Final = replays
         self.rules: Final = _rules(active, byzantine)
         self.active_code: Final = "" if active is None else active.code.name
-        self.settings: Final = () if active is None else active.code.settings
+        self.excluded: Final = () if active is None else active.code.excluded
         self.code: Final = _own_code(fingerprint, active)  # This member's own.
         self.may_execute: Final = active is None or self.code == self.active_code or replays
         self.trusts_envelopes: Final = replays or not byzantine  # A faulty member's envelope must stop nobody.
@@ -36,7 +36,7 @@ class Mode:
 def _own_code(fingerprint: Fingerprint, active: ActiveCode | None) -> str:
     if active is None:  # The upgrade may be taken back.
         return fingerprint.former().name
-    return active.code.name if active.code.matches(fingerprint) else version_of(fingerprint, active.code.settings).name
+    return active.code.name if active.code.matches(fingerprint) else version_of(fingerprint, active.code.excluded).name
 
 
 def _rules(active: ActiveCode | None, byzantine: bool) -> Rules:

@@ -202,7 +202,7 @@ class ReplicatedObjects:
         has_checkpoint = self.journal.checkpoint_code == self.mode.active_code
         knows_first_state = has_checkpoint or (self.witness is not None and self.witness.has_initial_states)
         changed = self.program.changes_in_reach(old, self.journal.called_methods(), with_init=not knows_first_state)
-        return sorted(changed.difference(self.mode.settings))
+        return sorted(changed.difference(self.mode.excluded))
 
     def replayed(self, accepts_changes: bool = False) -> ReplicatedObjects:
         """The objects after this code has executed the journal of another one. Raises what that raises."""

@@ -73,7 +73,7 @@ class Recovery:
         try:
             self._executor.take_objects(checkpoint)
         except (NewerFormat, ConfigurationError) as error:
-            if not self._mode.settings:  # Otherwise only members with other settings may have tried the checkpoint.
+            if not self._mode.excluded:  # Otherwise only members that differ in them may have tried the checkpoint.
                 raise
             self._executor.fail(error)
 

@@ -93,7 +93,7 @@ class Witness:
         return not self.is_blank and self._last.code != self._code
 
     def accept_changes(self) -> None:
-        """Act as if `replay` named the recorded code. With settings, the active code has another name."""
+        """Act as if `replay` named the recorded code. With excluded parts, the active code has another name."""
         self._replay = self._last.code
 
     def has_same_state(self, row: bytes, checksums: Callable[[], dict[str, int] | None]) -> bool | None:
@@ -128,7 +128,8 @@ class Witness:
         outcome = f"another effect on {changed[0]}" if has_same_results else "other results"
         raise ConfigurationError(
             f"this program must repeat answered calls, and gives them {outcome}: start the earlier program with "
-            f'its settings again, and see docs/use/deploying.md. Node(…, replay="{last.code}") accepts the change'
+            f"its settings again, and see docs/use/changing-classes.md. "
+            f'Node(…, replay="{last.code}") accepts the change'
         )
 
     def is_new_loss(self, state: bytes) -> bool:

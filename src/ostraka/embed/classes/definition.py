@@ -9,6 +9,7 @@ from __future__ import annotations
 import builtins
 import contextlib
 import copy
+import decimal
 import functools
 import inspect
 import logging
@@ -300,6 +301,11 @@ class Definition(StateFormat):
     def code(self) -> ClassCode:
         """It is taken when the node starts, since the module may define constants below `replicate`."""
         return ClassCode(self.cls)
+
+    @functools.cached_property
+    def decimal_context(self) -> decimal.Context:
+        """The context at the member's start. Callbacks of the event loop have those of various threads and tasks."""
+        return decimal.getcontext().copy()
 
     @property
     def parts(self) -> dict[str, str]:

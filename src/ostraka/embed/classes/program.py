@@ -52,6 +52,7 @@ class Program:
     def __init__(self, definitions: Sequence[Definition], given_code: str, byzantine: bool) -> None:
         """`given_code`: the user's name for this version, if any."""
         self.definitions: Final = definitions
+        self.decimal_context: Final = definitions[0].decimal_context if definitions else None
         self.given_code: Final = given_code
         self.fingerprint: Final = fingerprint_of(definitions, given_code)
         methods = [(each.name, method) for each in definitions for method in each.methods.values()]

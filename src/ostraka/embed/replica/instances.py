@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from decimal import localcontext
 from types import MethodType
 from typing import Any, Final
 
@@ -66,6 +67,10 @@ class Instances:
 
     def execute(self, encoded: bytes, awaited: Sequence[LocalResults | Results] = ()) -> Replies[Any]:
         """Execute the calls of a request. `awaited` get copies of the results. Raises UnknownMethods."""
+        with localcontext(self._program.decimal_context):
+            return self._execute(encoded, awaited)
+
+    def _execute(self, encoded: bytes, awaited: Sequence[LocalResults | Results]) -> Replies[Any]:
         calls = self._decoder.decode_new(encoded)
         self._executed.append(encoded)
         is_exact = encoded.startswith(EXACT)

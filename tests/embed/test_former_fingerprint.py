@@ -87,7 +87,9 @@ def test_a_former_fingerprint_never_becomes_active_again(program):
     old, new = [fingerprint_of([Definition(program(text, LIMIT=limit))], "") for limit in (1, 2)]
     assert old.former() == new.former()
     members = enumerate((old.former(), old, new), 1)
-    announced = {member: AnnounceCode(member, replace(each, agreed=tuple(old.values.items())), 1) for member, each in members}
+    announced = {
+        member: AnnounceCode(member, replace(each, agreed=tuple(old.values.items())), 1) for member, each in members
+    }
     assert CodeChoice(announced, 3, 0).preferred(CodeVersion(old.name), []) == CodeVersion(old.name)
 
 

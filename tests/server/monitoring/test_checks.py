@@ -41,12 +41,16 @@ class Checked:
 
     def __init__(self, backups=None, **vitals):
         self.time, self.size, self.quota, self.disk_headroom = time.time(), GIB, 0, 9 * GIB
-        self.mirror, self.problems, self.buckets = MirrorState(), {}, SimpleNamespace(status=lambda: None)
+        self.mirror, self.problems, self.buckets = (
+            MirrorState(),
+            {},
+            SimpleNamespace(status=lambda: None, live_size=lambda: 0),
+        )
         clock = SimpleNamespace(now=lambda: int(self.time * SECOND))
         self.host = SimpleNamespace(clock=clock, metrics=NodeMetrics(), report=self.problems.__setitem__, groups={})
         self.group, self.query = SimpleNamespace(leader=1), lambda query: self.mirror
         self.sharded, self.keyspaces = [], SimpleNamespace(open=lambda: self.sharded)
-        self.state_size = self.size_in_use = lambda: self.size
+        self.state_size = self.size_in_use = self.live_size = lambda: self.size
         self.checks = Checks(self, BackupSettings(backups), Vitals(**vitals))
 
     def found(self, after=0, **facts):
@@ -56,12 +60,15 @@ class Checked:
         return "\n".join(each.what for each in self.problems.values() if each)
 
 
-def test_a_nearly_full_disk_or_quota():
+def test_a_nearly_full_disk_or_quota(monkeypatch):
+    monkeypatch.setattr("ostraka.server.monitoring.checks.LargestPrefixes.known", lambda _: [])
     node = Checked(volume=100 * GIB)
     assert not node.found() and "disk is nearly full" in node.found(size=40 * GIB)
     assert node.found(size=33 * GIB) and not node.found(size=GIB), "it does not flap"
     assert "disk is nearly full" in node.found(size=0, disk_headroom=GIB), "other files fill it"
     assert not node.found(size=79, quota=100, disk_headroom=9 * GIB) and "quota is nearly full" in node.found(size=81)
+    node.buckets.live_size = lambda: 60
+    assert "mostly with buckets" in node.found()
 
 
 def test_a_disk_without_room_for_a_snapshot():

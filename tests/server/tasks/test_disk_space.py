@@ -198,6 +198,23 @@ def test_writes_that_were_not_counted_here_raise_the_alarm_before_the_next_regul
     assert scene.alarms == [ME]
 
 
+@pytest.mark.parametrize(("rewritten", "alarms"), [(100, []), (1100, [ME])])
+def test_a_follower_frees_compacted_history_before_it_raises_the_alarm(rewritten, alarms):
+    scene, rewrites = Scene(quota=1000), []
+    scene.world.host.store.compact = rewrites.append
+    scene.world.decided(COMPACT, etcd.CompactionRequest(revision=scene.world.decided(PUT, SET).header.revision))
+    scene.world.group.role = "follower"
+    scene.used = 1200
+    for _ in range(4):
+        scene.settle()
+    assert scene.alarms == []
+    scene.used = rewritten
+    rewrites.pop()(None)
+    for _ in range(3):
+        scene.settle()
+    assert scene.alarms == alarms
+
+
 def test_the_status_shows_the_size_that_counts_for_the_quota():
     scene = Scene(quota=1000)
     scene.used = 123

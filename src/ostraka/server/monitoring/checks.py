@@ -13,6 +13,7 @@ from ostraka.database.mirror.actions import CLOSED, MirrorState, Phase, ReadMirr
 from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import Problem
 from ostraka.node.recovery.log_damage import has_quorum_without
+from ostraka.server.monitoring.largest_prefixes import LargestPrefixes
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.rpc.member import Member
@@ -45,20 +46,21 @@ class Checks:
         self._member: Final = member
         self._backups: Final = backups
         self._vitals: Final = vitals
+        self._prefixes: Final = LargestPrefixes(member)
         self._found: dict[str, Problem] = {}
         self._started_at = member.host.clock.now()
         self._steps: dict[str, tuple[tuple[int, int], Instant]] = {}  # Each mirror's last epoch and number, and when.
 
     def run(self, time: float) -> None:
         """Run all checks. `time`: seconds since 1970."""
-        found = dict([*self._space(), *self._renewals(), *self._certificates(time), *self._rotations()])
+        found = dict([*self._space(), *self._quota(), *self._renewals(), *self._certificates(time), *self._rotations()])
         found.update([*self._backup(time), *self._mirrors(time), *self._buckets()])
         for key in self._found | found:
             self._member.host.report(key, found.get(key))
         self._found = found
 
     def _space(self) -> Problems:
-        member, advice = self._member, "delete keys, and run `ostraka compaction` and `ostraka defrag`"
+        member, advice = self._member, "delete keys, and run `ostraka compaction --all` and `ostraka defrag`"
         reachable = member.state_size() + member.disk_headroom
         needed = max(MIN_FREE_SHARE * reachable, min(MIN_FREE_BYTES, self._vitals.volume // 20))
         if self._is_low("space disk", member.disk_headroom, needed):
@@ -66,9 +68,27 @@ class Checks:
         elif (size := self._largest_snapshot()) and self._is_low("space snapshot", self._snapshot_room(), size):
             what = "its disk has no room for a snapshot, so it could not catch up after a long absence"
             yield "space snapshot", Problem(what, f"enlarge it to over twice the data; or {advice}")
-        quota = member.quota
-        if quota and self._is_low("space quota", quota - member.size_in_use(), MIN_FREE_SHARE * quota):
-            yield "space quota", Problem("its quota is nearly full", f"raise --quota-backend-bytes; or {advice}")
+
+    def _quota(self) -> Problems:
+        member = self._member
+        if not member.quota or not self._is_low(
+            "space quota", member.quota - member.size_in_use(), MIN_FREE_SHARE * member.quota
+        ):
+            self._prefixes.forget()
+            return
+        what = "its quota is nearly full"
+        prefixes = self._prefixes.known()
+        if prefixes:
+            what += f"; the largest prefixes, with their history, are {', '.join(map(str, prefixes))}"
+        options = sorted({f" --keyspace={each.keyspace}" if each.keyspace else "" for each in prefixes}) or [""]
+        commands = " and ".join([f"`ostraka compaction --all{each}`" for each in options])
+        advice = (
+            f"raise --quota-backend-bytes; or delete keys that you don't need, and drop the history with {commands}"
+        )
+        if 2 * member.buckets.live_size() > member.live_size():
+            what = "its quota is nearly full, mostly with buckets"
+            advice = "raise --quota-backend-bytes; or delete values or buckets, and run `ostraka defrag`"
+        yield "space quota", Problem(what, advice)
 
     def _snapshot_room(self) -> int:
         """The room on the table's volume. With --wal-dir, the log's volume may have much less."""

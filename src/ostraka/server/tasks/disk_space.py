@@ -18,18 +18,19 @@ import logging
 import os
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from ostraka.database.cluster.alarms import AlarmKind
 from ostraka.database.commands import Alarm, DatabaseStatus, ReadStatus, SetAlarm, Sweep
-from ostraka.errors import Overloaded
+from ostraka.errors import OstrakaError, Overloaded
 from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.model.machine import Outcome
 from ostraka.model.requests import Entry
 from ostraka.node.tasks.runner import Task, spawn
-from ostraka.node.tasks.steps import Wait, Waits, proposal
+from ostraka.node.tasks.steps import Pause, Wait, Waits, proposal, within
 from ostraka.server.rpc.member import Member
 from ostraka.storage.log.retained import retained_files
 from ostraka.storage.log.wal import NEW_SEGMENT
@@ -54,6 +55,7 @@ asked for its cause.
 _ZEROS: Final = bytes(1 << 20)
 _CHECKS_PER_MIN_FREE: Final = 8  # Number of checks while entries of `MIN_FREE_BYTES` are applied.
 _CHECKS_PER_QUOTA: Final = 16  # The same for the quota.
+_CATCH_UP: Final = "catch up for quota"  # The key of a task.
 _QUOTA_RECOVERY_RATIO: Final = 0.9  # Fraction of the quota below which a member has space again.
 _FLUSHES_PER_QUOTA: Final = 16  # Unflushed data includes overwritten rows. So only this part of the quota may wait.
 
@@ -110,6 +112,7 @@ class DiskSpaceMonitor:
         self._removals = 0  # See `OpenKeyspace.removals`.
         self._refused = 0, 0  # The size of the request that did not fit into the quota, and the size of the data then.
         self._held_until: Instant = 0  # Until then, the data counts with at least that size.
+        self._has_caught_up = False  # True if `_catch_up` has ended since the data exceeded the quota.
         self._has_proposed = False  # True if the last proposal raised the alarm. A lagging state does not show it.
         self._was_raised = False  # True if this member's alarm was raised at the last check, or since.
 
@@ -134,7 +137,7 @@ class DiskSpaceMonitor:
     def is_returning_space(self) -> bool:
         """True while compacted history is being removed in a hurry, from the table or from its files."""
         is_due = self._must_return_space and self._can_rewrite and self.compactions() != self._compacted
-        return self._rewrites > 0 or is_due
+        return self._rewrites > 0 or is_due or _CATCH_UP in self._member.host.task_keys
 
     def return_space(self) -> None:
         """Free the space of compacted history as fast as possible."""
@@ -286,6 +289,9 @@ class DiskSpaceMonitor:
         used = self._measure_quota() if quota else 0
         wanted = self._refused[0]
         if used + wanted > quota * (_QUOTA_RECOVERY_RATIO if was_full else 1):
+            if not was_full and self._may_count_old_data():
+                spawn(self._member.host, self._catch_up(), key=_CATCH_UP)
+                return ""
             if not was_full:
                 self._note_full_quota(wanted, used)
             request = f", a request needs {wanted} more" if wanted else ""
@@ -293,7 +299,31 @@ class DiskSpaceMonitor:
                 f"the data takes {used} bytes{request}, and --quota-backend-bytes is {quota}: puts are refused until "
                 "keys are deleted, the history is compacted, and members are defragmented"
             )
+        self._has_caught_up = False
         return ""
+
+    def _may_count_old_data(self) -> bool:
+        """A follower that replays the log passes through sizes that the cluster has left behind."""
+        member = self._member
+        is_follower = member.raises_alarms and member.group.role != "leader"
+        return is_follower and not self._has_caught_up and not self._refused[0]
+
+    def _catch_up(self) -> Waits[None]:
+        """Apply all that is committed, and free the space of the history that was compacted up to then."""
+        member = self._member
+        yield Wait(member.group.read_index)  # The alarm needs this group's quorum anyway.
+        for group in [each for each in member.host.groups.values() if each.leader and each is not member.group]:
+            with suppress(OstrakaError):
+                yield within(member.host.clock, member.request_timeout, Wait(group.read_index))
+        before = self._compacted
+        while self._can_rewrite and self._compacted == before != self.compactions():  # Until a rewrite begins.
+            self.return_space()
+            self._task.wake()
+            yield Pause(MIN_CHECK_INTERVAL)
+        while self._rewrites:
+            yield Pause(MIN_CHECK_INTERVAL)
+        self._has_caught_up = True
+        self._task.wake()
 
     def _measure_quota(self) -> int:
         """Update the room in the quota. Returns the size of the data."""

@@ -6,26 +6,31 @@ import argparse
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 from ostraka.api import etcd
+from ostraka.cli.connection import open_client
 from ostraka.cli.printing import Cell, Exact
 from ostraka.cli.request import (
+    DONE,
     Table,
     add_consistency_options,
     add_keyspace_option,
     add_range_arguments,
+    call_when_ready,
     command_parser,
     integer,
     is_confirmed,
     key_value_lines,
     lease_id,
     print_error,
+    print_reply,
     selected_range,
     send_request,
 )
 from ostraka.cli.times import add_past_options, chosen_revision
-from ostraka.errors import OstrakaError, Refused
+from ostraka.errors import Compacted, OstrakaError, Refused
 
 MAX_INPUT_BYTES: Final = 256 << 20  # Maximum size of a value on standard input. Members accept much less by default.
 
@@ -115,12 +120,30 @@ def compaction(arguments: Sequence[str]) -> int:
         "compaction", "Delete the history of all keys before REVISION. Present values stay. This can't be undone."
     )
     add_keyspace_option(parser)
-    parser.add_argument("revision", type=integer(0))
+    extent = parser.add_mutually_exclusive_group(required=True)
+    extent.add_argument("revision", type=integer(0), nargs="?")
+    extent.add_argument("--all", action="store_true", help="delete the history before the present revision")
     parser.add_argument("--physical", action="store_true", help="wait until the history is removed from the disk")
     options = parser.parse_args(arguments)
+    if options.all:
+        return _compact_all(options)
     request = etcd.CompactionRequest(revision=options.revision, physical=options.physical)
     lines = [f"compacted revision {options.revision}"]
     return send_request(options, "/etcdserverpb.KV/Compact", request, lambda reply: lines, _REVISION_TABLE)
+
+
+def _compact_all(options: argparse.Namespace) -> int:
+    try:
+        with open_client(options) as client:
+            reply = call_when_ready(client, "/etcdserverpb.KV/Txn", etcd.TxnRequest(), options.timeout)
+            request = etcd.CompactionRequest(revision=reply.header.revision, physical=options.physical)
+            with suppress(Compacted):  # The history is gone already.
+                client.call("/etcdserverpb.KV/Compact", request)
+    except OstrakaError as error:
+        return print_error(error)
+    lines = [f"compacted revision {request.revision}"]
+    print_reply(options, etcd.CompactionResponse(header=reply.header), lambda _: lines, _REVISION_TABLE)
+    return DONE
 
 
 _REVISION_TABLE: Table = (("revision",), lambda reply: [(reply.header.revision,)])

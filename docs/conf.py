@@ -27,11 +27,11 @@ LAB_FRAME = r'<iframe class="lab" title="The lab \1" src="../lab/\1.html#\2/1" l
 ARGUMENT = re.compile(r"(?<=\.)\n(?=`\w+`(?:, `\w+`)*: )")
 README = "../README.md"
 
-sys.path.append(str(ROOT / "docs"))  # For the extension beside this file.
+sys.path.append(str(ROOT / "docs"))  # For the modules beside this file.
 
 project = "Ostraka"
 version = release = ostraka.__version__
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.autosummary", "blocking_reference"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.autosummary", "blocking_reference", "section_search"]
 myst_heading_anchors = 4
 html_theme = "furo"
 html_title = f"Ostraka {version}"

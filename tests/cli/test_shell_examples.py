@@ -27,7 +27,7 @@ ELSEWHERE = {
     **{f"docs/operate/{page.name}": r"" for page in ROOT.glob("docs/operate/*.md")},  # tests/deploy/test_operating.py
     "README.md": r"make |pip |python counter.py|ostraka (serve|status)",  # tests/embed/test_examples.py, and CI.
     "docs/use/buckets.md": r"",  # tests/process/test_buckets.py
-    "docs/use/cli.md": r"",  # tests/cli/test_auth.py
+    "docs/use/cli.md": r"",  # The last test here, and tests/cli/test_auth.py
     "docs/use/gateway.md": r"",  # tests/server/connections/test_gateway.py
     "docs/use/keyspaces.md": r"",  # tests/process/test_keyspaces.py
     "docs/internals/protocols/pbft.md": r"",  # tests/process/test_pbft.py
@@ -87,3 +87,14 @@ def test_the_commands_of_a_page_run(
             continue
         violates = words[1] == "check" and page == "docs/use/checking.md"  # The page shows how that looks.
         assert main(words[1:]) == int(violates), line
+
+
+@pytest.mark.skipif(CONSENSUS != "raft", reason="the examples show the default engine")
+def test_the_everyday_commands_print_what_their_page_shows(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    examples = re.findall(r"(?m)^\$ ostraka (.*)\n((?:(?![$`]).*\n)*)", (ROOT / "docs/use/cli.md").read_text())
+    assert examples
+    with Cluster(tmp_path, 1, command=SERVE, consensus="raft") as cluster:
+        cluster.start()
+        for command, output in examples:
+            assert main([*shlex.split(command), "--endpoints", *cluster.endpoints]) == 0
+            assert capsys.readouterr().out == output, command

@@ -161,7 +161,7 @@ def move_in(manual, directory):
             etcd.start()
             with Client(etcd.endpoints, timeout=WHILE_STARTING) as client:
                 client.put("/config/a", "from etcd")
-            source = "etcd1:2379", etcd.endpoints[0]
+            source = "etcd1.example.com:2379", etcd.endpoints[0]
             copier = manual.follow(f"mirror: mirror follow --from etcd1.*{end}", source)
             if name == "etcd":
                 shell(manual.text("backup: etcdctl snapshot save etcd.db") + f" --endpoints {etcd.endpoints[0]}")
@@ -247,7 +247,7 @@ def change_nodes(manual):
 
 
 def fail_over(manual):
-    nodes, command = manual.nodes, ("mirror: mirror follow --from new1", ("new1:2379", url_of("cluster/n1")))
+    nodes, command = manual.nodes, ("mirror: mirror follow --from db1", ("db1.example.com:2379", url_of("cluster/n1")))
     lost = [*nodes.processes]
     manual.run("cluster: init db4", ("db4.example.com db5.example.com db6.example.com", address()))
     nodes.start("standby/n1")

@@ -1,0 +1,205 @@
+"""The client process of the row `postgresql`. It imports no other benchmark, so that any release can run it.
+
+Its arguments are `ostraka ENDPOINT` or `postgresql URL`. For each input line with the name of an operation, it prints
+the microseconds of CPU time for one execution, or `nan` if the system lacks the operation.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import itertools
+import math
+import sys
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from dataclasses import astuple, dataclass
+from functools import partial
+from typing import Any, Final
+
+from ostraka.client import AsyncClient, Client, Transaction, unique
+from ostraka.recipes import Saga
+
+ROWS: Final = 1000
+PAGE: Final = 100
+STEPS: Final = 20
+THREADS: Final = 32
+VALUE: Final = bytes(256)
+UPSERT_USER: Final = """insert into users values (%s, %s, %s)
+    on conflict (id) do update set city = excluded.city, email = excluded.email"""
+UPSERT_PAIR: Final = "insert into pairs values (%s, %s) on conflict (key) do update set value = excluded.value"
+
+REPETITIONS: Final = {
+    "a put": 300,
+    "a get": 500,
+    "a transaction that reads and writes two keys": 100,
+    "a transaction with 100 puts": 10,
+    "a scan of 1,000 keys": 3,
+    "a put with two indexes": 100,
+    "a page of 100 rows by an index": 50,
+    "a scan of 1,000 rows": 3,
+    "a saga with one step": 10,
+    "a saga with 21 steps": 5,
+    "1,000 gets by 32 threads": 1,
+    "1,000 gets in turn, with asyncio": 1,
+}
+Operations = dict[str, Callable[[], object]]
+numbers: Final = itertools.count()
+
+
+@dataclass
+class User:
+    id: int
+    city: str
+    email: str
+
+
+def changed_user() -> User:
+    number = next(numbers)
+    return User(number % ROWS, f"city {number % 7}", f"{number}@example.com")
+
+
+def next_key() -> str:
+    return f"pairs/{next(numbers) % ROWS:04}"
+
+
+def new_saga(steps: int) -> Saga:
+    def new_step(number: int) -> Callable[[object], int]:
+        def step(_: object) -> int:
+            return number
+
+        step.__name__ = f"step_{number}"
+        return step
+
+    saga = Saga(f"of-{steps}")
+    for number in range(steps):
+        saga.step(new_step(number))
+    return saga
+
+
+@contextmanager
+def with_ostraka(endpoint: str) -> Iterator[Operations]:
+    client = Client(endpoint)
+    users = client.collection("users", User, key="id", indexes=["city", unique("email")])
+    short_saga = new_saga(1)
+    long_saga = new_saga(STEPS + 1)
+
+    @client.transactional
+    def swap(t: Transaction) -> None:
+        one = t.get(next_key())
+        other = t.get(next_key())
+        assert one is not None and other is not None
+        t.put(one.key, other.value)
+        t.put(other.key, one.value)
+
+    @client.transactional
+    def put_many(t: Transaction) -> None:
+        for _ in range(PAGE):
+            t.put(next_key(), VALUE)
+
+    def get_share(thread: int) -> None:
+        for _ in range(thread, ROWS, THREADS):
+            client.get(next_key())
+
+    async def get_in_turn() -> None:
+        async with AsyncClient(endpoint) as other:
+            for _ in range(ROWS):
+                await other.get(next_key())
+
+    with client, ThreadPoolExecutor(THREADS) as pool:
+        yield {
+            "a put": lambda: client.put(next_key(), VALUE),
+            "a get": lambda: client.get(next_key()),
+            "a transaction that reads and writes two keys": swap,
+            "a transaction with 100 puts": put_many,
+            "a scan of 1,000 keys": lambda: list(client.scan(prefix="pairs/")),
+            "a put with two indexes": lambda: users.put(changed_user()),
+            "a page of 100 rows by an index": lambda: users.page(PAGE, index="city", prefix="city 1"),
+            "a scan of 1,000 rows": lambda: list(users.scan()),
+            "a saga with one step": lambda: short_saga.run(client, str(next(numbers))),
+            "a saga with 21 steps": lambda: long_saga.run(client, str(next(numbers))),
+            "1,000 gets by 32 threads": lambda: list(pool.map(get_share, range(THREADS))),
+            "1,000 gets in turn, with asyncio": lambda: asyncio.run(get_in_turn()),
+        }
+
+
+@contextmanager
+def with_dbos(url: str) -> Iterator[Callable[[int], None]]:
+    """A workflow that takes the number of its steps."""
+    dbos = importlib.import_module("dbos").DBOS
+    dbos(config={"name": "bench", "system_database_url": url, "log_level": "ERROR", "run_admin_server": False})
+
+    def step(number: int) -> int:
+        return number
+
+    def run(count: int) -> None:
+        for number in range(count):
+            durable_step(number)
+
+    durable_step = dbos.step()(step)
+    workflow = dbos.workflow()(run)
+    dbos.launch()
+    try:
+        yield workflow
+    finally:
+        dbos.destroy()
+
+
+@contextmanager
+def with_postgresql(url: str) -> Iterator[Operations]:
+    connection = importlib.import_module("psycopg").connect(url, autocommit=True)
+    connection.execute("create table pairs (key text primary key, value bytea)")
+    connection.execute("create table users (id bigint primary key, city text, email text unique)")
+    connection.execute("create index on users (city, id)")
+
+    def get() -> Any:
+        return connection.execute("select * from pairs where key = %s", (next_key(),)).fetchone()
+
+    def swap() -> None:
+        with connection.transaction():
+            one = get()
+            other = get()
+            connection.execute(UPSERT_PAIR, (one[0], other[1]))
+            connection.execute(UPSERT_PAIR, (other[0], one[1]))
+
+    def put_many() -> None:
+        with connection.transaction():
+            connection.cursor().executemany(UPSERT_PAIR, [(next_key(), VALUE) for _ in range(PAGE)])
+
+    def users(selection: str, *values: object) -> list[User]:
+        return [User(*row) for row in connection.execute(f"select * from users {selection}", values)]
+
+    with closing(connection), with_dbos(url) as workflow:
+        yield {
+            "a put": lambda: connection.execute(UPSERT_PAIR, (next_key(), VALUE)),
+            "a get": get,
+            "a transaction that reads and writes two keys": swap,
+            "a transaction with 100 puts": put_many,
+            "a scan of 1,000 keys": lambda: connection.execute("select * from pairs order by key").fetchall(),
+            "a put with two indexes": lambda: connection.execute(UPSERT_USER, astuple(changed_user())),
+            "a page of 100 rows by an index": partial(users, "where city = %s order by id limit %s", "city 1", PAGE),
+            "a scan of 1,000 rows": partial(users, "order by id"),
+            "a saga with one step": partial(workflow, 1),
+            "a saga with 21 steps": partial(workflow, STEPS + 1),
+        }
+
+
+def cpu_microseconds(operation: Callable[[], object], times: int) -> float:
+    start = time.process_time()
+    for _ in range(times):
+        operation()
+    return (time.process_time() - start) * 1e6 / times
+
+
+def main(system: str, address: str) -> None:
+    with {"ostraka": with_ostraka, "postgresql": with_postgresql}[system](address) as operations:
+        for filling in ("a put", "a put with two indexes"):
+            cpu_microseconds(operations[filling], ROWS)
+        for name in map(str.strip, sys.stdin):
+            print(cpu_microseconds(operations[name], REPETITIONS[name]) if name in operations else math.nan, flush=True)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

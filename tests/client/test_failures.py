@@ -351,6 +351,9 @@ with Client([sys.argv[1]]) as client, Client([sys.argv[1]]) as other:
     jobs = [gevent.spawn(each.put, f"gevent/{number}", str(number)) for number in range(50) for each in (client, other)]
     gevent.joinall(jobs, raise_error=True)
     assert client.range(prefix="gevent/", count_only=True).count == 50
+    with client.transaction() as t:
+        assert len([t.get(pair.key) for pair in client.scan(prefix="gevent/", page=20)]) == 50
+    assert not client._wrapped._calls.direct._tasks, "a greenlet needs no connection of its own"
     before = ticks
     silent = socket.create_server(("127.0.0.1", 0))
     with Client([f"127.0.0.1:{silent.getsockname()[1]}"], timeout=60) as nobody:  # It is never reached.

@@ -7,11 +7,13 @@ import ssl
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
+from unittest import mock
 
 import pytest
 
 from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client
+from ostraka.client.connections import direct
 from ostraka.client.connections.channel import Channel
 from ostraka.client.connections.endpoints import Endpoint, parse_endpoint
 from ostraka.client.connections.tls import Tls
@@ -21,6 +23,7 @@ from tests.certificates import DAY, Authority
 from tests.conftest import CONSENSUS
 
 from .conftest import ALONE, COMMANDS
+from .direct_calls import eager_connections, until_direct
 from .scripted import Connection, Server, put_done
 
 
@@ -66,6 +69,14 @@ def secured(
         cluster.launch(node, (*urls, *files, "--trusted-ca-file", str(ca.ca_file), "--client-cert-auth"))
         cluster.await_ready()
         yield Secured(ca, https, node.client_url, request.param == "etcd")
+
+
+def test_direct_calls_use_tls(secured: Secured) -> None:
+    with eager_connections(), Client(secured.https, **secured.files("client")) as client:
+        until_direct(lambda: client.put("k", bytes(60_000)))
+        assert client.get("k").value == bytes(60_000)
+        with mock.patch.object(direct, "MAX_WAIT", 0):  # The loop takes over.
+            assert client.get("k").value == bytes(60_000)
 
 
 def test_calls_and_watches_use_tls(secured: Secured) -> None:

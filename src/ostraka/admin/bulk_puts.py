@@ -7,8 +7,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from ostraka.api import etcd
-from ostraka.client import AsyncTransaction, Client, Transaction
-from ostraka.client.access import wait_for
+from ostraka.client import Client, Transaction
 from ostraka.errors import LeaseExists, LeaseNotFound, TooLarge
 
 BATCH_BYTES: Final = 256 << 10  # Maximum size of the pairs in one transaction, unless it has only one pair.
@@ -23,7 +22,8 @@ def put_all(client: Client, pairs: Iterator[Any], check: Callable[[Transaction],
             with client.transaction() as t:
                 if check is not None:
                     check(t)
-                wait_for(client, _put_each(t._wrapped, some))
+                for pair in some:
+                    t.put(pair.key, pair.value)
             yield len(some)
         except TooLarge:  # A put is the shortest request, so it fits if the pair could be written at all.
             for pair in some:
@@ -33,12 +33,6 @@ def put_all(client: Client, pairs: Iterator[Any], check: Callable[[Transaction],
                     raise TooLarge(f"the key {pair.key!r:.200} needs a higher --max-request-bytes: {error}") from None
                 yield 1
         check = None
-
-
-async def _put_each(t: AsyncTransaction, pairs: list[Any]) -> None:
-    """Each blocking put would switch to the client's thread, which costs more than all other work."""
-    for pair in pairs:
-        await t.put(pair.key, pair.value)
 
 
 def _batches(pairs: Iterator[Any]) -> Iterator[list[Any]]:

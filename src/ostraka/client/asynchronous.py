@@ -16,6 +16,7 @@ from ostraka.api import etcd
 from ostraka.client import environment, results
 from ostraka.client.connections.calls import Calls
 from ostraka.client.connections.endpoints import UNIX, Endpoints, parse_endpoint
+from ostraka.client.connections.inline import to_loop
 from ostraka.client.connections.login import Login
 from ostraka.client.connections.tls import Tls
 from ostraka.client.durations import Seconds, WholeSeconds, in_seconds
@@ -253,6 +254,7 @@ class AsyncClient(AsyncKV):
 
     async def _transact(self, function: Callable[[AsyncTransaction], Awaitable[Answer]]) -> Answer:
         """Run a function in a new transaction, and again after each conflict."""
+        await to_loop()
         attempts = Attempts(is_retried=True)
         while True:
             try:

@@ -8,7 +8,7 @@ import os
 import ssl
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import CancelledError
 from contextvars import Context
 from functools import wraps
@@ -22,7 +22,14 @@ from ostraka.client.locks import AsyncElection, AsyncLeadership, AsyncLock, Asyn
 from ostraka.client.operations import BoundTxn, Key
 from ostraka.client.results import KeyValue, TxnResult
 from ostraka.client.session import AsyncSession
-from ostraka.client.threads import BlockingContext, BlockingWrapper, ThreadShare, blocking
+from ostraka.client.threads import (
+    BlockingContext,
+    BlockingWrapper,
+    ExclusiveShare,
+    ThreadShare,
+    blocking,
+    blocking_inline,
+)
 from ostraka.client.transactional import Transactional, TransactionParameter
 from ostraka.client.transactions import Answer, Arguments, AsyncTransaction, Attempts
 from ostraka.client.watch import AsyncWatch, Bookmark, Event, create_request
@@ -46,7 +53,7 @@ class Scan(BlockingWrapper[AsyncScan]):
         return self
 
     def __next__(self) -> KeyValue:
-        return self._thread.wait(self._wrapped.__anext__())
+        return self._thread.run(self._wrapped.__anext__())
 
 
 AnyBasicKV = TypeVar("AnyBasicKV", bound=AsyncBasicKV)
@@ -55,11 +62,11 @@ AnyBasicKV = TypeVar("AnyBasicKV", bound=AsyncBasicKV)
 class BasicKV(BlockingWrapper[AnyBasicKV]):
     """The blocking version of `AsyncBasicKV`."""
 
-    put = blocking(AsyncBasicKV.put)
-    get = blocking(AsyncBasicKV.get)
-    get_prefix = blocking(AsyncBasicKV.get_prefix)
-    range = blocking(AsyncBasicKV.range)
-    delete = blocking(AsyncBasicKV.delete)
+    put = blocking_inline(AsyncBasicKV.put)
+    get = blocking_inline(AsyncBasicKV.get)
+    get_prefix = blocking_inline(AsyncBasicKV.get_prefix)
+    range = blocking_inline(AsyncBasicKV.range)
+    delete = blocking_inline(AsyncBasicKV.delete)
 
     def scan(
         self,
@@ -101,7 +108,7 @@ AnyKV = TypeVar("AnyKV", bound=AsyncKV)
 class KV(BasicKV[AnyKV]):
     """The blocking version of `AsyncKV`."""
 
-    commit = blocking(AsyncKV.commit)
+    commit = blocking_inline(AsyncKV.commit)
     compact = blocking(AsyncKV.compact)
 
     def txn(self) -> BoundTxn[TxnResult]:
@@ -121,13 +128,19 @@ class Session(KV[AsyncSession], BlockingContext[AsyncSession]):
 class Transaction(BasicKV[AsyncTransaction], BlockingContext[AsyncTransaction]):
     """The blocking version of `AsyncTransaction`."""
 
+    def __init__(self, wrapped: AsyncTransaction, thread: ThreadShare) -> None:
+        super().__init__(wrapped, ExclusiveShare(thread))
+
+    def _enter_or_exit(self, coroutine: Coroutine[Any, Any, Any]) -> None:
+        self._thread.run(coroutine)
+
     @property
     def revision(self) -> int:
         """The revision of the transaction's writes, after its commit. 0: it has written nothing."""
         return self._wrapped.revision
 
-    add = blocking(AsyncTransaction.add)
-    require = blocking(AsyncTransaction.require)
+    add = blocking_inline(AsyncTransaction.add)
+    require = blocking_inline(AsyncTransaction.require)
 
 
 Function = Callable[Concatenate[Transaction, Arguments], Answer]
@@ -143,7 +156,7 @@ class Watch(BlockingContext[AsyncWatch[Item]]):
 
     def __next__(self) -> Item:
         item = self._wrapped.pop()  # Safe from this thread: the loop's thread only appends.
-        return item if item is not None else self._thread.wait(self._wrapped.__anext__())
+        return item if item is not None else self._thread.run(self._wrapped.__anext__())
 
     @property
     def revision(self) -> int:

@@ -16,7 +16,7 @@ from ostraka.client.buckets import (
     AsyncValue,
 )
 from ostraka.client.operations import Key
-from ostraka.client.threads import BlockingWrapper, blocking
+from ostraka.client.threads import BlockingWrapper, blocking, blocking_inline
 
 
 class Value(BlockingWrapper[AnyValue]):
@@ -90,7 +90,7 @@ class BucketScan(BlockingWrapper[AsyncBucketScan]):
     def __iter__(self) -> Self:
         return self
 
-    __next__ = blocking(AsyncBucketScan.__anext__)
+    __next__ = blocking_inline(AsyncBucketScan.__anext__)
 
 
 class Bucket(BlockingWrapper[AsyncBucket]):

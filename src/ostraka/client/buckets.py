@@ -30,6 +30,7 @@ from ostraka.client.connections.calls import (
     Calls,
     attempt_timeout,
 )
+from ostraka.client.connections.inline import to_loop
 from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.operations import Key, ValueData, as_bytes
 from ostraka.errors import NotExecuted, OutcomeUnknown, Overloaded, Refused, TooFewReplicas
@@ -402,6 +403,8 @@ class AsyncBucketScan:
         return self
 
     async def __anext__(self) -> tuple[bytes, Plain]:
+        if not self._page:
+            await to_loop()
         while not self._page:
             if self._part == PARTS:
                 raise StopAsyncIteration

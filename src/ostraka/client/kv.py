@@ -9,6 +9,7 @@ from typing import Any, Final, Self
 from ostraka.api import etcd
 from ostraka.client import outside_writes, results
 from ostraka.client.connections.calls import FIRST_RETRY_PAUSE, MAX_RETRY_PAUSE, Calls
+from ostraka.client.connections.inline import to_loop
 from ostraka.client.durations import Seconds, WholeSeconds
 from ostraka.client.lease import check_ttl
 from ostraka.client.levels import Level
@@ -266,6 +267,8 @@ class AsyncScan:
         return self
 
     async def __anext__(self) -> KeyValue:
+        if not self._page:
+            await to_loop()  # An interrupt must not lose a page.
         if not self._page:
             self._page = (await self._next_pairs())[::-1]
         if not self._page:

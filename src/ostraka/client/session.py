@@ -18,6 +18,7 @@ from ostraka.api import etcd
 from ostraka.client.connections import forks
 from ostraka.client.connections.backoff import retry_overloaded
 from ostraka.client.connections.calls import Calls, secrets
+from ostraka.client.connections.inline import to_loop
 from ostraka.client.durations import Seconds
 from ostraka.client.kv import AsyncKV
 from ostraka.client.levels import Level
@@ -126,10 +127,16 @@ class AsyncSession(AsyncKV):
             return self._session
 
     async def _read(self, path: str, request: Any, timeout: Seconds | None, level: Level) -> Any:
+        await to_loop()
         level.complete(self._level, self.token)
         return self._record(await self._calls.read(path, request, timeout, level))
 
     async def _write(self, path: str, request: Any, timeout: Seconds | None) -> Any:
+        await to_loop()
+        return await self._write_here(path, request, timeout)
+
+    async def _write_here(self, path: str, request: Any, timeout: Seconds | None) -> Any:
+        """Write without a move to the loop. An inline caller must use the session alone, and not after an interrupt."""
         # The cluster may store a refusal as the reply to its number, so the retry needs a new one.
         return await retry_overloaded(partial(self._write_once, path, request), self._calls.seconds_for(timeout))
 

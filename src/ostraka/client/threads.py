@@ -2,8 +2,7 @@
 
 A blocking method passes the coroutine to this thread, and waits for the result. So both clients share one
 implementation, all threads of an application share the connections, and leases are renewed while the application
-computes. A call costs two thread switches. A separate client with blocking sockets would also need a thread, to renew
-leases.
+computes. That costs two thread switches, so the frequent methods begin in the caller's thread: see `inline`.
 
 Under gevent's monkey patching the thread is a greenlet, and waiting lets other greenlets run.
 """
@@ -16,7 +15,6 @@ import contextlib
 import contextvars
 import os
 import selectors
-import sys
 import threading
 import weakref
 from collections import deque
@@ -24,7 +22,8 @@ from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar, cast
 
-from ostraka.client.connections import forks
+from ostraka.client.connections import forks, inline
+from ostraka.client.connections.direct import uses_greenlets
 from ostraka.client.tracing import NO_SPAN
 from ostraka.errors import NotExecuted
 
@@ -45,6 +44,18 @@ def blocking(
     return cast(Callable[Concatenate[Any, Arguments], Answer], wait)
 
 
+def blocking_inline(
+    method: Callable[Concatenate[Any, Arguments], Coroutine[Any, Any, Answer]],
+) -> Callable[Concatenate[Any, Arguments], Answer]:
+    """As `blocking`, for a method that follows the rules of `inline`."""
+
+    @wraps(method)
+    def run(self: BlockingWrapper[Any], *args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer:
+        return self._thread.run(method(self._wrapped, *args, **kwargs))
+
+    return cast(Callable[Concatenate[Any, Arguments], Answer], run)
+
+
 class LoopThread:
     """A thread with an event loop, for all clients of the process. It ends when the last client is closed."""
 
@@ -52,7 +63,7 @@ class LoopThread:
         started: concurrent.futures.Future[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = (
             concurrent.futures.Future()
         )
-        self._jobs: Final[deque[_Job]] = deque()
+        self._jobs: Final[deque[_Job[Any]]] = deque()
         self.companions: Final[list[LoopThread]] = []  # Loops for the program's coroutines. They end with this one.
         self._woken = False  # True if the loop will start the jobs.
         thread = threading.Thread(target=self._run, args=(started,), name=name, daemon=True)
@@ -82,12 +93,31 @@ class LoopThread:
         if threading.get_ident() == self._thread.ident:
             coroutine.close()
             raise RuntimeError("a blocking call in the clients' own thread would never end: use an ordinary function")
-        job = _Job(coroutine)
-        self._jobs.append(job)
+        return self._finish(_Job(coroutine, contextvars.copy_context()))
+
+    def can_serve_caller(self) -> bool:
+        """False if `wait` would refuse the call."""
+        return os.getpid() == self.process and threading.get_ident() != self._thread.ident
+
+    def run(self, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+        """As `wait`, but the coroutine begins inline. Check `can_serve_caller` before."""
+        context = contextvars.copy_context()
         try:
+            move = context.run(inline.begin, coroutine)
+        except StopIteration as end:
+            answer: Answer = end.value
+            return answer
+        except StopAsyncIteration:
+            raise StopIteration from None
+        return self._finish(_Job(coroutine, context, move.if_closed))
+
+    def _finish(self, job: _Job[Answer]) -> Answer:
+        try:
+            self._jobs.append(job)
             try:
                 if not self._woken:  # One wake-up starts all jobs that were added until then.
-                    self._woken = True
+                    # Nobody may rely on the main thread: a signal's handler can stop it here, and make a call itself.
+                    self._woken = threading.get_ident() != threading.main_thread().ident
                     self.loop.call_soon_threadsafe(self._start_jobs)
             except RuntimeError:  # The loop is closed.
                 self._refuse_jobs()
@@ -132,12 +162,6 @@ class LoopThread:
             each.loop.call_soon_threadsafe(each._stopping.set)
 
 
-def uses_greenlets() -> bool:
-    """True if gevent has replaced threads by greenlets."""
-    monkey = sys.modules.get("gevent.monkey")
-    return monkey is not None and bool(monkey.is_module_patched("threading"))
-
-
 def _selector() -> selectors.BaseSelector:
     """The selector of a new loop. A greenlet survives a fork, and must not read the parent's replies in the child."""
     process = os.getpid()
@@ -152,14 +176,19 @@ def _selector() -> selectors.BaseSelector:
     return StoppedByFork() if uses_greenlets() else selectors.DefaultSelector()
 
 
-class _Job:
+class _Job(Generic[Answer]):
     """A coroutine and its result. It takes half as much time as `asyncio.run_coroutine_threadsafe`."""
 
-    __slots__ = ("answer", "context", "coroutine", "done", "error", "task")
+    __slots__ = ("answer", "context", "coroutine", "done", "error", "if_closed", "task")
 
-    def __init__(self, coroutine: Coroutine[Any, Any, Any]) -> None:
+    def __init__(
+        self, coroutine: Coroutine[Any, Any, Answer], context: contextvars.Context, if_closed: Exception | None = None
+    ) -> None:
+        """`context`: a copy of the caller's. `if_closed`: see `inline.Move`."""
+        context.run(inline.end)
         self.coroutine = coroutine
-        self.context = contextvars.copy_context()  # Otherwise it would get that of the thread that wakes the loop.
+        self.context = context
+        self.if_closed = if_closed
         self.answer: Any = None
         self.error: BaseException | None = None
         self.task: asyncio.Task[Any] | None = None
@@ -180,8 +209,8 @@ class _Job:
         self.done.release()
 
     def refuse(self) -> None:
-        self.coroutine.close()
-        self.error = NotExecuted("this client is closed")
+        self.context.run(self.coroutine.close)
+        self.error = self.if_closed or NotExecuted("this client is closed")
         self.done.release()
 
     def cancel(self) -> None:
@@ -240,6 +269,46 @@ class ThreadShare:
                     self._join()
         return self.thread.wait(coroutine)
 
+    def run(self, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+        """See `LoopThread.run`."""
+        return self.thread.run(coroutine) if self.thread.can_serve_caller() else self.wait(coroutine)
+
+
+class ExclusiveShare(ThreadShare):
+    """A client's share, for an object that inline code changes, such as a transaction.
+
+    Its calls begin inline until two of them overlap, or one fails. From then on, only the loop uses the object.
+    """
+
+    def __init__(self, share: ThreadShare) -> None:
+        self.thread = share.thread
+        self._share: Final = share
+        self._lock: Final = threading.RLock()
+        self._is_busy = False
+        self._is_contended = False
+
+    def wait(self, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+        return self._call(self.thread.wait, coroutine)
+
+    def run(self, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+        return self._call(self.thread.run, coroutine)
+
+    def _call(self, execute: Callable[[Any], Answer], coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+        if self.thread.can_serve_caller():
+            if self._is_busy:
+                self._is_contended = True
+            with self._lock:
+                if not (self._is_contended or self._is_busy):
+                    self._is_busy = True  # It stays after an interrupt, since the loop may still run that call.
+                    try:
+                        answer = execute(coroutine)
+                    except StopIteration:
+                        self._is_busy = False
+                        raise
+                    self._is_busy = False
+                    return answer
+        return self._share.wait(coroutine)
+
 
 class BlockingWrapper(Generic[Original]):
     """Base of the blocking classes. `_wrapped`: the object for asyncio, which is used only in the event loop."""
@@ -255,13 +324,16 @@ Context = TypeVar("Context", bound=contextlib.AbstractAsyncContextManager[Any, N
 class BlockingContext(BlockingWrapper[Context]):
     """Base of the blocking classes that are used in a `with` statement."""
 
+    def _enter_or_exit(self, coroutine: Coroutine[Any, Any, Any]) -> None:
+        self._thread.wait(coroutine)
+
     def __enter__(self) -> Self:
-        self._thread.wait(self._wrapped.__aenter__())
+        self._enter_or_exit(self._wrapped.__aenter__())
         getattr(self._wrapped, "_span", NO_SPAN).activate()  # The call has changed only its own context.
         return self
 
     def __exit__(self, *exception: Any) -> None:
         try:
-            self._thread.wait(self._wrapped.__aexit__(*exception))
+            self._enter_or_exit(self._wrapped.__aexit__(*exception))
         finally:
             getattr(self._wrapped, "_span", NO_SPAN).deactivate()

@@ -23,6 +23,7 @@ from ostraka.api import etcd
 from ostraka.client import outside_writes
 from ostraka.client.connections import forks
 from ostraka.client.connections.calls import UNCOUNTED, Calls, secrets
+from ostraka.client.connections.inline import is_inline, to_loop
 from ostraka.client.durations import Seconds, WholeSeconds
 from ostraka.client.kv import DELETE, RANGE, TXN, AsyncBasicKV, AsyncScan
 from ostraka.client.lease import check_ttl
@@ -126,6 +127,9 @@ class ReservationSlots:
             await self._free.acquire()
         self._timers[attempts] = asyncio.get_running_loop().call_later(SLOT_TIMEOUT, self.release, attempts)
 
+    def has(self, attempts: Attempts) -> bool:
+        return attempts in self._timers
+
     def release(self, attempts: Attempts) -> None:
         """Free this transaction's slot, if it has one."""
         if (timer := self._timers.pop(attempts, None)) is not None:
@@ -143,6 +147,7 @@ class CommitSessions:
         self._calls: Final = calls
         self._unreserved: Final = AsyncSession(calls)
         self._reserved: Final = AsyncSession(calls)
+        self._inline: Final = [AsyncSession(calls)]  # Empty while a commit uses it.
         self.slots = ReservationSlots()
         self.hot_keys: Final[set[bytes]] = set()  # They had been changed when their last reservation was granted.
         forks.register(self)
@@ -154,7 +159,23 @@ class CommitSessions:
         """Send a `CommitRequest` until its outcome is known."""
         if self._calls.is_sharded or self._calls.has_session:  # A sharded keyspace remembers the id of the request.
             return await self._calls.unary(COMMIT, request, repeatable=True)
+        if is_inline() and self._calls.direct.are_open and not request.reservation:
+            return await self._commit_inline(request)
         return await (self._reserved if request.reservation else self._unreserved)._write(COMMIT, request, None)
+
+    async def _commit_inline(self, request: etcd.CommitRequest) -> Any:
+        try:
+            session = self._inline.pop()
+        except IndexError:
+            return await self._unreserved._write(COMMIT, request, None)
+        try:
+            return await session._write_here(COMMIT, request, None)
+        except BaseException:
+            if is_inline():  # An interrupt may have left a request's number open forever.
+                session = AsyncSession(self._calls)
+            raise
+        finally:
+            self._inline.append(session)
 
 
 class Ownership(Protocol):
@@ -236,6 +257,8 @@ class AsyncTransaction(AsyncBasicKV):
             self._span.__exit__(kind)
 
     async def _leave(self, kind: type[BaseException] | None) -> None:
+        if self._afterwards or self._sessions.slots.has(self._attempts):
+            await to_loop()  # After the commit, a move could fail with the claim that nothing was executed.
         if kind is None:
             self._check_open()
         self._open = keeps_reservation = False
@@ -324,8 +347,9 @@ class AsyncTransaction(AsyncBasicKV):
         """The pairs of different keys, usually with one request. Own writes may be missing from them."""
         await self._load(keys)
         found = {key: self._take_loaded(key) for key in keys if key in self._loaded}
-        rest = [key for key in keys if key not in found]
-        found.update(zip(rest, await asyncio.gather(*map(self.get, rest)), strict=True))
+        if rest := [key for key in keys if key not in found]:
+            await to_loop()
+            found.update(zip(rest, await asyncio.gather(*map(self.get, rest)), strict=True))
         return [found[key] for key in keys]
 
     async def _load(self, keys: Sequence[bytes]) -> None:
@@ -375,6 +399,7 @@ class AsyncTransaction(AsyncBasicKV):
 
     async def _reserve(self, snapshot: int, reads: Any, writes: list[bytes]) -> Any:
         """Wait for the keys of an attempt with this snapshot. Returns the `ReserveResponse`."""
+        await to_loop()
         attempts, hot_keys = self._attempts, self._sessions.hot_keys
         await self._sessions.slots.acquire(attempts)
         request = etcd.ReserveRequest(
@@ -498,10 +523,8 @@ class AsyncTransaction(AsyncBasicKV):
         assert path == DELETE, "`_put` handles puts"
         query = etcd.RangeRequest(key=request.key, range_end=request.range_end, keys_only=not request.prev_kv)
         found = (await self._range(query, timeout)).kvs
-        for pair in found:
-            if pair.key not in self._writes:
-                self._before[pair.key] = pair
-            self._writes[pair.key] = _Write(None)
+        self._before.update({pair.key: pair for pair in found if pair.key not in self._writes})
+        self._writes.update({pair.key: _Write(None) for pair in found})  # An interrupt leaves all or none.
         header = etcd.ResponseHeader(revision=UNCOMMITTED)
         return etcd.DeleteRangeResponse(header=header, deleted=len(found), prev_kvs=found if request.prev_kv else ())
 
@@ -569,6 +592,7 @@ class AsyncTransaction(AsyncBasicKV):
     async def _read_before(self, keys: list[bytes], timeout: Seconds | None) -> None:
         """Read these keys of the snapshot, to know if the own writes have created or replaced them."""
         for first in range(0, len(keys), MAX_CONCURRENT_READS):
+            await to_loop()
             some = keys[first : first + MAX_CONCURRENT_READS]
             queries = [etcd.RangeRequest(key=key, keys_only=True) for key in some]
             replies = await asyncio.gather(*(self._read_snapshot(query, timeout) for query in queries))
@@ -580,9 +604,10 @@ class AsyncTransaction(AsyncBasicKV):
             return etcd.RangeResponse(header={"revision": self._snapshot}, kvs=[self._granted[query.key]], count=1)
         read = partial(self._calls.unary, RANGE, query, timeout, writes=False, metadata=UNCOUNTED if is_page else ())
         if not self._snapshot:
-            async with self._first_read:
+            # Inline, only a signal's handler can read meanwhile, and it would wait for the lock forever.
+            async with nullcontext() if is_inline() else self._first_read:
+                reply: Any = None if self._snapshot else await read()
                 if not self._snapshot:
-                    reply = await read()
                     self._snapshot = reply.header.revision
                     self._attempts.first_revision = self._attempts.first_revision or self._snapshot
                     return reply

@@ -15,6 +15,7 @@ from weakref import WeakKeyDictionary
 
 from ostraka.client import lease
 from ostraka.client.connections.calls import Calls
+from ostraka.client.connections.inline import to_loop
 from ostraka.client.durations import Seconds
 from ostraka.errors import LeaseNotFound
 
@@ -67,6 +68,9 @@ async def write_with_ttls(
     timeout: Seconds | None = None,
 ) -> Answer:
     """Call `write` with a lease for each TTL."""
+    if not keys_by_ttl:
+        return await write({})
+    await to_loop()
     known = {ttl: _leases_of(calls, keys) for ttl, keys in keys_by_ttl.items()}
 
     async def grant(ttls: list[int]) -> dict[int, int]:

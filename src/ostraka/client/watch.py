@@ -27,6 +27,7 @@ from ostraka.api.services import MIRROR_STATUS
 from ostraka.client import results
 from ostraka.client.connections import forks
 from ostraka.client.connections.calls import Calls, StreamCall
+from ostraka.client.connections.inline import is_inline, to_loop
 from ostraka.client.connections.login import Tokens, explain
 from ostraka.client.connections.outcomes import error_of, is_retryable, is_temporary, refusal_of
 from ostraka.client.operations import Key, span
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
     from ostraka.transport.http2.client import Outcome
 
 WATCH: Final = "/etcdserverpb.Watch/Watch"
+MAX_DECODED_AHEAD: Final = 100  # Events that a blocking watch decodes before they are needed.
 MAX_BUFFERED_BYTES: Final = 1 << 20
 """Maximum size of the unread events of a watch, in bytes. Above it, the client stops reading from the stream."""
 FIRST_RETRY_PAUSE: Final = 0.02  # Seconds before the first retry.
@@ -210,7 +212,23 @@ class AsyncWatch(Generic[Item]):
             return found
         return None
 
+    async def _next_inline(self) -> Item:
+        """The next item. One move to the loop also decodes the events that wait behind it."""
+        if not self._closed and (item := self.pop()) is not None:  # Safe inline: the loop only appends.
+            return item
+        await to_loop()
+        item = await anext(self)
+        while (stream := self._stream) is not None and stream.has_messages and len(self._ready) < MAX_DECODED_AHEAD:
+            response = etcd.WatchResponse.FromString(stream.peek())
+            if not response.events or response.canceled or response.header.cluster_id != self._cluster:
+                break  # An error must come after the earlier events.
+            await stream.next()
+            self._on_response(stream, response)
+        return item
+
     async def __anext__(self) -> Item:
+        if is_inline():
+            return await self._next_inline()
         if not self._begun:
             await self._wait_until_begun()
         while not self._closed:
@@ -375,6 +393,10 @@ class ResponseStream:
     def has_messages(self) -> bool:
         """True if `next` returns a message at once."""
         return bool(self._messages)
+
+    def peek(self) -> bytes:
+        """The result of `next`, if the stream `has_messages`."""
+        return self._messages[0]
 
     async def next(self) -> bytes | None:
         """The next message; None after the end."""

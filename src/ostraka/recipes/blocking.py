@@ -26,7 +26,7 @@ from ostraka.client.threads import blocking as as_blocking
 from ostraka.errors import NotExecuted
 from ostraka.recipes import barriers, configuration, counter, locks, mirror, periodic, queue, registry
 from ostraka.recipes.base import RESTART_PAUSE, WAIT_TIMEOUT, log
-from ostraka.recipes.clients import inner_client
+from ostraka.recipes.clients import blocking_in_transaction, inner_client
 from ostraka.recipes.mirror import Change
 
 OnChange = Callable[[Change], None]
@@ -158,7 +158,7 @@ class Item(Held[queue.AsyncItem], BlockingContext[queue.AsyncItem]):
         return self._wrapped.attempt
 
     wait = as_blocking(queue.AsyncItem.wait)
-    done = as_blocking(queue.AsyncItem.done)
+    done = blocking_in_transaction(queue.AsyncItem.done)
     give_back = as_blocking(queue.AsyncItem.give_back)
 
 
@@ -202,7 +202,7 @@ class Queue(BlockingContext[queue.AsyncQueue]):
         self._thread.wait(self._wrapped._work_on(function, concurrency, self._thread, wrap))
 
     close = as_blocking(queue.AsyncQueue.close)
-    put = as_blocking(queue.AsyncQueue.put)
+    put = blocking_in_transaction(queue.AsyncQueue.put)
     length = as_blocking(queue.AsyncQueue.length)
     failed = as_blocking(queue.AsyncQueue.failed)
     retry = as_blocking(queue.AsyncQueue.retry)

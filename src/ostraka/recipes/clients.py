@@ -7,6 +7,7 @@ from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast, overload
 
 from ostraka.client import AsyncClient, AsyncTransaction, Client, Transaction
+from ostraka.client.threads import BlockingWrapper, ThreadShare
 
 Arguments = ParamSpec("Arguments")
 Answer = TypeVar("Answer", covariant=True)
@@ -41,6 +42,26 @@ def unwrapped(client: AsyncClient | Client) -> AsyncClient:
     return client._wrapped if isinstance(client, Client) else client
 
 
+def _share_for(wrapper: BlockingWrapper[Any], kwargs: dict[str, Any]) -> ThreadShare:
+    """A call that joins a transaction takes turns with the transaction's own calls."""
+    transaction = kwargs.get("transaction")
+    return transaction._thread if isinstance(transaction, Transaction) else wrapper._thread
+
+
+def blocking_in_transaction(
+    method: Callable[Concatenate[Any, Arguments], Coroutine[Any, Any, Answer]],
+) -> Callable[Concatenate[Any, Arguments], Answer]:
+    """As `threads.blocking`, but the method begins inline if it is given a blocking `transaction`."""
+
+    @wraps(method)
+    def run(self: BlockingWrapper[Any], *args: Any, **kwargs: Any) -> Any:
+        share = _share_for(self, kwargs)
+        execute = share.wait if share is self._thread else share.run
+        return execute(method(self._wrapped, *args, **kwargs))
+
+    return cast(Callable[Concatenate[Any, Arguments], Answer], run)
+
+
 class _ForBoth(Protocol[Arguments, Answer]):
     @overload
     def __call__(
@@ -58,6 +79,6 @@ def for_both_clients(
     @wraps(method)
     def run(self: object, client: AsyncClient | Client, *args: Any, **kwargs: Any) -> Any:
         coroutine = method(self, client, *args, **kwargs)
-        return client._thread.wait(coroutine) if isinstance(client, Client) else coroutine
+        return _share_for(client, kwargs).wait(coroutine) if isinstance(client, Client) else coroutine
 
     return cast("_ForBoth[Arguments, Answer]", run)

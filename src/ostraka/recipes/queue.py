@@ -40,6 +40,7 @@ from ostraka.client import (
     tracing,
 )
 from ostraka.client.connections import forks
+from ostraka.client.connections.inline import to_loop
 from ostraka.client.durations import Seconds, WholeSeconds, in_seconds
 from ostraka.client.lease import REVOKE_TIMEOUT, AsyncLease
 from ostraka.client.locks import (
@@ -476,6 +477,7 @@ class AsyncItem:
         Raises Lost if the item has returned to the queue: then nothing was executed. Raises OutcomeUnknown if the
         connection was lost, and then the item. After any other error, the item is still held.
         """
+        await to_loop()
         taken = self._held()
         if not all(isinstance(each, Operation) for each in operations) or (operations and transaction is not None):
             raise TypeError("done() takes either operations, such as Put(…), or a transaction: done(transaction=t)")

@@ -9,9 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import inspect
-import signal
 import threading
-import traceback
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -20,9 +18,11 @@ from typing import Any, Final
 
 from ostraka.api import etcd
 from ostraka.client.connections.calls import KEEP_ALIVE, Calls
+from ostraka.client.connections.direct import uses_greenlets
 from ostraka.client.lease import RENEWALS_PER_TTL, AsyncLease
 from ostraka.client.running_work import is_stopping
-from ostraka.client.threads import LoopThread, uses_greenlets
+from ostraka.client.signals import is_from_signal
+from ostraka.client.threads import LoopThread
 from ostraka.client.watch import _mark_retrieved
 from ostraka.errors import OstrakaError
 from ostraka.recipes.base import Cancellation, await_user, is_async, log
@@ -148,7 +148,7 @@ class UserCall:
                 result = None if self._cancelled.is_set() else function()
                 return await result if inspect.isawaitable(result) else result
         except (SystemExit, KeyboardInterrupt) as error:
-            if _is_from_signal(error):
+            if is_from_signal(error):
                 raise
             raise RuntimeError(f"the step has raised {error!r}") from error
 
@@ -171,15 +171,6 @@ def _without_exit(function: Callable[[], Any]) -> Any:
 
 def _raise(error: BaseException) -> None:
     raise error
-
-
-def _is_from_signal(error: BaseException) -> bool:
-    """True if Ctrl-C or a signal's handler wants to end the program. Handlers run inside any code, such as a step."""
-    if threading.current_thread() is not threading.main_thread():
-        return False
-    handlers = {getattr(signal.getsignal(number), "__code__", None) for number in signal.valid_signals()}
-    frames = traceback.walk_tb(error.__traceback__)
-    return isinstance(error, KeyboardInterrupt) or any(frame.f_code in handlers for frame, _ in frames)
 
 
 async def _loop_for_steps(thread: LoopThread) -> asyncio.AbstractEventLoop:

@@ -26,6 +26,7 @@ from ostraka.client.connections import forks
 from ostraka.client.connections.calls import Calls, StreamSource, observed
 from ostraka.client.connections.channel import Metadata
 from ostraka.client.connections.endpoints import Endpoint, Endpoints
+from ostraka.client.connections.inline import to_loop
 from ostraka.client.connections.login import NO_USER, explain
 from ostraka.client.connections.outcomes import error_of
 from ostraka.client.durations import Seconds, in_seconds
@@ -139,6 +140,7 @@ class QuorumCalls(Calls):
         self, path: str, request: Any, timeout: Seconds | None, writes: bool, repeatable: bool, metadata: Metadata
     ) -> Outcome:
         """Execute a call once, with or without `repeatable`. It has no trailers, since members sign none."""
+        await to_loop()
         if self._user_key is not None and path not in TRANSLATIONS and path != REGISTER:
             signed = self.sign_call(path, request.SerializeToString(), metadata)
             return await super()._successful_outcome(path, request, timeout, writes, repeatable, signed)

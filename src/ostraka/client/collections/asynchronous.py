@@ -19,6 +19,7 @@ from ostraka.client.collections.reading import RowReader
 from ostraka.client.collections.rewrite import Rewrite
 from ostraka.client.collections.row_types import Names, Row, RowType
 from ostraka.client.connections import forks
+from ostraka.client.connections.inline import to_loop
 from ostraka.client.results import KeyValue
 from ostraka.client.transactions import Answer, AsyncTransaction
 from ostraka.client.typed_json.rules import ValueRule
@@ -188,11 +189,16 @@ class AsyncCollection(Generic[Row]):
 
         In a transaction, it visits each row once, in the order that the rows had when it began.
         """
+        async for rows in self._scan_batches(selection):
+            for row in rows:
+                yield row
+
+    async def _scan_batches(self, selection: Selection) -> AsyncIterator[list[Row]]:
         selected = await self._select(selection, None, READ_ROWS)
         while pairs := await selected.pairs.take(READ_ROWS):
             selected.transaction._check_open()
-            async for row in self._rows(selected, pairs):
-                yield row
+            async for rows in self._batches(selected, pairs):
+                yield rows
 
     async def page(self, limit: int, *, cursor: str | None = None, **selection: Unpack[Selection]) -> Page[Row]:
         """At most `limit` rows of a `Selection`. `cursor`: that of the page before, with the same selection."""
@@ -204,7 +210,7 @@ class AsyncCollection(Generic[Row]):
             raise ValueError(f"{cursor!r:.80} is not the cursor of a page") from None
         selected = await self._select(selection, after, min(limit, READ_ROWS) + 1)
         pairs = await selected.pairs.take(limit + 1)
-        rows = [row async for row in self._rows(selected, pairs[:limit])]
+        rows = [row async for batch in self._batches(selected, pairs[:limit]) for row in batch]
         return Page(rows, pairs[limit - 1].key.hex() if len(pairs) > limit else None)
 
     def watch(self, *, start_revision: int = 0) -> AsyncRowWatch[Row]:
@@ -217,6 +223,7 @@ class AsyncCollection(Generic[Row]):
 
         Raises Refused if existing rows don't allow an index.
         """
+        await to_loop()
         async with self._building:
             for index in self._indexes.declared:
                 while not await self._client.transactional(self._indexes.build_step)(index):
@@ -317,6 +324,7 @@ class AsyncCollection(Generic[Row]):
     async def _reading_transaction(self, index: IndexSchema | None) -> AsyncTransaction:
         """A transaction in which this index is complete."""
         if self._transaction is not None:
+            await to_loop()
             async with self._transaction._exclusive:
                 await self._require_ready(self._transaction, () if index is None else (index,))
             await self._indexes.schema(self._transaction)  # It needs a snapshot from now on.
@@ -327,13 +335,18 @@ class AsyncCollection(Generic[Row]):
                 return t
             await self.build_indexes()
 
-    async def _rows(self, selected: _Selected, pairs: Sequence[KeyValue]) -> AsyncIterator[Row]:
+    async def _batches(self, selected: _Selected, pairs: Sequence[KeyValue]) -> AsyncIterator[list[Row]]:
         """The rows of scanned pairs, each with the transaction's changes until it is yielded."""
         t, index, prefix = selected.transaction, selected.index, self._indexes.row_prefix
         for first in range(0, len(pairs), READ_ROWS):
             some = pairs[first : first + READ_ROWS]
             keys = [pair.key if index is None else prefix + pair.value for pair in some]
-            for key, pair in zip(keys, some if index is None else await t._get_all(keys), strict=True):
+            stored = some if index is None else await t._get_all(keys)
+            values = [b"" if pair is None else pair.value for pair in stored]
+            if self._transaction is None and (rows := self._type.read_plain(values)):
+                yield rows
+                continue
+            for key, pair in zip(keys, stored, strict=True):
                 data, revision = (None, 0) if pair is None else (pair.value, pair.mod_revision)
                 if is_written := key in t._writes:
                     data, revision = await t._value(key), t._revision_of(key)
@@ -342,7 +355,7 @@ class AsyncCollection(Generic[Row]):
                 if data is not None:
                     row, completed = await self._reader.row(key, data, revision, t)
                     if (completed == data and not is_written) or await self._is_selected(selected, key, completed):
-                        yield row
+                        yield [row]
 
     async def _is_selected(self, selected: _Selected, key: bytes, row: bytes) -> bool:
         """True if a row that has changed during a scan still belongs to it."""

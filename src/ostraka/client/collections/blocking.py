@@ -30,7 +30,7 @@ class RowWatch(BlockingContext[AsyncRowWatch[Row]]):
         return self
 
     def __next__(self) -> RowChange[Row]:
-        return self._thread.wait(self._wrapped.__anext__())
+        return self._thread.run(self._wrapped.__anext__())
 
 
 class _CallingThread:
@@ -83,11 +83,11 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
 
     def within(self, transaction: Transaction) -> Collection[Row]:
         """This collection in a transaction of the same client: `orders.within(t).put(order)`."""
-        return Collection(self._wrapped.within(transaction._wrapped), self._thread)
+        return Collection(self._wrapped.within(transaction._wrapped), transaction._thread)
 
     def get(self, key: RowKey) -> Row | None:
         """See `AsyncCollection.get`."""
-        return self._thread.wait(self._wrapped.get(key))
+        return self._thread.run(self._wrapped.get(key))
 
     def put(self, row: Row) -> None:
         """See `AsyncCollection.put`."""
@@ -103,21 +103,21 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
 
     def find(self, /, **values: FieldValue) -> list[Row]:
         """See `AsyncCollection.find`."""
-        return self._thread.wait(self._wrapped.find(**values))
+        return self._thread.run(self._wrapped.find(**values))
 
     def scan(self, **selection: Unpack[Selection]) -> Iterator[Row]:
         """See `AsyncCollection.scan`. Iterate with `for`."""
-        rows = self._wrapped.scan(**selection)
+        batches = self._wrapped._scan_batches(selection)
 
-        async def next_row() -> Row | None:
-            return await anext(rows, None)
+        async def next_rows() -> list[Row] | None:
+            return await anext(batches, None)
 
-        while (row := self._thread.wait(next_row())) is not None:
-            yield row
+        while rows := self._thread.run(next_rows()):
+            yield from rows
 
     def page(self, limit: int, *, cursor: str | None = None, **selection: Unpack[Selection]) -> Page[Row]:
         """See `AsyncCollection.page`."""
-        return self._thread.wait(self._wrapped.page(limit, cursor=cursor, **selection))
+        return self._thread.run(self._wrapped.page(limit, cursor=cursor, **selection))
 
     def watch(self, *, start_revision: int = 0) -> RowWatch[Row]:
         """See `AsyncCollection.watch`. The watch is created when this returns."""

@@ -16,6 +16,7 @@ import msgspec
 from ostraka.client.collections.indexes import Indexes, IndexSchema, next_step
 from ostraka.client.collections.keys import NULL
 from ostraka.client.collections.row_types import Row, RowType
+from ostraka.client.connections.inline import to_loop
 from ostraka.client.transactions import UNCOMMITTED, AsyncTransaction
 from ostraka.client.typed_json.advice import warn_once
 from ostraka.client.typed_json.corrections import SUFFIX, is_correction
@@ -90,8 +91,9 @@ class RowReader(Generic[Row]):
             after, is_last = None, False
             while not is_last:
                 pairs, is_last = await next_step(t, prefix, after)
-                await asyncio.gather(*(self._complete_marked(index, pair.value) for pair in pairs))
                 if pairs:
+                    await to_loop()
+                    await asyncio.gather(*(self._complete_marked(index, pair.value) for pair in pairs))
                     after, has_found = pairs[-1].key, True
         return has_found
 

@@ -99,6 +99,13 @@ class RowType(Generic[Row]):
         is_open = read.may_vary or read.needs_validation or (self._defaulted and lacks_field(data, self._defaulted))
         return read.value, not is_open
 
+    def read_plain(self, stored: list[bytes]) -> list[Row] | None:
+        """Rows that need no `decode`. None: `read` them one by one."""
+        rows = self._codec.read_plain(stored)
+        if rows and self._defaulted and any(lacks_field(data, self._defaulted) for data in stored):
+            return None
+        return rows
+
     def decode(self, key: bytes, data: bytes, indexed: Sequence[KeyField], is_validated: bool) -> tuple[Row, bytes]:
         """The row, and the JSON that must be stored so that later reads and the indexes agree with it.
 

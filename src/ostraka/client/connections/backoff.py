@@ -7,6 +7,7 @@ import random
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
+from ostraka.client.connections.inline import loop_time
 from ostraka.errors import NotExecuted, Overloaded
 
 FIRST_PAUSE: Final = 0.02  # Seconds.
@@ -17,8 +18,7 @@ T = TypeVar("T")
 
 async def retry_overloaded(attempt: Callable[[float], Awaitable[T]], timeout: float) -> T:
     """Repeat an attempt with backoff while it raises Overloaded. It gets the seconds that are left of the timeout."""
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + timeout
+    deadline = loop_time() + timeout
     left = timeout
     pause = FIRST_PAUSE
     refusal: Overloaded | None = None
@@ -34,10 +34,10 @@ async def retry_overloaded(attempt: Callable[[float], Awaitable[T]], timeout: fl
 
         # The last tenth of the time gets no new attempt. A write that times out would have an unknown outcome.
         seconds = pause * random.uniform(0.5, 1.0)
-        if loop.time() + seconds >= deadline - timeout / 10:
+        if loop_time() + seconds >= deadline - timeout / 10:
             raise refusal
         await asyncio.sleep(seconds)
         pause = min(2 * pause, MAX_PAUSE, timeout / 10)
-        left = deadline - loop.time()
+        left = deadline - loop_time()
         if left <= 0:  # The event loop was blocked.
             raise refusal

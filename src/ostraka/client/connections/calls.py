@@ -9,7 +9,8 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass
 from random import SystemRandom
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -18,7 +19,9 @@ from ostraka.api.services import METHODS
 from ostraka.client import tracing
 from ostraka.client.connections import forks
 from ostraka.client.connections.backoff import retry_overloaded
+from ostraka.client.connections.direct import MAX_REQUEST_BYTES, DirectAttempt, DirectConnections
 from ostraka.client.connections.endpoints import Endpoint, Endpoints
+from ostraka.client.connections.inline import is_inline, loop_time, to_loop
 from ostraka.client.connections.login import AUTHENTICATE, Login, Tokens, explain
 from ostraka.client.connections.outcomes import error_of, is_about_one_attempt, is_retryable
 from ostraka.client.connections.races import Attempt, Races
@@ -132,6 +135,23 @@ OnAttempt = Callable[[str, str, Any, "Metadata"], Ended]
 """Called with the endpoint, the path, the request and the metadata of each attempt."""
 
 
+@dataclass(slots=True)
+class _Call:
+    """A unary call: all that its attempts have in common."""
+
+    path: str
+    request: Any
+    body: bytes
+    metadata: Metadata
+    deadline: float
+    writes: bool
+    may_repeat: bool
+    key: bytes  # The key by which it is routed; empty: none.
+    tokens: Tokens
+    may_be_direct: bool
+    chosen: Endpoint | None = None  # The endpoint for the first attempt, if its turn was taken inline.
+
+
 class Calls:
     """Calls to the endpoints of a cluster, from one event loop in each process."""
 
@@ -158,6 +178,7 @@ class Calls:
         self.timeout: Final = _positive(in_seconds(timeout))
         self._routing = Routing()
         self._races = Races(endpoints, self.in_background)
+        self.direct = DirectConnections(self._races, self.in_background)
         self._on_first: Final = on_first
         self.on_attempt: OnAttempt | None = None  # For recordings.
         self._background: dict[asyncio.Task[None], None] = {}  # In the order of their start.
@@ -168,6 +189,7 @@ class Calls:
     def _after_fork(self) -> None:
         self._background, self._starting_watches, self._loop, self._routing = {}, set(), None, Routing()
         self._races = Races(self.endpoints, self.in_background)
+        self.direct = DirectConnections(self._races, self.in_background)
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
@@ -226,23 +248,77 @@ class Calls:
         self, path: str, request: Any, timeout: Seconds | None, writes: bool, repeatable: bool, metadata: Metadata
     ) -> Outcome:
         """Send a request until it succeeds. Raises Overloaded at once, if no attempt was executed."""
-        loop, body = self.loop, request.SerializeToString()
-        deadline = loop.time() + self.seconds_for(timeout)
-        await self._wait_until_ready(path, deadline)
+        body = request.SerializeToString()
+        began = loop_time()
+        deadline = began + self.seconds_for(timeout)
         may_repeat = repeatable or not writes
+        key = routing_key(path, request) if self.is_sharded and len(self.endpoints.each) > 1 else b""
+        may_be_direct = is_inline() and len(body) <= MAX_REQUEST_BYTES and self.on_attempt is None
+        call = _Call(
+            path, request, body, metadata, deadline, writes, may_repeat, key, Tokens(self, path), may_be_direct
+        )
+        direct = self._attempt_directly(call, began) if may_be_direct else None
+        if direct is None:
+            await to_loop()
+            loop = self.loop
+            await self._wait_until_ready(path, deadline)
+            return await self._repeat(loop, call, None)
+        if direct.outcome is not None and direct.outcome.status == Status.OK:
+            direct.endpoint.report_success()
+            if key:
+                self._routing.count(direct.endpoint, len(self.endpoints.each))
+            return direct.outcome
+        try:
+            if_closed = (OutcomeUnknown if writes else NotExecuted)("this client was closed during the call")
+            await to_loop(if_closed)
+            if self.endpoints.closed:
+                raise if_closed
+            return await self._repeat(self.loop, call, direct)
+        finally:
+            direct.end()
+
+    def _attempt_directly(self, call: _Call, began: float) -> DirectAttempt | None:
+        """Make the first attempt in the caller's thread. None: the loop has something to do before it."""
+        if not self.direct.are_open or self._starting_watches or (token := call.tokens.next_inline()) is None:
+            return None
+        if call.key and self._routing.is_refresh_due(self.endpoints.each, now()):
+            return None
+        call.chosen = self.endpoints.next_inline(began, self._preferred(call))
+        if call.chosen is None:
+            return None
+        seconds = self._attempt_timeout(call, began)
+        return self.direct.attempt(call.chosen, call.path, call.body, call.metadata, token, seconds)
+
+    def _preferred(self, call: _Call) -> Sequence[Endpoint]:
+        """The endpoints to prefer for the first attempt."""
+        if call.chosen is not None:
+            return (call.chosen,)
+        return self._routing.owners(call.key, call.writes) if call.key else ()
+
+    def _attempt_timeout(self, call: _Call, began: float) -> float:
+        # A late renewal still counts, so its lease sends another one beside it.
+        may_give_up = call.may_repeat and len(self.endpoints.each) > 1 and call.path != KEEP_ALIVE
+        return attempt_timeout(call.deadline - began, may_give_up)
+
+    async def _repeat(self, loop: asyncio.AbstractEventLoop, call: _Call, direct: DirectAttempt | None) -> Outcome:
+        """Make attempts until one succeeds. `direct`: the first one, if the caller's thread has sent it."""
+        path = call.path
+        deadline = call.deadline
         unknown: OutcomeUnknown | None = None  # The error of an earlier attempt that may have been executed.
         failed: Endpoint | None = None
         refusal: OstrakaError | None = None  # The last error of a member, which has a reason. A timeout has none.
         pause = FIRST_RETRY_PAUSE
         tls_refusals = 0  # As with failed handshakes, the call ends when each endpoint had its turn.
-        tokens = Tokens(self, path)
         heard_since = loop.time() - MAX_SILENCE if path == BUCKET_CHANGE else None
-        key = routing_key(path, request) if self.is_sharded and len(self.endpoints.each) > 1 else b""
         while True:
             try:
-                token = await tokens.next(deadline)
-                owners = self._routing.owners(key, writes) if key and failed is None else ()
-                endpoint = await self.endpoints.next(loop, deadline, failed, heard_since, owners)
+                token = direct.token if direct else await call.tokens.next(deadline)
+                owners = self._preferred(call) if failed is None else ()
+                endpoint = (
+                    direct.endpoint
+                    if direct
+                    else await self.endpoints.next(loop, deadline, failed, heard_since, owners)
+                )
             except NotExecuted as reason:
                 if unknown is None:
                     raise
@@ -250,28 +326,29 @@ class Calls:
                     raise unknown from None
                 await asyncio.sleep(FIRST_RETRY_PAUSE)
                 continue
-            began = loop.time()
-            # A late renewal still counts, so its lease sends another one beside it.
-            may_give_up = may_repeat and len(self.endpoints.each) > 1 and path != KEEP_ALIVE
-            watched = self._races.begin(endpoint, path, token, self._may_move(path, may_repeat, failed), began)
-            seconds = attempt_timeout(deadline - began, may_give_up)
-            attempt = self._attempt(watched, request, body, seconds, [*metadata, *token])
-            outcome = await (self._routed(attempt, endpoint, token) if key else attempt)
+            began = direct.began if direct else loop.time()
+            watched = self._races.begin(endpoint, path, token, self._may_move(path, call.may_repeat, failed), began)
+            attempt = self._attempt(watched, call, token, direct)
+            direct = None
+            outcome = await (self._routed(attempt, endpoint, token) if call.key else attempt)
             if outcome.status == Status.OK:
                 endpoint.report_success()
+                if call.may_be_direct:
+                    self.direct.count_missed(endpoint)
                 return outcome
-            error = error_of(endpoint.name, outcome, writes, len(body))
-            if refusal is not None and not writes and outcome.status == Status.DEADLINE_EXCEEDED:
+            error = error_of(endpoint.name, outcome, call.writes, len(call.body))
+            if refusal is not None and not call.writes and outcome.status == Status.DEADLINE_EXCEEDED:
                 error = refusal
             if not outcome.answered or is_retryable(error):
                 endpoint.report_failure(loop.time(), loop.time() - began)
-            if not _repeats_request(error, unknown) and not tokens.renew(error):
+                self.direct.drop(endpoint)
+            if not _repeats_request(error, unknown) and not call.tokens.renew(error):
                 if unknown is not None and is_about_one_attempt(error):
                     raise unknown  # An earlier attempt may still have been executed.
-                raise explain(error, self.login, path, request) from unknown
+                raise explain(error, self.login, path, call.request) from unknown
             if isinstance(error, OutcomeUnknown):
                 unknown = error
-                if not may_repeat:
+                if not call.may_repeat:
                     raise error
             failed = endpoint
             if outcome.answered and is_retryable(error):  # Not if the token was refused: the next attempt has another.
@@ -287,21 +364,26 @@ class Calls:
         """True if a race may move an attempt. Only the first one moves, or a slow upload would never end."""
         return may_repeat and failed is None and (path != KEEP_ALIVE or self.endpoints.sole is not None)
 
-    async def _attempt(
-        self, watched: Attempt, request: Any, body: bytes, seconds: float, metadata: Metadata
-    ) -> Outcome:
-        """Send a request to one endpoint, and let the races learn from its duration."""
-        endpoint, succeeded, loop = watched.endpoint, False, asyncio.get_running_loop()
-        assert endpoint.channel is not None, "`next` returns connected endpoints"
-        attempt = endpoint.channel.unary(watched.path, body, now() + int(seconds * SECOND), metadata, watched.sent)
+    async def _attempt(self, watched: Attempt, call: _Call, token: Metadata, direct: DirectAttempt | None) -> Outcome:
+        """Make or finish an attempt, and let the races learn from its duration."""
+        loop = asyncio.get_running_loop()
+        succeeded = False
         try:
-            if self.on_attempt is not None:
-                attempt = observed(attempt, self.on_attempt(endpoint.name, watched.path, request, metadata))
-            outcome = await attempt
+            outcome = await (direct.finish(watched, self._races) if direct else self._send(watched, call, token))
             succeeded = outcome.status == Status.OK
             return outcome
         finally:
             self._races.end(watched, succeeded, loop.time())
+
+    def _send(self, watched: Attempt, call: _Call, token: Metadata) -> Coroutine[Any, Any, Outcome]:
+        endpoint = watched.endpoint
+        assert endpoint.channel is not None, "`next` returns connected endpoints"
+        metadata = [*call.metadata, *token]
+        deadline = now() + int(self._attempt_timeout(call, watched.began) * SECOND)
+        attempt = endpoint.channel.unary(call.path, call.body, deadline, metadata, watched.sent)
+        if self.on_attempt is None:
+            return attempt
+        return observed(attempt, self.on_attempt(endpoint.name, call.path, call.request, metadata))
 
     async def _routed(self, attempt: Coroutine[Any, Any, Outcome], endpoint: Endpoint, token: Metadata) -> Outcome:
         """Make an attempt of a call with a key, and keep the endpoints' keys up to date."""

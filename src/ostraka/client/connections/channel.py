@@ -14,7 +14,7 @@ import os
 import socket
 import time
 from collections.abc import Callable, Iterable
-from typing import Final, cast
+from typing import Any, Final, cast
 
 from ostraka.client.connections.tls import REQUIRES_TLS, TlsFault, tls_fault
 from ostraka.model.ids import SECOND, Instant
@@ -64,14 +64,16 @@ class Channel(asyncio.Protocol):
     def _is_crowded(self) -> bool:
         """True if half of the calls that the server allows are streaming calls, which may last long."""
         limit = self.http2.max_streams // 2
-        if len(self._streaming) >= limit:
-            self._streaming = [each for each in self._streaming if not each.over]
-        return len(self._streaming) >= limit
+        return len(self._streaming) >= limit and sum(not each.over for each in self._streaming) >= limit
 
     @property
     def is_probed(self) -> bool:
         """True while a probe has no answer."""
         return self._probe is not None and not self._probe.done()
+
+    def extra_info(self, name: str) -> Any:
+        """See asyncio's `get_extra_info`. None: the connection has ended."""
+        return None if self._transport is None or self.http2.closed else self._transport.get_extra_info(name)
 
     async def unary(
         self,
@@ -109,6 +111,8 @@ class Channel(asyncio.Protocol):
         """Open a streaming call, without a deadline."""
         call = self.http2.stream(path, caller, now(), None, metadata)
         self._streaming.append(call)
+        if len(self._streaming) >= self.http2.max_streams // 2:
+            self._streaming = [each for each in self._streaming if not each.over]
         self._start_timers()
         return call
 
@@ -189,9 +193,7 @@ class Channel(asyncio.Protocol):
             self.http2.lost(
                 "the server closed it without an answer; if it requires TLS, write https://, else see `ostraka doctor`"
             )
-        for timer in (self._ping_timer, self._deadline_timer):
-            if timer is not None:
-                timer.cancel()
+        self._stop_timers()
         if not self.ready.done():
             self.ready.set_exception(fault or ConnectionError(self.http2.reason))
             self.ready.exception()  # Marks the exception as retrieved, as no task may be waiting.
@@ -221,6 +223,12 @@ class Channel(asyncio.Protocol):
             self._silent_since = self._loop.time()
             self._ping_timer = self._loop.call_later(PING_AFTER, self._ping_if_silent)
         self._schedule_deadline()
+
+    def _stop_timers(self) -> None:
+        for timer in (self._ping_timer, self._deadline_timer):
+            if timer is not None:
+                timer.cancel()
+        self._ping_timer = self._deadline_timer = None
 
     def _schedule_deadline(self) -> None:
         deadline = self.http2.next_deadline()

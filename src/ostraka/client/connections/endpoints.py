@@ -104,7 +104,11 @@ class Endpoint:
     @property
     def connected(self) -> bool:
         """True if a call can be sent at once."""
-        return self.channel is not None and self.channel.usable
+        channel = self.channel  # Inline, the loop may replace it at any moment.
+        return channel is not None and channel.usable
+
+    def should_connect(self, now: float) -> bool:
+        return self.connecting is None and self.retry_at <= now and not self.connected
 
     def connect(self, loop: asyncio.AbstractEventLoop, is_sole: bool = False) -> None:
         """Start to connect, unless an attempt is in progress. `is_sole`: see `Endpoints.sole`."""
@@ -212,8 +216,12 @@ class Endpoint:
     def _retire(self, channel: Channel) -> None:
         if not channel.gone.done():
             channel.drain()
-            self._draining.add(channel)
-            channel.gone.add_done_callback(lambda _: self._draining.discard(channel))
+            self.own(channel)
+
+    def own(self, channel: Channel) -> None:
+        """Close this connection with the endpoint, unless it ends before."""
+        self._draining.add(channel)
+        channel.gone.add_done_callback(lambda _: self._draining.discard(channel))
 
     def report_success(self) -> None:
         """Record that the server has answered."""
@@ -240,7 +248,8 @@ class Endpoint:
 
     def rank(self, failed: Endpoint | None) -> tuple[bool, ...]:
         """The sort key if no endpoint is good: silent ones last, then `failed`, failing ones, and losers of a race."""
-        return self.channel is None or self.channel.is_probed, self is failed, self._failures > 0, self._pause > 0
+        channel = self.channel
+        return channel is None or channel.is_probed, self is failed, self._failures > 0, self._pause > 0
 
     def _delay_connection(self, now: float) -> None:
         self.failed_at = now
@@ -316,7 +325,7 @@ class Endpoints:
                 raise Unavailable("this client is closed")
             now = loop.time()
             for endpoint in self.each:
-                if not endpoint.connected and endpoint.retry_at <= now:
+                if endpoint.should_connect(now):
                     endpoint.connect(loop, endpoint is self.sole)
             probes = {} if heard_since is None else self._probe(heard_since)
             found = self._pick(avoid, probes, preferred)
@@ -331,6 +340,13 @@ class Endpoints:
             else:
                 next_retry = min(each.retry_at for each in self.each)
                 await asyncio.sleep(max(min(next_retry, deadline) - now, 0.001))
+
+    def next_inline(self, now: float, preferred: Sequence[Endpoint]) -> Endpoint | None:
+        """The result of `next`. None: it needs the loop."""
+        for endpoint in self.each:
+            if endpoint.should_connect(now):
+                return None
+        return None if self.closed else self._pick(None, (), preferred)
 
     def _probe(self, since: float) -> dict[Endpoint, asyncio.Future[None]]:
         """Probe the connected endpoints that have been silent since this time, if there is a choice."""
@@ -349,8 +365,9 @@ class Endpoints:
         if len(connected) > 1:
             good = [each for each in connected if not each.is_avoided and each is not avoid]
             if not good:
-                best = min(each.rank(avoid) for each in connected)
-                good = [each for each in connected if each.rank(avoid) == best]
+                ranks = {each: each.rank(avoid) for each in connected}
+                best = min(ranks.values())
+                good = [each for each in connected if ranks[each] == best]
             connected = good
         if preferred and (owners := [each for each in preferred if each in connected]):
             return random.choice(owners)  # Without using up a turn, so that the other calls reach all endpoints.

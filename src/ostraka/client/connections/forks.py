@@ -23,6 +23,7 @@ LOADED_LATER: Final = (
         "ostraka.client.bft.quorum_calls",
         "ostraka.client.connections.channel",
         "ostraka.client.connections.credentials",
+        "ostraka.client.connections.direct_channel",
     ),
     *("ostraka.api.schema", "ostraka.transport.keys", "encodings.idna", "yaml"),
 )

@@ -126,8 +126,16 @@ class Tokens:
         """The metadata for the next attempt, with the token. `deadline`, errors: as in `Login.token`."""
         if self._login is None:
             return self._calls.metadata
-        self._token = await self._login.token(self._calls, deadline)
-        return (*self._calls.metadata, ("token", self._token)) if self._token else self._calls.metadata
+        return self._use(await self._login.token(self._calls, deadline))
+
+    def next_inline(self) -> Metadata | None:
+        """The result of `next`. None: it needs a login."""
+        token = "" if self._login is None else self._login._token
+        return None if token is None else self._use(token)
+
+    def _use(self, token: str) -> Metadata:
+        self._token = token
+        return (*self._calls.metadata, ("token", token)) if token else self._calls.metadata
 
     def renew(self, error: OstrakaError) -> bool:
         """Return True if the server has refused the token, and the next attempt will have a new one."""

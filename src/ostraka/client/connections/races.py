@@ -25,7 +25,7 @@ from ostraka.transport.http2.errors import Status
 
 if TYPE_CHECKING:
     from ostraka.client.connections.channel import Channel, Metadata
-    from ostraka.transport.http2.client import ClientCall
+    from ostraka.transport.http2.client import ClientCall, Outcome
 
 MEMBER_LIST: Final = "/etcdserverpb.Cluster/MemberList"
 SLOW_FACTOR: Final = 1.5  # A call or probe is slow if it takes this multiple of the usual or best time,
@@ -93,6 +93,10 @@ class Races:
         self._search_at = 0.0
         self._search_pause = FIRST_SEARCH_PAUSE
 
+    @property
+    def pending_count(self) -> int:
+        return len(self._pending)
+
     def begin(self, endpoint: Endpoint, path: str, token: Metadata, may_move: bool, now: float) -> Attempt:
         """Watch an attempt until `end`."""
         attempt = Attempt(endpoint, path, now, now + slow_after(self._usual.get(path, 0.0)) + STALL, may_move)
@@ -130,6 +134,32 @@ class Races:
             self._slow = endpoint
             if excess > STALL:  # A process that pauses now and then would win a race just now.
                 endpoint.avoid(now + min(STALL_PENALTY * excess, MAX_PAUSE))
+
+    def record_success(self, endpoint: Endpoint, path: str, began: float, ended: float) -> None:
+        """Learn from a direct attempt, which has ended before it could stall."""
+        self.end(Attempt(endpoint, path, began, ended, may_move=False), True, ended)
+        self._check_soon()
+
+    async def guard_direct(self, attempt: Attempt, direct: Channel) -> None:
+        """Move a stalled direct attempt if only its own connection fails. Races probe the shared one."""
+        while attempt.may_move:
+            own = asyncio.create_task(self._serves(direct))
+            try:
+                while attempt.endpoint.channel is None or not await self._serves(attempt.endpoint.channel):
+                    await asyncio.sleep(MIN_RACE_INTERVAL)
+                await asyncio.sleep(STALL)
+                if not (own.done() and own.result()) and _is_silent(direct) and attempt.call is not None:
+                    attempt.call.give_up(Status.DEADLINE_EXCEEDED, _SILENT)
+            finally:
+                own.cancel()
+            await asyncio.sleep(MIN_RACE_INTERVAL)
+
+    async def member_at(self, channel: Channel) -> int:
+        """The id of the member that answers on a connection. Raises ConnectionError."""
+        outcome = await self._list_members(channel, linearizable=False)
+        if outcome.status != Status.OK:
+            raise ConnectionError(outcome.message)
+        return int(etcd.MemberListResponse.FromString(outcome.body).header.member_id)
 
     def guard_streams(self, endpoint: Endpoint) -> None:
         """Watch the streams of this endpoint, which is about to get one."""
@@ -244,23 +274,29 @@ class Races:
 
     async def _serves(self, channel: Channel) -> bool:
         """True if the server answers a linearizable read."""
-        request = etcd.MemberListRequest(linearizable=True).SerializeToString()
-        token = [each for each in self._token if each[0] == "token"]
-        outcome = await channel.unary(MEMBER_LIST, request, None, token)
+        outcome = await self._list_members(channel, linearizable=True)
         if SICK in outcome.trailers:
             return False  # A node that runs only part of the time is fast now and then.
         # A refusal that any endpoint would send, such as that of an old token, counts as an answer.
         return outcome.status == Status.OK or not is_retryable(error_of("", outcome, writes=False))
 
+    async def _list_members(self, channel: Channel, linearizable: bool) -> Outcome:
+        request = etcd.MemberListRequest(linearizable=linearizable).SerializeToString()
+        token = [each for each in self._token if each[0] == "token"]
+        return await channel.unary(MEMBER_LIST, request, None, token)
+
     def _move_calls(self, endpoint: Endpoint) -> None:
         """Give up the streams and repeatable calls of a race's loser, unless their replies may be arriving."""
-        channel, now = endpoint.channel, asyncio.get_running_loop().time()
-        if channel is not None and channel.last_received < now - STALL / 2:
+        if endpoint.channel is not None and _is_silent(endpoint.channel):
             for attempt in list(self._pending):
                 if attempt.endpoint is endpoint and attempt.may_move and attempt.call is not None:
                     attempt.call.give_up(Status.DEADLINE_EXCEEDED, _SILENT)
             for stream in list(endpoint.open_streams()):
                 stream.give_up(Status.UNAVAILABLE, _SILENT)
+
+
+def _is_silent(channel: Channel) -> bool:
+    return channel.last_received < asyncio.get_running_loop().time() - STALL / 2
 
 
 def _has_stuck_streams(endpoint: Endpoint) -> bool:

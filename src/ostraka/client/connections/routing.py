@@ -45,7 +45,7 @@ class Routing:
         """The endpoints to prefer for a call."""
         return [
             endpoint
-            for endpoint, bounds in self._bounds.items()
+            for endpoint, bounds in self._bounds.copy().items()  # Inline, the loop may change them meanwhile.
             if bisect_right(bounds[writes], key) % 2 and self._window[endpoint] < MAX_SHARE
         ]
 
@@ -53,8 +53,14 @@ class Routing:
         """Count a call to one of this many endpoints."""
         self._since_question += 1
         self._window[endpoint] += 1
-        if self._window.total() >= FAIR_SHARE * endpoints:
+        if sum(dict.copy(self._window).values()) >= FAIR_SHARE * endpoints:
             self._window.clear()
+
+    def is_refresh_due(self, endpoints: list[Endpoint], now: Instant) -> bool:
+        """True if `refresh` would ask an endpoint."""
+        if self._since_question < CALLS_PER_QUESTION:
+            return False
+        return any(self._next_question.get(each, 0) <= now and each.connected for each in endpoints)
 
     def refresh(self, endpoints: list[Endpoint], now: Instant, metadata: Metadata) -> None:
         """Ask the next endpoint for its keys, if that is due. No call waits for the answer."""

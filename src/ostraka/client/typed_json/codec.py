@@ -265,6 +265,16 @@ class Codec:
             remember(value, corrected)
         return decoded
 
+    def read_plain(self, stored: list[bytes]) -> list[Any] | None:
+        """The values of `read`, faster. None unless the class has no hooks, and would write each as it is stored."""
+        if self._has_hooks or self._has_derived or _CORRECTION in b"".join(stored):
+            return None
+        try:
+            values = [*map(msgspec.json.Decoder(self._annotation).decode, stored)]
+            return values if [*map(msgspec.json.encode, values)] == stored else None
+        except (TypeError, ValueError, RecursionError, msgspec.DecodeError):  # As with each model of pydantic.
+            return None
+
     def _put_back(self, stored: Node, data: bytes, is_changed: bool, is_validated: bool) -> tuple[Any, bool]:
         """The class's result with the stored parts that stay, and `Decoded.needs_validation`."""
         value, needs_validation = stored.value, False

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from ostraka.client.signals import is_from_signal
 from ostraka.client.typed_json import plain, unchecked
 from ostraka.client.typed_json.codec import Codec, Decoded
 from ostraka.client.typed_json.corrections import without_corrections
@@ -47,7 +48,9 @@ class ExactCodec(Codec):
     def read(self, data: bytes, is_validated: bool = True) -> Decoded:
         try:
             return super().read(data, is_validated)
-        except Exception:  # A validator may raise anything.
+        except Exception as error:  # A validator may raise anything.
+            if is_from_signal(error):
+                raise
             with suppress(TypeError, ValueError):  # If the types don't fit either, the class has the better message.
                 return self._without_checks().read(data)
             raise

@@ -67,9 +67,11 @@ def client_process(python: str | Path, system: str, address: str) -> Iterator[Me
         yield measure
 
 
-def compare(clients: dict[str, Measure], rounds: int) -> None:
+def compare(clients: dict[str, Measure], rounds: int, only: list[str]) -> None:
     print(f"| CPU time of the client, µs | {' | '.join(clients)} |\n|---|{'---:|' * len(clients)}")
     for operation in python_calls.REPETITIONS:
+        if not any(word in operation for word in only):
+            continue
         found = [[measure(operation) for measure in clients.values()] for _ in range(rounds)]
         medians = map(statistics.median, zip(*found, strict=True))
         print(f"| {operation} |", *("|" if math.isnan(each) else f"{each:,.0f} |" for each in medians), flush=True)
@@ -79,6 +81,7 @@ def main() -> None:
     parser = new_parser(__doc__)
     parser.add_argument("--rounds", type=positive_int, default=5, help="how often each is measured (5)")
     parser.add_argument("--old", metavar="BUILD", help="also the client of this build, as in the row regressions")
+    parser.add_argument("--only", nargs="+", default=[""], metavar="WORD", help="only operations with one of these")
     options = parser.parse_args()
     program, has_libraries = find_pg_ctl(), all(map(find_spec, ("dbos", "psycopg")))
     if program is None:
@@ -98,4 +101,4 @@ def main() -> None:
             clients[name] = stack.enter_context(client_process(python, "ostraka", cluster.nodes[0].endpoint))
         url = stack.enter_context(postgresql(program))
         clients["psycopg, DBOS"] = stack.enter_context(client_process(sys.executable, "postgresql", url))
-        compare(clients, options.rounds)
+        compare(clients, options.rounds, options.only)

@@ -13,10 +13,10 @@ from unittest import mock
 import ostraka.blocking
 import pytest
 
-from ostraka.client.connections.direct_channel import DirectChannel
 from ostraka.api import etcd
 from ostraka.client import Client
 from ostraka.client.connections import direct
+from ostraka.client.connections.direct_channel import DirectChannel
 from ostraka.errors import NotExecuted
 from ostraka.recipes import Queue
 from tests.seeds import IS_SOAK

@@ -101,7 +101,7 @@ class AsyncBasicKV:
 
         `serializable`: read from one member, which may lag behind. On servers of etcd, this replaces `consistency`.
         """
-        request = Get(key, revision=revision, serializable=serializable).message()
+        request = etcd.RangeRequest(key=as_bytes(key), revision=revision, serializable=serializable)
         kvs = (await self._read(RANGE, request, timeout, Level(consistency, max_staleness))).kvs
         return results.key_value(kvs[0]) if kvs else None
 

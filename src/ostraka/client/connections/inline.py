@@ -4,7 +4,7 @@ Inline code runs beside the loop, and a signal's handler may pause or end it at 
 objects that its caller uses alone, and hints for which a lost update does no harm. Before it changes anything else, or
 awaits anything of asyncio, it must call `await to_loop()`.
 
-Evidence: tests/client/test_direct.py. Reasons: docs/decisions/0085-blocking-calls-begin-inline.md.
+Evidence: tests/client/test_inline.py. Reasons: docs/decisions/0085-blocking-calls-begin-inline.md.
 """
 
 from __future__ import annotations
@@ -44,7 +44,8 @@ def end() -> None:
 
 
 def is_inline() -> bool:
-    return _callers_loop.get() is _get_running_loop()
+    loop = _callers_loop.get()
+    return loop is not _NOT_INLINE and loop is _get_running_loop()
 
 
 @types.coroutine

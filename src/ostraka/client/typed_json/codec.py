@@ -60,6 +60,7 @@ class Codec:
         self._factories: Final = {field.stored_name for field in fields if field.has_factory}
         self._has_hooks: Final = any(map(hooks_of, records))
         self._has_derived: Final = self._needs_origins(records)
+        self._uses_pydantic: Final = any(hasattr(kind, "__pydantic_validator__") for kind in records)
 
     def _decoder(self) -> Callable[[bytes], Any]:
         return plain.decoder(self._annotation)
@@ -266,13 +267,13 @@ class Codec:
         return decoded
 
     def read_plain(self, stored: list[bytes]) -> list[Any] | None:
-        """The values of `read`, faster. None unless the class has no hooks, and would write each as it is stored."""
-        if self._has_hooks or self._has_derived or _CORRECTION in b"".join(stored):
+        """The values of `read`, faster. None unless the class has no code, and would write each as it is stored."""
+        if self._has_hooks or self._has_derived or self._uses_pydantic or _CORRECTION in b"".join(stored):
             return None
         try:
             values = [*map(msgspec.json.Decoder(self._annotation).decode, stored)]
             return values if [*map(msgspec.json.encode, values)] == stored else None
-        except (TypeError, ValueError, RecursionError, msgspec.DecodeError):  # As with each model of pydantic.
+        except (TypeError, ValueError, RecursionError, msgspec.DecodeError):
             return None
 
     def _put_back(self, stored: Node, data: bytes, is_changed: bool, is_validated: bool) -> tuple[Any, bool]:

@@ -19,6 +19,7 @@ func bucketPut(ctx context.Context, client *clientv3.Client, bucket, key, value 
 	operation := protowire.AppendString(protowire.AppendTag(nil, 4, protowire.BytesType), value)
 	message := protowire.AppendBytes(protowire.AppendTag(bucketKey(bucket, key), 3, protowire.BytesType), operation)
 	message = protowire.AppendBytes(protowire.AppendTag(message, 9, protowire.BytesType), name)
+	message = protowire.AppendVarint(protowire.AppendTag(message, 15, protowire.VarintType), 1) // retries_have_age
 	if _, err := callBucket(ctx, client, "Change", message); err != nil {
 		return fmt.Errorf("put %s in bucket %s: %w", key, bucket, err)
 	}

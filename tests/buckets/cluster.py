@@ -305,7 +305,8 @@ class Cluster:
     def update(self, count: int = 1, **settings: Any) -> None:
         """Begin a change of the settings of the first buckets."""
         changed = [
-            msgspec.structs.replace(each, earlier=each.as_earlier(), **settings) for each in self.buckets[:count]
+            msgspec.structs.replace(each, earlier=each.as_earlier(with_lowest=True), **settings)
+            for each in self.buckets[:count]
         ]
         self.buckets = (*changed, *self.buckets[count:])
         self.change_ring(each.member for each in self.ring.members)

@@ -34,7 +34,8 @@ def test_stored_data_have_stable_bytes():
     assert encode(Rows(5, ((b"a", b"b"), (b"c", None)))).hex() == "9301059292c40161c4016292c40163c0"
     assert encode(Knowledge({1: 5}, {2: {7: 3}}, {1: 2}, 4, False, 9)).hex() == "96810105810281070381010204c209"
     assert encode(Numbers(1, 2, 3, 4, 5, 6, 7, 8)).hex() == "980102030405060708"
-    assert encode(Remembered((1, 2), 3)).hex() == "9292010203"
+    assert encode(Remembered((1, 2), 3)).hex() == "939201020390"
+    assert msgspec.msgpack.decode(bytes.fromhex("9292010203"), type=Remembered) == Remembered((1, 2), 3)
 
 
 def test_messages_have_stable_bytes():

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from ostraka.buckets.background import hints
 from ostraka.buckets.background import repair as repair_of_buckets
@@ -164,6 +165,19 @@ def test_each_missed_write_is_sent_once_after_a_partition(noticed):
         assert member.replica.status().repair_lag < 10 * SECOND, "the replicas should compare their data again"
 
 
+def test_missed_writes_of_two_buckets_share_messages():
+    first = bucket(REGISTER, 1, 1, 1, replicas=2)
+    cluster = ready(2, first, replace(first, number=2))
+    cluster.divide([1], [2])
+    for number in range(100):
+        cluster.ask(1, Change(1 + number % 2, b"%d" % number, Assign(b"")))
+    sent = []
+    cluster.is_lost = sent.append
+    cluster.heal()
+    cluster.run(3)
+    assert are_equal(cluster) and [len(each.rows) for each in sent if isinstance(each, Store)] == [50, 50]
+
+
 def test_an_interrupted_delivery_of_missed_writes_continues(monkeypatch):
     """Otherwise, an owner whose link often breaks would get the same writes again and again."""
     for module in (hints, kept_hints):
@@ -194,7 +208,7 @@ def test_long_keys_do_not_fill_the_memory_with_recent_writes():
     recent = RecentWrites()
     for key in (b"short", b"long" * 1000):
         recent.add(1, key, 0)
-    assert [place for place, _ in recent.since(0)] == [row_key(1, b"short")]
+    assert [place for place, _ in recent.since(0)[1]] == [row_key(1, b"short")]
 
 
 def test_replicas_converge_while_one_always_gets_hints():

@@ -8,11 +8,11 @@ import pytest
 from msgspec.structs import replace
 
 from ostraka.buckets.background import handoff
-from ostraka.buckets.messages import Compare, HandOff, KeepHint, NewerRing
+from ostraka.buckets.messages import Compare, HandOff, KeepHint, NewerRing, Read, Write
 from ostraka.buckets.operations import Add, Assign, ChangeMap, ChangeSet, Delete, SetFlag
 from ostraka.buckets.placement import partition_of, position_of
 from ostraka.buckets.requests import Change, Configure, Get, Scan, Session
-from ostraka.errors import OutcomeUnknown, TooFewReplicas
+from ostraka.errors import OutcomeUnknown, PartlyWritten, TooFewReplicas
 from ostraka.model.buckets import ValueType
 from ostraka.model.events import Receive
 from ostraka.model.ids import MILLISECOND
@@ -464,3 +464,26 @@ def test_a_tombstone_waits_for_a_gap_after_sloppy_quorums_have_ended():
     strict.members[2].replica.durable_hints.keep(1, b"key", hint)
     strict.run(2)
     assert read(strict, 1) is None
+
+
+@pytest.mark.parametrize("reached", [0, 1, 2, 3])
+def test_a_call_counts_its_owners_and_can_demand_them(reached):
+    cluster, homes, others = five()
+    cluster.divide([*others, *homes[:reached]], homes[reached:])
+    calls = [Get(1, b"key"), Change(1, b"key", X), Change(1, b"key", ChangeSet((), (b"x",)))]
+    if reached:
+        calls.append(Scan(1, partition_of(b"key")))
+    for call in calls:
+        assert cluster.ask(others[0], call).owners == min(reached, 2)
+        assert cluster.ask(others[0], replace(call, min_owners=reached)).owners == reached
+        if reached < 3:
+            assert isinstance(cluster.ask(others[0], replace(call, min_owners=reached + 1)), TooFewReplicas)
+
+
+def test_silent_owners_meet_no_demand():
+    cluster, homes, _ = five()
+    cluster.lose(Read)
+    for call in (Get(1, b"key"), Change(1, b"key", ChangeSet((), (b"x",)))):
+        assert isinstance(cluster.ask(homes[0], replace(call, min_owners=2)), TooFewReplicas)
+    cluster.lose(Write)
+    assert isinstance(cluster.ask(homes[0], Change(1, b"key", X, min_owners=2)), PartlyWritten)

@@ -6,7 +6,8 @@ import pytest
 
 from ostraka.buckets.messages import Compare, Store, Write
 from ostraka.buckets.operations import Add
-from ostraka.buckets.requests import Change, Get, Stopping
+from ostraka.buckets.placement import partition_of
+from ostraka.buckets.requests import Change, Get, Scan, Scanned, Stopping
 from ostraka.errors import PartlyWritten, TooFewReplicas
 
 from .replicas import COUNTER, are_equal, bucket, change, owners, ready, rows
@@ -88,3 +89,14 @@ def test_a_lower_w_waits_until_no_member_has_the_earlier_r(noticed):
     cluster.run(1)
     assert isinstance(cluster.ask(1, Change(1, b"key", Add(1))), TooFewReplicas if noticed else PartlyWritten)
     change(cluster, 1, Add(1), write=2)
+
+
+@pytest.mark.parametrize(("durable_write", "result"), [(1, TooFewReplicas), (2, Scanned)])
+@pytest.mark.parametrize("replicas", [2, 3, 5])
+def test_a_backup_needs_the_earlier_owners_of_each_write(replicas, durable_write, result):
+    cluster = ready(5, bucket(COUNTER, 2, 2, durable_write))
+    first, _, away = owners(cluster, b"key")
+    cluster.divide(cluster.members.keys() - {away}, [away])
+    cluster.update(replicas=replicas, durable_write=2)
+    cluster.run(1)
+    assert isinstance(cluster.ask(first, Scan(1, partition_of(b"key"), read=replicas - 1, waits=True)), result)

@@ -204,6 +204,8 @@ class CounterClient(Client):
             return
         name = dice.getrandbits(64).to_bytes(8, "big")
         request = Change(number, key, Add(dice.choice((1, 2, 3, -1, -2, -4))), request=name)
+        if name[0] < 64:  # This client gives its retries no age, so it needs a majority.
+            request = msgspec.structs.replace(request, may_be_retry=True, min_owners=2)
         self.send(request, lambda result: self.on_added(request, result))
 
     def on_read(self, result: Result | None) -> None:
@@ -218,7 +220,8 @@ class CounterClient(Client):
         elif not isinstance(result, NotExecuted) or request.age:
             if self.cluster.dice.random() < 0.8 and self.cluster.now < self.until:
                 retry = msgspec.structs.replace(request, age=request.age + CLIENT_TIMEOUT)
-                self.send(retry, lambda again: self.on_added(retry, again))
+                sent = msgspec.structs.replace(retry, age=0) if retry.may_be_retry else retry
+                self.send(sent, lambda again: self.on_added(retry, again))
                 return
             (self.counters.highest if amount > 0 else self.counters.lowest)[request.key] += amount
         self.pause()

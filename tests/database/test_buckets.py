@@ -176,3 +176,13 @@ def test_a_bucket_grows_only_while_its_quorums_overlap(store) -> None:
     assert copies(store) == (2, 1, 2, 2)
     store.do(c.UpdateBucket("cart", c.BucketSettings(replicas=3), 0))
     assert copies(store) == (3, 1, 2, 2)
+
+
+@pytest.mark.parametrize(("version", "first", "lowest"), [(15, 2, 1), (16, 2, 2), (16, 1, 1)])
+def test_updates_keep_the_lowest_durable_w(store, version, first, lowest) -> None:
+    store.do(c.ClusterVersion(version))
+    store.do(c.CreateGrowingBucket("cart", SET, c.BucketSettings(durable_write=first), (1, 2, 3)))
+    for settings in (c.BucketSettings(write=3, durable_write=3), c.BucketSettings(ttl=5)):
+        store.do(c.UpdateBucket("cart", settings, 0))
+    assert only_bucket(store).lowest_durable_write == lowest
+    assert only_bucket(store).earlier.durable_write == (3 if version == 15 else (lowest, 3))

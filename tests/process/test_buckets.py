@@ -187,6 +187,11 @@ def test_json_and_a_token_of_another_cluster(cluster: Cluster) -> None:
     changed = post("change", bucket="carts", key="bob", operation={"change_set": {"add": ["fig"]}})
     assert changed["value"] == {"type": "set", "elements": ["fig"]}
     assert post("get", bucket="carts", key="bob")["value"] == changed["value"]
+    found = post("get", bucket="carts", key="bob", min_owners=3, begin_session=True)
+    tokens = {name: str(found[name]) for name in ("context", "session")}
+    assert found["owners"] == 3 and all(map(str.isascii, tokens.values())), "jq destroys lone surrogates"
+    post("change", bucket="carts", key="bob", operation={"delete": True}, request="0123456789abcdef", **tokens)
+    assert "value" not in post("get", bucket="carts", key="bob")
     with Client(cluster.endpoints) as client, pytest.raises(Refused, match="belongs to cluster 1, and this is cluster"):
         client.bucket("carts", session=BucketSession(b"\x94\x01\x01\x00\x91\x90")).set("bob").value()
 
@@ -204,8 +209,11 @@ def test_an_update_makes_the_copies_whose_lack_a_drop_warns_of(cluster: Cluster,
         monkeypatch.setattr("ostraka.cli.commands.admin.bucket.is_confirmed", lambda question: False)
         assert run(cluster, f"ring --drop {listed().members[0].id:x}") == 1
         assert "has the last copy of keys in these buckets: single" in capsys.readouterr().err
-        assert run(cluster, "update single --ttl 99999999999999d") == 1 and "73 years" in capsys.readouterr().err
-        assert run(cluster, "update single --replicas 3 --available --ttl 1d1h") == 0
+        assert run(cluster, "update single --ttl 5s") == 1 and "will expire in 5 seconds" in capsys.readouterr().err
+        assert run(cluster, "update single --ttl 99999999999999d --yes") == 1 and "73 years" in capsys.readouterr().err
+        assert run(cluster, "update single --replicas 3 --available --ttl 1d --yes") == 0
+        assert run(cluster, "update single --ttl 1d1h") == 0
+        assert run(cluster, "update single --ttl 5s") == 1 and "will expire at once" in capsys.readouterr().err
         until(lambda: not any(each.last_copies for each in listed().members), "the copies are made", cluster)
         assert run(cluster, f"ring --drop {listed().members[0].id:x} --yes --keep-last-copy") == 1
         assert "may have the last copy of recent writes" in capsys.readouterr().err

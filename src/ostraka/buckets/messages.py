@@ -240,6 +240,7 @@ class RequestKnown(Message, frozen=True, tag=19):
     dot: Dot | None  # The request's write; None: the replica does not know the request.
     row: Row | None  # With `dot`: the present row of the key.
     forgotten: bool  # The replica may have known the request, and forgotten it.
+    claimants: tuple[NodeId, ...] = ()  # As in `Remembered`.
 
 
 class AskRights(Message, frozen=True, tag=20):

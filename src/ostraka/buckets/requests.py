@@ -1,6 +1,7 @@
 """Requests for buckets, and their replies. Clients' services create them, and members forward them to each other.
 
-`read`, `write` and `durable_write` replace the bucket's quorums for one request; 0: the bucket's own.
+`read`, `write` and `durable_write` replace the bucket's quorums for one request; 0: the bucket's own. `min_owners`
+owners must take part, even with sloppy quorums. A reply's `owners` says how many did; None: it is from an older member.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ class Get(msgspec.Struct, frozen=True, array_like=True, tag=1):
     key: bytes
     read: int = 0
     session: Session | None = None  # None: the request belongs to no session.
+    min_owners: int = 0
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -53,6 +55,8 @@ class Change(msgspec.Struct, frozen=True, array_like=True, tag=2):
     observed: Seen | None = None  # In the place of `seen`: the change overrides these writes, and may override more.
     restores: bool = False  # The value is from a backup. It may exceed the limits by `values.write.RESTORE_FACTOR`.
     omits_value: bool = False  # The reply has no value. So the cost does not depend on the value's size.
+    min_owners: int = 0
+    may_be_retry: bool = False  # The client does not tell retries by their `age`: see `serving.retries`.
 
 
 class Scan(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -68,6 +72,7 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=3):
     read: int = 0
     waits: bool = False  # Wait also for all other owners that can be reached.
     session: Session | None = None
+    min_owners: int = 0
 
 
 class Announce(msgspec.Struct, frozen=True, array_like=True, tag=4):
@@ -79,12 +84,20 @@ class Announce(msgspec.Struct, frozen=True, array_like=True, tag=4):
 BucketRequest = Get | Change | Scan
 
 
+def quorum_sizes(bucket: Bucket, request: Change) -> tuple[int, int]:
+    """W and durable W of a request."""
+    write = request.write or bucket.write
+    durable_write = request.durable_write or min(bucket.durable_write, write)
+    return max(write, request.min_owners), max(durable_write, request.min_owners)
+
+
 class Found(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """The reply to `Get`."""
 
     value: Any  # `values.Value`; None: the key does not exist.
     seen: Seen  # Send it with the next change of this key, to replace or delete what was read.
     session: Session
+    owners: int | None = None
 
 
 class Changed(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -93,6 +106,7 @@ class Changed(msgspec.Struct, frozen=True, array_like=True, tag=2):
     value: Any  # The value after the write, as its coordinator sees it.
     seen: Seen  # Send it with the next change of this key. It contains this write, but no concurrent ones.
     session: Session
+    owners: int | None = None
 
 
 class Scanned(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -101,6 +115,7 @@ class Scanned(msgspec.Struct, frozen=True, array_like=True, tag=3):
     rows: tuple[tuple[bytes, Any, Seen], ...]  # Keys that exist, with their values.
     next: bytes | None  # Continue with this as `after`; None: the partition has no more keys.
     session: Session | None = None  # None: the request had none.
+    owners: int | None = None
 
 
 class Failed(msgspec.Struct, frozen=True, array_like=True, tag=4):

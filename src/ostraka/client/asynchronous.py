@@ -346,15 +346,16 @@ class AsyncClient(AsyncKV):
         write: int = 0,
         durable_write: int = 0,
         session: BucketSession | None = None,
+        min_owners: int = 0,
     ) -> AsyncBucket:
         """A bucket, which both sides of a network partition can use: see `client.buckets`.
 
         `read`, `write`, `durable_write`: numbers of replicas, in place of the bucket's own. `session`: for causal
-        consistency between its requests.
+        consistency between its requests. `min_owners`: a call fails unless this many owners of its key take part.
         """
         from ostraka.client.buckets import AsyncBucket, Quorums
 
-        return AsyncBucket(self._calls, name, Quorums(read, write, durable_write), session)
+        return AsyncBucket(self._calls, name, Quorums(read, write, durable_write), session, min_owners)
 
     def lease(self, ttl: WholeSeconds) -> AsyncLease:
         """A lease with this time to live in seconds, which is renewed within `async with`: see `AsyncLease`."""

@@ -479,11 +479,14 @@ class Client(KV[AsyncClient]):
         write: int = 0,
         durable_write: int = 0,
         session: BucketSession | None = None,
+        min_owners: int = 0,
     ) -> Bucket:
         """A bucket, which both sides of a network partition can use: see `AsyncClient.bucket`."""
         from ostraka.client.blocking_buckets import Bucket
 
-        bucket = self._wrapped.bucket(name, read=read, write=write, durable_write=durable_write, session=session)
+        bucket = self._wrapped.bucket(
+            name, read=read, write=write, durable_write=durable_write, session=session, min_owners=min_owners
+        )
         return Bucket(bucket, self._thread)
 
     def lease(self, ttl: WholeSeconds) -> Lease:

@@ -24,6 +24,11 @@ class Value(BlockingWrapper[AnyValue]):
 
     delete = blocking(AsyncValue.delete)
 
+    @property
+    def owners(self) -> int | None:
+        """See `AsyncValue.owners`."""
+        return self._wrapped.owners
+
 
 class Counter(Value[AsyncCounter]):
     """The blocking version of `AsyncCounter`."""

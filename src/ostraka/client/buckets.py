@@ -33,7 +33,7 @@ from ostraka.client.connections.calls import (
 from ostraka.client.connections.inline import to_loop
 from ostraka.client.durations import Seconds, in_seconds
 from ostraka.client.operations import Key, ValueData, as_bytes
-from ostraka.errors import NotExecuted, OutcomeUnknown, Overloaded, Refused, TooFewReplicas
+from ostraka.errors import NotExecuted, NotSupported, OutcomeUnknown, Overloaded, PartlyWritten, Refused, TooFewReplicas
 
 GET: Final = "/ostraka.v1.Buckets/Get"
 CHANGE: Final = BUCKET_CHANGE
@@ -76,10 +76,15 @@ class Quorums(NamedTuple):
 class AsyncBucket:
     """A bucket, created by `AsyncClient.bucket`."""
 
-    def __init__(self, calls: Calls, name: str, quorums: Quorums, session: BucketSession | None) -> None:
+    def __init__(
+        self, calls: Calls, name: str, quorums: Quorums, session: BucketSession | None, min_owners: int = 0
+    ) -> None:
         if min(quorums) < 0:
             raise Refused(f"{quorums}: a quorum can't be negative; 0 means the bucket's own")
+        if min_owners < 0:
+            raise Refused(f"min_owners={min_owners} can't be negative; 0 means no demand")
         self.name: Final = name
+        self.min_owners: Final = min_owners
         self.session: Final = session
         self.quorums: Final = quorums
         self._calls: Final = calls
@@ -139,6 +144,7 @@ class AsyncBucket:
             observed=observed,
             restores=restores,
             omit_value=omit_value,
+            retries_have_age=True,
         )
         return await self._in_session(request, lambda: self._change(request, timeout))
 
@@ -147,14 +153,23 @@ class AsyncBucket:
         request: etcd.BucketGetRequest | etcd.BucketChangeRequest | etcd.BucketScanRequest,
         call: Callable[[], Any],
     ) -> Any:
+        request.min_owners = self.min_owners
         session = self.session
         if session is None:
-            return await call()
+            return self._checked(await call())
         async with session._turn:
             request.session, request.begin_session = session.token, True
             reply = await call()
             session.token = reply.session or session.token  # Earlier versions return none for a scan.
-            return reply
+            return self._checked(reply)
+
+    def _checked(self, reply: Any) -> Any:
+        if self.min_owners and not reply.HasField("owners"):
+            text = "this member's release has ignored min_owners: upgrade the cluster"
+            if isinstance(reply, etcd.BucketChangeResponse):
+                raise PartlyWritten(f"{text}; the change was made, perhaps at fewer owners")
+            raise NotSupported(text)
+        return reply
 
     async def _change(self, request: etcd.BucketChangeRequest, timeout: Seconds | None) -> Any:
         """Send a change until its outcome is known, or the time is over."""
@@ -191,6 +206,7 @@ class _Row:
         self._bucket: Final = bucket
         self._key: Final = key
         self._context = b""
+        self.owners: int | None = None
 
     async def read(self, timeout: Seconds | None) -> Any:
         """The `BucketValue`; None if the key does not exist."""
@@ -213,6 +229,7 @@ class _Row:
 
     def _seen(self, reply: Any) -> Any:
         self._context = reply.context
+        self.owners = reply.owners if reply.HasField("owners") else None
         return reply.value if reply.HasField("value") else None
 
 
@@ -223,6 +240,10 @@ class _Field:
         self.name: str = f"the field {name!r} in {parent.name}"
         self._parent: Final = parent
         self._field: Final = etcd.BucketFieldName(name=name, type=kind)
+
+    @property
+    def owners(self) -> int | None:
+        return self._parent.owners
 
     async def read(self, timeout: Seconds | None) -> Any:
         return self._value_in(await self._parent.read(timeout))
@@ -251,6 +272,11 @@ class AsyncValue:
 
     def __init__(self, place: _Row | _Field) -> None:
         self._place: Final = place
+
+    @property
+    def owners(self) -> int | None:
+        """The number of the key's owners that took part in this object's last call; None: unknown."""
+        return self._place.owners
 
     async def delete(self, *, timeout: Seconds | None = None) -> None:
         """Delete the value as this object has seen it. Concurrent changes are kept."""

@@ -116,6 +116,10 @@ class Feature(Enum):
     STUBS = VERSION_15, "tables of format 8"
     FOUNDING_CHOICES = VERSION_16, "the choices of an empty cluster beside backups"
 
+    BUCKET_OWNERS = VERSION_16, "calls to buckets with min_owners", "they have no buckets"
+    BUCKET_CLAIMS = VERSION_16, "retries in buckets that count once without age_ms"
+    BUCKET_TEXT_TOKENS = VERSION_16, "contexts and sessions of buckets in base64 with ?utf8=1"
+    BUCKET_UPDATE_COPIES = VERSION_16, "backups during a bucket's update while an owner is away"
     BUCKET_LIFETIMES = VERSION_16, "expiries in buckets that respect renewals across a partition"
     BACKUP_SERIES = VERSION_16, "series of regular backups"
     CHECKS_WITHOUT_OBJECTS = VERSION_16, "corruption checks that leave out replicated objects"

@@ -58,7 +58,16 @@ class EarlierSettings(msgspec.Struct, frozen=True, array_like=True):
     read: int
     available: bool  # True if a member may still use sloppy quorums.
     unavailable: bool  # True if a member may not know of them. After several updates, both can be true.
-    durable_write: int = 1
+    # The lowest and the highest durable W since the last handover. Before command version 16, only the highest one.
+    durable_write: int | tuple[int, int] = 1
+
+    @property
+    def lowest_durable_write(self) -> int:
+        return 1 if isinstance(self.durable_write, int) else self.durable_write[0]
+
+    @property
+    def highest_durable_write(self) -> int:
+        return self.durable_write if isinstance(self.durable_write, int) else self.durable_write[1]
 
 
 class FormerTtl(msgspec.Struct, frozen=True, array_like=True):
@@ -109,11 +118,19 @@ class Bucket(BucketBasics, frozen=True):
         """True if a member may serve a key without its owners. They must all know that, or none would ask for hints."""
         return self.available and not (self.earlier is not None and self.earlier.unavailable)
 
-    def as_earlier(self) -> EarlierSettings:
+    @property
+    def lowest_durable_write(self) -> int:
+        """The lowest durable W of the writes that some owners may still lack."""
+        if self.earlier is None:
+            return self.durable_write
+        return min(self.durable_write, self.earlier.lowest_durable_write)
+
+    def as_earlier(self, with_lowest: bool = False) -> EarlierSettings:
         """The settings to respect during the handover, if these ones are replaced. One may be running already."""
         first = self.earlier or self
         read = max(first.read, self.read)
-        durable_write = max(first.durable_write, self.durable_write)
+        highest = max(self.durable_write, 0 if self.earlier is None else self.earlier.highest_durable_write)
+        durable_write = (self.lowest_durable_write, highest) if with_lowest else highest
         return EarlierSettings(first.replicas, read, self.has_stand_ins, not self.works_without_owners, durable_write)
 
     def with_ttl(self, ttl: Duration, wall_clock: int) -> Bucket:

@@ -315,9 +315,7 @@ class Buckets:
 
     def backup_quorum(self, bucket: Bucket) -> int:
         """The number of owners that always have all acknowledged writes together: durable W owners have each write."""
-        if bucket.earlier is not None:  # Durable W may have been 1.
-            return self.owners_of(bucket)
-        return max(1, self.owners_of(bucket) - bucket.durable_write + 1)
+        return max(1, self.owners_of(bucket) - bucket.lowest_durable_write + 1)
 
     def status(self) -> BucketStatus | None:
         """The status of the replica; None: there has been no bucket yet."""

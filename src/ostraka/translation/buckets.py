@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from base64 import b64decode, b64encode
 from hashlib import blake2b
 from hmac import compare_digest
 from typing import Any, Final
@@ -82,9 +83,11 @@ def value_message(kind: ValueType, value: Any) -> Any:
     return etcd.BucketValue(type=kind, siblings=[value] if isinstance(value, bytes) else value)
 
 
-def pack_found(kind: ValueType, value: Any, context: bytes, session: bytes) -> bytes:
+def pack_found(kind: ValueType, value: Any, context: bytes, session: bytes, owners: int | None) -> bytes:
     """Pack a `BucketGetResponse` or `BucketChangeResponse` without its header, in the way of `api.packing`."""
     tokens = _field(3, context) + _field(4, session)
+    if owners is not None:
+        tokens += varint(5 << 3) + varint(owners)
     if value is None:
         return tokens
     if kind not in REGISTERS:
@@ -135,7 +138,7 @@ class Tokens:
 
     def is_signed(self, token: bytes) -> bool:
         """False if a token is empty, or older than the key."""
-        return token[1:2] == bytes([_SIGNED_VERSION])
+        return _binary(token)[1:2] == bytes([_SIGNED_VERSION])
 
     def unpack(self, token: bytes, bucket: int = 0, key: bytes = b"") -> Any:
         """Decode a token; None if it is empty. Raises Refused.
@@ -144,6 +147,7 @@ class Tokens:
         """
         if not token:
             return None
+        token = _binary(token)
         is_signed = self.is_signed(token)
         content, signature = (token[:-_SIGNATURE_BYTES], token[-_SIGNATURE_BYTES:]) if is_signed else (token, b"")
         try:
@@ -171,6 +175,25 @@ class Tokens:
                 "again; nothing was done"
             )
         return found
+
+
+def make_tokens_text(response: Any) -> None:
+    """Encode the tokens of a response in base64. Otherwise `?utf8=1` gives lone surrogates, which `jq` destroys."""
+    if isinstance(response, etcd.BucketScanResponse):
+        response.session = b64encode(response.session)
+        for pair in response.pairs:
+            pair.context = b64encode(pair.context)
+    elif isinstance(response, (etcd.BucketGetResponse, etcd.BucketChangeResponse)):
+        response.session = b64encode(response.session)
+        response.context = b64encode(response.context)
+
+
+def _binary(token: bytes) -> bytes:
+    """Undo `make_tokens_text`. The first byte of a binary token is never ASCII."""
+    try:
+        return b64decode(token, validate=True) if token.isascii() else token
+    except ValueError:
+        return token
 
 
 def _signature(token: bytes, key: bytes) -> bytes:

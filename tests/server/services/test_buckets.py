@@ -16,7 +16,7 @@ from ostraka.database.commands import ClusterVersion, CreateBucket, InitialMembe
 from ostraka.model.buckets import Bucket, ValueType
 from ostraka.model.requests import Request
 from ostraka.server.services.buckets import MAX_STATE_WAIT, OPENING_PAUSE
-from ostraka.translation.buckets import Tokens
+from ostraka.translation.buckets import Tokens, make_tokens_text
 from ostraka.transport.http2.errors import Status
 from tests.server.scripted import CLUSTER, ME, OTHER, REQUEST_TIMEOUT, URLS, World
 from tests.server.users import READ, READWRITE, enable, grant, log_in
@@ -328,3 +328,19 @@ def test_a_change_that_has_waited_for_its_bucket_needs_a_permitted_caller(meanwh
     world.clock.pass_time(OPENING_PAUSE)
     world.settle()
     assert not world.asked and not world.member.pending_calls
+
+
+def test_a_request_id_is_claimed_unless_its_retries_have_an_age(world):
+    world.execute(ClusterVersion(16))
+    for fields in ({"request": bytes(16)}, {"request": bytes(16), "retries_have_age": True}, {}):
+        world.call(CHANGE, etcd.BucketChangeRequest(bucket="cart", key=b"k", operation=ADD.operation, **fields))
+    assert [request.may_be_retry for request, _ in world.asked] == [True, False, False]
+
+
+def test_tokens_can_be_text():
+    tokens = Tokens(1, "session", int)
+    response = etcd.BucketScanResponse(session=tokens.pack(7, 0, b"key"), pairs=[{"context": tokens.pack(8)}])
+    make_tokens_text(response)
+    session, context = response.session, response.pairs[0].context
+    assert (session + context).isascii() and tokens.is_signed(session)
+    assert (tokens.unpack(session, 0, b"key"), tokens.unpack(context)) == (7, 8)

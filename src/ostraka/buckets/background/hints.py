@@ -17,7 +17,7 @@ from ostraka.buckets.state.kept_hints import BATCH_ROWS, hint_place
 from ostraka.buckets.state.store import key_in
 from ostraka.buckets.tasks import Task
 from ostraka.model.events import Message
-from ostraka.model.ids import SECOND, NodeId
+from ostraka.model.ids import SECOND, Count, NodeId
 
 _DELIVERY_TIMEOUT: Final = 5 * SECOND
 _DELIVERY_PAUSE: Final = 1 * SECOND
@@ -81,16 +81,23 @@ class _Delivery(Task):
 
     def _next_missed(self, max_bytes: int) -> list[tuple[bytes, bytes]]:
         """The next recent writes that the owner has missed, all of one bucket, in the form of hints."""
-        replica, batch, size = self._replica, list[tuple[bytes, bytes]](), 0
-        replica.data.fold()
-        while self._missed and len(batch) < BATCH_ROWS and size < max_bytes:
-            row, changed = self._missed[-1]
-            if batch and batch[0][0][9:13] != row[1:5]:
-                break
-            self._missed.pop()
-            if not batch:
-                self._since = changed  # The owner has the writes before it.
-            bucket = replica.buckets.get(int.from_bytes(row[1:5], "big"))
+        self._replica.data.fold()
+        batch: list[tuple[bytes, bytes]] = []
+        while self._missed and not batch:
+            # The bucket with the oldest write is next. So the owner has all writes before `_since`.
+            self._since, oldest = min([(rows[-1][1], number) for number, rows in self._missed.items()])
+            batch = self._take_missed(oldest, max_bytes)
+            if not self._missed[oldest]:
+                del self._missed[oldest]
+        return batch
+
+    def _take_missed(self, number: Count, max_bytes: int) -> list[tuple[bytes, bytes]]:
+        replica, missed = self._replica, self._missed[number]
+        bucket = replica.buckets.get(number)
+        batch: list[tuple[bytes, bytes]] = []
+        size = 0
+        while missed and len(batch) < BATCH_ROWS and size < max_bytes:
+            row, _ = missed.pop()
             owners = () if bucket is None else replica.owners(bucket, partition_of(key_in(row))).everyone
             if self._home not in owners or replica.id not in owners:
                 continue

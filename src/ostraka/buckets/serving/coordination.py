@@ -14,7 +14,18 @@ import msgspec
 from ostraka.buckets.messages import Beat, Forward, Forwarded, Row
 from ostraka.buckets.placement import PARTITIONS, partition_of
 from ostraka.buckets.replica import BucketReplica
-from ostraka.buckets.requests import BucketReply, BucketRequest, Change, Failed, Get, Scan, error, failed, received
+from ostraka.buckets.requests import (
+    BucketReply,
+    BucketRequest,
+    Change,
+    Failed,
+    Get,
+    Scan,
+    error,
+    failed,
+    quorum_sizes,
+    received,
+)
 from ostraka.buckets.serving import reading, scanning, writing
 from ostraka.buckets.serving.catching_up import when_caught_up
 from ostraka.buckets.serving.fetching import when_fetched
@@ -22,6 +33,7 @@ from ostraka.buckets.serving.quorum_reads import SLOPPY_TIMEOUT
 from ostraka.buckets.serving.rights import spends
 from ostraka.buckets.serving.stand_ins import StandIn
 from ostraka.buckets.state.data import MAX_ROW_BYTES
+from ostraka.buckets.state.request_ids import place_of
 from ostraka.buckets.tasks import MAX_TASKS, Task
 from ostraka.buckets.values.types import stored_size
 from ostraka.buckets.values.write import RESTORE_FACTOR
@@ -116,7 +128,7 @@ def _needs_strict_quorum(bucket: Bucket, request: BucketRequest) -> bool:
 def _objection(bucket: Bucket, request: BucketRequest) -> str | None:
     """The reason why a request can never be executed; None: there is none."""
     if isinstance(request, Change):
-        write, durable = writing.quorum_sizes(bucket, request)
+        write, durable = quorum_sizes(bucket, request)
         if not 1 <= durable <= write <= bucket.replicas:
             return (
                 f"W = {write} and durable W = {durable} are not possible: durable W is at least 1, W is at least "
@@ -165,7 +177,7 @@ class _Changing:
         self._was_refused = False
 
     def begin(self) -> None:
-        _, durable_write = writing.quorum_sizes(self._bucket, self._request)
+        _, durable_write = quorum_sizes(self._bucket, self._request)
         when_fetched(self._replica, self._bucket, self._request, durable_write, self._write, self._was_refused)
 
     def _write(self, refusal: OstrakaError | None) -> None:
@@ -232,7 +244,7 @@ class _Forwarding(Task):
         self._bucket: Final = bucket
         # A stand-in has too little data for a scan, and can't know which writes a session must see.
         self._needs_owner: Final = request.session is not None or isinstance(request, Scan)
-        self._allows_stand_in: Final = bucket.works_without_owners and not self._needs_owner
+        self._allows_stand_in: Final = bucket.works_without_owners and not self._needs_owner and not request.min_owners
         self._owners: Final = replica.owners(bucket, partition)
         self._candidates = sorted([each for each in self._owners.coordinators if each != replica.id], key=self._rank)
         self._seeks_stand_in = False  # True once the candidates are stand-ins.
@@ -289,6 +301,8 @@ class _Forwarding(Task):
             replica.tasks.wake(self, replica.now + BEAT_TIMEOUT)
             return
         self._sent += 1
+        if isinstance(request, Change) and request.may_be_retry:  # The owner may be cut off before it tells anyone.
+            replica.requests.claim(place_of(request.bucket, request.key, request.request), node, 0, replica.now)
         pause = ATTEMPT_TIMEOUT if self._candidates or self._allows_stand_in else REQUEST_TIMEOUT - waited
         if self._bucket.available and isinstance(request, Change):
             pause += 2 * SLOPPY_TIMEOUT  # The coordinator may wait for silent members before and after its write.

@@ -41,12 +41,13 @@ def when_fetched(
     is_expired = expired_row(replica, bucket, request.key) is not None
     doubts_row = was_refused or is_expired
     if request.seen is not None and (was_refused or not doubts_row):
-        fetching = _Fetching(replica, bucket, request.key, request.seen, 1, then)
+        fetching = _Fetching(replica, bucket, request.key, request.seen, 1, 0, then)
     elif doubts_row or needs_earlier_writes(bucket.type, request.operation):
         owners = replica.owners(bucket, partition_of(request.key)).coordinators
         finds_renewal = len(owners) - bucket.fewest_copies + 1 if is_expired else 0
         read = min(max(min(bucket.read, durable_write), finds_renewal), sum(map(replica.is_reachable, owners)))
-        fetching = _Fetching(replica, bucket, request.key, request.seen or request.observed or Seen({}), read, then)
+        seen = request.seen or request.observed or Seen({})
+        fetching = _Fetching(replica, bucket, request.key, seen, read, request.min_owners, then)
     else:
         then(None)
         return
@@ -59,19 +60,22 @@ def when_fetched(
 class _Fetching(Survey):
     """Asks the other owners for the key's row."""
 
-    def __init__(self, replica: BucketReplica, bucket: Bucket, key: bytes, seen: Seen, read: int, then: Then) -> None:
-        """`read`: the number of owners whose rows are needed, this one included."""
+    def __init__(
+        self, replica: BucketReplica, bucket: Bucket, key: bytes, seen: Seen, read: int, min_owners: int, then: Then
+    ) -> None:
+        """`read`: the number of owners whose rows are needed, this one included. `min_owners`: see `Change`."""
 
         def proceed(answers: list[ReadDone] | None) -> None:
             text = (
                 "this member may lack writes of this key that the client has read, and the owners that have them can't "
                 "be reached: ask another member, or read the key again; nothing was written"
             )
-            then(TooFewReplicas(text) if answers is None and not bucket.available else None)
+            is_refused = answers is None and not bucket.available
+            then(TooFewReplicas(text) if is_refused or 1 + len(self._answers) < min_owners else None)
 
         super().__init__(replica, bucket, key, FETCH_TIMEOUT, proceed)
         self._needed: Final = joined(seen.context, {} if seen.own is None else dict([seen.own]))
-        self._read: Final = read
+        self._read: Final = max(read, min_owners)
 
     def _missing(self) -> list[NodeId]:
         """With sloppy quorums, a change defers the removal of writes that it can't get: see `values.deferred`."""

@@ -9,7 +9,7 @@ from typing import Final
 from ostraka.buckets.messages import NewerRing
 from ostraka.buckets.placement import Owners
 from ostraka.buckets.replica import BucketReplica
-from ostraka.buckets.requests import BucketReply
+from ostraka.buckets.requests import BucketReply, Get, Scan
 from ostraka.buckets.tasks import Task, resend_pause
 from ostraka.errors import OstrakaError, TooFewReplicas
 from ostraka.model.buckets import Bucket
@@ -31,17 +31,17 @@ class QuorumRead(Task):
     """A request that R owners of a partition must answer. This replica is one of the owners."""
 
     def __init__(
-        self, replica: BucketReplica, bucket: Bucket, partition: int, read: int, reply: Reply, waits: bool = False
+        self, replica: BucketReplica, bucket: Bucket, partition: int, request: Get | Scan, reply: Reply
     ) -> None:
-        """`read`: R; 0: that of the bucket. `waits`: wait also for all other owners that can be reached."""
         self._replica: Final = replica
         self._bucket: Final = bucket
         self._partition: Final = partition
-        self._count: Final = read or bucket.read
+        self._count: Final = max(request.read or bucket.read, request.min_owners)
+        self._min_owners: Final = request.min_owners
         # The earlier owners may have writes that only the earlier R finds.
-        self._count_before: Final = read or max(bucket.read, (bucket.earlier or bucket).read)
+        self._count_before: Final = request.read or max(bucket.read, (bucket.earlier or bucket).read)
         self._reply: Final = reply
-        self._waits = waits
+        self._waits = isinstance(request, Scan) and request.waits
         self._is_finished = False
         self._began: Final[Instant] = replica.now
         self._deadline: Final[Instant] = replica.now + (SLOPPY_TIMEOUT if bucket.available else READ_TIMEOUT)
@@ -65,7 +65,8 @@ class QuorumRead(Task):
         """Refuse the request if R can't be reached. Otherwise read, and ask the other owners if necessary."""
         replica, owners = self._replica, self._owners()
         reachable = {each for each in owners.everyone if replica.is_reachable(each)}
-        if not self._bucket.available and not owners.are_quorum(self._count, reachable):
+        has_quorum = self._bucket.available or self._are_enough(owners, reachable, reachable)
+        if not has_quorum or len(reachable) < self._min_owners:
             self._reply(self._too_few(len(reachable)))
             return
         self.read_own()
@@ -136,14 +137,17 @@ class QuorumRead(Task):
         answer, too. The read of a former owner is never complete: see `handover`.
         """
         owners = self._owners()
-        if self._replica.id not in owners.everyone:
+        if self._replica.id not in owners.everyone or len(self._whole) < self._min_owners:
             return False
         if self._waits and self._expects_answers():
             return False
         if self._bucket.available and (self._replica.now >= self._deadline or not self._expects_answers()):
             return True
-        has_data = owners.have_data(self._count_before, self._whole)
-        return has_data and owners.are_quorum(self._count, self._whole | self._partial)
+        return self._are_enough(owners, self._whole, self._whole | self._partial)
+
+    def _are_enough(self, owners: Owners, whole: set[NodeId], answering: set[NodeId]) -> bool:
+        """True if these owners are a quorum. `whole`: those of them that have the partition's data."""
+        return owners.have_data(self._count_before, whole) and owners.are_quorum(self._count, answering)
 
     def _expects_answers(self) -> bool:
         return any(self._replica.is_reachable(each) for each in self._owners().everyone if not self.has_answered(each))
@@ -152,11 +156,18 @@ class QuorumRead(Task):
         if self._replica.id not in self._owners().everyone:
             return TooFewReplicas("the key has moved to other members meanwhile: try again")
         owners = len(self._owners().everyone)
+        if answered < self._min_owners:
+            return TooFewReplicas(
+                f"min_owners = {self._min_owners} can't be reached: {answered} of the key's {owners} owners answer; "
+                "ask another member"
+            )
         if self._count <= answered < self._count_before:
             return TooFewReplicas(
                 f"the earlier R = {self._count_before} holds until the bucket's update has ended: {answered} of the "
                 f"key's {owners} owners answer; give R with the request if an older value is enough"
             )
+        if answered >= self._count and self._owners().before:
+            return TooFewReplicas(f"too few of the key's earlier or new owners answer: {answered} of {owners} in all")
         return TooFewReplicas(
             f"R = {self._count} can't be reached: {answered} of the key's {owners} owners answer; "
             "read with a lower R if an older value is enough"

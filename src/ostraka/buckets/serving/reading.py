@@ -31,7 +31,7 @@ class _Reading(QuorumRead):
     """A read that waits for the answers of other owners."""
 
     def __init__(self, replica: BucketReplica, bucket: Bucket, request: Get, reply: Reply) -> None:
-        super().__init__(replica, bucket, partition_of(request.key), request.read, reply)
+        super().__init__(replica, bucket, partition_of(request.key), request, reply)
         self._request: Final = request
         self._row = replica.data.row(bucket.number, request.key)
         self._purges: Final = replica.data.knowledge(bucket.number, self._partition).purges
@@ -77,12 +77,12 @@ class _Reading(QuorumRead):
     def _found(self) -> Found:
         row, session = self._row, self._request.session
         if row is None:
-            return Found(None, Seen({}), session or Session())
+            return Found(None, Seen({}), session or Session(), len(self._whole))
         session = after_seeing(session, self._bucket.number, self._partition, row, self._replica.data.deleted)
         found = self._replica.value(self._bucket, row)
         if self._bucket.type is ValueType.MULTI_VALUE_REGISTER and isinstance(found, tuple):
             self._note_siblings(len(found))
-        return Found(found, Seen(row.cell.context), session)
+        return Found(found, Seen(row.cell.context), session, len(self._whole))
 
     def _note_siblings(self, count: int) -> None:
         replica = self._replica

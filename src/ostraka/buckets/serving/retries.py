@@ -6,6 +6,10 @@ is still on its way can't be executed later.
 
 If an owner does not answer, the retry is not executed, whatever its operation. Even an assignment can't be made twice:
 the other copy could arrive late, and undo later writes.
+
+Some clients don't say which attempt is a retry. Their first attempts must work while an owner is away, so they can't
+wait for all. Instead each attempt *claims* the id at a majority. Majorities overlap, so a retry learns of all earlier
+claimants, and must hear from these. If a write needs no majority, the claim goes to all members that answer.
 """
 
 from __future__ import annotations
@@ -14,13 +18,13 @@ from collections.abc import Callable
 from typing import Final
 
 from ostraka.buckets.causality import Dot
-from ostraka.buckets.messages import AskRequest, NewerRing, RequestKnown
+from ostraka.buckets.messages import AskRequest, NewerRing, RequestKnown, Row
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica
-from ostraka.buckets.requests import Change
+from ostraka.buckets.requests import Change, quorum_sizes
 from ostraka.buckets.state.request_ids import place_of
 from ostraka.buckets.tasks import Task
-from ostraka.errors import OstrakaError, OutcomeUnknown
+from ostraka.errors import OstrakaError, OutcomeUnknown, TooFewReplicas
 from ostraka.model.buckets import Bucket
 from ostraka.model.events import Message
 from ostraka.model.ids import MILLISECOND, Instant, NodeId
@@ -38,12 +42,15 @@ def when_new(replica: BucketReplica, bucket: Bucket, request: Change, then: Then
     found = replica.requests.find(place) if request.request else None
     if found is not None and found.dot is not None:
         then(found.dot)
+    elif request.may_be_retry and not request.age:
+        replica.tasks.begin(_Claim(replica, bucket, request, then), replica.now)
     elif request.age == 0 or not request.request:
         if found is None and not replica.requests.was_retried(place):
             then(None)
         else:
             then(OutcomeUnknown("a later attempt has replaced this one: use the reply to that attempt"))
     else:
+        replica.requests.note_retry(place)
         replica.tasks.begin(_Inquiry(replica, bucket, request, then), replica.now)
 
 
@@ -61,22 +68,25 @@ class _Inquiry(Task):
         self._may_be_forgotten = replica.requests.may_have_forgotten(replica.now - request.age)
         self._place: Final = place_of(bucket.number, request.key, request.request)
         self._purges: Final = replica.knowledge(bucket.number, partition_of(request.key)).purges
-        replica.requests.remember(self._place, None, replica.now, self._attempt)
+        self._claimants: Final = set(replica.requests.claim(self._place, replica.id, self._attempt, replica.now))
 
     def on_due(self) -> None:
         """Ask those that have not answered."""
         replica = self._replica
         if replica.now - self._began >= ANSWER_TIMEOUT:
-            self._conclude(is_certain=False)
+            self._stop_waiting()
             return
         request, number = self._request, self._bucket.number
-        age = request.age + replica.now - self._began
+        age = request.age + replica.now - self._began if request.age else 0
         question = AskRequest(self.number, replica.epoch, number, request.key, request.request, self._attempt, age)
         for owner in self._owners():
             if owner not in self._unaware:
                 replica.send(owner, question)
         replica.tasks.wake(self, replica.now + _RESEND_INTERVAL)
         self._check()
+
+    def _stop_waiting(self) -> None:
+        self._conclude(is_certain=False)
 
     def _owners(self) -> tuple[NodeId, ...]:
         """The members that may have executed an earlier attempt."""
@@ -90,14 +100,22 @@ class _Inquiry(Task):
         if not isinstance(message, RequestKnown):
             return
         if message.dot is not None:
-            replica, request = self._replica, self._request
-            if message.row is None or replica.data.absorb(self._bucket.number, request.key, message.row, self._purges):
-                replica.requests.remember(self._place, message.dot, replica.now)
+            if message.row is None or self._adopt(message.row):
+                self._replica.requests.remember(self._place, message.dot, self._replica.now)
                 self._end(message.dot)
             return
         self._unaware.add(sender)
+        self._claimants.update(message.claimants)
         self._may_be_forgotten |= message.forgotten
         self._check()
+
+    def _adopt(self, row: Row) -> bool:
+        """Merge the row with the earlier attempt's write. Returns whether it was accepted."""
+        replica, bucket, key = self._replica, self._bucket, self._request.key
+        if replica.id not in replica.owners(bucket, partition_of(key)).everyone and replica.may_stand_in(bucket):
+            replica.durable_hints.keep(bucket.number, key, row)
+            return True
+        return replica.data.absorb(bucket.number, key, row, self._purges)
 
     def _check(self) -> None:
         if self._unaware.issuperset(self._owners()):
@@ -127,6 +145,38 @@ class _Inquiry(Task):
             self._then(result)
 
 
+class _Claim(_Inquiry):
+    """The inquiry for an attempt that may or may not be the first one."""
+
+    def _owners(self) -> tuple[NodeId, ...]:
+        return tuple(sorted({*super()._owners(), *self._claimants}))
+
+    def _check(self) -> None:
+        has_asked_all = all(each in self._unaware for each in self._owners() if self._replica.is_reachable(each))
+        is_decided = self._needs_majority() and self._has_majority() and self._claimants <= self._unaware
+        if has_asked_all or is_decided:
+            self._stop_waiting()
+
+    def _stop_waiting(self) -> None:
+        is_certain = self._claimants <= self._unaware
+        if is_certain and self._needs_majority() and not self._has_majority():
+            text = f"durable W = {self._durable_write()} can't be reached: too few of the key's owners answer"
+            self._end(TooFewReplicas(f"{text}; nothing was written"))
+        else:
+            self._conclude(is_certain)
+
+    def _durable_write(self) -> int:
+        return quorum_sizes(self._bucket, self._request)[1]
+
+    def _needs_majority(self) -> bool:
+        owners = self._request.min_owners if self._bucket.has_stand_ins else self._durable_write()
+        return 2 * owners > self._bucket.replicas
+
+    def _has_majority(self) -> bool:
+        owners = self._replica.owners(self._bucket, partition_of(self._request.key))
+        return owners.are_quorum(self._durable_write(), self._unaware)
+
+
 def on_ask_request(replica: BucketReplica, sender: NodeId, message: AskRequest) -> None:
     """Tell another owner if this one knows a request. If not, refuse all earlier attempts."""
     place = place_of(message.bucket, message.key, message.request)
@@ -137,5 +187,7 @@ def on_ask_request(replica: BucketReplica, sender: NodeId, message: AskRequest) 
         replica.send(sender, RequestKnown(message.number, found.dot, row, forgotten=False))
         return
     forgotten = replica.requests.may_have_forgotten(replica.now - message.age)
-    replica.requests.remember(place, None, replica.now, message.attempt)
-    replica.send(sender, RequestKnown(message.number, None, None, forgotten))
+    if message.age:
+        replica.requests.note_retry(place)
+    claimants = replica.requests.claim(place, sender, message.attempt, replica.now)
+    replica.send(sender, RequestKnown(message.number, None, None, forgotten, claimants))

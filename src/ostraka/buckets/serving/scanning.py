@@ -13,6 +13,7 @@ from typing import Final
 from ostraka.buckets.causality import Seen
 from ostraka.buckets.contexts import joined
 from ostraka.buckets.messages import ReadRows, Row, RowsRead
+from ostraka.buckets.placement import Owners
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Scan, Scanned, Session
 from ostraka.buckets.serving.quorum_reads import QuorumRead, Reply
@@ -34,7 +35,7 @@ class _Scanning(QuorumRead):
     """A scan that waits for the answers of other owners."""
 
     def __init__(self, replica: BucketReplica, bucket: Bucket, request: Scan, reply: Reply) -> None:
-        super().__init__(replica, bucket, request.partition, request.read, reply, request.waits)
+        super().__init__(replica, bucket, request.partition, request, reply)
         self._request: Final = request
         self._rows: Final[dict[bytes, Row]] = {}
         self._ends: Final[list[bytes]] = []  # The last row of each answer that has not reached the partition's end.
@@ -43,6 +44,14 @@ class _Scanning(QuorumRead):
         request = self._request
         rows, ended = self._replica.data.rows(request.bucket, request.partition, request.after, request.limit)
         self._add(self._replica.id, True, rows, ended)
+
+    def _are_enough(self, owners: Owners, whole: set[NodeId], answering: set[NodeId]) -> bool:
+        """A backup must meet each write. During an update, no single R says that for the earlier and the new owners."""
+        bucket = self._replica.buckets.get(self._bucket.number)
+        if not self._request.waits or bucket is None or bucket.earlier is None or not owners.before:
+            return super()._are_enough(owners, whole, answering)
+        finds_earlier = len(set(owners.before) - whole) < bucket.lowest_durable_write
+        return finds_earlier and len(set(owners.now) - answering) < bucket.durable_write
 
     def question(self) -> ReadRows:
         request, epoch = self._request, self._replica.epoch
@@ -71,7 +80,7 @@ class _Scanning(QuorumRead):
         found = [key for place, key in places if end is None or place <= end]
         values = [(key, self._replica.value(self._bucket, self._rows[key])) for key in found]
         exist = [(key, each, Seen(self._rows[key].cell.context)) for key, each in values if each is not None]
-        return Scanned(tuple(exist), None if end is None else found[-1], self._session_after(found))
+        return Scanned(tuple(exist), None if end is None else found[-1], self._session_after(found), len(self._whole))
 
     def _session_after(self, keys: list[bytes]) -> Session | None:
         """The client's session after it has read these rows."""

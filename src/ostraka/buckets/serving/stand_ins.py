@@ -19,7 +19,7 @@ from ostraka.buckets.contexts import seen
 from ostraka.buckets.messages import KeepHint, ReadDone, ReadHint, Row
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica
-from ostraka.buckets.requests import Change, Changed, Found, Get, Session
+from ostraka.buckets.requests import Change, Changed, Found, Get, Session, quorum_sizes
 from ostraka.buckets.serving.own_writes import (
     TOO_LARGE,
     deferred_by,
@@ -30,7 +30,8 @@ from ostraka.buckets.serving.own_writes import (
     seen_after,
 )
 from ostraka.buckets.serving.quorum_reads import SLOPPY_TIMEOUT, Reply
-from ostraka.buckets.serving.writing import clock_refusal, quorum_sizes
+from ostraka.buckets.serving.retries import when_new
+from ostraka.buckets.serving.writing import clock_refusal
 from ostraka.buckets.sessions import after_seeing
 from ostraka.buckets.state.data import changed_by, merged, new_row
 from ostraka.buckets.state.request_ids import place_of
@@ -69,6 +70,20 @@ class StandIn:
         return KeepHint(number, self._replica.epoch, self._bucket.number, self._request.key, self._row)
 
     def _on_rows(self, answers: Answers) -> None:
+        def proceed(found: OstrakaError | Dot | None) -> None:
+            if isinstance(found, OstrakaError):
+                self._reply(found)
+            else:
+                self._serve(answers, has_claim=found is None)
+
+        request = self._request
+        if isinstance(request, Change) and request.may_be_retry and not request.age:
+            when_new(self._replica, self._bucket, request, proceed)
+        else:
+            self._serve(answers, has_claim=False)
+
+    def _serve(self, answers: Answers, has_claim: bool) -> None:
+        """`has_claim`: the other members have just left the request's id to this attempt."""
         replica, bucket, request = self._replica, self._bucket, self._request
         if replica.epoch != self._epoch:  # No answer counts, so the key would look missing.
             StandIn(replica, bucket, request, self._wall_clock, self._reply).begin()
@@ -79,15 +94,16 @@ class StandIn:
         if isinstance(request, Get):
             cell = self._row.cell
             found = replica.value(bucket, self._row)
-            replica.when_saved(partial(self._reply, Found(found, Seen(cell.context), self._session())))
+            replica.when_saved(partial(self._reply, Found(found, Seen(cell.context), self._session(), 0)))
             return
         try:
-            dot, delta = self._execute_once(request)
+            dot, delta = self._execute_once(request, has_claim)
         except OstrakaError as error:
             self._reply(error)
             return
         found = None if request.omits_value else value(bucket.type, replica.live_cell(bucket, self._row))
-        acknowledge = partial(self._reply, Changed(found, seen_after(request, dot, delta, self._row), self._session()))
+        changed = Changed(found, seen_after(request, dot, delta, self._row), self._session(), 0)
+        acknowledge = partial(self._reply, changed)
         # Even with W = 1, the first peer gets a copy: the other members of this side read there.
         copies = max(1, quorum_sizes(bucket, request)[0] - 1)
         keepers = [each for each in self._peers if each in answers and replica.is_in_ring(each)][:copies]
@@ -96,7 +112,7 @@ class StandIn:
     def _session(self) -> Session:
         return after_seeing(None, self._bucket.number, self._partition, self._row, self._replica.data.deleted)
 
-    def _execute_once(self, request: Change) -> tuple[Dot, Delta | None]:
+    def _execute_once(self, request: Change, has_claim: bool) -> tuple[Dot, Delta | None]:
         """Make the write, unless an earlier attempt has. Raises NotExecuted and OutcomeUnknown."""
         replica, bucket = self._replica, self._bucket
         if not replica.may_stand_in(bucket):
@@ -106,7 +122,8 @@ class StandIn:
         if earlier is not None and earlier.dot is not None and seen(self._row.cell.context, earlier.dot):
             replica.durable_hints.keep(bucket.number, request.key, self._row)
             return earlier.dot, None
-        if request.age or earlier is not None or replica.requests.was_retried(place):
+        is_retried = request.age or earlier is not None or replica.requests.was_retried(place)
+        if is_retried and not has_claim:
             raise OutcomeUnknown(
                 "another attempt may have made this change, and the key's owners can't be asked: repeat it later with "
                 "the same request id"

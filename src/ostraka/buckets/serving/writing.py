@@ -19,7 +19,7 @@ from ostraka.buckets.messages import KeepHint, NeedRow, NewerRing, Origin, Row, 
 from ostraka.buckets.operations import Delete, Expire
 from ostraka.buckets.placement import Owners, partition_of
 from ostraka.buckets.replica import BucketReplica
-from ostraka.buckets.requests import BucketReply, BucketRequest, Change, Changed
+from ostraka.buckets.requests import BucketReply, BucketRequest, Change, Changed, quorum_sizes
 from ostraka.buckets.serving.actors import is_confirmed, when_confirmed
 from ostraka.buckets.serving.own_writes import (
     OwnWrite,
@@ -57,12 +57,6 @@ HINT_DELAY: Final = 400 * MILLISECOND
 """The time without an answer after which another member gets a hint for an owner."""
 
 Reply = Callable[[BucketReply | OstrakaError], None]
-
-
-def quorum_sizes(bucket: Bucket, request: Change) -> tuple[int, int]:
-    """W and durable W of a request."""
-    write = request.write or bucket.write
-    return write, request.durable_write or min(bucket.durable_write, write)
 
 
 def may_coordinate(replica: BucketReplica, bucket: Bucket, partition: int, request: BucketRequest) -> bool:
@@ -115,6 +109,12 @@ def _refusal(replica: BucketReplica, bucket: Bucket, request: Change) -> Ostraka
     """The reason why a change can't be executed now; None: there is none."""
     if not may_coordinate(replica, bucket, partition_of(request.key), request):
         return TooFewReplicas("the key has moved meanwhile, or its bucket was deleted; nothing was written; try again")
+    if request.min_owners:
+        owners = replica.owners(bucket, partition_of(request.key))
+        reachable = {each for each in owners.everyone if replica.is_reachable(each)}
+        if not owners.are_quorum(request.min_owners, reachable):
+            text = f"min_owners = {request.min_owners} can't be reached"
+            return TooFewReplicas(f"{text}: {_reached(reachable, owners)}; nothing was written")
     refusal = None if replica.may_stand_in(bucket) else _quorum_refusal(replica, bucket, request)
     return refusal or clock_refusal(replica, bucket)
 
@@ -143,7 +143,7 @@ def _suits_earlier_readers(bucket: Bucket, request: Change, owners: Owners, node
     """False if a member that has missed an update would miss a write on these nodes, since it has the earlier R."""
     if bucket.earlier is None or not owners.before or request.write or request.durable_write:
         return True
-    return owners.have_data(bucket.earlier.durable_write, nodes)
+    return owners.have_data(bucket.earlier.highest_durable_write, nodes)
 
 
 def clock_refusal(replica: BucketReplica, bucket: Bucket) -> OstrakaError | None:
@@ -242,7 +242,9 @@ class Writing(Task):
         if not self._made.row.cell.context and replica.knowledge(bucket.number, self._partition).is_purged(
             self._dot, {}
         ):
-            self._reply(self._result)  # All owners have had the write, and have removed its key with a tombstone.
+            # All owners have had the write, and have removed its key with a tombstone.
+            self._durable.update(replica.owners(bucket, self._partition).now)
+            self._answer()
             return
         if self._made.delta is None and self._gives_up():
             return
@@ -296,7 +298,11 @@ class Writing(Task):
         accepted = owners.are_quorum(self._write, self._accepted | self._hinted)
         if accepted and owners.are_quorum(self._durable_write, self._durable) and self._replica.tasks.is_open(self):
             self._replica.tasks.end(self)
-            self._reply(self._result)
+            self._answer()
+
+    def _answer(self) -> None:
+        result = self._result
+        self._reply(Changed(result.value, result.seen, result.session, len(self._durable)))
 
     def on_due(self) -> None:
         """Repeat what was not answered, and give hints to other members."""
@@ -397,6 +403,8 @@ class SloppyWriting(Writing):
             return
         owners = replica.owners(self._bucket, self._partition)
         reachable = {each for each in owners.everyone if replica.is_reachable(each)}
+        if not owners.are_quorum(self.request.min_owners, self._durable):
+            return
         if waited < HINT_DELAY and owners.are_quorum(self._write, reachable):
             return
         stand_ins = [each for each in owners.fallbacks if replica.is_reachable(each)]
@@ -417,7 +425,7 @@ class SloppyWriting(Writing):
         replica = self._replica
         replica.tasks.end(self)
         replica.durable_hints.keep(self._bucket.number, self.request.key, self._made.row)
-        replica.when_saved(partial(self._reply, self._result))
+        replica.when_saved(self._answer)
 
 
 def on_write(replica: BucketReplica, sender: NodeId, message: Write) -> None:

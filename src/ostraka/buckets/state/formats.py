@@ -8,7 +8,7 @@ from ostraka.buckets.causality import Actor, Dot
 from ostraka.buckets.requests import Session
 from ostraka.buckets.values import Delta
 from ostraka.buckets.values.lifetimes import Lifetimes
-from ostraka.model.ids import Count
+from ostraka.model.ids import Count, NodeId
 
 
 class Numbers(msgspec.Struct, array_like=True):
@@ -39,3 +39,4 @@ class Remembered(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     dot: Dot | None  # Its write; None: the request was refused, or its write was dropped with its partition.
     attempt: Count = 0  # The attempt that may still execute it.
+    claimants: tuple[NodeId, ...] = ()  # Without `dot`: the members that may have executed it.

@@ -33,6 +33,9 @@ class RecentWrites:
         if len(self._times) > MAX_RECENT_WRITES:
             self._times.popitem(last=False)
 
-    def since(self, time: Instant) -> list[tuple[bytes, Instant]]:
-        """The places of the rows that were changed since this time, and when. The last change is the first."""
-        return list(takewhile(lambda each: each[1] >= time, reversed(self._times.items())))
+    def since(self, time: Instant) -> dict[Count, list[tuple[bytes, Instant]]]:
+        """By bucket: the places of the rows that were changed since this time, and when. The last change is first."""
+        found: dict[Count, list[tuple[bytes, Instant]]] = {}
+        for place, changed in takewhile(lambda each: each[1] >= time, reversed(self._times.items())):
+            found.setdefault(int.from_bytes(place[1:5], "big"), []).append((place, changed))
+        return found

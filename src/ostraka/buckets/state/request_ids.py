@@ -11,7 +11,7 @@ from ostraka.buckets.causality import Dot
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.state.formats import Remembered
 from ostraka.buckets.state.store import Store
-from ostraka.model.ids import Count, Instant
+from ostraka.model.ids import Count, Instant, NodeId
 
 MAX_REMEMBERED = 10_000
 """The maximum number of requests that a replica remembers. A retry of an older one may have an unknown outcome."""
@@ -57,8 +57,7 @@ class RememberedRequests:
         """Adopt the requests that a release before 0.6.0 has stored. After a rollback, it takes them for forgotten."""
         for key, place in list(self._store.scan(b"q", b"r")):
             if (found := self._store.get(place)) is not None:
-                request = _decode(found)
-                self.remember(place, request.dot, now, request.attempt)
+                self._put(place, _decode(found), now)
             self._store.put(place, None)
             self._store.put(key, None)
 
@@ -84,13 +83,24 @@ class RememberedRequests:
         """True if a retry of this request has arrived. Its first attempt has no age that shows how late it is."""
         return place in self._retried
 
-    def remember(self, place: bytes, dot: Dot | None, now: Instant, attempt: Count = 0) -> None:
+    def note_retry(self, place: bytes) -> None:
+        self._retried[place] = None
+        if len(self._retried) > MAX_REMEMBERED:
+            del self._retried[next(iter(self._retried))]
+
+    def claim(self, place: bytes, node: NodeId, attempt: Count, now: Instant) -> tuple[NodeId, ...]:
+        """Note that a member may execute a request, and refuse other attempts here. Returns all such members."""
+        known = self.find(place) or Remembered(None)
+        claimants = tuple(sorted({*known.claimants, node}))
+        if known.dot is None:
+            self._put(place, Remembered(None, attempt, claimants), now)
+        return claimants
+
+    def remember(self, place: bytes, dot: Dot | None, now: Instant) -> None:
         """Remember a request, and forget the oldest one if there are too many."""
-        if attempt:
-            self._retried[place] = None
-            if len(self._retried) > MAX_REMEMBERED:
-                del self._retried[next(iter(self._retried))]
-        request = Remembered(dot, attempt)
+        self._put(place, Remembered(dot), now)
+
+    def _put(self, place: bytes, request: Remembered, now: Instant) -> None:
         if self.find(place) == request:
             return
         self._add(place, request, now)

@@ -121,7 +121,7 @@ def _add(table: TrackedTable, ring: Ring, bucket: BucketBasics) -> Failure | Non
     return None
 
 
-def update(table: TrackedTable, command: UpdateBucket) -> BucketConfigured | Failure:
+def update(table: TrackedTable, command: UpdateBucket, with_lowest: bool) -> BucketConfigured | Failure:
     """Change the settings of a bucket. The ring gets a new epoch, so replicas with other settings can't cooperate."""
     stored = _ring_row(table.table)
     old = next((each for each in known(table.table).buckets if each.name == command.name), None)
@@ -133,7 +133,7 @@ def update(table: TrackedTable, command: UpdateBucket) -> BucketConfigured | Fai
     if refused := _settings_error(new, len(ring.members)):
         return refused
     if new != old:
-        new = replace(new, earlier=old.as_earlier())
+        new = replace(new, earlier=old.as_earlier(with_lowest))
         changing = replace(ring, epoch=ring.epoch + 1, before=ring.before or ring.members)
         table.put(_key(new.number), _encode(new))
         table.put(_RING, _encode(_RingRow(changing, stored.last_number)))

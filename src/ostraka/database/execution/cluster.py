@@ -121,6 +121,11 @@ def remove_alarms_of_former_members(context: Context, everyone: Sequence[NodeId]
     context.state.full_members = tuple([each for each in context.state.full_members if each in everyone])
 
 
+def update_bucket(context: Context, command: commands.UpdateBucket) -> Reply:
+    update = partial(buckets.update, with_lowest=context.state.knows(Feature.BUCKET_UPDATE_COPIES))
+    return with_notice(update)(context, command)
+
+
 def change_ring(context: Context, command: commands.ChangeRing) -> Reply:
     change = buckets.change_ring_of_active_nodes if context.state.knows(Feature.ACTIVE_RINGS) else buckets.change_ring
     return with_notice(change)(context, command)

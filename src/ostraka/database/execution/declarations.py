@@ -688,7 +688,7 @@ declare(
     c.UpdateBucket,
     reply=c.BucketConfigured,
     feature=Feature.BUCKET_SETTINGS,
-    handler=cluster.with_notice(buckets.update),
+    handler=cluster.update_bucket,
     rules=rules.CHANGES_SETTINGS,
     pbft=byzantine.refused,
     affects=Affects.LINEAGE,

@@ -26,6 +26,7 @@ from ostraka.api import json_mapping
 from ostraka.api.gateway_paths import method_at
 from ostraka.api.json_mapping import ObjectReader
 from ostraka.api.services import Method
+from ostraka.database.features import Feature
 from ostraka.model.ids import Instant
 from ostraka.node.scheduling.accounts import Flow
 from ostraka.node.scheduling.scheduler import ROWS_PER_CALL, ROWS_PER_TURN, SLICE_TIME
@@ -34,6 +35,7 @@ from ostraka.server.rpc.backpressure import unread_bytes
 from ostraka.server.rpc.calls import MESSAGE_OVERHEAD_BYTES
 from ostraka.server.rpc.flows import flows_of
 from ostraka.server.rpc.member import Member
+from ostraka.translation.buckets import make_tokens_text
 from ostraka.transport.http2.client import ClientCall, ClientConnection, Outcome
 from ostraka.transport.http2.errors import Status
 from ostraka.transport.http2.frames import DEFAULT_FRAME_SIZE
@@ -458,7 +460,10 @@ class Exchange:
             self._call.resume()
 
     def _parts_of(self, message: bytes) -> Iterator[str]:
-        yield from json_mapping.pieces(self.method.response.FromString(message), self._utf8)
+        response = self.method.response.FromString(message)
+        if self._utf8 and self.gateway.member.group.supports(Feature.BUCKET_TEXT_TOKENS):
+            make_tokens_text(response)
+        yield from json_mapping.pieces(response, self._utf8)
 
     async def _convert(self, parts: Iterator[str], count: int) -> list[str | None]:
         """The next parts, in a turn of the scheduler. None stands for the end, also after the client has gone."""

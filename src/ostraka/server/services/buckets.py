@@ -43,7 +43,16 @@ from ostraka.database.commands import (
     UpdateBucket,
 )
 from ostraka.database.features import Feature
-from ostraka.errors import Conflict, NoSpace, NotExecuted, OstrakaError, Overloaded, Refused, StorageError
+from ostraka.errors import (
+    Conflict,
+    NoSpace,
+    NotExecuted,
+    OstrakaError,
+    OutcomeUnknown,
+    Overloaded,
+    Refused,
+    StorageError,
+)
 from ostraka.model.buckets import Bucket, Ring, RingMember, ValueType
 from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.model.placement import DEFAULT_REPLICAS
@@ -239,6 +248,8 @@ class Buckets:
         member, most = self.member, self.member.max_request_bytes
         if member.group.byzantine and (refused := Feature.BUCKETS.engine_refusal(byzantine=True)):
             return refused
+        if ask.min_owners and (too_early := (yield from wait_for_feature(rpc, Feature.BUCKET_OWNERS))):
+            return too_early
         if self._announced.is_outdated:
             yield from self._update_permissions()
         if member.access.enabled and _permission_error(member, rpc.call, ask) is not None:
@@ -261,6 +272,7 @@ class Buckets:
                 bucket = yield from self._find_bucket(ask.bucket)
                 self._check_caller(rpc, ask)
             try:
+                _check_quorum(bucket, "min_owners", ask.min_owners)
                 request = make(bucket, ask)
             except Refused as invalid:
                 return Status.INVALID_ARGUMENT, f"ostraka: {invalid}"
@@ -272,7 +284,8 @@ class Buckets:
             raise
         except OstrakaError as error:
             status = next((status for kind, status in _STATUS if isinstance(error, kind)), Status.UNAVAILABLE)
-            raise CallRefused((status, f"ostraka: {error}"), error=type(error).__name__) from None
+            advice = _retry_advice(ask) if isinstance(error, OutcomeUnknown) else ""
+            raise CallRefused((status, f"ostraka: {error}{advice}"), error=type(error).__name__) from None
         if self._announced.is_outdated and not rpc.writes:  # The values may have come over a new link.
             yield from self._update_permissions()
             self._check_caller(rpc, ask)
@@ -327,7 +340,7 @@ class Buckets:
 
     def _get(self, bucket: Bucket, ask: etcd.BucketGetRequest) -> Get:
         _check_quorum(bucket, "read", ask.read)
-        return Get(bucket.number, _key(ask), ask.read, self._session(ask))
+        return Get(bucket.number, _key(ask), ask.read, self._session(ask), ask.min_owners)
 
     def _change(self, bucket: Bucket, ask: etcd.BucketChangeRequest) -> Change:
         _check_quorum(bucket, "write", ask.write)
@@ -352,6 +365,8 @@ class Buckets:
             self._observed(bucket, ask.observed),
             ask.restores,
             ask.omit_value,
+            ask.min_owners,
+            bool(ask.request) and not ask.retries_have_age and self.member.group.supports(Feature.BUCKET_CLAIMS),
         )
 
     def _observed(self, bucket: Bucket, token: bytes) -> Seen | None:
@@ -372,7 +387,9 @@ class Buckets:
         elif read == bucket.replicas:
             # After the loss of a member, there may be fewer owners than replicas.
             read = self.member.buckets.owners_of(bucket)
-        return Scan(bucket.number, ask.part, ask.after or None, limit, read, ask.complete, self._session(ask))
+        return Scan(
+            bucket.number, ask.part, ask.after or None, limit, read, ask.complete, self._session(ask), ask.min_owners
+        )
 
     def _session(self, ask: ValuesRequest) -> Session | None:
         key, buckets = self._session_key(), self.member.buckets
@@ -398,7 +415,7 @@ class Buckets:
 
     def _found(self, bucket: Bucket, reply: Found | Changed) -> bytes:
         context = self._contexts.pack(reply.seen, bucket.number)
-        return pack_found(bucket.type, reply.value, context, self._session_token(reply.session))
+        return pack_found(bucket.type, reply.value, context, self._session_token(reply.session), reply.owners)
 
     def _scanned(self, bucket: Bucket, reply: Scanned) -> bytes:
         pairs = [
@@ -407,8 +424,18 @@ class Buckets:
             )
             for key, value, seen in reply.rows
         ]
-        response = etcd.BucketScanResponse(pairs=pairs, next=reply.next, session=self._session_token(reply.session))
+        session = self._session_token(reply.session)
+        response = etcd.BucketScanResponse(pairs=pairs, next=reply.next, session=session, owners=reply.owners)
         return bytes(response.SerializeToString())
+
+
+def _retry_advice(ask: ValuesRequest) -> str:
+    """The end of an error with an unknown outcome, for a client that may not know how to retry."""
+    if not isinstance(ask, etcd.BucketChangeRequest):
+        return ""
+    if not ask.request:
+        return "; this call had no id in its field request, so a retry may count twice"
+    return "" if ask.retries_have_age else "; in a retry, set age_ms to the milliseconds since the first attempt"
 
 
 def _permission_error(member: Member, call: ServerCall, ask: ValuesRequest) -> Refusal | None:

@@ -52,12 +52,42 @@ def update(arguments: Sequence[str]) -> int:
     parser = command_parser("bucket update", "Change the settings of a bucket while it is in use.")
     parser.add_argument("name")
     _add_settings(parser, replicas="unchanged", quorums="unchanged")
+    parser.add_argument("--yes", action="store_true", help="in a terminal, add or shorten a TTL without asking")
     options = parser.parse_args(arguments)
     request = etcd.BucketUpdateRequest(name=options.name, **_settings(options))
     if request == etcd.BucketUpdateRequest(name=options.name):
         parser.error("give a setting to change, such as --replicas")
+    if options.ttl_ms:
+        try:
+            _confirm_ttl(options)
+        except OstrakaError as error:
+            return print_error(error)
     lines = [f"bucket {options.name} is updated; ostraka bucket ring shows when all copies are made"]
     return send_request(options, UPDATE, request, lambda reply: lines, _ONE_BUCKET)
+
+
+def _confirm_ttl(options: argparse.Namespace) -> None:
+    """Warn if keys will expire sooner, and ask in a terminal. Raises OstrakaError."""
+    with open_client(options) as client:
+        buckets = call_when_ready(client, LIST, etcd.BucketListRequest(), options.timeout).buckets
+    present = next((each.ttl_ms for each in buckets if each.name == options.name), None)
+    if present is None or 0 < present <= options.ttl_ms:
+        return
+    ttl = _in_words(options.ttl_ms)
+    if present:
+        effect = f"has a TTL of {_in_words(present)}. Keys without a write in the last {ttl} will expire at once"
+    else:
+        effect = f"has no TTL. All its keys will expire in {ttl}, unless they are written again"
+    print(f"ostraka: warning: the bucket {options.name} {effect}. This can't be undone.", file=sys.stderr)
+    if not (options.yes or is_confirmed(f"Set the TTL to {ttl}?")):
+        raise Refused("nothing was changed")
+
+
+def _in_words(milliseconds: int) -> str:
+    """A TTL with its unit spelled out, so that a mistyped letter shows."""
+    units = ("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000), ("second", 1000), ("millisecond", 1)
+    unit, count = next((unit, milliseconds // size) for unit, size in units if milliseconds % size == 0)
+    return f"1 {unit}" if count == 1 else f"{count} {unit}s"
 
 
 def _add_settings(parser: argparse.ArgumentParser, replicas: str, quorums: str) -> None:

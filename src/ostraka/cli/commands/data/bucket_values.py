@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import sys
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
@@ -28,10 +29,11 @@ def scan(arguments: Sequence[str]) -> int:
     """Run `ostraka bucket scan BUCKET`. Returns the exit code."""
     parser = command_parser("bucket scan", "Read all keys with their values, in no particular order.")
     parser.add_argument("bucket")
+    _add_min_owners(parser)
     options = parser.parse_args(arguments)
     try:
         with open_client(options) as client:
-            for key, value in client.bucket(options.bucket).scan():
+            for key, value in client.bucket(options.bucket, min_owners=options.min_owners).scan():
                 _print(options, value, key)
     except OstrakaError as error:
         return print_error(error)
@@ -61,12 +63,16 @@ def _data_command(
             help="use this field of a map; repeat the option for maps in maps. `add` needs the type of a new field",
         )
         add_quorums(parser, "default: that of the bucket")
+        _add_min_owners(parser)
         options = parser.parse_args(arguments)
         try:
             with open_client(options) as client:
                 quorums = {"read": options.read, "write": options.write, "durable_write": options.durable_write}
-                kind = find_bucket(client, options.bucket, os.fsencode(options.key)).type
-                found = act(_target(client.bucket(options.bucket, **quorums), options, kind, shapes), options)
+                settings = find_bucket(client, options.bucket, os.fsencode(options.key))
+                bucket = client.bucket(options.bucket, min_owners=options.min_owners, **quorums)
+                target = _target(bucket, options, settings.type, shapes)
+                found = act(target, options)
+                _warn_of_few_owners(target.owners, settings, options, is_read=act is _get)
         except OstrakaError as error:
             return print_error(error)
         if found is not None:
@@ -74,6 +80,25 @@ def _data_command(
         return DONE
 
     return run
+
+
+def _add_min_owners(parser: argparse.ArgumentParser) -> None:
+    text = "fail unless this many owners of the key take part, even in an --available bucket"
+    parser.add_argument("--min-owners", type=integer(1, 16), default=0, metavar="N", help=text)
+
+
+def _warn_of_few_owners(owners: int | None, settings: Any, options: argparse.Namespace, is_read: bool) -> None:
+    """Warn if a sloppy quorum has replaced the quorum of owners."""
+    if is_read:
+        quorum = options.read or settings.read
+    else:
+        quorum = options.durable_write or min(settings.durable_write, options.write or settings.write)
+    if settings.available and owners is not None and owners < quorum:
+        print(
+            f"ostraka: warning: {owners} of the key's {settings.replicas} owners took part, so this call may have "
+            f"missed earlier writes. With --min-owners {quorum}, it would have failed.",
+            file=sys.stderr,
+        )
 
 
 def _target(bucket: Bucket, options: argparse.Namespace, kind: str, shapes: Sequence[str]) -> Any:

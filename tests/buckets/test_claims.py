@@ -1,0 +1,68 @@
+"""Retries of clients that send the same request id, but no age."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from ostraka.buckets.messages import AskRequest, Compare, Forwarded, Store, Write
+from ostraka.buckets.operations import Add
+from ostraka.buckets.requests import Change, Changed, Get
+from ostraka.errors import OutcomeUnknown, PartlyWritten, TooFewReplicas
+
+from .replicas import COUNTER, bucket, owners, ready
+
+ADD = Change(1, b"key", Add(1), request=b"id", may_be_retry=True)
+
+
+def check_counted_once(cluster):
+    cluster.lose()
+    cluster.heal()
+    cluster.run(4)
+    assert all(isinstance(cluster.ask(each, ADD), Changed) for each in cluster.members)
+    assert cluster.ask(1, Get(1, b"key", read=3)).value == 1
+
+
+@pytest.mark.parametrize("noticed", [False, True])
+def test_an_attempt_without_a_majority_writes_nothing(noticed):
+    cluster = ready(3, bucket(COUNTER, 2, 2, 2))
+    cluster.divide([1], [2, 3], noticed=noticed)
+    assert isinstance(cluster.ask(1, ADD), TooFewReplicas)
+    assert isinstance(cluster.ask(2, ADD), Changed)
+    check_counted_once(cluster)
+
+
+def test_a_retry_must_hear_from_each_earlier_claimant():
+    cluster = ready(3, bucket(COUNTER, 2, 2, 2))
+    cluster.divide([1, 2], [3])
+    cluster.lose(Write, Store, Compare)
+    assert isinstance(cluster.ask(1, ADD), PartlyWritten)
+    cluster.divide([1], [2, 3])
+    cluster.lose()
+    cluster.members[2].restart()
+    cluster.run(2)
+    for member in (3, 2, 3):
+        assert type(cluster.ask(member, ADD)) is OutcomeUnknown
+    check_counted_once(cluster)
+
+
+@pytest.mark.parametrize("side", [0, 1])
+def test_a_retry_on_the_same_side_counts_once_with_sloppy_quorums(side):
+    cluster = ready(5, replace(bucket(COUNTER, 1, 1, 1), available=True))
+    homes = owners(cluster, b"key")
+    sides = homes, sorted(cluster.members.keys() - homes)
+    cluster.divide(*sides)
+    cluster.lose(Write)
+    assert {cluster.ask(each, ADD).value for each in sides[side]} == {1}
+    check_counted_once(cluster)
+
+
+def test_a_forwarder_claims_for_the_owner():
+    cluster = ready(4, replace(bucket(COUNTER, 1, 1, 1), available=True))
+    homes = owners(cluster, b"key")
+    (other,) = cluster.members.keys() - homes
+    cluster.lose(AskRequest, Forwarded)
+    assert isinstance(cluster.ask(other, ADD), OutcomeUnknown)
+    cluster.divide(homes, [other])
+    assert isinstance(cluster.ask(other, ADD), OutcomeUnknown)
+    check_counted_once(cluster)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -25,6 +26,9 @@ const drainLimit = 10 * time.Second
 // startInterval is the mean time between the first requests of callers. So 1,000 leases cover one period of renewals.
 const startInterval = renewedTTL * time.Second / 3 / 1000
 
+// scatter is a prime that puts keys of similar popularity far apart.
+const scatter = 7919
+
 var errSliceEnded = errors.New("the slice has ended before the request")
 
 type workload struct {
@@ -33,7 +37,7 @@ type workload struct {
 	touched                               int
 	keyspace, bucket, metadata, owners    string
 	warmup, measured, pause               time.Duration
-	untuned                               bool
+	untuned, popular                      bool
 	lean                                  bool // For get: see lean.go.
 }
 
@@ -52,6 +56,8 @@ var kinds = map[string]kind{
 	"mix":              {putsInHundred: 10},
 	"txn":              {request: (*caller).putIfExists},
 	"previous":         {request: (*caller).putAndDelete},
+	"five-puts":        {request: (*caller).putFive},
+	"clear":            {request: (*caller).clearAndPut},
 	"transact":         {request: (*caller).transact},
 	"stm":              {request: (*caller).transactWithSTM},
 	"lock":             {request: (*caller).lock, hasLease: true},
@@ -274,6 +280,10 @@ func (c *caller) count(l *loop, took time.Duration) {
 
 func (c *caller) request(l *loop) error {
 	number := c.dice.IntN(l.work.keys)
+	if l.work.popular {
+		rank := int(math.Pow(float64(l.work.keys), c.dice.Float64()))
+		number = rank * scatter % l.work.keys
+	}
 	key := keyName(number)
 	if c.owners != nil {
 		c.client = c.owners[number*len(c.owners)/l.work.keys]
@@ -319,6 +329,39 @@ func (c *caller) putIfExists(l *loop, key string) error {
 	}
 	c.revision = reply.Header.Revision
 	return nil
+}
+
+// putFive puts this key and four other random ones in one transaction.
+func (c *caller) putFive(l *loop, key string) error {
+	keys := []string{key}
+	for len(keys) < min(5, l.work.keys) {
+		if other := keyName(c.dice.IntN(l.work.keys)); !slices.Contains(keys, other) {
+			keys = append(keys, other)
+		}
+	}
+	var puts []clientv3.Op
+	for _, each := range keys {
+		puts = append(puts, clientv3.OpPut(each, c.value))
+	}
+	return c.commitAll(l, puts...)
+}
+
+// clearAndPut deletes an empty prefix of its own beside this key, and puts a key that all callers share.
+func (c *caller) clearAndPut(l *loop, key string) error {
+	own := fmt.Sprintf("%s/%x/", key, c.dice.Uint64())
+	return c.commitAll(l, clientv3.OpDelete(own, clientv3.WithPrefix()), clientv3.OpPut(keyName(0), c.value))
+}
+
+func (c *caller) commitAll(l *loop, operations ...clientv3.Op) error {
+	reply, err := c.client.Txn(l.ctx).Then(operations...).Commit()
+	if err != nil {
+		return fmt.Errorf("transaction: %w", err)
+	}
+	if reply.Header.Revision <= c.revision {
+		return fmt.Errorf("transaction: revision %d, though %d was seen before it", reply.Header.Revision, c.revision)
+	}
+	c.revision = reply.Header.Revision
+	return expect(len(reply.Responses), len(operations))
 }
 
 // putAndDelete creates a key of its own beside this one, and deletes it. Both requests want the previous value.

@@ -5,7 +5,7 @@
 //	status  asks each endpoint who it is, who leads, and how far it has come;
 //	users   creates users, and makes the cluster require them: see users.go;
 //	fill    writes every key once, and waits until each endpoint has all of them;
-//	put, get, serializable-get, mix, txn, previous
+//	put, get, serializable-get, mix, txn, previous, five-puts, clear
 //	        a closed loop: each caller sends its next request when the last one was answered;
 //	transact, stm
 //	        the same with interactive transactions: see transactions.go;
@@ -62,7 +62,7 @@ func main() {
 
 func run() error {
 	var work workload
-	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, previous, transact, stm, lock, renew, watch, careful, careless, jobs, repeat or operation")
+	do := flag.String("do", "status", "status, users, fill, put, get, serializable-get, mix, txn, previous, five-puts, clear, transact, stm, lock, renew, watch, careful, careless, jobs, repeat or operation")
 	name := flag.String("operation", "", "for operation and careless: its name")
 	rate := flag.Float64("rate", 0, "for careless: calls per second; 0: a closed loop")
 	jobs := flag.String("jobs", "", "for jobs and repeat: their list, as JSON")
@@ -85,6 +85,7 @@ func run() error {
 	flag.DurationVar(&work.measured, "measured", 5*time.Second, "how long to measure, in each slice")
 	flag.DurationVar(&work.pause, "pause", 0, "for closed loops: the mean of a random pause before each request")
 	flag.BoolVar(&work.untuned, "untuned", false, "for closed loops: each client uses all endpoints in turn, and Go keeps its defaults")
+	flag.BoolVar(&work.popular, "popular", false, "for closed loops: choose keys by Zipf's law, instead of evenly")
 	flag.Parse()
 	if !work.untuned {
 		debug.SetGCPercent(400)

@@ -6,14 +6,14 @@ from ostraka.consensus.raft import RAFT
 from ostraka.database.commands import COMMAND_VERSION, VERSION_13, Keyspace
 from ostraka.errors import OstrakaError
 from ostraka.model.engine import Settings
-from ostraka.model.ids import SECOND
+from ostraka.model.ids import MILLISECOND, SECOND
 from ostraka.model.requests import Members, unpack
 from ostraka.node.divergence.tears import GroupChecks
 from ostraka.node.host import Host
 from ostraka.node.sharding.keyspaces import machines
 from ostraka.node.sharding.routes import Routes
 from ostraka.node.sharding.step_runner import StepRunner
-from ostraka.sharding.commands import KeyRange, ListPrepared, decode_command
+from ostraka.sharding.commands import CommitBatch, KeyRange, ListPrepared, decode_command
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.steps import Signal, Start, Together, Wait
 from ostraka.storage.identity import Identity
@@ -76,8 +76,8 @@ class LocalKeyspace:
         self.coordinator = Coordinator(LEDGER, (LEFT, RIGHT), 1, 2, lambda: VERSION_13)
 
     def kinds(self):
-        """The types of all commands."""
-        return [type(command) for command in self.proposed]
+        """The types of all commands. Both versions of `CommitBatch` count as one."""
+        return [CommitBatch if isinstance(command, CommitBatch) else type(command) for command in self.proposed]
 
     def advance(self, duration):
         """Let time pass."""
@@ -85,6 +85,13 @@ class LocalKeyspace:
         end = self.clock.time + duration
         while self.clock.time < end:
             self.turn()
+
+    def pause(self, milliseconds=10):
+        """Let exactly this time pass."""
+        end = self.clock.time + milliseconds * MILLISECOND
+        self.clock.run()
+        while self.clock.time < end:
+            self.turn(end - self.clock.time)
 
     def turn(self, longest=SECOND):
         """End the syncs that are in progress, or else let time pass until the next timer."""

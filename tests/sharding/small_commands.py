@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from itertools import pairwise
 
+from msgspec.structs import replace
+
 from ostraka.database import lease, mvcc, txn
 from ostraka.database.commands import Compare, DeleteRange, Failure, LeaseGrant, Put, Range, SessionBegun, Txn
 from ostraka.database.error_messages import LEASE_NOT_FOUND
@@ -75,7 +77,19 @@ class SmallCommands:
             tuple([self._operation(key, dice.randrange(5)) for key in dice.sample(KEYS, dice.randrange(3))])
             for _ in range(2)
         ]
+        if dice.random() < 0.3:
+            return self._with_range(branches[1])
         return Txn(tuple([self._compare() for _ in range(dice.randrange(3))]), *branches)
+
+    def _with_range(self, failure):
+        """A transaction that uses a range, and writes a key outside it."""
+        dice = self.dice
+        start, end, outside = dice.choice(((b"a", b"b", b"c"), (b"a2", b"c", b"a"), (b"b", b"\0", b"a2")))
+        success = [self._operation(outside, 0), Range(start, end)]
+        success.append(dice.choice((DeleteRange(start, end, dice.random() < 0.5), self._operation(start, 0))))
+        dice.shuffle(success)
+        compares = [replace(self._compare(), key=start, range_end=end) for _ in range(dice.randrange(2))]
+        return Txn(tuple(compares), tuple(success), failure)
 
     def _compare(self):
         dice = self.dice

@@ -3,7 +3,7 @@
 import pytest
 
 from ostraka.database.commands import VERSION_14, Compare, DeleteRange, Put, Range, Txn
-from ostraka.model.ids import MILLISECOND, SECOND
+from ostraka.model.ids import SECOND
 from ostraka.sharding import commands as c
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.footprints import Claim
@@ -39,13 +39,6 @@ def part(wanted=(), writes=(), reads=()):
 
 def node(number, **options):
     return Coordinator(LEDGER, (LEFT, RIGHT), number, 1, **options)
-
-
-def pause(keyspace, milliseconds=10):
-    end = keyspace.clock.time + milliseconds * MILLISECOND
-    keyspace.clock.run()
-    while keyspace.clock.time < end:
-        keyspace.turn(end - keyspace.clock.time)
 
 
 def release(keyspace):
@@ -116,13 +109,13 @@ def test_the_places_of_a_dead_coordinator_end_together(keyspace):
 def test_a_waiter_keeps_its_place_until_its_end_wakes_the_next(keyspace):
     turn = take_turn(keyspace, b"z")
     later = keyspace.start(node(2).execute(Put(b"z")))
-    pause(keyspace, 3100)
+    keyspace.pause(3100)
     keyspace.run(propose(RIGHT, c.Floor(0)))  # Only an entry lets places expire.
-    pause(keyspace)
+    keyspace.pause()
     assert not later
     turn.ended.give()
-    pause(keyspace, 1)
-    assert later and keyspace.kinds().count(c.LockBatch) == 2
+    keyspace.pause(1)
+    assert later and keyspace.kinds().count(c.LockBatch) == 3  # At first, when it is overdue, and in its turn.
 
 
 def test_all_kinds_of_writers_commit_in_the_order_of_their_ages(keyspace):
@@ -137,7 +130,7 @@ def test_all_kinds_of_writers_commit_in_the_order_of_their_ages(keyspace):
         node(3).execute(Put(b"z")),
     ):
         started.append(keyspace.start(work))
-        pause(keyspace)
+        keyspace.pause()
         keyspace.run(keyspace.coordinator.execute(Put(b"a")))
     release(keyspace)
     assert [getattr(each, "revision", 0) or each.timestamp for each in keyspace.finish(*started)] == [8, 9, 10, 11, 12]
@@ -154,10 +147,10 @@ def test_a_node_ranks_its_next_requests_after_all_waiters_that_it_has_seen(keysp
 def test_a_request_keeps_its_age_and_has_no_locks_while_it_waits(keyspace, size):
     turn = take_turn(keyspace, b"z")
     started = keyspace.start(node(2).execute(Txn((), (Put(b"a"), Put(b"z", bytes(size))))))
-    pause(keyspace)
+    keyspace.pause()
     keyspace.run(propose(LEFT, place(9, (key(b"a"),), arrival=0)))  # It comes after the request has passed this group.
     turn.ended.give()
-    pause(keyspace)
+    keyspace.pause()
     places = [each for each in keyspace.proposed if isinstance(each, c.Enqueue) and each.waiter.node == 2]
     assert len({each.waiter for each in places}) == 2 and len({each.age for each in places}) == 1
     assert keyspace.locks() == {LEFT: (), RIGHT: ()}
@@ -170,9 +163,9 @@ def test_a_ticket_shares_the_turn_of_others_in_vain_only_once(keyspace):
     started = []
     for command in (Put(b"x"), Put(b"y"), Txn((), (Put(b"x"), Put(b"y")))):
         started.append(keyspace.start(keyspace.coordinator.execute(command)))
-        pause(keyspace)
+        keyspace.pause()
     first.ended.give()
-    pause(keyspace)
+    keyspace.pause()
     assert [each for each in keyspace.proposed if isinstance(each, c.Enqueue)][-1].writes == (key(b"x"), key(b"y"))
     second.ended.give()
     keyspace.finish(*started)
@@ -181,7 +174,7 @@ def test_a_ticket_shares_the_turn_of_others_in_vain_only_once(keyspace):
 def test_a_waiter_that_needs_a_silent_group_frees_the_keys_of_other_groups(keyspace):
     keyspace.silence(RIGHT)
     keyspace.start(node(8).attempts.queuing.wait(Claim([key(b"a"), key(b"z")], ()), c.Age(1, 0)))
-    pause(keyspace)
+    keyspace.pause()
     began = keyspace.clock.time
     keyspace.run(node(2).execute(Put(b"a")))
     assert 0 < keyspace.clock.time - began < 2 * PLACE_LIFETIME
@@ -190,12 +183,12 @@ def test_a_waiter_that_needs_a_silent_group_frees_the_keys_of_other_groups(keysp
 def test_a_reservation_waits_for_its_turn_and_its_commit_passes_the_waiters(keyspace):
     own, request, turn = node(2), bytes(range(16)), take_turn(keyspace, b"z")
     reserving = keyspace.start(reserve(own, [key(b"z")], [b"z"], request, 0))
-    pause(keyspace)
+    keyspace.pause()
     put = keyspace.start(node(3).execute(Put(b"z")))
-    pause(keyspace)
+    keyspace.pause()
     turn.ended.give()
     [reserved] = keyspace.finish(reserving)
-    pause(keyspace)
+    keyspace.pause()
     commit = own.commit(reserved.snapshot, [key(b"z")], [c.Write(b"z", b"", 0)], request, 0, True)
     assert keyspace.run(end_and_commit(own, reserved.start, request, reserved.snapshot, commit)).timestamp == 2
     assert keyspace.finish(put)[0].revision == 3

@@ -87,7 +87,7 @@ def test_queries_go_to_other_nodes():
 
 def test_batches_of_many_clients():
     counts = sum((run(Scattered, seed, crowd=30).counts for seed in range(SEEDS // 2)), Counter())
-    assert counts["CommitBatch"] > 2 * SEEDS, counts
+    assert counts["CommitBatchWithReasons"] > 2 * SEEDS, counts
 
 
 def test_commands_on_the_same_keys_have_the_results_and_revisions_of_one_table():

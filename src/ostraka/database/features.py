@@ -121,6 +121,8 @@ class Feature(Enum):
     BUCKET_TEXT_TOKENS = VERSION_16, "contexts and sessions of buckets in base64 with ?utf8=1"
     BUCKET_UPDATE_COPIES = VERSION_16, "backups during a bucket's update while an owner is away"
     BUCKET_LIFETIMES = VERSION_16, "expiries in buckets that respect renewals across a partition"
+    RANGES_IN_BATCHES = VERSION_16, "sharded batches with small ranges"
+    SKIP_REASONS = VERSION_16, "the ledger's reasons for the writes that it skips"
     BACKUP_SERIES = VERSION_16, "series of regular backups"
     CHECKS_WITHOUT_OBJECTS = VERSION_16, "corruption checks that leave out replicated objects"
     VALUES_AS_CODE = VERSION_16, "fingerprints of replicated classes with their values, and without docstrings"

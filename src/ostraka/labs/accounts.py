@@ -268,7 +268,7 @@ def balances(transaction: Transaction) -> Program:
 def _as_step(command: object, reply: object) -> tuple[object, object]:
     """The commands of a batch as the steps of two-phase commit. In the lab, each batch has one transaction."""
     if isinstance(command, commands.CommitBatch):
-        return command.decide, reply
+        return command.decide, reply.outcome if isinstance(reply, commands.BatchExplained) else reply
     if not (isinstance(command, commands.LockBatch) and isinstance(reply, commands.BatchLocked)):
         return command, reply
     step = commands.Prepare(command.txn, 0, (), tuple([write for part in command.parts for write in part.writes]))

@@ -43,6 +43,7 @@ class QueuedAttempt:
     def __init__(self, txn: TxnId) -> None:
         self.waiter: Final = waiter_of(txn)
         self.placed: Final = Signal()
+        self.reached: Final = Signal()
         self.ended: Final = Signal()  # Give it after the attempt.
 
 
@@ -88,23 +89,34 @@ class Queuing:
         self._arrivals += 1
         return Age(first_start, self._arrivals)
 
-    def wait(self, claim: Claim, age: Age, txn: TxnId | None = None) -> Work[QueuedAttempt]:
-        """Wait for a turn, which the caller must end. `txn`: the id of the attempt, if it has one already."""
+    def wait(self, claim: Claim, age: Age, txn: TxnId | None = None, limit: Duration = 0) -> Work[QueuedAttempt]:
+        """Wait for a turn, which the caller must end. `txn`: the id of the attempt, if it has one already.
+
+        `limit`: if it is set, return after this time, even if some keys are not free yet.
+        """
         snapshot: Snapshot = yield Ask(self._ledger, READ_CLOCK)
         turn = QueuedAttempt(txn or self.new_txn(0))
         places = enqueue_commands(claim, snapshot, turn.waiter, age)
         yield Start(self._keep_places(turn, places))
         try:
-            yield Wait(turn.placed, PLACE_LIFETIME)
-            for group, place in places:
-                yield from self._wait_in(group, place)
+            if limit:
+                yield Start(self._await_turn(turn, places))
+                yield Wait(turn.reached, limit)
+            else:
+                yield from self._await_turn(turn, places)
         except Exception as error:  # Not `finally`, which the garbage collector would run, too.
             turn.ended.give()
             raise error
         return turn
 
-    def _wait_in(self, group: GroupId, place: Enqueue) -> Work[None]:
-        while True:
+    def _await_turn(self, turn: QueuedAttempt, places: list[tuple[GroupId, Enqueue]]) -> Work[None]:
+        yield Wait(turn.placed, PLACE_LIFETIME)
+        for group, place in places:
+            yield from self._wait_in(group, place, turn)
+        turn.reached.give()
+
+    def _wait_in(self, group: GroupId, place: Enqueue, turn: QueuedAttempt) -> Work[None]:
+        while not turn.ended.happened:
             busy: Busy | None = yield Ask(group, place)
             if busy is None:
                 return

@@ -45,6 +45,7 @@ QUERIES: Final[tuple[type[Query[object]], ...]] = (
     c.ChangesNothing,
     c.IsCrowded,
     c.Enqueue,
+    c.ListKeys,
 )
 """Each query that a work may `Ask`, except `ReadClock`. Its place here is its number."""
 

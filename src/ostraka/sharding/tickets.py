@@ -1,4 +1,4 @@
-"""Tickets: small transactions of single keys, which commit in `batches`.
+"""Tickets: small transactions of single keys and `small_ranges`, which commit in `batches`.
 
 `ticket_of` chooses the way of each write: without a ticket, it takes the general one.
 
@@ -8,10 +8,14 @@ coordinator executes the tickets on top of each other. So the replicas execute n
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from ostraka.database.commands import (
+    Compare,
     DeleteDone,
     DeleteRange,
     KeyValue,
@@ -40,7 +44,8 @@ from ostraka.sharding.commands import (
     value_with,
 )
 from ostraka.sharding.groups.execution import PROVISIONAL
-from ostraka.sharding.groups.locks import is_one_key
+from ostraka.sharding.groups.locks import contains, is_one_key
+from ostraka.sharding.routing import keys_of
 
 MAX_TICKET_BYTES: Final = 64 << 10
 """Maximum size of the keys and values of a ticket. A larger transaction gains little from a batch."""
@@ -53,6 +58,9 @@ _VALUE: Final = int(CompareTarget.VALUE)
 
 Pairs = dict[bytes, KeyValue | None]
 """The keys that the tickets of a batch want. None: the key does not exist."""
+
+Listing = dict[KeyRange, list[bytes]]
+"""Each range of a transaction, with all keys that it may have, in their order."""
 
 
 class CommitId(NamedTuple):
@@ -81,6 +89,7 @@ class Ticket:
         self.first_branch = 0  # The number of writes of the first branch.
         self.has_second_branch = True  # False: only the general way can execute it.
         self.wanted: list[bytes] = []  # The keys whose pairs it depends on.
+        self.listing: Listing | None = None  # None: it has no ranges. All listed keys are wanted.
         self.needs_values = False
         self.size = 0
         self.reads: list[bytes] = []  # An interactive transaction has read these keys at its start.
@@ -89,28 +98,50 @@ class Ticket:
         self.result: Response | None = None  # None: it was not executed, unless it `is_in_doubt`.
         self.is_in_doubt = False  # True if the ledger was asked to commit it, and has not answered.
         self.attempts_left = BATCH_ATTEMPTS
+        self.needs_general_way = False
         self.first_start: Timestamp = 0  # The start of its first batch.
         self.obstacle: Obstacle | None = None  # Its next batch must wait for this key.
         self.age: Age | None = None  # None: it has never waited.
+        self.is_overdue = False  # See `waiting_batches`.
+
+    @property
+    def may_join(self) -> bool:
+        """True if it may try another batch."""
+        return self.attempts_left > 0 and not self.needs_general_way
 
     def wait_for(self, obstacle: Obstacle) -> None:
-        """Try again in a batch that waits for its turn."""
+        """Try again in a batch that waits for its turn. The present attempt does not count, but earlier ones do."""
+        if self.obstacle is None:
+            self.attempts_left += 1
         self.obstacle = obstacle
-        self.attempts_left = BATCH_ATTEMPTS
+
+    def keys_in(self, part: Compare | DeleteRange | Range) -> list[bytes]:
+        """The single keys for which a comparison or an operation stands."""
+        if not part.range_end:
+            return [part.key]
+        assert self.listing is not None, "a ticket with ranges has their keys"
+        return self.listing[keys_of(part)]
 
     def add(self, operation: Put | DeleteRange | Range) -> None:
         """Note what an operation reads and writes."""
-        self.size += len(operation.key)
         if isinstance(operation, Put):
-            self.size += len(operation.value)
+            self.size += len(operation.key) + len(operation.value)
             self.writes.append((operation.key, value_with(operation.value, operation.lease)))
-        elif isinstance(operation, DeleteRange):
-            self.writes.append((operation.key, None))
+            if operation.prev_kv:
+                self.wanted.append(operation.key)
+        else:
+            self.want(operation)
+        if isinstance(operation, DeleteRange):
+            self.writes.extend([(key, None) for key in self.keys_in(operation)])
         if isinstance(operation, Range) or operation.prev_kv:
             self.needs_values = True
-        elif isinstance(operation, Put):
-            return
-        self.wanted.append(operation.key)
+
+    def want(self, part: Compare | DeleteRange | Range) -> None:
+        if part.range_end:
+            self.size += len(part.key) + len(part.range_end)
+        for key in self.keys_in(part):
+            self.wanted.append(key)
+            self.size += len(key)
 
     @property
     def is_small(self) -> bool:
@@ -119,13 +150,18 @@ class Ticket:
 
 
 def ticket_of(
-    command: Put | DeleteRange | Txn, session: SessionRequest | None = None, reads: Sequence[KeyRange] = ()
+    command: Put | DeleteRange | Txn,
+    session: SessionRequest | None = None,
+    reads: Sequence[KeyRange] = (),
+    listing: Listing | None = None,
 ) -> Ticket | None:
     """The ticket of a small command that may write, and names only single keys. Its second branch may do anything.
 
-    `reads`: those of an interactive transaction, whose writes are the command.
+    `reads`: those of an interactive transaction, whose writes are the command. `listing`: with it, the comparisons
+    and the first branch may also name ranges.
     """
     ticket = Ticket(command, session)
+    ticket.listing = listing
     for keys in reads:
         if not is_one_key(keys):
             return None
@@ -133,32 +169,38 @@ def ticket_of(
         ticket.size += len(keys.start)
     if not isinstance(command, Txn):
         is_added = _add_branch(ticket, (command,))
-    elif len(command.success) > 2 * MAX_PART_KEYS or txn_error(command) or is_read_only(command):
+    elif (
+        len(command.success) > 2 * MAX_PART_KEYS
+        or txn_error(command)
+        or is_read_only(command)
+        or (listing is None and any(each.range_end for each in command.compares))
+    ):
         return None
     else:
-        is_added = not any(each.range_end for each in command.compares) and _add_branch(ticket, command.success)
+        is_added = _add_branch(ticket, command.success, are_ranges_listed=listing is not None)
     if not is_added:
         return None
     ticket.first_branch = len(ticket.writes)
     if isinstance(command, Txn) and command.compares:
         ticket.has_second_branch = _add_branch(ticket, command.failure)
         for compare in command.compares:
-            ticket.wanted.append(compare.key)
+            ticket.want(compare)
             ticket.needs_values |= compare.target == _VALUE
-            ticket.size += len(compare.key) + len(compare.value)
+            ticket.size += len(compare.value)
     return ticket if ticket.is_small else None
 
 
-def _add_branch(ticket: Ticket, operations: Sequence[Operation | None]) -> bool:
+def _add_branch(ticket: Ticket, operations: Sequence[Operation | None], are_ranges_listed: bool = False) -> bool:
     """Add all these operations, or none."""
     simple: list[Put | DeleteRange | Range] = []
     for each in operations:
         if isinstance(each, Put):
             is_simple = not (each.ignore_value or each.ignore_lease)
         elif isinstance(each, DeleteRange):
-            is_simple = not each.range_end
+            is_simple = are_ranges_listed or not each.range_end
         elif isinstance(each, Range):
-            is_simple = is_point_read(each) and not each.revision
+            of_one_key = replace(each, range_end=b"") if are_ranges_listed and not each.limit else each
+            is_simple = is_point_read(of_one_key) and not each.revision
         else:
             return False
         if not (is_simple and each.key):
@@ -189,22 +231,26 @@ class Execution:
         command, written, before = ticket.command, self._written, self._revision
         if ticket.reads and not written.isdisjoint(ticket.reads):
             return
+        if ticket.listing is not None and self._has_unlisted_write(ticket.listing):
+            ticket.needs_general_way = True
+            return
         is_dependent = bool(ticket.wanted) and not written.isdisjoint(ticket.wanted)
         first, stop = 0, ticket.first_branch
         if not isinstance(command, Txn):
-            self.results[place] = self._execute(command, before, place)
+            self.results[place] = self._execute(ticket, command, before, place)
         else:
             # The true revisions of earlier tickets are only known to be above the start.
             if is_dependent and any(
                 each.target in _REVISIONS and each.number > self._start for each in command.compares
             ):
                 return
-            succeeded = all(holds(each, self._pairs[each.key]) for each in command.compares)
+            succeeded = all(self._holds(ticket, each) for each in command.compares)
             if not (succeeded or ticket.has_second_branch):
-                ticket.attempts_left = 0
+                ticket.needs_general_way = True
                 return
             responses = [
-                self._execute(each, before, place) for each in (command.success if succeeded else command.failure)
+                self._execute(ticket, each, before, place)
+                for each in (command.success if succeeded else command.failure)
             ]
             self.results[place] = TxnDone(self._revision, succeeded, tuple(responses))
             if not succeeded:
@@ -218,20 +264,41 @@ class Execution:
                 [place * MAX_PART_KEYS + at for at in range(len(ticket.writes)) if not first <= at < stop]
             )
 
-    def _execute(self, operation: Operation | None, before: Timestamp, place: int) -> Response:
-        assert isinstance(operation, (Put, DeleteRange, Range)), "a ticket has only these operations"
-        key = operation.key
-        old = self._pairs.get(key)
-        found = () if old is None else (old,)
+    def _has_unlisted_write(self, listing: Listing) -> bool:
+        """True if an earlier ticket has created a key in one of these ranges. The groups' check could not see it."""
+        written = sorted(self._written)
+        for keys, listed in listing.items():
+            first = bisect_left(written, keys.start)
+            if any(contains(keys, key) and key not in listed for key in written[first : first + len(listed) + 1]):
+                return True
+        return False
+
+    def _found(self, ticket: Ticket, part: Compare | DeleteRange | Range) -> tuple[KeyValue, ...]:
+        pairs = [self._pairs[key] for key in ticket.keys_in(part)]
+        return tuple([pair for pair in pairs if pair is not None])
+
+    def _holds(self, ticket: Ticket, compare: Compare) -> bool:
+        found = self._found(ticket, compare)
+        return all(holds(compare, pair) for pair in found) if found else holds(compare, None)
+
+    def _execute(self, ticket: Ticket, operation: Operation | None, before: Timestamp, place: int) -> Response:
+        if isinstance(operation, Put):
+            return self._put(operation, before, place)
+        assert isinstance(operation, (DeleteRange, Range)), "a ticket has only these operations"
+        found = self._found(ticket, operation)
         if isinstance(operation, Range):
             return RangeDone(self._revision, found, False, len(found))
-        if isinstance(operation, DeleteRange) and old is None:
-            return DeleteDone(self._revision, 0)
+        for pair in found:
+            self._revision = before + 1
+            self._written.add(pair.key)
+            self._pairs[pair.key] = None
+        return DeleteDone(self._revision, len(found), found if operation.prev_kv else ())
+
+    def _put(self, operation: Put, before: Timestamp, place: int) -> PutDone:
+        key = operation.key
+        old = self._pairs.get(key)
         revision = self._revision = before + 1
         self._written.add(key)
-        if isinstance(operation, DeleteRange):
-            self._pairs[key] = None
-            return DeleteDone(revision, 1, found if operation.prev_kv else ())
         if operation.lease:
             self.leased.append((place, key, Leased(None, operation.lease)))
         if key in self._pairs:

@@ -70,7 +70,7 @@ class Stage(World):
         reply = replica.machine.apply(self.logs[group][-1], replica.table).replies[0][0]
         name = "ledger" if group == LEDGER else f"G{group - LEDGER}"
         self.say(f"{name}: {self.words(command)} → {self.words(c.decode_reply(reply))}")
-        if self._crash and type(command).__name__ == self._crash[2]:
+        if self._crash and name_of(command) == self._crash[2]:
             node, count, kind = self._crash
             self._crash = (node, count - 1, kind) if count > 1 else None
             if count == 1:
@@ -191,4 +191,9 @@ class Stage(World):
                 return f"executed before, at {timestamp}"
             case _:
                 what = []
-        return type(said).__name__ + (f"({', '.join(what)})" if what else "")
+        return name_of(said) + (f"({', '.join(what)})" if what else "")
+
+
+def name_of(message):
+    """Both versions of `CommitBatch` have one name in stories."""
+    return "CommitBatch" if isinstance(message, c.CommitBatch) else type(message).__name__

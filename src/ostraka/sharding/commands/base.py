@@ -136,3 +136,4 @@ class BatchPart(msgspec.Struct, frozen=True, array_like=True, gc=False):
     needs_values: bool
     reads: list[bytes]  # These keys must be unchanged since `start`.
     start: Timestamp
+    ranges: tuple[KeyRange, ...] = ()  # They must have no other keys than `wanted`. Since command version 16.

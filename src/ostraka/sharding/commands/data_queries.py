@@ -64,6 +64,13 @@ class ReadKeys(msgspec.Struct, Query[FoundKeys], frozen=True, array_like=True, g
     needed: Index  # The entry that the snapshot needs. Transactions with later locks have not committed in it.
 
 
+class ListKeys(msgspec.Struct, Query[list[bytes]], frozen=True, gc=False):
+    """List the first keys of a range that exist or have an intent, as a guess. Since command version 16."""
+
+    range: KeyRange
+    limit: int
+
+
 class ChangePage(Reply, frozen=True, tag=78):
     """The answer to `ReadChanges`. It is empty if the first revision is compacted."""
 

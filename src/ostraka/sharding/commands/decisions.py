@@ -146,6 +146,10 @@ class CommitBatch(Command, frozen=True, tag=101):
     spans: dict[LeaseId, Spans]  # As in `Terms`.
 
 
+class CommitBatchWithReasons(CommitBatch, frozen=True, tag=222):
+    """A `CommitBatch` whose first reply is `BatchExplained` if the ledger skips something. Since command version 16."""
+
+
 class Abort(Command, frozen=True, tag=2):
     """Abort a transaction, unless it has an outcome. Any node may propose this. Reply: `Outcome` or `Forgotten`."""
 

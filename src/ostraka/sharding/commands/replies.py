@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import IntEnum
 from typing import Final
 
 from ostraka.database.commands import (
@@ -153,6 +154,26 @@ class BatchLocked(Reply, frozen=True, tag=103):
     refused: tuple[int, ...]
     blocked: dict[int, tuple[bytes, Busy]]  # For the refused parts that have met a lock: its key and holder.
     pairs: tuple[KeyValue, ...]  # The wanted keys of the other parts that exist.
+
+
+class Skip(IntEnum):
+    """The reason why the ledger has skipped a transaction of a batch, unless that was a lock or a waiter."""
+
+    OUTDATED = 0  # A wanted key has changed, or was written by a skipped transaction. The next batch reads it again.
+    KEYS = 1  # Its keys are moving, or its reads or ranges have changed.
+    LEASE = 2  # One of its leases has ended, or is full.
+    REQUEST = 3  # Its request was executed before, or comes too late.
+
+
+SkipReason = Skip | tuple[bytes, Busy]
+"""The tuple has the key at which a transaction has met a lock or a waiter."""
+
+
+class BatchExplained(Reply, frozen=True, tag=222):
+    """The outcome of a batch, and the reason for each place that the ledger has skipped. Reasons are not stored."""
+
+    outcome: BatchCommitted
+    reasons: dict[int, SkipReason]
 
 
 class Changed(Reply, frozen=True, tag=63):

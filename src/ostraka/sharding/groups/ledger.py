@@ -44,10 +44,12 @@ from ostraka.sharding.commands import (
     AbortRequest,
     AddGroup,
     BatchCommitted,
+    BatchExplained,
     BatchOutcome,
     BeginMove,
     BeginSession,
     CommitBatch,
+    CommitBatchWithReasons,
     CorrectLeaseSize,
     Decide,
     DecideBatch,
@@ -86,6 +88,8 @@ from ostraka.sharding.commands import (
     RenewLeases,
     RequirePermissions,
     RetireGroup,
+    Skip,
+    SkipReason,
     Snapshot,
     Split,
     Sweep,
@@ -357,26 +361,27 @@ class Ledger(GroupMachine):
             self.remember(command.request, outcome.timestamp, command.first_start)
         return outcome
 
-    def commit_batch(self, command: CommitBatch, shard: Shard) -> Outcome:
+    def commit_batch(self, command: CommitBatch, shard: Shard) -> Reply:
         """Give the next timestamp to each transaction of a batch that changes a key. `shard` has the ledger's keys."""
         state, before = self._state, self._state.clock
         skipped, unchanged, dependent = set(command.skipped), set(command.unchanged), set(command.dependent)
-        refused: set[int] = set()
-        txn = command.decide.txn
-        for part in command.own:
-            if not (shard.may_lock(part, txn, is_instant=True) and shard.are_unchanged(part.wanted, txn.start)):
-                refused.add(part.place)
+        refused = _refusals_of_own_parts(command, shard)
         for lease, places, size in command.leases:
             if not self._registry.attach(lease, size, command.spans):
-                refused.update(places)
-        has_refused = False
+                refused.update(dict.fromkeys(places, Skip.LEASE))
+        reasons: dict[int, SkipReason] = {}
         for place in range(command.count):
             if place in skipped:
                 continue
-            # The coordinator has executed each transaction on top of all earlier ones, also of those refused here.
-            if place in refused or (has_refused and place in dependent) or not self._is_new(command, place):
+            if place in refused:
+                reasons[place] = refused[place]
+            elif reasons and place in dependent:
+                # The coordinator has executed each transaction on top of all earlier ones, also of those refused here.
+                reasons[place] = Skip.OUTDATED
+            elif not self._is_new(command, place):
+                reasons[place] = Skip.REQUEST
+            if place in reasons:
                 skipped.add(place)
-                has_refused = True
                 continue
             if place not in unchanged:
                 state.clock += 1
@@ -396,7 +401,7 @@ class Ledger(GroupMachine):
         )
         shard.write_batch([write for part in command.own for write in part.writes], outcome)
         self.record(command.decide, outcome)
-        return outcome
+        return BatchExplained(outcome, reasons) if reasons and isinstance(command, CommitBatchWithReasons) else outcome
 
     def _is_new(self, command: CommitBatch, place: int) -> bool:
         """True unless the request of a transaction was executed before, or can't be executed any more."""
@@ -607,6 +612,18 @@ class Ledger(GroupMachine):
         return RangeChanged(found.epoch, found.owners[-1][0])
 
 
+def _refusals_of_own_parts(command: CommitBatch, shard: Shard) -> dict[int, SkipReason]:
+    """Check the ledger's keys, which a batch has read without locks."""
+    txn = command.decide.txn
+    refused: dict[int, SkipReason] = {}
+    for part in command.own:
+        if not shard.may_lock(part, txn, is_instant=True):
+            refused[part.place] = shard.blocker_of(part, txn, is_instant=True) or Skip.KEYS
+        elif not shard.are_unchanged(part.wanted, txn.start):
+            refused[part.place] = Skip.OUTDATED
+    return refused
+
+
 class LedgerShard(GroupMachine):
     """The state machine of a ledger that is also the first data group.
 
@@ -628,6 +645,7 @@ class LedgerShard(GroupMachine):
             **self._shard.commands,
             PrepareAndDecide: self._prepare_and_decide,
             CommitBatch: self._commit_batch,
+            CommitBatchWithReasons: self._commit_batch,
             DecideBatch: self._decide_batch,
             DecideBatchWithSpans: self._decide_batch,
             ReserveKeys: self._notify,

@@ -175,10 +175,13 @@ class Locks:
         """The transactions that will write keys of this range."""
         found = self._deleters(keys)
         if not is_one_key(keys):
-            found.update([self._writers[key] for key in self._written_keys.between(keys.start, keys.end)])
+            found.update([self._writers[key] for key in self.keys_with_intents(keys)])
         elif keys.start in self._writers:
             found.add(self._writers[keys.start])
         return found
+
+    def keys_with_intents(self, keys: KeyRange) -> list[bytes]:
+        return self._written_keys.between(keys.start, keys.end)
 
     def is_in_deleted_range(self, key: bytes) -> bool:
         return bool(self._deleted) and bool(self._deleters(range_of(key)))

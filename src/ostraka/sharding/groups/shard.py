@@ -80,6 +80,7 @@ from ostraka.sharding.commands import (
     Leased,
     Leave,
     ListHeldRanges,
+    ListKeys,
     ListPrepared,
     Load,
     Loaded,
@@ -231,6 +232,9 @@ class Shard(GroupMachine):
                 return self._read_at(query)
             case ReadKeys():
                 return self._read_keys(query)
+            case ListKeys():
+                present = self._first_keys(query.range, query.limit)
+                return sorted({*present, *self._locks.keys_with_intents(query.range)})[: query.limit]
             case ReadChanges():
                 return self._holdings.refusal(query.ranges, READABLE) or self._change_page(query)
             case ReadLoad():
@@ -421,16 +425,18 @@ class Shard(GroupMachine):
             return checked
         refused = set(checked.refused)
         reads: dict[bytes, None] = {}
+        ranges: list[KeyRange] = []
         writes: list[Write] = []
         for part in command.parts:
             if part.place not in refused:
                 writes += part.writes
+                ranges += part.ranges
                 if part.wanted or part.reads:
                     reads.update(dict.fromkeys(part.wanted + part.reads))
         for write in writes if reads else ():
             reads.pop(write.key, None)
         reply = BatchPrepared(self._index, checked.refused)
-        self._locks.add(command.txn, PreparedTxn(0, tuple(map(range_of, reads)), tuple(writes), reply))
+        self._locks.add(command.txn, PreparedTxn(0, (*map(range_of, reads), *ranges), tuple(writes), reply))
         self._state.prepared = self._index
         return BatchLocked(self._index, checked.refused, checked.blocked, checked.pairs)
 
@@ -444,7 +450,7 @@ class Shard(GroupMachine):
             size = sum([len(pair.value) for pair in self._wanted_pairs([part])]) if part.needs_values else 0
             if size > min(room, MAX_WANTED_BYTES) or not self.may_lock(part, command.txn, is_instant):
                 refused.append(part.place)
-                lock = self._lock_against(part) or self._waiter_against(part, command.txn, is_instant)
+                lock = self.blocker_of(part, command.txn, is_instant)
                 if lock is not None:
                     blocked[part.place] = lock
             elif part.wanted:
@@ -462,7 +468,19 @@ class Shard(GroupMachine):
                 return False
         if self._queue.ages and self._waiter_against(part, txn, is_instant) is not None:
             return False
+        for keys in part.ranges:
+            if self._holdings.refusal([keys], LOCKABLE) or self._locks.writers(keys):
+                return False
+            if not set(self._first_keys(keys, len(part.wanted) + 1)).issubset(part.wanted):
+                return False
         return self.are_unchanged(part.reads, part.start)
+
+    def blocker_of(self, part: BatchPart, txn: TxnId, is_instant: bool) -> tuple[bytes, Busy] | None:
+        """A key at which a part meets a lock or a waiter, and this rival."""
+        return self._lock_against(part) or self._waiter_against(part, txn, is_instant)
+
+    def _first_keys(self, keys: KeyRange, limit: int) -> list[bytes]:
+        return [mvcc.key_of(row) for row in islice(deletions.present_rows(self._table, DeletedRange(keys)), limit)]
 
     def are_unchanged(self, keys: list[bytes], start: Timestamp) -> bool:
         """True if these keys have no later version. Below the floor, a compaction may have removed a deletion."""
@@ -477,9 +495,9 @@ class Shard(GroupMachine):
         for write in part.writes:
             if (busy := self.busy((), (write,))) is not None:
                 return write.key, busy
-        for key in part.wanted:
-            if (busy := self.busy((range_of(key),), ())) is not None:
-                return key, busy
+        for keys in [*map(range_of, part.wanted), *part.ranges]:
+            if (busy := self.busy((keys,), ())) is not None:
+                return keys.start, busy
         return None
 
     def _wanted_pairs(self, parts: list[BatchPart]) -> tuple[KeyValue, ...]:
@@ -651,9 +669,9 @@ class Shard(GroupMachine):
         for write in part.writes:
             if (busy := self._queue.refusal(txn, (), (range_of(write.key),), is_instant)) is not None:
                 return write.key, busy
-        for key in part.wanted + part.reads:
-            if (busy := self._queue.refusal(txn, (range_of(key),), (), is_instant)) is not None:
-                return key, busy
+        for keys in [*map(range_of, part.wanted + part.reads), *part.ranges]:
+            if (busy := self._queue.refusal(txn, (keys,), (), is_instant)) is not None:
+                return keys.start, busy
         return None
 
     # ---- Clean-up ----------------------------------------------------------------------------------------------------

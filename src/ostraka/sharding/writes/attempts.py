@@ -90,7 +90,7 @@ class Attempts:
         self._known_version = 0
         self.queuing: Final = Queuing(ledger, node, life, self.knows)
         self.queues: Final = KeyQueues(self.queuing.is_on)
-        self.batches: Final = Batches(ledger, self.queuing, now)
+        self.batches: Final = Batches(ledger, self.queuing, self.knows, now)
         self._cautious = 0  # The number of the next attempts that ask first: see `CAUTIOUS_ATTEMPTS`.
         self.ending_reservations: Final[dict[bytes, Resolve]] = {}  # The ledger's, by the request that commits.
 
@@ -118,7 +118,7 @@ class Attempts:
         """Try batches while the ticket allows it, and then the general way. Returns the first reply that is final."""
         retries, pause = Retries(), MOVE_PAUSE
         while True:
-            if ticket is not None and ticket.attempts_left > 0 and self.knows(Feature.SHARDED_COMMITS):
+            if ticket is not None and ticket.may_join and self.knows(Feature.SHARDED_COMMITS):
                 if (done := (yield from self.batches.commit(ticket))) is not None:
                     return done
                 self._cautious = CAUTIOUS_ATTEMPTS

@@ -8,8 +8,8 @@
 The ledger's own keys are read without locks in step 1, and checked and written in step 3.
 
 A batch has one id, one record of locks in each group, and one outcome. It never waits while it has locks: it skips
-each transaction that a group refuses. Those that were refused at the same key form a batch that first waits for its
-turn: see `queuing`. The others join the next batch, or take the general way.
+each transaction that a group refuses. Those that have met a lock or a waiter form a batch that first waits for its
+turn: see `waiting_batches`. The others join the next batch, or take the general way.
 
 Evidence: tests/sharding/test_batches.py. Reasons: docs/decisions/0063-two-ways-to-commit.md.
 """
@@ -22,45 +22,46 @@ from typing import Final
 from msgspec.structs import replace
 
 from ostraka.database.commands import LeaseId, Reply, Response
+from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, OutcomeUnknown, TimedOut
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
 from ostraka.sharding.commands import (
     ABORTED,
     MAX_PART_KEYS,
     BatchCommitted,
+    BatchExplained,
     BatchLocked,
     BatchPart,
     CommitBatch,
+    CommitBatchWithReasons,
     Decide,
     Leased,
     LockBatch,
     Outcome,
     OwnedRange,
     Resolve,
+    Skip,
+    SkipReason,
     Snapshot,
     Terms,
     Timestamp,
     TxnId,
     Write,
 )
-from ostraka.sharding.footprints import Claim
 from ostraka.sharding.groups.execution import moved_to, revision_after
 from ostraka.sharding.groups.lease_spans import spans_by_lease
-from ostraka.sharding.groups.locks import range_of
 from ostraka.sharding.groups.overlay import DELETED_KEY_BYTES
 from ostraka.sharding.leases import in_session
-from ostraka.sharding.queuing import QueuedAttempt, Queuing
+from ostraka.sharding.queuing import Queuing
 from ostraka.sharding.reads import READ_CLOCK
-from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose, wait_for_holder
+from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose
 from ostraka.sharding.returning_callers import MAX_CALLER_WAIT, ReturningCallers
-from ostraka.sharding.routing import owner_of
+from ostraka.sharding.routing import owner_of, pieces_of
 from ostraka.sharding.steps import Ask, Pause, Propose, Signal, Start, Wait, Work
 from ostraka.sharding.tickets import Execution, Obstacle, Pairs, Ticket
+from ostraka.sharding.writes.batch import Batch
 from ostraka.sharding.writes.key_queues import UNORDERED_PAUSE, UNORDERED_WRITERS
-
-MAX_BATCH_TICKETS: Final = 256
-MAX_BATCH_BYTES: Final = 256 << 10
-"""A batch with this many transactions, or bytes of keys and values, begins at once."""
+from ostraka.sharding.writes.waiting_batches import WaitingBatches
 
 MIN_TICKETS_TO_WAIT: Final = 8
 """The next batch waits for earlier ones only while they have at least this many transactions."""
@@ -80,46 +81,24 @@ UNDECIDED: Final = (
 )
 
 
-class _Batch:
-    def __init__(self, obstacle: Obstacle | None = None) -> None:
-        self.obstacle: Final = obstacle  # None: it needs no turn.
-        self.has_claim = False  # True once its places are chosen. They may lack keys of later tickets.
-        self.turn: QueuedAttempt | None = None
-        self.tickets: Final[list[Ticket]] = []
-        self.size = 0
-        self.keys: Final[set[bytes]] = set()  # The keys that its tickets may write.
-        self.parts: Final[dict[GroupId, list[BatchPart]]] = {}
-        self.own: tuple[BatchPart, ...] = ()  # The ledger's parts, if it gets no locks.
-        self.skipped: Final[set[int]] = set()
-        self.awaited: Final[set[GroupId]] = set()  # The groups that have not answered yet.
-        self.replies: Final[dict[GroupId, BatchLocked]] = {}
-        self.outcome: Outcome | None = Outcome(ABORTED)  # None: only the ledger knows it.
-        self.due: Final = Signal()
-        self.prepared: Final = Signal()
-        self.decided: Final = Signal()
-        self.left: Final = Signal()  # Later batches wait for it no more.
-        self.ended: Final = Signal()
-
-    @property
-    def is_full(self) -> bool:
-        return len(self.tickets) >= MAX_BATCH_TICKETS or self.size >= MAX_BATCH_BYTES
-
-
 class Batches:
     """The batches of one coordinator."""
 
-    def __init__(self, ledger: GroupId, queuing: Queuing, now: Callable[[], Instant]) -> None:
+    def __init__(
+        self, ledger: GroupId, queuing: Queuing, knows: Callable[[Feature], bool], now: Callable[[], Instant]
+    ) -> None:
         self._ledger: Final = ledger
         self._queuing: Final = queuing
+        self._knows: Final = knows
         self._now: Final = now
-        self._next: _Batch | None = None  # The batch that takes new tickets.
-        self._begun: Final[list[_Batch]] = []
+        self._next: Batch | None = None  # The batch that takes new tickets.
+        self._begun: Final[list[Batch]] = []
         self._under_way = 0  # The number of their tickets.
         self._burst = 0  # See `_pause_without_queues`.
         self._last_keys: set[bytes] = set()
         self._silent: Final[set[GroupId]] = set()  # Groups whose answer is overdue. They must not delay other groups.
         self._decision_time: Duration = 0
-        self._waiting: Final[dict[bytes, _Batch]] = {}  # The last batch that waits for each key.
+        self._waiting: Final = WaitingBatches(ledger, queuing)
         self._callers: Final = ReturningCallers()
         self._returned = Signal()
 
@@ -168,36 +147,18 @@ class Batches:
             batch.skipped.update(range(first, first + len(tickets)))
             raise error
 
-    def _batch_for(self, ticket: Ticket) -> _Batch:
+    def _batch_for(self, ticket: Ticket) -> Batch:
         obstacle, ticket.obstacle = ticket.obstacle, None
         if obstacle is None:
-            self._next = self._next or _Batch()
+            self._next = self._next or Batch()
             return self._next
-        batch = self._waiting.get(obstacle.key)
-        # A ticket may try once to share the turn of earlier ones. After that, it needs places for all its own keys.
-        if batch is None or batch.is_full or (batch.has_claim and ticket.age is not None):
-            batch = self._waiting[obstacle.key] = _Batch(obstacle)
-        ticket.age = ticket.age or self._queuing.new_age(ticket.first_start)
-        return batch
+        return self._waiting.batch_for(ticket, obstacle)
 
-    def _run_in_turn(self, batch: _Batch, obstacle: Obstacle) -> Work[None]:
-        try:
-            yield Pause(0)
-            age = min([each.age for each in batch.tickets if each.age is not None])
-            if self._queuing.is_on():
-                batch.has_claim = True
-                batch.turn = yield from self._queuing.wait(_claim_of(batch.tickets), age)
-            else:
-                rank = age.first_start, self._queuing.new_txn(age.first_start)
-                yield from wait_for_holder(self._ledger, obstacle.group, obstacle.busy, rank)
-        except (NotExecuted, OutcomeUnknown):
-            pass  # Some tickets may not need the group that has failed.
-        finally:
-            if self._waiting.get(obstacle.key) is batch:
-                del self._waiting[obstacle.key]
+    def _run_in_turn(self, batch: Batch, obstacle: Obstacle) -> Work[None]:
+        yield from self._waiting.wait(batch, obstacle, self._decision_time)
         yield Start(self._run(batch))  # It gets a new time limit, since its last tickets have only just come.
 
-    def _run(self, batch: _Batch) -> Work[None]:
+    def _run(self, batch: Batch) -> Work[None]:
         try:
             if batch.obstacle is None:
                 yield from self._collect(batch)
@@ -221,7 +182,7 @@ class Batches:
             raise unexpected
         self._end(batch)
 
-    def _end(self, batch: _Batch) -> None:
+    def _end(self, batch: Batch) -> None:
         # In this order, a group gets the `Resolve` first, and the commands of the next writers in the same entry.
         self._let_next_begin(batch)
         batch.ended.give()
@@ -229,7 +190,7 @@ class Batches:
             batch.turn.ended.give()
         batch.decided.give()
 
-    def _pause_without_queues(self, batch: _Batch, duration: Duration) -> Work[None]:
+    def _pause_without_queues(self, batch: Batch, duration: Duration) -> Work[None]:
         """Leave a batch's keys to other nodes, if it had to wait for them, or if this node keeps writing them.
 
         The pause outlasts the next node's batch. Otherwise the two fastest nodes would keep a key for themselves.
@@ -242,7 +203,7 @@ class Batches:
             batch.decided.give()
             yield Pause(min(UNORDERED_PAUSE + 2 * duration, MAX_UNORDERED_PAUSE))
 
-    def _let_next_begin(self, batch: _Batch) -> None:
+    def _let_next_begin(self, batch: Batch) -> None:
         if batch in self._begun:
             self._begun.remove(batch)
             self._under_way -= len(batch.tickets)
@@ -250,7 +211,7 @@ class Batches:
             self._next.due.give()
         batch.left.give()
 
-    def _await_callers(self, batch: _Batch, duration: Duration) -> Work[None]:
+    def _await_callers(self, batch: Batch, duration: Duration) -> Work[None]:
         """Answer the callers, and wait for most of their next requests, at most as long as the batch took.
 
         The locks stay meanwhile, so that their release needs no entry of its own. Callers that read first would wait
@@ -265,7 +226,7 @@ class Batches:
             yield Wait(self._returned, min(duration + 1, MAX_CALLER_WAIT))
             self._callers.end_wait()
 
-    def _collect(self, batch: _Batch) -> Work[None]:
+    def _collect(self, batch: Batch) -> Work[None]:
         """Take tickets while earlier batches are large or write the same keys, and then until the end of the turn."""
         try:
             if self.is_busy:
@@ -278,13 +239,13 @@ class Batches:
             if self._next is batch:
                 self._next = None
 
-    def _rival_of(self, batch: _Batch) -> _Batch | None:
+    def _rival_of(self, batch: Batch) -> Batch | None:
         for earlier in self._begun:
             if not earlier.keys.isdisjoint(batch.keys):
                 return earlier
         return None
 
-    def _prepare(self, batch: _Batch, txn: TxnId, ranges: Sequence[OwnedRange]) -> Work[None]:
+    def _prepare(self, batch: Batch, txn: TxnId, ranges: Sequence[OwnedRange]) -> Work[None]:
         """Lock and read the keys. Skip the transactions that lack some of their locks."""
         ledger = self._ledger
         asked = self._divide(batch, txn.start, ranges)
@@ -303,17 +264,17 @@ class Batches:
             batch.skipped.update([part.place for part in batch.parts[group]])
         for group, reply in list(batch.replies.items()):
             batch.skipped.update(reply.refused)
-            if reply.refused:
-                _note_refusals(batch, group, reply)
+            for place in reply.refused:
+                _note_refusal(batch.tickets[place], group, reply.blocked.get(place, Skip.KEYS))
 
-    def _divide(self, batch: _Batch, start: Timestamp, ranges: Sequence[OwnedRange]) -> list[BatchPart]:
+    def _divide(self, batch: Batch, start: Timestamp, ranges: Sequence[OwnedRange]) -> list[BatchPart]:
         """Make the parts for each group. Returns those that the ledger's replica must read or check without locks."""
         repeated = set[int]()
         for place, ticket in enumerate(batch.tickets):
             if ticket.first_start:
                 repeated.add(place)
             ticket.first_start = ticket.first_start or start
-            if self._waiting and batch.obstacle is None and (obstacle := self._known_obstacle(ticket)) is not None:
+            if batch.obstacle is None and (obstacle := self._known_obstacle(ticket, ranges)) is not None:
                 ticket.wait_for(obstacle)
                 batch.skipped.add(place)
             elif place not in batch.skipped:
@@ -325,7 +286,7 @@ class Batches:
         batch.own = tuple(batch.parts.pop(self._ledger, ()))
         return [_without_values(part) for part in own if part.wanted or part.place in repeated]
 
-    def _hold_locks(self, batch: _Batch, group: GroupId, command: LockBatch) -> Work[None]:
+    def _hold_locks(self, batch: Batch, group: GroupId, command: LockBatch) -> Work[None]:
         """Lock keys in one group, and release them when the batch has ended, which may be before the group answers."""
         try:
             reply: Reply | None = yield from propose(group, command)
@@ -342,17 +303,20 @@ class Batches:
             if batch.outcome is not None:
                 yield from propose(group, Resolve(((command.txn, batch.outcome.for_groups),)), persistent=True)
 
-    def _known_obstacle(self, ticket: Ticket) -> Obstacle | None:
+    def _known_obstacle(self, ticket: Ticket, ranges: Sequence[OwnedRange]) -> Obstacle | None:
+        """Spare a refusal if this node waits for a written key. But a blind write in the ledger passes most waiters."""
         for key, _ in () if ticket.request else ticket.writes:
-            if key in self._waiting:
-                return self._waiting[key].obstacle
+            obstacle = self._waiting.obstacle_of(key)
+            if obstacle is not None and (ticket.wanted or owner_of(ranges, key) != self._ledger):
+                return obstacle
         return None
 
-    def _decide(self, batch: _Batch, txn: TxnId, execution: Execution) -> Work[None]:
+    def _decide(self, batch: Batch, txn: TxnId, execution: Execution) -> Work[None]:
         results, count = execution.results, len(batch.tickets)
         tickets = {place: batch.tickets[place] for place in results}
         locked = tuple([(group, reply.index) for group, reply in batch.replies.items() if reply.index])
-        command = CommitBatch(
+        kind = CommitBatchWithReasons if self._knows(Feature.SKIP_REASONS) else CommitBatch
+        command = kind(
             Decide(txn, locked),
             min([each.permissions for each in tickets.values()]),
             count,
@@ -375,6 +339,10 @@ class Batches:
             ticket.is_in_doubt = True
         began = self._now()
         outcome = yield from self._outcome_of(command)
+        if isinstance(outcome, BatchExplained):
+            for place, reason in outcome.reasons.items():
+                _note_refusal(tickets[place], self._ledger, reason)
+            outcome = outcome.outcome
         batch.outcome, self._decision_time = outcome, self._now() - began
         skipped = set(outcome.skipped) if isinstance(outcome, BatchCommitted) else set()
         for place, ticket in tickets.items():
@@ -382,11 +350,11 @@ class Batches:
             if isinstance(outcome, BatchCommitted) and place not in skipped:
                 ticket.result = moved_to(results[place], revision_after(outcome, place))
 
-    def _outcome_of(self, command: CommitBatch) -> Work[Outcome]:
+    def _outcome_of(self, command: CommitBatch) -> Work[Outcome | BatchExplained]:
         """Let the ledger decide. Each refusal is final. Raises TimedOut or OutcomeUnknown if the outcome is unknown."""
         try:
             reply = yield Propose(self._ledger, command)
-            return reply if isinstance(reply, Outcome) else Outcome(ABORTED)
+            return reply if isinstance(reply, (Outcome, BatchExplained)) else Outcome(ABORTED)
         except OutcomeUnknown as error:
             doubt = error
         except TimedOut:
@@ -394,33 +362,25 @@ class Batches:
         except NotExecuted:
             return Outcome(ABORTED)
         reply = yield from propose(self._ledger, command, persistent=True)
-        if not isinstance(reply, Outcome):
+        if not isinstance(reply, (Outcome, BatchExplained)):
             raise doubt
         return reply
 
 
-def _note_refusals(batch: _Batch, group: GroupId, reply: BatchLocked) -> None:
-    """Let the commands that have met a lock or a waiter wait for its key. All others take the general way."""
-    for place in reply.refused:
-        ticket = batch.tickets[place]
-        if place not in reply.blocked or ticket.request:
-            ticket.attempts_left = 0
-        else:
-            key, busy = reply.blocked[place]
-            ticket.wait_for(Obstacle(key, group, busy))
-
-
-def _claim_of(tickets: list[Ticket]) -> Claim:
-    reads = {key for ticket in tickets for key in ticket.wanted}
-    writes = {key for ticket in tickets for key, _ in ticket.writes}
-    return Claim([range_of(key) for key in sorted(reads)], [range_of(key) for key in sorted(writes)])
+def _note_refusal(ticket: Ticket, group: GroupId, reason: SkipReason) -> None:
+    """Choose a ticket's next attempt. Only the general way reports errors and conflicts, and follows a move."""
+    if isinstance(reason, tuple) and not ticket.request:
+        key, busy = reason
+        ticket.wait_for(Obstacle(key, group, busy))
+    elif reason != Skip.OUTDATED:
+        ticket.needs_general_way = True
 
 
 def _without_values(part: BatchPart) -> BatchPart:
     return replace(part, writes=[Write(key, None, sub) for key, _, sub in part.writes])
 
 
-def _execute(batch: _Batch, start: Timestamp) -> Execution:
+def _execute(batch: Batch, start: Timestamp) -> Execution:
     """Execute the tickets that have all their locks."""
     pairs: Pairs = {key: None for ticket in batch.tickets for key in ticket.wanted}
     for reply in batch.replies.values():
@@ -443,6 +403,11 @@ def _add_parts(parts: dict[GroupId, list[BatchPart]], ranges: Sequence[OwnedRang
         _part_in(parts, owner_of(ranges, key), place, ticket).wanted.append(key)
     for key in ticket.reads:
         _part_in(parts, owner_of(ranges, key), place, ticket).reads.append(key)
+    if ticket.listing is not None:
+        for keys in ticket.listing:
+            for group, piece in pieces_of(ranges, keys):
+                part = _part_in(parts, group, place, ticket)
+                parts[group][-1] = replace(part, ranges=(*part.ranges, piece))
 
 
 def _part_in(parts: dict[GroupId, list[BatchPart]], group: GroupId, place: int, ticket: Ticket) -> BatchPart:

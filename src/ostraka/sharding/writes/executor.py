@@ -58,6 +58,7 @@ from ostraka.sharding.steps import Ask, Work
 from ostraka.sharding.tickets import Ticket, ticket_of
 from ostraka.sharding.writes.attempts import Attempts, with_room_for
 from ostraka.sharding.writes.evaluation import Evaluation
+from ostraka.sharding.writes.small_ranges import ticket_with_ranges
 
 RESULT_LOST: Final = "the transaction was executed, but its last read could not be answered: read the data again"
 
@@ -119,7 +120,10 @@ class Executor:
         self, command: Put | DeleteRange | Txn, session: SessionRequest | None, ticket: Ticket | None
     ) -> Work[Response | Failure]:
         attempt = partial(self._attempt_in_turn, command, session)
-        done = yield from self._attempts.repeat(ticket or ticket_of(command, session), attempt)
+        ticket = ticket or ticket_of(command, session)
+        if ticket is None and isinstance(command, Txn) and self._attempts.knows(Feature.RANGES_IN_BATCHES):
+            ticket = yield from ticket_with_ranges(self._ledger, command, session)
+        done = yield from self._attempts.repeat(ticket, attempt)
         assert isinstance(done, Response | Failure), f"a command has ended with {done}"
         return done
 
@@ -226,5 +230,4 @@ def _contended_key(command: Put | DeleteRange | Txn) -> bytes | None:
         return command.key
     if command.compares:
         return command.compares[0].key
-    first = command.success[0] if command.success else None
-    return first.key if isinstance(first, Put) else None
+    return next((each.key for each in command.success if isinstance(each, Put)), None)

@@ -13,6 +13,7 @@ from ostraka.node.group import Group
 from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.sharding.commands import (
     BatchCommitted,
+    BatchExplained,
     CommitBatch,
     Decide,
     DecideIfPermitted,
@@ -60,6 +61,8 @@ class CommitTimes:
         for batch, replies in zip(entry.batches, outcome.replies, strict=True):
             for request, encoded in zip(unpack(batch.requests), replies, strict=True):
                 command, reply = decode_command(request.payload), decode_reply(encoded)
+                if isinstance(reply, BatchExplained):
+                    reply = reply.outcome
                 if isinstance(command, DecideIfPermitted):
                     command = command.command
                 elif isinstance(command, PrepareAndDecide):

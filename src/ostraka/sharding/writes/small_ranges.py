@@ -1,0 +1,52 @@
+"""Small ranges in batches: a transaction names the keys of its ranges, and is then executed like one of single keys.
+
+A group stores the intents before the coordinator executes anything, so a deletion must know its keys in advance. They
+are listed at any replica, without locks. The group then locks each range, and refuses the transaction if the range has
+a further key. So an outdated listing only sends the transaction the general way.
+
+Evidence: tests/sharding/test_small_ranges.py.
+"""
+
+from __future__ import annotations
+
+from ostraka.database.commands import Compare, DeleteRange, Put, Range, Txn
+from ostraka.model.ids import GroupId
+from ostraka.sharding.commands import MAX_PART_KEYS, KeyRange, ListKeys, SessionRequest, Snapshot
+from ostraka.sharding.groups.locks import contains
+from ostraka.sharding.reads import READ_CLOCK
+from ostraka.sharding.routing import keys_of, pieces_of
+from ostraka.sharding.steps import Ask, Work
+from ostraka.sharding.tickets import Listing, Ticket, ticket_of
+
+
+def ticket_with_ranges(ledger: GroupId, command: Txn, session: SessionRequest | None) -> Work[Ticket | None]:
+    """The ticket of a transaction with small ranges, or None."""
+    ranges = _ranges_of(command)
+    if not (0 < len(ranges) <= MAX_PART_KEYS and _writes_outside(command, ranges)):
+        return None
+    puts = [each.key for each in command.success if isinstance(each, Put)]
+    listing: Listing = {keys: [key for key in puts if contains(keys, key)] for keys in ranges}
+    if ticket_of(command, session, listing=listing) is None:  # It would have none even if its ranges were empty.
+        return None
+    snapshot: Snapshot = yield Ask(ledger, READ_CLOCK)
+    for keys in ranges:
+        for group, piece in pieces_of(snapshot.ranges, keys):
+            found: list[bytes] = yield Ask(group, ListKeys(piece, MAX_PART_KEYS + 1))
+            listing[keys] = sorted({*listing[keys], *found})
+            if len(listing[keys]) > MAX_PART_KEYS:
+                return None
+    return ticket_of(command, session, listing=listing)
+
+
+def _ranges_of(command: Txn) -> list[KeyRange]:
+    """The ranges of the comparisons and of the first branch."""
+    parts = [*command.compares, *command.success]
+    return [keys_of(each) for each in parts if isinstance(each, (Compare, DeleteRange, Range)) and each.range_end]
+
+
+def _writes_outside(command: Txn, ranges: list[KeyRange]) -> bool:
+    """True if it writes a key outside its ranges. Otherwise rivals of its kind would outdate each other's listings."""
+    for each in command.success:
+        if isinstance(each, (Put, DeleteRange)) and not any(contains(keys, each.key) for keys in ranges):
+            return True
+    return False

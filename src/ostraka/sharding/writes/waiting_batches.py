@@ -1,0 +1,126 @@
+"""The batches of a node's transactions that have met a lock or a waiter.
+
+A batch executes overlapping writes in order, but overlapping batches need one turn each. So all these transactions wait
+in one *common* batch, and the nodes take turns.
+
+Its wait has a time limit, or one lasting lock would hold up all of them. It then commits those whose keys are free. The
+others are *overdue*: they wait without a limit, and only with transactions that need one of their keys.
+
+Evidence: tests/sharding/test_waiting_batches.py. Reasons: docs/decisions/0087-a-node-waits-in-one-batch.md.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ostraka.errors import NotExecuted, OutcomeUnknown
+from ostraka.model.ids import MILLISECOND, Duration, GroupId
+from ostraka.sharding.commands import (
+    Age,
+)
+from ostraka.sharding.footprints import Claim
+from ostraka.sharding.groups.locks import range_of
+from ostraka.sharding.queuing import Queuing
+from ostraka.sharding.recovery import wait_for_holder
+from ostraka.sharding.steps import Pause, Signal, Wait, Work
+from ostraka.sharding.tickets import Obstacle, Ticket
+from ostraka.sharding.writes.batch import Batch
+
+MIN_COMMON_WAIT: Final[Duration] = 100 * MILLISECOND
+MAX_COMMON_WAIT: Final[Duration] = 1000 * MILLISECOND
+COMMON_WAIT_DECISIONS: Final = 30
+"""The common batch waits for as long as this many decisions of the ledger take, within these bounds."""
+
+
+class WaitingBatches:
+    """Chooses the batch of a refused ticket, and waits for that batch's turn."""
+
+    def __init__(self, ledger: GroupId, queuing: Queuing) -> None:
+        self._ledger: Final = ledger
+        self._queuing: Final = queuing
+        self._by_key: Final[dict[bytes, Batch]] = {}  # The last batch that waits for each key.
+        self._common: Final[list[Batch]] = []  # Those that still wait. There are several if one can't take a ticket.
+        self._last_left: Signal | None = None  # That of the newest common batch.
+
+    def obstacle_of(self, key: bytes) -> Obstacle | None:
+        """The obstacle of a write of this key, if a batch waits for it."""
+        batch = self._by_key.get(key)
+        if batch is None or batch.obstacle is None:
+            return None
+        return Obstacle(key, batch.obstacle.group, batch.obstacle.busy)
+
+    def batch_for(self, ticket: Ticket, obstacle: Obstacle) -> Batch:
+        """The batch that a refused ticket must join. If it is empty, the caller must run `wait` for it."""
+        keys = [obstacle.key, *[key for key, _ in ticket.writes]]
+        overlapping = [self._by_key[key] for key in keys if key in self._by_key]
+        choices = [each for each in overlapping if each not in self._common]
+        is_common = self._queuing.is_on() and not ticket.is_overdue
+        if is_common:
+            choices += self._common
+        batch = next((each for each in choices if _may_share(each, ticket)), None)
+        if batch is None:
+            batch = Batch(obstacle)
+            if is_common:
+                self._common.append(batch)
+        if not batch.has_claim or batch in self._common:  # Unclaimed keys must not wait without a limit.
+            batch.waits_for.update(keys)
+            self._by_key.update(dict.fromkeys(keys, batch))
+        ticket.age = ticket.age or self._queuing.new_age(ticket.first_start)
+        return batch
+
+    def wait(self, batch: Batch, obstacle: Obstacle, decision_time: Duration) -> Work[None]:
+        """Wait until the batch should try to lock its keys. It takes further tickets meanwhile."""
+        try:
+            if batch in self._common:
+                limit = min(max(COMMON_WAIT_DECISIONS * decision_time, MIN_COMMON_WAIT), MAX_COMMON_WAIT)
+                yield from self._follow_last_common(batch, limit)
+                yield from self._wait_in_queues(batch, limit)
+            elif self._queuing.is_on():
+                yield from self._wait_in_queues(batch, 0)
+            else:
+                yield Pause(0)
+                start = _age_of(batch).first_start
+                rank = start, self._queuing.new_txn(start)
+                yield from wait_for_holder(self._ledger, obstacle.group, obstacle.busy, rank)
+        except (NotExecuted, OutcomeUnknown):
+            pass  # Some tickets may not need the group that has failed.
+        finally:
+            self._close(batch)
+
+    def _follow_last_common(self, batch: Batch, limit: Duration) -> Work[None]:
+        """Take no places before the last common batch ends. The tickets that it skips would need a second turn."""
+        left = self._last_left
+        self._last_left = batch.left
+        if left is not None:
+            yield Wait(left, limit)
+
+    def _wait_in_queues(self, batch: Batch, limit: Duration) -> Work[None]:
+        yield Pause(0)  # For the other tickets that were refused together.
+        batch.has_claim = True
+        batch.turn = yield from self._queuing.wait(_claim_of(batch.tickets), _age_of(batch), limit=limit)
+        if not batch.turn.reached.happened:
+            for ticket in batch.tickets:
+                ticket.is_overdue = True
+
+    def _close(self, batch: Batch) -> None:
+        if batch in self._common:
+            self._common.remove(batch)
+        for key in sorted(batch.waits_for):
+            if self._by_key.get(key) is batch:
+                del self._by_key[key]
+
+
+def _may_share(batch: Batch, ticket: Ticket) -> bool:
+    """A ticket may try once to share the turn of earlier ones. After that, it needs places for all its own keys."""
+    return not (batch.is_full or (batch.has_claim and ticket.age is not None))
+
+
+def _age_of(batch: Batch) -> Age:
+    return min([each.age for each in batch.tickets if each.age is not None])
+
+
+def _claim_of(tickets: list[Ticket]) -> Claim:
+    reads = {key for ticket in tickets for key in ticket.wanted}
+    writes = {key for ticket in tickets for key, _ in ticket.writes}
+    ranges = [keys for ticket in tickets if ticket.listing is not None for keys in ticket.listing]
+    return Claim([range_of(key) for key in sorted(reads)] + ranges, [range_of(key) for key in sorted(writes)])

@@ -1,0 +1,113 @@
+"""A node's refused writes wait together, but not for each other's lasting locks. Each refusal has its next step."""
+
+import pytest
+
+from ostraka.database.commands import VERSION_15, VERSION_16, Put, Txn
+from ostraka.database.error_messages import LEASE_NOT_FOUND
+from ostraka.model.ids import MILLISECOND
+from ostraka.sharding import commands as c
+from ostraka.sharding.coordinator import Coordinator
+from ostraka.sharding.recovery import propose
+from ostraka.sharding.tickets import BATCH_ATTEMPTS
+from ostraka.sharding.writes.waiting_batches import MIN_COMMON_WAIT
+
+from .local_group import LocalGroup, key, make_ledger_shard, prepare, txn
+from .local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
+
+OVERDUE = MIN_COMMON_WAIT // MILLISECOND + 10
+
+
+@pytest.fixture
+def keyspace():
+    return LocalKeyspace()
+
+
+def lock(keyspace, names, group=RIGHT):
+    """Lock keys for another node. Returns a function that releases them."""
+    holder = c.TxnId(1, 9, 9, ord(names[0]))
+    keyspace.run(propose(group, prepare(holder, writes=names)))
+    return lambda: keyspace.run(propose(group, c.Resolve(((holder, c.ABORTED),))))
+
+
+def write(keyspace, *transactions):
+    """Start transactions that put one key for each letter, and let them meet their locks."""
+    commands = [Txn((), tuple(Put(letter.encode()) for letter in each)) for each in transactions]
+    started = [keyspace.start(keyspace.coordinator.execute(each)) for each in commands]
+    keyspace.pause()
+    return started
+
+
+def turns(keyspace):
+    return len({each.waiter for each in keyspace.proposed if isinstance(each, c.Enqueue)})
+
+
+def test_writes_that_were_refused_at_different_keys_share_one_turn(keyspace):
+    release = lock(keyspace, "xyz")
+    started = write(keyspace, "x", "y") + write(keyspace, "z")
+    release()
+    keyspace.finish(*started)
+    assert turns(keyspace) == keyspace.kinds().count(c.CommitBatch) == 1
+
+
+def test_a_lasting_lock_holds_up_other_keys_only_once(keyspace):
+    lock(keyspace, "x")
+    release_y, release_z = lock(keyspace, "y"), lock(keyspace, "z")
+    stuck, first = write(keyspace, "x", "y")
+    release_y()
+    keyspace.pause(OVERDUE)
+    assert first
+    also_stuck, second = write(keyspace, "x", "z")
+    release_z()
+    keyspace.pause()
+    assert second and not stuck and not also_stuck
+
+
+def test_overdue_writes_with_a_common_key_stay_together(keyspace):
+    release = lock(keyspace, "xyz")
+    started = write(keyspace, "xw", "yw", "zw")
+    keyspace.pause(3 * OVERDUE)
+    release()
+    keyspace.finish(*started)
+    assert turns(keyspace) == 2
+
+
+def test_a_latecomer_lets_no_free_key_wait_for_a_lasting_lock(keyspace):
+    lock(keyspace, "x")
+    write(keyspace, "ax")
+    keyspace.pause(OVERDUE)
+    write(keyspace, "xy")
+    assert all(write(keyspace, "y", "a"))
+
+
+@pytest.mark.parametrize(("version", "attempts"), [(VERSION_15, BATCH_ATTEMPTS), (VERSION_16, 1)])
+@pytest.mark.parametrize("name", [b"a", b"z"])
+def test_a_put_with_an_ended_lease_gets_its_error_beside_nine_writers(keyspace, name, version, attempts):
+    nodes = [Coordinator(LEDGER, (LEFT, RIGHT), number, 1, lambda: version) for number in (2, 3, 4)]
+    refused = []
+
+    def keep_writing(node):
+        for _ in range(30):
+            if not refused:
+                yield from node.execute(Put(name))
+        return True
+
+    writers = [keyspace.start(keep_writing(node)) for node in 3 * nodes]
+    refused += keyspace.finish(keyspace.start(nodes[1].execute(Put(name, b"", 7))))
+    assert refused == [LEASE_NOT_FOUND] and not all(writers)
+    commits = [each for each in keyspace.proposed if isinstance(each, c.CommitBatch)]
+    assert len([each for each in commits if each.leases]) == attempts
+    assert {type(each) for each in commits} == {c.CommitBatch if version == VERSION_15 else c.CommitBatchWithReasons}
+
+
+def test_the_ledger_gives_the_reason_for_each_transaction_that_it_skips():
+    ledger = LocalGroup(make_ledger_shard)
+    ledger.submit(c.PrepareAndDecide(prepare(txn(1), writes="a"), c.Decide(txn(1), (), b"done", 1)))
+    ledger.submit(prepare(txn(1, 2), writes="b"), c.Freeze(key(b"c"), 2))
+    own = tuple(c.BatchPart(place, [], [name], False, [], 0) for place, name in enumerate((b"a", b"b", b"c")))
+    decide, requests, leases = c.Decide(txn(1, 3), ()), {3: (b"done", 1, 1)}, ((7, (4,), 1),)
+    command = c.CommitBatchWithReasons(decide, 0, 7, (), (), (5,), (), own, requests, {}, leases, {})
+    reply = ledger.do(command)
+    busy = b"b", c.Busy(txn(1, 2), 1)
+    reasons = [c.Skip.OUTDATED, busy, c.Skip.KEYS, c.Skip.REQUEST, c.Skip.LEASE, c.Skip.OUTDATED]
+    assert reply.reasons == dict(enumerate(reasons))
+    assert reply.outcome.skipped == tuple(range(6)) and ledger.do(command) == reply.outcome

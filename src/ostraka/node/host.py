@@ -72,7 +72,6 @@ class Host(HostCore):
         self.groups: Final[dict[GroupId, Group]] = {}
         self.signer: Final[Signer] = signer or NoSigner()
         self.read_memory: Final = ReadMemory()
-        self.is_busy = False  # True while its process has little time to spare. The server measures it.
         self.log: Final = DurableLog(self, identity)
         self.identity: Final = self.log.wal.identity
         self.turns: Final = Turns(self, self.log, call_last or clock.call_soon)

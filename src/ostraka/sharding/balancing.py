@@ -6,7 +6,7 @@ samples need not be the same on all nodes. A wrong decision causes a useless mov
 Ascending keys all go to one range, however it is split. So that range moves on to the group with the least data.
 While there are few writes, groups that had no range get their share of the stored data.
 
-Keys outside the ledger's group need two-phase commit. So the first move may have to wait: see `Spreading`.
+Keys outside the ledger's group need two-phase commit. So by default, ranges move only for room: see `Spreading`.
 """
 
 from __future__ import annotations
@@ -57,25 +57,25 @@ MAX_RANGES_PER_GROUP: Final = 64
 """Average number of ranges in a data group above which neighbouring ranges without writes are merged."""
 TOLERANCE: Final = 1.25
 """Maximum ratio between the loads of the most and the least loaded group. Above it, a range is moved."""
-LARGE_GROUP_BYTES = 1 << 30
 LARGE_ROOM_SHARE: Final = 0.25
-"""A group is large at this size, since its replicas then take long to move. Or at this share of its leader's room."""
+"""A group needs room once it has this share of its leader's free space. A later move might not end in time."""
 
 
 class Spreading(Enum):
-    """The condition for the first move out of the ledger's group: docs/decisions/0072-keys-spread-on-demand.md."""
+    """The condition on which ranges are balanced: docs/decisions/0072-keys-spread-on-demand.md."""
 
-    ALWAYS = auto()  # The operator has chosen the groups.
+    ALWAYS = auto()  # The operator has asked for it.
     NEVER = auto()  # All groups are on the same nodes.
-    IF_LARGE = auto()
-    IF_LARGE_OR_USED = auto()  # The leader's node is busy, but another keyspace may be the reason.
+    FOR_ROOM = auto()
 
-    def allows(self, load: GroupLoad) -> bool:
-        if self in (Spreading.ALWAYS, Spreading.NEVER):
-            return self is Spreading.ALWAYS
-        if load.size >= LARGE_GROUP_BYTES or (load.room is not None and load.size >= LARGE_ROOM_SHARE * load.room):
-            return True
-        return self is Spreading.IF_LARGE_OR_USED and sum([size for _, size in load.written + load.read]) >= MIN_WRITTEN
+    def allows(self, loads: Sequence[GroupLoad]) -> bool:
+        if self is Spreading.FOR_ROOM:
+            return any(map(_needs_room, loads))
+        return self is Spreading.ALWAYS
+
+
+def _needs_room(load: GroupLoad) -> bool:
+    return load.room is not None and load.size >= max(MIN_STORED, LARGE_ROOM_SHARE * load.room)
 
 
 class Sampler:
@@ -133,7 +133,7 @@ class Balancer:
         self._filling |= set(data) - owners
         query = ReadLoad(STORED_SAMPLES if self._filling else 1)  # Without a sample, the answer has no size.
         loads: list[GroupLoad] = yield from all_of([ask(group, query) for group in data])
-        if owners == {self._ledger} and not self.spreading.allows(loads[data.index(self._ledger)]):
+        if not self.spreading.allows(loads):
             return
         samples = sorted([sample for load in loads for sample in load.written])
         starts = [owned.start for owned in ranges]

@@ -1,11 +1,10 @@
-"""A keyspace with default settings keeps its keys in the ledger's group until a move gains room or capacity."""
+"""A keyspace with default settings keeps its keys in the ledger's group until they need room."""
 
 import pytest
 
 from ostraka.database.features import Feature
 from ostraka.node.placement import planner
 from ostraka.node.placement.reports import Reports
-from ostraka.server.monitoring import sampling
 from ostraka.sharding import balancing
 from ostraka.sharding.commands import GroupLoad
 from tests.node.small_cluster import Cluster
@@ -50,17 +49,33 @@ def spreads(cluster, seconds=12):
     return False
 
 
-@pytest.mark.parametrize("limit", [(sampling, "BUSY_CPU"), (balancing, "LARGE_GROUP_BYTES")], ids=["busy", "large"])
-def test_keys_spread_only_with_more_nodes_and_a_reason(cluster, limit, monkeypatch):
+def need_room(monkeypatch):
+    monkeypatch.setattr(balancing, "_needs_room", lambda load: True)
+
+
+def spread_on_demand(cluster, value):
+    Port(cluster, 1, "").ask(KEYSPACES + "Configure", name="orders", setting="spreads_on_demand", value=value)
+
+
+def test_keys_spread_only_with_more_nodes_and_a_reason(cluster, monkeypatch):
     create(cluster)
     with monkeypatch.context() as patch:
-        patch.setattr(*limit, -1)
+        need_room(patch)
         assert not spreads(cluster)
     cluster.wait(6)
     cluster.join(4)
     assert not spreads(cluster)
-    monkeypatch.setattr(*limit, -1)
+    need_room(monkeypatch)
     assert spreads(cluster, 30)
+
+
+def test_an_operator_turns_balancing_off_and_on(cluster):
+    create(cluster, splits=[b"x"])
+    spread_on_demand(cluster, "true")
+    cluster.join(4)
+    assert not spreads(cluster)
+    spread_on_demand(cluster, "false")
+    assert spreads(cluster)
 
 
 def test_groups_with_a_replica_on_a_full_node_get_no_keys_and_block_no_others(cluster, monkeypatch):
@@ -75,7 +90,7 @@ def test_groups_with_a_replica_on_a_full_node_get_no_keys_and_block_no_others(cl
     roomy = {group for group, each in groups.items() if full not in each.target}
     assert len(roomy) >= 2
     monkeypatch.setattr(Reports, "room", lambda _, node: -1 if node == full else 1 << 30)
-    monkeypatch.setattr(sampling, "BUSY_CPU", -1)
+    need_room(monkeypatch)
     for _ in range(30):
         spreads(cluster, 1)
     owners = [each.owners[-1][1] for each in keyspaces.get("orders").ledger.last_snapshot().ranges]
@@ -97,6 +112,9 @@ def test_a_held_cluster_stores_no_new_setting(cluster, monkeypatch):
     assert not create(cluster).settings
 
 
-def test_a_small_disk_makes_a_group_large_and_the_load_of_others_does_not_count():
-    allows = balancing.Spreading.IF_LARGE_OR_USED.allows
-    assert allows(GroupLoad([], 100, room=400)) and not allows(GroupLoad([], 100, room=401))
+@pytest.mark.parametrize(
+    ("size", "room", "is_allowed"), [(100, 400, True), (100, 401, False), (10_000, 1_000_000, False), (1, 0, False)]
+)
+def test_a_group_needs_room_at_a_quarter_of_the_free_space_under_any_load(size, room, is_allowed):
+    load = GroupLoad([], size << 20, [(b"k", 1 << 30)], room=room << 20)
+    assert balancing.Spreading.FOR_ROOM.allows([GroupLoad([]), load]) == is_allowed

@@ -100,15 +100,15 @@ class Placer:
         settings = self.placements.keyspaces.get(keyspace.number)
         return settings is not None and settings.replicas < self.machines
 
-    def spreading(self, keyspace: Keyspace, is_busy: bool) -> Spreading:
-        """The condition on which keys leave the ledger's group. `is_busy`: its leader is."""
+    def spreading(self, keyspace: Keyspace) -> Spreading:
+        """The condition on which a keyspace's ranges are balanced."""
         settings = self.placements.keyspaces.get(keyspace.number)
         if settings is None or not settings.spreads_on_demand:
             return Spreading.ALWAYS
         nodes = {node for group in keyspace.groups for node in self.placements.groups[group].target}
         if len(nodes) <= settings.replicas:
             return Spreading.NEVER
-        return Spreading.IF_LARGE_OR_USED if is_busy else Spreading.IF_LARGE
+        return Spreading.FOR_ROOM
 
     def least_room(self, group: GroupId) -> int:
         """The reported room of a group's fullest node, as bytes of files."""

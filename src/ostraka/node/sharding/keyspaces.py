@@ -310,7 +310,7 @@ class Keyspaces:
                 is_sound = not corrupt_members(self._group.query(ReadStatus()))
                 may_shrink = is_sound and Feature.GROUP_REMOVAL.is_in(self._version())
                 surplus = self.placer.surplus(keyspace.keyspace) if may_shrink else ()
-                keyspace.coordinator.balancer.spreading = self.placer.spreading(keyspace.keyspace, self._host.is_busy)
+                keyspace.coordinator.balancer.spreading = self.placer.spreading(keyspace.keyspace)
                 keyspace.coordinator.balancer.reported_room = self.placer.least_room
                 keyspace.tidy(auth, has_room, is_sound, surplus)
                 while keyspace.retired:

@@ -25,9 +25,6 @@ UNTIMED: Final = ("/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign")
 """Methods that wait for other clients."""
 MAX_UNMEASURED: Final = 12  # Samples without a value after which a problem is no longer claimed.
 MIN_UNFINISHED: Final = 1  # Seconds after which a sync counts although it has not ended.
-BUSY_CPU: Final = 0.5
-BUSY_LOOP_DELAY: Final = 0.005
-"""A node is busy above this share of a core. If it shares its core, its loop is late by these seconds instead."""
 
 
 class Mean:
@@ -117,7 +114,6 @@ class Sampler:
             memory=self._vitals.memory(),
             free=min(room, member.disk_headroom),
         )
-        host.is_busy = self._cpu - cpu > BUSY_CPU * seconds or (sample.delay or 0) > BUSY_LOOP_DELAY
         name = host.timeline.name(member.id)
         for threshold, value, kind, subject, measured in (
             (self.slow_disk, sample.sync, "disk", f"the disk of {name}", "slow: a sync takes"),

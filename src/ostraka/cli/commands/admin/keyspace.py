@@ -45,7 +45,7 @@ def create(arguments: Sequence[str]) -> int:
         default=0,
         metavar="N",
         help="number of consensus groups that hold the keys at first; default: 2, but without --split only one "
-        "is used until more nodes and load need the others",
+        "is used until the keys need the room of further nodes",
     )
     parser.add_argument(
         "--replicas", type=_REPLICAS, metavar="N", help=f"{_REPLICAS_HELP}; default: {DEFAULT_REPLICAS}"
@@ -80,7 +80,7 @@ def create(arguments: Sequence[str]) -> int:
 def update(arguments: Sequence[str]) -> int:
     """Run `ostraka keyspace update NAME`. Returns the exit code."""
     parser = command_parser(
-        "keyspace update", "Change the replicas or leaders. Clients can use the keyspace meanwhile."
+        "keyspace update", "Change the replicas, leaders or balancing. Clients can use the keyspace meanwhile."
     )
     parser.add_argument("name")
     change = parser.add_mutually_exclusive_group(required=True)
@@ -88,16 +88,26 @@ def update(arguments: Sequence[str]) -> int:
     change.add_argument(
         "--leader-zones", metavar="ZONE,...", help="zones that should have the leaders, the best one first; '': any"
     )
+    change.add_argument(
+        "--spread",
+        choices=("for-room", "always"),
+        help="when ranges move to other groups by themselves: only if a group needs room, or also to balance the load",
+    )
     options = parser.parse_args(arguments)
     request: object
+    lines = ["the change has begun; ostraka nodes --groups shows its progress"]
     if options.replicas is not None:
         method, column, value = "SetReplicas", "replicas", options.replicas
         request = etcd.KeyspaceSetReplicasRequest(name=options.name, replicas=value)
+    elif options.spread is not None:
+        method, column, value = "Configure", "spread", options.spread
+        on_demand = json.dumps(value == "for-room")
+        request = etcd.KeyspaceConfigureRequest(name=options.name, setting="spreads_on_demand", value=on_demand)
+        lines = [f"keyspace {options.name} now spreads {value.replace('-', ' ')}"]
     else:
         method, column, value = "SetLeaderZones", "leader zones", options.leader_zones
         zones = [each.strip() for each in value.split(",") if each.strip()]
         request = etcd.KeyspaceSetLeaderZonesRequest(name=options.name, zones=zones)
-    lines = ["the change has begun; ostraka nodes --groups shows its progress"]
     table: Table = (("name", column), lambda reply: [(options.name, value)])
     return send_request(options, f"/ostraka.v1.Keyspaces/{method}", request, lambda reply: lines, table)
 

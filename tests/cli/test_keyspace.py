@@ -52,6 +52,14 @@ def test_a_keyspace_is_created_used_and_shown(run: Run) -> None:
     assert code == 1 and "exists already" in shown and "nothing was done" in shown
 
 
+def test_an_update_chooses_when_a_keyspace_spreads(run: Run) -> None:
+    run("keyspace", "create", "orders", "--sharded")
+    assert run("keyspace", "update", "orders", "--spread", "always") == (0, "keyspace orders now spreads always\n")
+    assert "spreads_on_demand" not in run("keyspace", "status", "orders")[1]
+    assert run("keyspace", "update", "orders", "--spread", "for-room")[0] == 0
+    assert "spreads_on_demand: true" in run("keyspace", "status", "orders")[1]
+
+
 def test_a_restore_fits_each_value_into_a_request_and_says_what_an_error_has_left(
     run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

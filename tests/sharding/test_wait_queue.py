@@ -163,7 +163,7 @@ def test_a_ticket_shares_the_turn_of_others_in_vain_only_once(keyspace):
     started = []
     for command in (Put(b"x"), Put(b"y"), Txn((), (Put(b"x"), Put(b"y")))):
         started.append(keyspace.start(keyspace.coordinator.execute(command)))
-        keyspace.pause()
+        keyspace.pause(110)  # The puts become overdue, and wait apart.
     first.ended.give()
     keyspace.pause()
     assert [each for each in keyspace.proposed if isinstance(each, c.Enqueue)][-1].writes == (key(b"x"), key(b"y"))

@@ -26,7 +26,7 @@ from pathlib import Path
 
 from ostraka.api import etcd
 from ostraka.cli.__main__ import main as ostraka
-from ostraka.client import Client, Put
+from ostraka.client import Client, Delete, Put
 from ostraka.database.commands import COMMAND_VERSION
 from ostraka.errors import NotExecuted, OstrakaError, OutcomeUnknown, Unavailable
 from ostraka.harness.cluster import SERVE, Cluster
@@ -63,6 +63,7 @@ class ShardedKeyspace(DefaultKeyspace):
     """Each write is a transaction over two groups, and a put that depends on its key.
 
     All writers also compete for a key in each group. So nodes die while they have locks, or places in wait queues.
+    One of these transactions deletes a small range.
     """
 
     creation = ("keyspace", "create", "orders", "--sharded", "--split", "m")
@@ -73,10 +74,12 @@ class ShardedKeyspace(DefaultKeyspace):
             transaction.put(f"a/{name}", name)
             transaction.put(f"z/{name}", name)
         client.put(f"z/{name}", name, prev_kv=True)
-        client.txn().then(Put("busy", name), Put("wanted", name)).commit()
+        client.txn().then(Put("busy", name), Put("wanted", name), Put(f"scratch/{name}/key", name)).commit()
+        client.txn().then(Delete(prefix=f"scratch/{name}/"), Put("wanted", name)).commit()
 
     def names(self, client: Client) -> set[bytes]:
-        return super().names(client) & {each.value for each in client.get_prefix("z/").kvs}
+        undeleted = {each.value for each in client.get_prefix("scratch/").kvs}
+        return (super().names(client) & {each.value for each in client.get_prefix("z/").kvs}) - undeleted
 
 
 class Bucket(DefaultKeyspace):

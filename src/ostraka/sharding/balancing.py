@@ -75,7 +75,7 @@ class Spreading(Enum):
 
 
 def _needs_room(load: GroupLoad) -> bool:
-    return load.room is not None and load.size >= max(MIN_STORED, LARGE_ROOM_SHARE * load.room)
+    return load.room is not None and load.size >= LARGE_ROOM_SHARE * load.room
 
 
 class Sampler:
@@ -133,7 +133,8 @@ class Balancer:
         self._filling |= set(data) - owners
         query = ReadLoad(STORED_SAMPLES if self._filling else 1)  # Without a sample, the answer has no size.
         loads: list[GroupLoad] = yield from all_of([ask(group, query) for group in data])
-        if not self.spreading.allows(loads):
+        by_group = dict(zip(data, loads, strict=True))
+        if not self.spreading.allows([by_group[group] for group in sorted(owners)]):
             return
         samples = sorted([sample for load in loads for sample in load.written])
         starts = [owned.start for owned in ranges]
@@ -143,7 +144,6 @@ class Balancer:
         sizes = {group: load.size for group, load in zip(data, loads, strict=True)}
         self._written = still_stored(ranges, self._written, sizes)
         earlier, self._earlier = self._earlier, [key for key, _ in samples]
-        by_group = dict(zip(data, loads, strict=True))
         rooms = {group: self._room(group, load) for group, load in by_group.items()}
         targets = sorted(data, key=lambda group: -rooms[group])  # Of groups with the same load, the first is chosen.
         while targets:

@@ -113,7 +113,7 @@ def test_a_held_cluster_stores_no_new_setting(cluster, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("size", "room", "is_allowed"), [(100, 400, True), (100, 401, False), (10_000, 1_000_000, False), (1, 0, False)]
+    ("size", "room", "is_allowed"), [(100, 400, True), (100, 401, False), (10_000, 1_000_000, False)]
 )
 def test_a_group_needs_room_at_a_quarter_of_the_free_space_under_any_load(size, room, is_allowed):
     load = GroupLoad([], size << 20, [(b"k", 1 << 30)], room=room << 20)

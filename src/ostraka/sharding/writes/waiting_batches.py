@@ -22,7 +22,7 @@ from ostraka.sharding.footprints import Claim
 from ostraka.sharding.groups.locks import range_of
 from ostraka.sharding.queuing import Queuing
 from ostraka.sharding.recovery import wait_for_holder
-from ostraka.sharding.steps import Pause, Signal, Wait, Work
+from ostraka.sharding.steps import Pause, Work
 from ostraka.sharding.tickets import Obstacle, Ticket
 from ostraka.sharding.writes.batch import Batch
 
@@ -40,7 +40,6 @@ class WaitingBatches:
         self._queuing: Final = queuing
         self._by_key: Final[dict[bytes, Batch]] = {}  # The last batch that waits for each key.
         self._common: Final[list[Batch]] = []  # Those that still wait. There are several if one can't take a ticket.
-        self._last_left: Signal | None = None  # That of the newest common batch.
 
     def obstacle_of(self, key: bytes) -> Obstacle | None:
         """The obstacle of a write of this key, if a batch waits for it."""
@@ -71,14 +70,13 @@ class WaitingBatches:
     def wait(self, batch: Batch, obstacle: Obstacle, decision_time: Duration) -> Work[None]:
         """Wait until the batch should try to lock its keys. It takes further tickets meanwhile."""
         try:
+            yield Pause(0)  # For the other tickets that were refused together.
             if batch in self._common:
                 limit = min(max(COMMON_WAIT_DECISIONS * decision_time, MIN_COMMON_WAIT), MAX_COMMON_WAIT)
-                yield from self._follow_last_common(batch, limit)
                 yield from self._wait_in_queues(batch, limit)
             elif self._queuing.is_on():
                 yield from self._wait_in_queues(batch, 0)
             else:
-                yield Pause(0)
                 start = _age_of(batch).first_start
                 rank = start, self._queuing.new_txn(start)
                 yield from wait_for_holder(self._ledger, obstacle.group, obstacle.busy, rank)
@@ -87,15 +85,7 @@ class WaitingBatches:
         finally:
             self._close(batch)
 
-    def _follow_last_common(self, batch: Batch, limit: Duration) -> Work[None]:
-        """Take no places before the last common batch ends. The tickets that it skips would need a second turn."""
-        left = self._last_left
-        self._last_left = batch.left
-        if left is not None:
-            yield Wait(left, limit)
-
     def _wait_in_queues(self, batch: Batch, limit: Duration) -> Work[None]:
-        yield Pause(0)  # For the other tickets that were refused together.
         batch.has_claim = True
         batch.turn = yield from self._queuing.wait(_claim_of(batch.tickets), _age_of(batch), limit=limit)
         if not batch.turn.reached.happened:

@@ -8,8 +8,25 @@ from pathlib import Path
 
 import pytest
 
+from tests.releases import RELEASES
+
 ROOT = Path(__file__).parent.parent
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+GUIDES = [
+    ROOT / "README.md",
+    *(
+        page
+        for page in PAGES
+        if page.parent.name in ("start", "use", "operate", "reference") and page.stem != "upgrades"
+    ),
+]
+UNREVISED_GUIDES = ("README.md", "backup.md", "disks.md", "pauses.md")
+RELEASE_NAMES = [*RELEASES, *re.findall(r"^## ([\d.]+)$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)]
+RELEASE = re.compile(
+    "|".join([*map(re.escape, RELEASE_NAMES), r"command version \d+", "(?:earlier|older|former|previous) release"]),
+    re.IGNORECASE,
+)
+GOAL = re.compile(r"\b(?:goals?|(?:our|the) aim|our target|(?:miss|meet|met)\w* (?:its|the) target)\b", re.IGNORECASE)
 TEST = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
 NAMED = re.compile(r"\[`([\w.]+)`\]\((\S+\.py)\)")
 SECTION_LINK = re.compile(r"\]\(([\w./-]+\.md)?#([^)]+)\)")
@@ -62,6 +79,25 @@ def test_pages_that_errors_and_alerts_name_exist() -> None:
     named = {each for file in files for each in NAMED_PAGE.findall(file.read_text())}
     assert len(named) > 10
     assert not [(page, anchor) for page, anchor in named if not exists(ROOT / page, anchor)]
+
+
+@pytest.mark.parametrize("page", GUIDES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_a_guide_names_no_release_and_no_goal(page: Path) -> None:
+    found = releases_and_goals(page.read_text())
+    if found and page.name in UNREVISED_GUIDES:
+        pytest.xfail(f"the page still has {found}")
+    assert not found, "notes on releases belong in docs/operate/upgrades.md"
+
+
+def releases_and_goals(text: str) -> list[str]:
+    prose = " ".join(re.sub(r"\]\(.*?\)", "", text).split())
+    return RELEASE.findall(prose) + GOAL.findall(prose)
+
+
+def test_releases_and_goals_are_found() -> None:
+    for text in ("since 0.6.0.", "[command version](a.md)\n13", "Older releases", "in 77ad1288", "misses its target"):
+        assert releases_and_goals(text), text
+    assert not releases_and_goals("etcd 3.7.4 at 0.0.0.0 or 127.0.0.1 releases the target of a move in 0.5 s")
 
 
 def test_names_of_tests_are_found() -> None:

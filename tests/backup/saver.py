@@ -101,7 +101,7 @@ def save_zeros(save, saver):
     save._save(Part("default", "default", ""), write)
     while saver.meanwhile:
         saver.meanwhile.pop()()
-    save._try(Part("keyspace", "orders", "", id=saver.keyspace), write)
+    save._try(Part("keyspace", "orders", "", id=saver.keyspace), lambda part: save._save(part, write))
     save.is_empty = saver.is_empty
     return Manifest(
         2, saver.time, saver.time + timedelta(seconds=59.5), save._parts, missing=save._missing, origin=saver.origin

@@ -14,9 +14,8 @@ from typing import Any
 import pytest
 
 from ostraka.api import etcd
-from ostraka.backup.bbolt import LEAF_BYTES
+from ostraka.backup.bbolt import LEAF_BYTES, with_digest
 from ostraka.backup.contents import open_backup
-from ostraka.backup.export import with_digest
 from ostraka.backup.export_keyspace import KeyspaceState
 from ostraka.cli.__main__ import main
 from ostraka.client import AsyncClient, Client

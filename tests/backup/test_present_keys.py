@@ -6,8 +6,9 @@ from random import Random
 import pytest
 
 from ostraka.backup import present_keys
+from ostraka.backup.bbolt import with_digest
 from ostraka.backup.contents import without_history
-from ostraka.backup.export import backup, state_at, with_digest
+from ostraka.backup.export import backup, state_at
 from ostraka.backup.export_keyspace import KeyspaceState
 from ostraka.database.commands import DeleteRange, Put, Txn
 from ostraka.model.ids import SECOND

@@ -33,6 +33,7 @@ KINDS: Final = {
     "data_dir": "a node's data is not in its configured directory",
     "certificate": "a certificate ends soon, or has ended",
     "backup_failed": "the last regular backup has failed",
+    "backup_damaged": "a file of the incremental backups is damaged or missing",
     "backup_disk": "regular backups are on the disk of a member's data",
     "backup_writer": "another cluster saves backups to the same location",
     "backup_branches": "the location of backups has another branch, so a restore needs a choice",

@@ -104,6 +104,15 @@ def write(buckets: Callable[[], Buckets]) -> Iterator[bytes]:
     yield pages.take()
 
 
+def with_digest(buckets: Callable[[], Buckets]) -> Iterator[bytes]:
+    """The content of a file, and its SHA-256. `buckets`: see `write`."""
+    digest = sha256()
+    for piece in write(buckets):
+        digest.update(piece)
+        yield piece
+    yield digest.digest()
+
+
 def size_of(start: bytes) -> int:
     """The size in bytes of the file that begins with this piece."""
     return int(_META_FIELDS.unpack_from(start, _PAGE.size)[7]) * PAGE_BYTES

@@ -13,9 +13,11 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from ostraka.api import etcd
+from ostraka.api.packing import varint
 from ostraka.backup.bbolt import BboltFile, Buckets, Row
 from ostraka.backup.history import parse_change
 from ostraka.backup.key_rows import census, read_pairs
+from ostraka.database import lease
 from ostraka.database.commands import KeyValue
 from ostraka.errors import Corruption, StorageError
 
@@ -76,13 +78,13 @@ def present_pairs(file: BboltFile) -> Iterator[KeyValue]:
 def _newest_rows(file: BboltFile) -> Iterator[Row]:
     if not census(file).has_history:
         return file.rows(b"key")
-    return _at_positions(file.rows(b"key"), _newest_positions(changes(file, file.rows(b"key"))))
+    return at_positions(file.rows(b"key"), _newest_positions(changes(file, file.rows(b"key"))))
 
 
 def without_history(buckets: Callable[[], Buckets], revision: int) -> Buckets:
     """The buckets of a backup with this revision, as after a compaction at it. Raises StorageError."""
-    positions = _newest_positions(_bare_changes(dict(buckets())[b"key"]))
-    return with_only(buckets(), _at_positions(dict(buckets())[b"key"], positions), revision)
+    positions = present_positions(dict(buckets())[b"key"])
+    return with_only(buckets(), at_positions(dict(buckets())[b"key"], positions), revision)
 
 
 def with_only(buckets: Buckets, present: Iterable[Row], revision: int) -> Buckets:
@@ -96,18 +98,18 @@ def with_only(buckets: Buckets, present: Iterable[Row], revision: int) -> Bucket
 def without_obsolete(buckets: Callable[[], Buckets], compacted: int) -> Buckets:
     """The buckets of a backup without the rows that a compaction at this revision removes. Raises StorageError."""
     later = (compacted + 1).to_bytes(8, "big")
-    positions = _newest_positions(_bare_changes(takewhile(lambda row: row[0] < later, dict(buckets())[b"key"])))
+    positions = present_positions(takewhile(lambda row: row[0] < later, dict(buckets())[b"key"]))
     found = dict(buckets())
-    found[b"key"] = _at_positions(found[b"key"], positions, compacted.to_bytes(8, "big"))
+    found[b"key"] = at_positions(found[b"key"], positions, compacted.to_bytes(8, "big"))
     return list(found.items())
 
 
-def _bare_changes(rows: Iterable[Row]) -> Iterator[KeyChange]:
-    """The changes in rows that Ostraka has made, without their revisions."""
-    return (KeyChange(0, 0, len(name) == 18, etcd.KeyValue.FromString(pair)) for name, pair in rows)
+def present_positions(rows: Iterable[Row]) -> Iterator[int]:
+    """The position of each existing key's last change among rows that Ostraka has made. Raises StorageError."""
+    return _newest_positions(KeyChange(0, 0, len(name) == 18, etcd.KeyValue.FromString(pair)) for name, pair in rows)
 
 
-def _at_positions(rows: Iterable[Row], positions: Iterator[int], rest: bytes = b"\xff") -> Iterator[Row]:
+def at_positions(rows: Iterable[Row], positions: Iterator[int], rest: bytes = b"\xff") -> Iterator[Row]:
     """The rows at these positions, and all rows whose name is `rest` or later."""
     wanted = next(positions, None)
     for position, row in enumerate(rows):
@@ -121,6 +123,11 @@ def revision_of(file: BboltFile) -> int:
     """The revision of a backup that Ostraka has saved. Raises Corruption."""
     compacted = dict(file.rows(b"meta")).get(b"scheduledCompactRev", b"")
     return max(int.from_bytes(max(file.last_key(b"key"), compacted)[:8], "big"), 1)
+
+
+def lease_row(number: int, ttl: int) -> Row:
+    """A row of the bucket `lease`."""
+    return lease.row_key(number)[1:], b"\x08" + varint(number) + b"\x10" + varint(ttl)
 
 
 def lease_ttls(file: BboltFile) -> list[tuple[int, int]]:

@@ -17,7 +17,6 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from functools import partial
-from hashlib import sha256
 from heapq import merge
 from itertools import accumulate
 from pathlib import Path
@@ -25,13 +24,12 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from ostraka.api.packing import varint
-from ostraka.backup import bbolt
-from ostraka.backup.bbolt import Buckets, Row
-from ostraka.backup.contents import with_only, without_history
-from ostraka.backup.history import History
+from ostraka.backup.bbolt import Buckets, Row, with_digest
+from ostraka.backup.chains.stream import KEYS, Header, write_stream
+from ostraka.backup.contents import lease_row, with_only, without_history
+from ostraka.backup.history import History, last_changes
 from ostraka.backup.low_priority import lower_priority
-from ostraka.backup.own_buckets import own_buckets
+from ostraka.backup.own_buckets import OBJECTS, own_buckets
 from ostraka.backup.pages import received_pages
 from ostraka.backup.present_keys import PresentKeys
 from ostraka.backup.users import auth_rows, role_rows, user_rows
@@ -60,6 +58,10 @@ BLOCK_CACHE_BYTES: Final = 512 << 10
 MAX_INDEX_BYTES = 64 << 20
 """Maximum size of the log of a key index that a backup loads, for about 1.5 million keys. With a larger one, the
 process would double the member's memory. It then finds the present keys in the history."""
+
+
+Write = Callable[[Callable[[], Buckets]], Iterator[bytes]]
+"""Writes buckets in a format."""
 
 
 class MemberState(NamedTuple):
@@ -97,48 +99,59 @@ def state_at(applied: SnapshotMeta, table: Table) -> MemberState:
 
 def backup(state: MemberState, moment: bytes = b"", has_history: bool = True) -> Iterator[bytes]:
     """The content of the backup, in pieces. Raises StorageError."""
-    if stored_state(state.table).phase is Phase.LOADING:  # The file would look complete, and might replace a good one.
-        raise StorageError(STILL_LOADING.message.removeprefix("ostraka: "))
+    _require_loaded(state)
     more = [(MOMENT_BUCKET, [(b"moment", moment)])] if moment else []
 
     def buckets() -> Buckets:
         return sorted([*buckets_of(state), *more], key=lambda bucket: bucket[0])
 
-    if has_history:
-        return with_digest(buckets)
+    return with_digest(buckets) if has_history else _without_history(state, buckets, with_digest)
+
+
+def changes_since(state: MemberState, since: int, moment: bytes = b"") -> Iterator[bytes]:
+    """The `chains.stream` of the changes after a revision; 0: of the present keys. Raises StorageError."""
+    _require_loaded(state)
+    buckets = dict(buckets_of(state))
+    header = Header(state.database.revision, state.database.compact_revision, moment, OBJECTS in buckets)
+    if not since:
+        return _without_history(state, partial(buckets_of, state), partial(write_stream, header))
+    if not header.has_changes_since(since):
+        return write_stream(header, tuple)
+    buckets[KEYS] = last_changes(_changes(state.table, since + 1))
+    return write_stream(header, buckets.items)
+
+
+def _require_loaded(state: MemberState) -> None:
+    if stored_state(state.table).phase is Phase.LOADING:  # The file would look complete, and might replace a good one.
+        raise StorageError(STILL_LOADING.message.removeprefix("ostraka: "))
+
+
+def _without_history(state: MemberState, buckets: Callable[[], Buckets], write: Write) -> Iterator[bytes]:
     if not state.has_present_rows:
-        return with_digest(partial(without_history, buckets, state.database.revision))
+        return write(partial(without_history, buckets, state.database.revision))
     visible = without_hidden(mvcc.without_values(state.table), Deletions(TrackedTable(state.table)).pending)
-    return of_present_keys(buckets, [(state.table, visible.scan(b"c", b"d"))], state.database.revision)
+    return of_present_keys(buckets, [(state.table, visible.scan(b"c", b"d"))], state.database.revision, write)
 
 
 def of_present_keys(
-    buckets: Callable[[], Buckets], present: Iterable[tuple[TableView, Iterable[Row]]], revision: int
+    buckets: Callable[[], Buckets], present: Iterable[tuple[TableView, Iterable[Row]]], revision: int, write: Write
 ) -> Iterator[bytes]:
     """A backup without history. `present`: tables, each with the rows of its keys at this revision."""
     with closing(PresentKeys()) as keys:
         for table, rows in present:
             keys.add(table, rows)
-        yield from with_digest(lambda: with_only(buckets(), keys, revision))
+        yield from write(lambda: with_only(buckets(), keys, revision))
 
 
-def backup_with_moment(directory: Path, has_history: bool) -> Iterator[bytes]:
+def _state_with_moment(directory: Path, wants_present_rows: bool) -> tuple[MemberState, bytes]:
     """Ask the server for moments until it has not flushed again before the table is open. Raises StorageError."""
     pages = received_pages(sys.stdin.buffer, sys.stdout.buffer, "moment")
     while True:
         page = next(pages)
-        state, limit = read_state(directory, not has_history), msgspec.msgpack.decode(page, type=Moment).applied
+        state = read_state(directory, wants_present_rows)
+        limit = msgspec.msgpack.decode(page, type=Moment).applied
         if limit is None or state.applied.index <= limit:
-            return backup(state, page, has_history)
-
-
-def with_digest(buckets: Callable[[], Buckets]) -> Iterator[bytes]:
-    """A file of bbolt, and its SHA-256. `buckets`: see `bbolt.write`."""
-    digest = sha256()
-    for piece in bbolt.write(buckets):
-        digest.update(piece)
-        yield piece
-    yield digest.digest()
+            return state, page
 
 
 def buckets_of(state: MemberState) -> Buckets:
@@ -159,9 +172,12 @@ def buckets_of(state: MemberState) -> Buckets:
     )
 
 
-def _changes(table: Table) -> Iterable[Row]:
-    stored, deletions = table.scan(b"h", b"i"), Deletions(TrackedTable(table))
-    return merge(stored, deletions.missing_history()) if deletions.pending else stored
+def _changes(table: Table, first_revision: int = 0) -> Iterable[Row]:
+    start = b"h" + mvcc.encode_change_id(first_revision, 0)
+    stored, deletions = table.scan(start, b"i"), Deletions(TrackedTable(table))
+    if all(each.revision < first_revision for each in deletions.pending):
+        return stored
+    return merge(stored, (row for row in deletions.missing_history() if row[0] >= start))
 
 
 def _leases(table: TableView) -> Iterator[Row]:
@@ -169,11 +185,6 @@ def _leases(table: TableView) -> Iterator[Row]:
     for name, row in table.scan(b"l", b"m"):
         number = int.from_bytes(name[1:], "big", signed=True)
         yield lease_row(number, lease.decode(row).ttl)
-
-
-def lease_row(number: int, ttl: int) -> Row:
-    """A row of the bucket `lease`."""
-    return lease.row_key(number)[1:], b"\x08" + varint(number) + b"\x10" + varint(ttl)
 
 
 def _meta(applied: SnapshotMeta, database: DatabaseState) -> Iterator[Row]:
@@ -188,10 +199,21 @@ def _meta(applied: SnapshotMeta, database: DatabaseState) -> Iterator[Row]:
 
 def main() -> int:
     """Write the backup of the table in the given directory to the standard output."""
-    directory, has_history = Path(sys.argv[1]), "--without-history" not in sys.argv[2:]
-    if "--with-moment" in sys.argv[2:]:
-        return write_out(lambda: backup_with_moment(directory, has_history))
-    return write_out(lambda: backup(read_state(directory, not has_history), has_history=has_history))
+    return write_out(partial(_export, Path(sys.argv[1]), sys.argv[2:]))
+
+
+def _export(directory: Path, flags: list[str]) -> Iterator[bytes]:
+    has_history, since = "--without-history" not in flags, since_in(flags)
+    wants_present_rows = not has_history and not since
+    if "--with-moment" in flags:
+        state, moment = _state_with_moment(directory, wants_present_rows)
+    else:
+        state, moment = read_state(directory, wants_present_rows), b""
+    return backup(state, moment, has_history) if since is None else changes_since(state, since, moment)
+
+
+def since_in(flags: list[str]) -> int | None:
+    return next((int(each.removeprefix("--since=")) for each in flags if each.startswith("--since=")), None)
 
 
 def write_out(content: Callable[[], Iterator[bytes]]) -> int:

@@ -23,10 +23,11 @@ from typing import Final
 
 import msgspec
 
-from ostraka.backup.bbolt import Buckets, Row
-from ostraka.backup.contents import without_history, without_obsolete
-from ostraka.backup.export import BLOCK_CACHE_BYTES, lease_row, of_present_keys, with_digest, write_out
-from ostraka.backup.history import History, change_row, of_ranges, up_to
+from ostraka.backup.bbolt import Buckets, Row, with_digest
+from ostraka.backup.chains.stream import KEYS, Header, write_stream
+from ostraka.backup.contents import lease_row, without_history, without_obsolete
+from ostraka.backup.export import BLOCK_CACHE_BYTES, Write, of_present_keys, since_in, write_out
+from ostraka.backup.history import History, change_row, last_changes, of_ranges, up_to
 from ostraka.backup.low_priority import paced
 from ostraka.backup.pages import received_pages
 from ostraka.backup.present_keys import rows_at
@@ -85,8 +86,14 @@ class KeyspaceState:
         history = History(lambda: merge(*map(self._changes, groups)), self._timestamp, self._compacted)
         return _buckets(self._compacted, history, self._ttls)
 
-    def file_without_history(self) -> Iterator[bytes]:
-        return of_present_keys(self.buckets, map(self._present, sorted(set(self._owners))), self._timestamp)
+    def file_without_history(self, write: Write = with_digest) -> Iterator[bytes]:
+        return of_present_keys(self.buckets, map(self._present, sorted(set(self._owners))), self._timestamp, write)
+
+    def header(self) -> Header:
+        return Header(self._timestamp, self._compacted)
+
+    def changes_after(self, revision: int) -> Iterable[Row]:
+        return last_changes(merge(*[self._changes(group, revision + 1) for group in sorted(set(self._owners))]))
 
     def with_history(self) -> Buckets:
         """The buckets for a backup with history. Compacted versions are left out if they may have gaps."""
@@ -100,10 +107,11 @@ class KeyspaceState:
             raise StorageError(f"this node has no state of the group {group} at the moment: try again")
         return msgspec.msgpack.decode(row, type=ShardState)
 
-    def _changes(self, group: GroupId) -> Iterator[Row]:
+    def _changes(self, group: GroupId, first_revision: int = 0) -> Iterator[Row]:
         """The history of the ranges that this group owned."""
+        start = b"h" + mvcc.encode_change_id(first_revision, 0)
         end = b"h" + mvcc.encode_change_id(self._timestamp + 1, 0)
-        return of_ranges(self._table(group).scan(b"h", end), self._starts, self._is_owned(group))
+        return of_ranges(self._table(group).scan(start, end), self._starts, self._is_owned(group))
 
     def _present(self, group: GroupId) -> tuple[TableView, Iterator[Row]]:
         table = self._table(group)
@@ -142,8 +150,15 @@ class ReceivedHistory:
         changes = self._file.execute("SELECT * FROM changes ORDER BY name")
         return _buckets(self._compacted, paced(up_to(self._timestamp, self._compacted, changes)), self._ttls)
 
-    def file_without_history(self) -> Iterator[bytes]:
-        return with_digest(partial(without_history, self.buckets, self._timestamp))
+    def file_without_history(self, write: Write = with_digest) -> Iterator[bytes]:
+        return write(partial(without_history, self.buckets, self._timestamp))
+
+    def header(self) -> Header:
+        return Header(self._timestamp, self._compacted)
+
+    def changes_after(self, revision: int) -> Iterable[Row]:
+        first = (revision + 1).to_bytes(8, "big")
+        return paced(self._file.execute("SELECT * FROM changes WHERE name >= ? ORDER BY name", [first]))
 
     def with_history(self) -> Buckets:
         return without_obsolete(self.buckets, self._compacted) if self._compacted else self.buckets()
@@ -164,8 +179,26 @@ def _buckets(compacted: Timestamp, changes: Iterable[Row], ttls: dict[int, int])
     )
 
 
+def keyspace_changes(state: KeyspaceState | ReceivedHistory, since: int) -> Iterator[bytes]:
+    """As `export.changes_since`, but only the keys: a backup's moment has the leases."""
+    header = state.header()
+    if not since:
+        return state.file_without_history(lambda buckets: _key_stream(header, dict(buckets())[KEYS]))
+    return _key_stream(header, state.changes_after(since) if header.has_changes_since(since) else ())
+
+
+def _key_stream(header: Header, rows: Iterable[Row]) -> Iterator[bytes]:
+    return write_stream(header, lambda: [(KEYS, rows)])
+
+
 def keyspace_backup(
-    directory: Path, ledger: GroupId, timestamp: Timestamp, complete: Timestamp = 0, *, has_history: bool = True
+    directory: Path,
+    ledger: GroupId,
+    timestamp: Timestamp,
+    complete: Timestamp = 0,
+    *,
+    has_history: bool = True,
+    since: int | None = None,
 ) -> Iterator[bytes]:
     """A backup from the table in this directory. `ledger` 0: from the standard input. Raises StorageError."""
     state: KeyspaceState | ReceivedHistory
@@ -173,6 +206,8 @@ def keyspace_backup(
         state = KeyspaceState(tables_in(directory), ledger, timestamp, (), complete)
     else:
         state = ReceivedHistory(received_pages(sys.stdin.buffer, sys.stdout.buffer, "keyspace"), timestamp)
+    if since is not None:
+        return keyspace_changes(state, since)
     return with_digest(state.with_history) if has_history else state.file_without_history()
 
 
@@ -185,7 +220,8 @@ def tables_in(directory: Path) -> Callable[[GroupId], TableView]:
 def main() -> int:
     """Write the backup of a keyspace to the standard output. Arguments: those of `keyspace_backup`."""
     numbers, has_history = map(int, filter(str.isdecimal, sys.argv[2:])), "--without-history" not in sys.argv[2:]
-    return write_out(lambda: keyspace_backup(Path(sys.argv[1]), *numbers, has_history=has_history))
+    since = since_in(sys.argv[2:])
+    return write_out(lambda: keyspace_backup(Path(sys.argv[1]), *numbers, has_history=has_history, since=since))
 
 
 if __name__ == "__main__":

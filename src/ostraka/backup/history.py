@@ -21,6 +21,9 @@ from ostraka.errors import Corruption
 NAME: Final = bytes(17)
 """Stands for the name of any put where only its size matters."""
 
+MAX_WINDOW_BYTES = 32 << 20
+"""Maximum size of the changes that `last_changes` keeps in memory."""
+
 _unpack_name: Final[Callable[[bytes], tuple[int, int]]] = Struct(">QxQ").unpack_from
 
 
@@ -48,6 +51,24 @@ class History(SizedRows):
                 yield key, len(value)
         for key, value in _revision_rows(name[1:], self._revision, self._compacted):
             yield key, len(value)
+
+
+def last_changes(history: Iterable[Row]) -> Iterator[Row]:
+    """Convert a part of a table's history. A change is left out if another one of its key follows soon enough."""
+    window: dict[bytes, bytes] = {}  # In the order of revisions.
+    size = 0
+    for _, row in paced(iter(history)):
+        key = mvcc.key_of(row)
+        replaced = window.pop(key, None)
+        window[key] = row
+        size += len(row) + (len(key) + mvcc.PAIR_BYTES if replaced is None else -len(replaced))
+        if size > MAX_WINDOW_BYTES:
+            for kept in paced(iter(window.values())):
+                yield converted(kept)
+            window.clear()
+            size = 0
+    for kept in paced(iter(window.values())):
+        yield converted(kept)
 
 
 def converted(row: bytes) -> Row:

@@ -19,6 +19,7 @@ from ostraka.errors import NotLeader
 from ostraka.model.ids import SECOND
 from ostraka.model.requests import Members
 from ostraka.server.monitoring.records import Report
+from ostraka.server.process.config import BackupSettings
 from ostraka.server.tasks import backup_schedule
 from ostraka.server.tasks.backup_schedule import BackupSchedule
 from ostraka.storage.identity import Identity
@@ -87,7 +88,7 @@ class Cluster:
         self.members = [Scheduled(self, number + 1) for number in range(size)]
         self.members[-1].saved.saved_at, offset = saved_at, EPOCH * SECOND - self.clock.now()
         for each in self.members:
-            BackupSchedule(each, 100 * SECOND, lambda: offset + self.clock.now(), each).start()
+            BackupSchedule(each, BackupSettings("", 100 * SECOND), lambda: offset + self.clock.now(), each).start()
 
     @property
     def series(self):

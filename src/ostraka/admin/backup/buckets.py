@@ -31,13 +31,18 @@ def save_bucket(
     """Write the backup of a `Bucket`, and return the number of its keys. Raises OstrakaError, OSError."""
     with WholeFile(path) as new:
         count = -2  # The first and the last line have no key.
-        for line in bucket_file.lines(bucket, _all_pairs(client, bucket, read)):
+        for line in bucket_lines(client, bucket, read):
             new.file.write(line)
             new.sync_evenly()
             count += 1
             on_keys(int(count > 0))
         new.finish()
     return count
+
+
+def bucket_lines(client: Client, bucket: Any, read: int = 0) -> Iterator[bytes]:
+    """The lines of that backup. The first one needs no call. Raises OstrakaError."""
+    return bucket_file.lines(bucket, _all_pairs(client, bucket, read))
 
 
 def hint_warning(client: Client, bucket: Any) -> str:

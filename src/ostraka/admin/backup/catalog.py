@@ -5,19 +5,27 @@ Evidence: tests/backup/test_choice.py. Design: docs/decisions/0064-a-backup-name
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from ostraka.admin.backup.verifying import Contents, read_contents
 from ostraka.admin.reporter import LOG, Reporter
+from ostraka.backup.chains.checks import ChainChecks
+from ostraka.backup.chains.links import Chains
+from ostraka.backup.chains.merging import merged
 from ostraka.backup.whole.branches import Branch, branches_of, of_series, past_of, retired_series, tips_of
 from ostraka.backup.whole.locations import Location, location_of
 from ostraka.backup.whole.manifest import MANIFEST, Manifest, Part, read_manifests, size_and_digest
 from ostraka.backup.whole.names import INCOMPLETE, WHOLE, backup_of, time_of
+from ostraka.backup.whole.survey import survey
 from ostraka.errors import Corruption, Refused, StorageError
+from ostraka.files import WholeFile
+from ostraka.model.paths import require_local
 from ostraka.model.printed_ids import UNSIGNED_IDS, read_id
 
 MAX_CLOCK_ERROR: Final = timedelta(hours=1)  # A backup with a later date is not taken for the newest one.
@@ -38,7 +46,12 @@ class Backup:
         self.ended: Final[datetime] = manifest.ended
         """The backup has no write from after this time."""
         self.size: Final[int] = sum(part.size for part in manifest.parts)
-        """The size of its files, in bytes."""
+        """The size of the files that its restore reads, in bytes."""
+        self.added: Final[int] = manifest.added
+        """The part of `size` that it does not share with earlier backups."""
+        read_at = [part.chain.read_at for part in manifest.parts if part.chain and part.chain.read_at]
+        self.buckets_began: Final[datetime | None] = min(read_at, default=None)
+        """In an incremental backup with buckets, the time that replaces `began` for the oldest of them."""
         self.missing: Final[dict[str, str]] = manifest.missing or {}
         """The keyspaces and buckets that could not be saved, each with the reason."""
         self.is_empty: Final[bool] = bool(manifest.is_empty)
@@ -59,6 +72,25 @@ class Backup:
         if self.missing and not incomplete:
             raise Refused(self._incompleteness())
 
+    def extract(self, directory: str | Path, *, reporter: Reporter = LOG) -> None:
+        """Write each keyspace as a snapshot `NAME.db`, and each bucket as `NAME.jsonl`. No file is replaced.
+
+        Raises OstrakaError, OSError.
+        """
+        target = Path(require_local(str(directory)))
+        if taken := [part.plain_name for part in self._manifest.parts if (target / part.plain_name).exists()]:
+            raise Refused(f"{directory} has {taken[0]} already: give a new directory; nothing was written")
+        target.mkdir(parents=True, exist_ok=True)
+        for part in self._manifest.parts:
+            reporter.say(f"writing {target / part.plain_name}")
+            with (
+                self._reading(part, reporter) as path,
+                path.open("rb") as file,
+                WholeFile(target / part.plain_name) as new,
+            ):
+                shutil.copyfileobj(file, new.file)
+                new.finish(replaces=False)
+
     def _shown_end(self) -> str:
         """The backup's end for users. It is rounded up, so that this text chooses this backup."""
         return f"{self.ended + timedelta(microseconds=999_999):%Y-%m-%d %H:%M:%S} UTC"
@@ -78,7 +110,7 @@ class Backup:
     def _verified(self, reporter: Reporter) -> Contents:
         if self._contents is None:
             names = self._location.names()
-            if absent := [part.file for part in self._manifest.parts if part.file not in names]:
+            if absent := [part.file for part in self._manifest.parts if not part.chain and part.file not in names]:
                 raise Corruption(f"the backup lacks {', '.join(absent)}: copy it again, or use another one")
             self._contents = read_contents(self._manifest, lambda part: self._reading(part, reporter), reporter)
         return self._contents
@@ -86,10 +118,31 @@ class Backup:
     @contextmanager
     def _reading(self, part: Part, reporter: Reporter) -> Iterator[Path]:
         """The file of a part, if it is still the saved one."""
+        if part.chain:
+            with ExitStack() as stack:
+                try:
+                    path = stack.enter_context(merged(self._location, part, partial(reporter.progress, unit="bytes")))
+                except Corruption as error:
+                    raise Corruption(f"{self._file} can't be restored, since {error}: {self._way_back()}") from error
+                yield path
+            return
         with self._location.reading(part.file, reporter.progress("downloaded", part.size, "bytes")) as path:
             if size_and_digest(path) != (part.size, part.sha256):
                 raise Corruption(f"{part.file} is damaged: its SHA-256 is wrong; copy it again, or use another backup")
             yield path
+
+    def _way_back(self) -> str:
+        """The advice for a backup with a broken chain."""
+        manifests = survey(self._location).manifests | {self._file: self._manifest}
+        checks = ChainChecks(self._location, self._location.stamps(), {})
+        past = sorted(past_of(self._file, manifests).items(), key=lambda pair: (pair[1].past.number, pair[1].began))
+        for name, each in reversed(past):
+            if not (each.missing or each.is_empty) and all(checks.is_intact(part) for part in each.parts if part.chain):
+                last = Backup(self.path.removesuffix(self._file) + name, self._location, each)
+                return (
+                    f"put that file back, or give the last whole backup before it, of {last._shown_end()}: {last.path}"
+                )
+        return "put that file back, since no backup before it is whole"
 
 
 class Catalog:
@@ -112,6 +165,14 @@ class Catalog:
         """The manifests that are damaged, archived, inaccessible or of a newer release, by their names."""
         self.retired: Final[set[str]] = set() if named else retired_series(found, files)
         """The series that `retire_series` has taken out of the choice."""
+        chains = Chains(files)
+        self.broken: Final[dict[str, str]] = {
+            each.path: gap
+            for each in self.backups
+            for part in each._manifest.parts
+            if part.chain and (gap := chains.gap(part.file))
+        }
+        """The paths of the incremental backups that lack a file, each with its name or pattern."""
         self.backups.sort(key=lambda each: each.began)
         self._wanted: Final = named or MANIFEST
         self._is_series: Final = not named and any(name != MANIFEST for name in names)

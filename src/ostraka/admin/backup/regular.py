@@ -1,6 +1,6 @@
 """The process that a member starts for each regular backup. It runs the ordinary save, and deletes old backups.
 
-A slow or full backup disk therefore delays no request. The output is the text for an event. The same process runs
+A slow or full backup disk therefore delays no request. Its output has the texts for events. The same process runs
 the ordinary restore for `--auto-restore`.
 """
 
@@ -11,133 +11,170 @@ import shutil
 import sys
 import tempfile
 import threading
+import time
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 from msgspec.structs import replace
 
 from ostraka.admin.backup.catalog import Catalog
 from ostraka.admin.backup.founding import note_automatic_restore
+from ostraka.admin.backup.regular_saves import IncrementalSave, RegularSave
 from ostraka.admin.backup.restoring import Restore, source_of
-from ostraka.admin.backup.saving import ClusterSave
 from ostraka.admin.reporter import Reporter
 from ostraka.api import etcd
-from ostraka.api.services import MIRROR_STATUS, WITHOUT_HISTORY
+from ostraka.api.services import MIRROR_STATUS
+from ostraka.backup.chains.checks import ChainChecks
+from ostraka.backup.chains.links import Chains, chain_of
+from ostraka.backup.chains.writer import ChainWriter, WriterMemory, bases_of
 from ostraka.backup.low_priority import lower_priority
+from ostraka.backup.pages import received_pages
 from ostraka.backup.whole.locations import Directory, Location, location_of
 from ostraka.backup.whole.lost import lost_backups, own_backups
 from ostraka.backup.whole.manifest import NEWEST_FORMAT, SECOND_FORMAT, Manifest, SavedMembers
-from ostraka.backup.whole.names import INCOMPLETE, UNFINISHED, WHOLE, backup_name, backup_of, file_name, files_by_backup
+from ostraka.backup.whole.names import INCOMPLETE, UNFINISHED, WHOLE, backup_name, backup_of, files_by_backup
 from ostraka.backup.whole.retention import Retention
-from ostraka.backup.whole.schedule import JOB_VARIABLE, BackupJob, BackupRecord, read_record
-from ostraka.backup.whole.survey import Survey, survey
+from ostraka.backup.whole.schedule import JOB_VARIABLE, BackupJob, BackupRecord, SaverCache, SaverOutput, read_record
+from ostraka.backup.whole.survey import Survey, survey_of
 from ostraka.client import Client
 from ostraka.database.commands import Series
 from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, OstrakaError, Refused
 from ostraka.model.paths import is_url
 
-MIN_FREE_RATIO: Final = 0.1  # A backup leaves this part of the disk free, since the member's data may be there, too.
 MAX_NAME_DELAY: Final = 60  # Seconds by which a name may be later than its backup, if the earlier ones are taken.
+PROGRESS_INTERVAL = 30.0  # Seconds between two reports of a long save or restore.
 CALL_TIMEOUT: Final = 15.0  # Seconds for a call. It must outlast an election.
 
 
-class RegularSave(ClusterSave):
-    """A save without the history, which no restore loads. It leaves a part of the disk free."""
-
-    _metadata = (*ClusterSave._metadata, (WITHOUT_HISTORY, "1"))
-
-    def __init__(self, client: Client, location: Location, name: str, retention: Retention, reporter: Reporter) -> None:
-        super().__init__(client, location, partial(file_name, name), reporter)
-        self.deleted = 0
-        self._retention: Final = retention
-
-    def _require_space(self, directory: Path, size: int) -> None:
-        disk = shutil.disk_usage(directory)
-        needed = size + MIN_FREE_RATIO * disk.total
-        if disk.free >= needed:
-            return
-        is_local = isinstance(self._location, Directory)  # Deletions in S3 free nothing in `directory`.
-        count = self._retention.make_room(needed - disk.free, True) if is_local else 0
-        self.deleted += count
-        if not count:
-            raise OSError(
-                f"the backup must leave {MIN_FREE_RATIO:.0%} of the disk free: this needs {int(needed) >> 20} MiB, and "
-                f"{directory} has {disk.free >> 20} MiB; make room, as with `ostraka backup retire --delete`, or "
-                "give --backup-dir a larger disk"
-            )
-
-    def yield_to_data(self, directory: str) -> None:
-        """On the disk of the member's data, leave at least as much free as the backups take."""
-        excess = self._retention.size() - shutil.disk_usage(directory).free
-        self.deleted += self._retention.make_room(excess / 2, False)
-
-
 class _Warnings(Reporter):
-    """Collects the warnings for the backup's event."""
+    """Collects the warnings for the backup's event, and reports the progress of a long one."""
 
     def __init__(self) -> None:
         self.texts: Final[list[str]] = []
+        self._step = ""
+        self._shown_at = time.monotonic()
+        self._lock: Final = threading.Lock()
+
+    def say(self, text: str) -> None:
+        self._step = text
+
+    def progress(self, title: str, total: int, unit: Literal["bytes", "keys"]) -> Callable[[int], None]:
+        done = 0
+
+        def advance(amount: int) -> None:
+            nonlocal done
+            with self._lock:
+                done += amount
+                if time.monotonic() - self._shown_at >= PROGRESS_INTERVAL:
+                    self._shown_at = time.monotonic()
+                    of_total = f" of {total:,}" if total else ""
+                    _print(SaverOutput(progress=f"{self._step}: {title} {done:,}{of_total} {unit}"))
+
+        return advance
 
     def warn(self, text: str) -> None:
         self.texts.append(text)
 
 
-def save_regular(job: BackupJob) -> str:
+def save_regular(job: BackupJob, cache: SaverCache | None = None) -> str:
     """Save a regular backup, and return its description. Raises OstrakaError or OSError, also if it is incomplete."""
     location, path = location_of(job.location), Path(job.record)
     record, warnings = read_record(path, job.location), _Warnings()
     disk = path.name.encode()
-    found = survey(location)
+    cache = cache or SaverCache()
+    stamps = location.stamps()
+    found = survey_of(location, set(stamps), Survey(set(), cache.manifests, {}))
     series = job.series or Series(earlier=tuple(found.without_series(record.own, job.heard)))
     if record.unrestored or not (series.newest or series.earlier or series.parent):
         record.unrestored = _unrestored(job, found)
     if series.is_private:
         record.series = series
         record.write(path)
-    name = _reserve_name(location, job, msgspec.json.encode(series) if job.series else disk)
+    name = _reserve_name(location, found, job, msgspec.json.encode(series) if job.series else disk)
     retention = Retention(location, series, name, found)
+    writer = _chain_writer(location, name, job, found, stamps, cache)
     try:
-        with suppress(OSError):  # The store may forbid deletions.
-            retention.delete_unfinished(disk, is_running=True)
+        if any(each.endswith(UNFINISHED) for each in found.names):
+            with suppress(OSError):  # The store may forbid deletions.
+                retention.delete_unfinished(disk, is_running=True)
         if job.series is None:
             record.own = [*series.earlier, name]
             record.write(path)  # Before the manifest, or a crash would leave a backup that nobody deletes.
         with Client([job.endpoint], timeout=CALL_TIMEOUT, token=job.token) as client:
-            save = RegularSave(client, location, name, retention, warnings)
+            arguments = client, location, name, retention, warnings
+            save = IncrementalSave(*arguments, writer) if writer else RegularSave(*arguments)
             manifest = save.run()
         manifest.is_empty = save.is_empty
+        stamps = location.stamps()
+        _require_files(location, name, manifest, set(stamps))
         _store_manifest(location, name, manifest, series, job)
     finally:
         with suppress(OSError):
             retention.delete_unfinished(disk, is_running=False)
     record.shares_disk = isinstance(location, Directory) and _shares_disk(Path(job.location), path.parent)
-    _remember(record, name, manifest, job)
-    notes = [f"{name} in {job.location}, {sum(part.size for part in manifest.parts)} bytes", *warnings.texts]
+    notes = [f"{name} in {job.location}, {manifest.added} bytes", *warnings.texts]
     if series.id:
         notes.append(f"its series is {series.id}")
     notes += _delete_old(retention, save, job, record.shares_disk)
+    record.damage = ""
+    if writer:
+        memory = writer.memory(stamps)
+        cache.memory = msgspec.msgpack.encode(memory)
+        record.damage = _damage(ChainChecks(location, stamps, memory.files), retention, stamps)
+    _remember(record, name, manifest, job)
     if manifest.missing:
         raise NotExecuted(f"{name}{INCOMPLETE} is saved, but {manifest.failures}")
     return "; ".join(notes)
 
 
-def _reserve_name(location: Location, job: BackupJob, marker: bytes) -> str:
+def _chain_writer(
+    location: Location, name: str, job: BackupJob, found: Survey, stamps: dict[str, str], cache: SaverCache
+) -> ChainWriter | None:
+    if not job.is_incremental or job.series is None:
+        return None
+    memory = msgspec.msgpack.decode(cache.memory, type=WriterMemory) if cache.memory else WriterMemory()
+    bases = bases_of(job.series, found.manifests)
+    return ChainWriter(location, stamps, name, datetime.fromtimestamp(job.time, UTC), bases, memory)
+
+
+def _damage(checks: ChainChecks, retention: Retention, stamps: dict[str, str]) -> str:
+    """The value for `BackupRecord.damage`."""
+    kept = [each for name, each in retention.found.manifests.items() if name in stamps and retention.is_own(name, each)]
+    problems = checks.known_problems(part for each in kept for part in each.parts if part.chain)
+    broken = [each for each in kept if any(part.file in problems for part in each.parts)]
+    if not broken:
+        return ""
+    last = max(broken, key=lambda each: each.past.number)
+    reason = next(problems[part.file] for part in last.parts if part.file in problems)
+    return f"{reason}, so {len(broken)} of the backups up to {last.name} can't be restored"
+
+
+def _reserve_name(location: Location, found: Survey, job: BackupJob, marker: bytes) -> str:
     """Create the file `UNFINISHED` of a new backup. Another cluster may have a member with the same name."""
-    taken = files_by_backup(location.names())
+    taken = files_by_backup(found.names)
     for delay in range(MAX_NAME_DELAY):
         name = backup_name(job.member, datetime.fromtimestamp(job.time, UTC) + timedelta(seconds=delay))
         if name in taken:
             continue
         with suppress(FileExistsError):
             location.create(name + UNFINISHED, marker)
-            if {name + WHOLE, name + INCOMPLETE}.isdisjoint(location.names()):  # A whole save may have come between.
+            if {name + WHOLE, name + INCOMPLETE}.isdisjoint(location.names(name)):  # A save may have come between.
                 return name
     raise Refused(f"{job.location} has a backup {name} already: give each cluster its own --backup-dir")
+
+
+def _require_files(location: Location, name: str, manifest: Manifest, names: set[str]) -> None:
+    chains = Chains(names)
+    if any(chains.gap(part.file) if part.chain else part.file not in names for part in manifest.parts):
+        for part in manifest.parts:
+            if not part.chain or part.chain.added:
+                location.delete(part.file)
+        raise NotExecuted(f"files of {name} were deleted during its save, as by a member that has taken over")
 
 
 def _store_manifest(location: Location, name: str, manifest: Manifest, series: Series, job: BackupJob) -> None:
@@ -149,17 +186,15 @@ def _store_manifest(location: Location, name: str, manifest: Manifest, series: S
         manifest.earlier = list(series.earlier)
     if job.flags is not None:
         manifest.members = SavedMembers(job.flags.token, job.flags.peer_urls)
-    files = {part.file for part in manifest.parts}
-    if not files.issubset(location.names()):
-        for each in files:
-            location.delete(each)
-        raise NotExecuted(f"files of {name} were deleted during its save, as by a member that has taken over")
+    if manifest.parts[0].chain:
+        manifest.name = name
     location.create(name + (INCOMPLETE if manifest.missing else WHOLE), manifest.encode())
 
 
 def _remember(record: BackupRecord, name: str, manifest: Manifest, job: BackupJob) -> None:
     if job.series is None:
         record.newest = name
+    record.revisions = {part.name: part.chain.revision for part in manifest.parts if part.chain and part.chain.revision}
     if not manifest.missing:
         record.saved_at = job.time
         if job.series is not None:
@@ -181,8 +216,10 @@ def _delete_old(retention: Retention, save: RegularSave, job: BackupJob, shares_
         notes.append(f"{len(found.unreadable)} backups stay, since their manifests can't be read")
     if save.deleted:
         notes.append(f"for lack of space, it has deleted {save.deleted} backups that --backup-keep would keep")
-    own = {backup_of(name) for name, each in found.manifests.items() if retention.is_own(name, each)}
-    if foreign := sum(len(files) for each, files in files_by_backup(found.names).items() if each not in own):
+    own = {backup_of(name): each for name, each in found.manifests.items() if retention.is_own(name, each)}
+    chains = {chain_of(part.file) for each in own.values() for part in each.parts if part.chain}
+    others = [name for each, files in files_by_backup(found.names).items() if each not in own for name in files]
+    if foreign := sum(chain_of(name) not in chains for name in others):
         notes.append(f"it never deletes {foreign} similar files, which may have other data")
     return notes
 
@@ -226,6 +263,11 @@ def _shares_disk(one: Path, other: Path) -> bool:
     return one.stat().st_dev == other.stat().st_dev
 
 
+def _print(output: SaverOutput) -> None:
+    sys.stdout.buffer.write(msgspec.json.encode(output) + b"\n")
+    sys.stdout.buffer.flush()
+
+
 def _end_with_member() -> None:
     os.read(0, 1)
     os._exit(1)
@@ -233,6 +275,8 @@ def _end_with_member() -> None:
 
 def main() -> int:
     job = msgspec.json.decode(os.environ.pop(JOB_VARIABLE), type=BackupJob)
+    page = next(received_pages(sys.stdin.buffer, sys.stdout.buffer, "cache"))
+    cache = msgspec.msgpack.decode(page, type=SaverCache)
     threading.Thread(target=_end_with_member, daemon=True).start()
     if not job.restores:
         lower_priority()
@@ -241,10 +285,12 @@ def main() -> int:
             tempfile.tempdir = f"{tempfile.gettempdir()}/ostraka-backup-{Path(job.record).name}"
             shutil.rmtree(tempfile.tempdir, ignore_errors=True)
             os.mkdir(tempfile.tempdir, 0o700)
-        sys.stdout.write(restore_lost(job) if job.restores else save_regular(job))
+        _print(SaverOutput(description=restore_lost(job) if job.restores else save_regular(job, cache)))
     except (OstrakaError, OSError) as error:
         sys.stderr.write(str(error))
         return 1
+    finally:
+        _print(SaverOutput(memory=cache.memory))
     return 0
 
 

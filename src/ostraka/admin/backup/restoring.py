@@ -26,6 +26,7 @@ from ostraka.api.services import COPIER
 from ostraka.api.waiting import Consent
 from ostraka.backup import bucket_file
 from ostraka.backup.bbolt import BboltFile
+from ostraka.backup.chains.merging import with_saved_settings
 from ostraka.backup.contents import lease_ttls
 from ostraka.backup.own_buckets import restored_objects
 from ostraka.backup.revisions import next_revision
@@ -91,9 +92,11 @@ class Restore:
         """Restore the backup. Raises NotExecuted if nothing has changed, ConfigurationError, or OutcomeUnknown."""
         login, users, source = arguments_of(self._client), self._contents.users, self._source
         if login["cluster_keys"] or (users.enabled and any(is_stored_key(each.password) for each in users.users)):
+            first = self._parts[0]
+            file = f"{first.plain_name}, from `ostraka backup verify --extract DIR`," if first.chain else first.file
             raise Refused(
                 "a PBFT cluster, and its users with keys, need another command: give the backup's file "
-                f"{self._parts[0].file} to `ostraka snapshot restore --consensus pbft`; nothing was done"
+                f"{file} to `ostraka snapshot restore --consensus pbft`; nothing was done"
             )
         if users.enabled and not (
             login["user"] or login["cert"] or login["token"] or not isinstance(login["verify"], bool)
@@ -187,6 +190,7 @@ class Restore:
 
     def _load_keyspace(self, part: Part, path: Path) -> Iterator[int]:
         file, revision = BboltFile(path), self._contents.revisions[part.title]
+        part = with_saved_settings(part, file)
         groups = self._fitted(part, "groups", part.groups, room_for_groups(part, self._parts, len(self._nodes())))
         request = etcd.KeyspaceCreateRequest(
             name=part.name, sharded=True, data_groups=groups, replicas=part.replicas, splits=part.splits

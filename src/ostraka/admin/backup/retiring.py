@@ -9,7 +9,7 @@ from pathlib import Path
 from ostraka.backup.whole.branches import of_series, tips_of
 from ostraka.backup.whole.locations import location_of
 from ostraka.backup.whole.names import RETIRED, backup_of
-from ostraka.backup.whole.retention import delete_backup
+from ostraka.backup.whole.retention import delete_backups
 from ostraka.backup.whole.series import live_seconds
 from ostraka.backup.whole.survey import survey
 from ostraka.errors import OutcomeUnknown, Refused
@@ -46,8 +46,8 @@ def retire_series(location: str | Path, series: str, *, delete: bool = False, fo
         if delete:
             found = survey(place, found)
             # The tips go last, so the series stays retired if this is interrupted.
-            for name in sorted(backups, key=lambda name: (backups[name].past.number, backups[name].began)):
-                delete_backup(place, name, backups[name].parts, found)
+            names = sorted(backups, key=lambda name: (backups[name].past.number, backups[name].began))
+            delete_backups(place, {name: backups[name].parts for name in names}, found)
     except OSError as error:
         raise OutcomeUnknown(f"{error}; correct that, and run the command again") from error
     return len(backups)

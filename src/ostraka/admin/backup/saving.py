@@ -157,9 +157,9 @@ class ClusterSave:
         self._listed, holds = _keyspace_ids(client), HistoryHolds(client._wrapped)
         try:
             wait_for(client, holds.begin(*self._listed))
-            self._save(Part("default", "default", ""), partial(self._write_default, client))
+            self._save_default(Part("default", "default", ""))
             for name in sorted(self._states):
-                self._try(part := Part("keyspace", name, ""), partial(self._write_keyspace, client))
+                self._try(part := Part("keyspace", name, ""), self._save_keyspace)
                 wait_for(client, holds.end(name))
                 if part.title in self._missing and _is_loading(client, name):  # Its source has the keys.
                     del self._missing[part.title]
@@ -168,7 +168,7 @@ class ClusterSave:
         finally:
             wait_for(client, holds.end())
         for each in client.call(LIST, etcd.BucketListRequest()).buckets:
-            self._try(Part("bucket", each.name, "", id=each.id), partial(self._write_bucket, client, each))
+            self._try(Part("bucket", each.name, "", id=each.id), partial(self._save_bucket, each))
         version = SECOND_FORMAT if self._missing else FORMAT
         origin.leader_zones = {
             name: each["leader_zones"] for name, each in self._settings.items() if "leader_zones" in each
@@ -183,12 +183,21 @@ class ClusterSave:
             settings=SavedSettings(self._settings) if self._settings else UNSET,
         )
 
-    def _try(self, part: Part, write: Callable[[Part, Path], int]) -> None:
+    def _try(self, part: Part, save: Callable[[Part], None]) -> None:
         self.is_empty = False
         try:
-            self._save(part, write)
+            save(part)
         except (OstrakaError, OSError) as error:
             self._missing[part.title] = str(error)
+
+    def _save_default(self, part: Part) -> None:
+        self._save(part, partial(self._write_default, self._client))
+
+    def _save_keyspace(self, part: Part) -> None:
+        self._save(part, partial(self._write_keyspace, self._client))
+
+    def _save_bucket(self, bucket: Any, part: Part) -> None:
+        self._save(part, partial(self._write_bucket, self._client, bucket))
 
     def _save(self, part: Part, write: Callable[[Part, Path], int]) -> None:
         """Save one part. `write` writes the file, completes the part's settings, and returns its revision."""
@@ -205,33 +214,48 @@ class ClusterSave:
 
     def _write_default(self, client: Client, part: Part, path: Path) -> int:
         file = self._download(client, path, (WITH_MOMENT, "1"))
-        if rows := list(file.rows(MOMENT_BUCKET)):
-            self._states = msgspec.msgpack.decode(rows[0][1], type=Moment).keyspaces
-        elif (listed := _keyspace_ids(client)) != self._listed:  # The first one may be older than the snapshot.
-            self._listed = listed
+        if not self._take_moment(dict(file.rows(MOMENT_BUCKET)).get(b"moment", b"")):
             return self._write_default(client, part, path)
-        elif listed:
-            self._states = {name: KeyspaceMoment(number, 0, {}) for name, number in listed.items()}
-            self._reporter.warn(_NO_MOMENT)
         revision = revision_of(file)
         self.is_empty = revision == 1 and not any(file.rows(OBJECTS))
         return revision
 
-    def _write_keyspace(self, client: Client, part: Part, path: Path) -> int:
+    def _take_moment(self, moment: bytes) -> bool:
+        """Note the keyspaces at the default one's snapshot. False: they are not known, so it must be repeated."""
+        if moment:
+            self._states = msgspec.msgpack.decode(moment, type=Moment).keyspaces
+        elif (listed := _keyspace_ids(self._client)) != self._listed:  # The first one may be older than the snapshot.
+            self._listed = listed
+            return False
+        elif listed:
+            self._states = {name: KeyspaceMoment(number, 0, {}) for name, number in listed.items()}
+            self._reporter.warn(_NO_MOMENT)
+        return True
+
+    def _state_of(self, part: Part) -> KeyspaceMoment:
         state = self._states[part.name]
         if isinstance(state, str):
             raise NotExecuted(state)
+        return state
+
+    def _write_keyspace(self, client: Client, part: Part, path: Path) -> int:
+        state = self._state_of(part)
         part.id, metadata = state.id, [(AT_REVISION, str(state.revision))] if state.revision else []
         with another_client(client, keyspace=part.name) as inner:
             file = self._download(inner, path, *metadata)
-        described = client.call("/ostraka.v1.Keyspaces/Describe", etcd.KeyspaceDescribeRequest(name=part.name))
+        part.splits = self._describe(part)
+        part.leases = state.leases if state.revision else dict(lease_ttls(file))
+        return revision_of(file)
+
+    def _describe(self, part: Part) -> list[bytes]:
+        """Note the settings of a keyspace whose keys were just read by its name. Returns its split keys."""
+        described = self._client.call("/ostraka.v1.Keyspaces/Describe", etcd.KeyspaceDescribeRequest(name=part.name))
         if described.keyspace.id != part.id:
             raise Refused("it was deleted and created again meanwhile")
         part.groups, part.replicas = described.keyspace.data_groups, described.keyspace.replicas
         if settings := settings_of(described.keyspace):
             self._settings[part.name] = settings
-        part.splits, part.leases = _splits(described.ranges), state.leases if state.revision else dict(lease_ttls(file))
-        return revision_of(file)
+        return _splits(described.ranges)
 
     def _write_bucket(self, client: Client, bucket: Any, part: Part, path: Path) -> int:
         def on_keys(count: int) -> None:

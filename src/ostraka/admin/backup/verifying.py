@@ -35,6 +35,8 @@ def read_contents(
     """Read all files of a backup. Raises OstrakaError, OSError."""
     counts, revisions = {}, {}
     for part in manifest.parts:
+        if part.chain and part.chain.read_at:
+            reporter.say(f"the {part.title} has the writes before {part.chain.read_at:%Y-%m-%d %H:%M:%S} UTC")
         reporter.say(f"verifying the {part.title}")
         with reading(part) as path:
             if part.kind == "bucket":
@@ -73,5 +75,5 @@ def _require_size(action: Action, what: str) -> None:
     if len(encode(action)) > MAX_ACTION_BYTES:
         raise TooLarge(
             f"{what} exceed {MAX_ACTION_BYTES >> 20} MiB: restore the backup's files one by one, beginning with "
-            "`ostraka snapshot restore`"
+            "`ostraka snapshot restore`; `ostraka backup verify --extract DIR` writes them"
         )

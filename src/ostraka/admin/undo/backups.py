@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from operator import itemgetter
@@ -12,9 +11,10 @@ from typing import Any, Final
 
 from ostraka.admin.backup.catalog import Backup, Catalog, names_manifest
 from ostraka.admin.reporter import Reporter
+from ostraka.admin.undo.differences import differences
 from ostraka.backup.contents import newest_pairs, open_backup, revision_of
 from ostraka.backup.whole.manifest import Part
-from ostraka.errors import Corruption, Refused
+from ostraka.errors import Refused
 
 
 class SavedKeys:
@@ -51,7 +51,7 @@ class SavedKeys:
         Ordinary writes look like a small mistake, and scripts rely on the newest backup. So it is refused only if the
         undo would change nothing, or less than an earlier loss of most keys. Other differences are reported.
         """
-        steps = self._differences(prefix, only_deleted)
+        steps = reversed(list(differences(self._candidates, self._part, prefix, only_deleted, self._reporter)))
         lost, added, total, backup = max(steps, key=itemgetter(0, 1), default=(0, 0, 0, None))
         if backup is None or not lost + added:
             return
@@ -63,18 +63,6 @@ class SavedKeys:
             advice += f"; to take the newest one, give {self._candidates[-1].path}"
             raise Refused(f"{found}, so the newest one may be from after the mistake: {advice}")
         self._reporter.warn(f"{found}, which the newest one does not undo: {advice}")
-
-    def _differences(self, prefix: bytes, only_deleted: bool) -> Iterator[tuple[int, int, int, Backup]]:
-        """For each backup, the numbers of keys that the next one has lost and added, and of its own keys."""
-        later: dict[int, int] | None = None
-        for backup in reversed(self._candidates):
-            with suppress(Corruption, Refused, FileNotFoundError):  # It is damaged or deleted, or lacks the keyspace.
-                pairs = (each for each in self._pairs_of(backup) if each.key.startswith(prefix) and not each.lease)
-                saved = {hash(each.key): only_deleted or hash(each.value) for each in pairs}
-                if later is not None:
-                    added = 0 if only_deleted else len(later.keys() - saved.keys())
-                    yield len(saved.items() - later.items()), added, len(saved), backup
-                later = saved
 
     def _choose(self, own_cluster: str, from_cluster: str, series: str, to: datetime | int | None) -> Backup:
         catalog = Catalog(self._location)
@@ -96,6 +84,8 @@ class SavedKeys:
         return backup
 
     def _has_revision_up_to(self, revision: int, backup: Backup) -> bool:
+        if chain := self._part(backup).chain:
+            return chain.revision <= revision
         with backup._reading(self._part(backup), self._reporter) as path:
             return revision_of(open_backup(path, skip_hash_check=True)) <= revision
 

@@ -19,7 +19,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ostraka.backup.export import with_digest
+from ostraka.backup.bbolt import with_digest
 from ostraka.backup.export_keyspace import KeyspaceState
 from ostraka.backup.recovery.surviving_log import CONTINUE, have_all_commits
 from ostraka.backup.recovery.survivors import Recovered

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import io
+import os
 import re
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final, Protocol
+from typing import Any, Final, Protocol, TypeVar
 
 from ostraka.errors import ConfigurationError
 from ostraka.files import WholeFile, sync_directory
@@ -15,6 +19,14 @@ from ostraka.model.paths import NEEDS_BOTO3, s3_place
 
 OnBytes = Callable[[int], None]
 """Gets the size of each piece of a transfer. It is called in several threads."""
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+
+MAX_PARALLEL_REQUESTS: Final = 8
+ITEMS_PER_THREAD: Final = 16  # Fewer requests are not worth a thread.
+PIECE_BYTES: Final = 1 << 20
+UPLOAD_PART_BYTES: Final = 32 << 20  # S3 takes 10,000 parts, so a link has at most 312 GiB.
 
 _ADVICE: Final = {  # Advice by an error's class or code. For uploads, boto3 has the code only in its text.
     r"\(NoSuchBucket\)": "create the bucket, or correct its name",
@@ -42,8 +54,16 @@ class Archived(OSError):
 class Location(Protocol):
     """A folder of files, each of which appears whole or not at all. All methods raise OSError."""
 
-    def names(self) -> list[str]: ...
+    def names(self, prefix: str = "") -> list[str]: ...
     def delete(self, name: str) -> None: ...
+
+    def stamps(self) -> dict[str, str]:
+        """For each file, a text that changes whenever the file is written."""
+
+    def download(self, name: str) -> Iterator[bytes]: ...
+
+    def upload(self, name: str, pieces: Iterator[bytes]) -> None:
+        """Store a file without a local copy. If `pieces` raises, nothing is stored."""
 
     def read(self, name: str) -> bytes:
         """The content of a small file."""
@@ -60,6 +80,35 @@ class Location(Protocol):
         """Store a small file. Raises FileExistsError."""
 
 
+def in_parallel(request: Callable[[Item], Result], items: Sequence[Item]) -> list[Result]:
+    """Make a request for each item. Unlike an executor's threads, these let the process end while a location hangs."""
+    waiting = deque(enumerate(items))
+    results: dict[int, Result] = {}
+    errors: list[BaseException] = []
+
+    def work() -> None:
+        while not errors:
+            try:
+                place, item = waiting.popleft()
+            except IndexError:
+                return
+            try:
+                results[place] = request(item)
+            except BaseException as error:  # noqa: BLE001 - The caller's thread raises it.
+                errors.append(error)
+
+    count = min(len(items) // ITEMS_PER_THREAD, MAX_PARALLEL_REQUESTS - 1)
+    threads = [threading.Thread(target=work, name="ostraka-location", daemon=True) for _ in range(count)]
+    for each in threads:
+        each.start()
+    work()
+    for each in threads:
+        each.join()
+    if errors:
+        raise errors[0]
+    return [results[place] for place in range(len(items))]
+
+
 def location_of(text: str) -> Location:
     """The location with this path or URL. Raises ConfigurationError, OSError."""
     place = s3_place(text, "the location")
@@ -70,39 +119,78 @@ class Directory:
     """A `Location` in the file system."""
 
     def __init__(self, path: Path) -> None:
-        self._path: Final = path
+        self.path: Final = path
 
-    def names(self) -> list[str]:
-        return [each.name for each in self._path.iterdir()] if self._path.exists() else []
+    def names(self, prefix: str = "") -> list[str]:
+        return [name for name in os.listdir(self.path) if name.startswith(prefix)] if self.path.exists() else []
+
+    def stamps(self) -> dict[str, str]:
+        stamps = {}
+        for name in self.names():
+            with suppress(FileNotFoundError):
+                found = os.stat(f"{self.path}/{name}")
+                stamps[name] = f"{found.st_size} {found.st_ctime_ns}"
+        return stamps
+
+    def download(self, name: str) -> Iterator[bytes]:
+        with (self.path / name).open("rb") as file:
+            while piece := file.read(PIECE_BYTES):
+                yield piece
+
+    def upload(self, name: str, pieces: Iterator[bytes]) -> None:
+        self._make()
+        with WholeFile(self.path / name) as new:
+            for piece in pieces:
+                new.file.write(piece)
+                new.sync_evenly()
+            new.finish()
 
     def delete(self, name: str) -> None:
-        (self._path / name).unlink(missing_ok=True)
+        (self.path / name).unlink(missing_ok=True)
 
     def read(self, name: str) -> bytes:
-        return (self._path / name).read_bytes()
+        return (self.path / name).read_bytes()
 
     def reading(self, name: str, on_bytes: OnBytes) -> AbstractContextManager[Path]:
-        return nullcontext(self._path / name)
+        return nullcontext(self.path / name)
 
     def staging(self) -> AbstractContextManager[Path]:
         self._make()
-        return nullcontext(self._path)
+        return nullcontext(self.path)
 
     def _make(self) -> None:
-        for directory in reversed([self._path, *self._path.parents]):
+        for directory in reversed([self.path, *self.path.parents]):
             if not directory.exists():
                 directory.mkdir(exist_ok=True)
                 sync_directory(directory.parent)
 
     def store(self, path: Path, name: str, on_bytes: OnBytes) -> None:
-        path.replace(self._path / name)
-        sync_directory(self._path)
+        path.replace(self.path / name)
+        sync_directory(self.path)
 
     def create(self, name: str, content: bytes) -> None:
         self._make()
-        with WholeFile(self._path / name) as new:
+        with WholeFile(self.path / name) as new:
             new.file.write(content)
             new.finish(replaces=False)
+
+
+class _PieceReader(io.RawIOBase):
+    """Pieces as a file."""
+
+    def __init__(self, pieces: Iterator[bytes]) -> None:
+        self._pieces: Final = filter(None, pieces)
+        self._rest = memoryview(b"")
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        rest = self._rest or memoryview(next(self._pieces, b""))
+        size = min(len(rest), len(buffer))
+        buffer[:size] = rest[:size]
+        self._rest = rest[size:]
+        return size
 
 
 class S3Prefix:
@@ -112,13 +200,17 @@ class S3Prefix:
         try:
             import boto3.exceptions
             import botocore.exceptions as errors
+            import botocore.session
         except ImportError:
             raise ConfigurationError(NEEDS_BOTO3) from None
         self._bucket: Final = bucket
         self._prefix: Final = prefix and f"{prefix}/"
         self._errors: Final = (boto3.exceptions.Boto3Error, errors.BotoCoreError, errors.ClientError, ValueError)
         with self._as_os_errors():
-            self._store: Final = boto3.Session().client("s3")
+            session = botocore.session.get_session()
+            # Dates stay texts, as in the program `aws`. Parsing them takes most of a listing's time.
+            session.get_component("response_parser_factory").set_parser_defaults(timestamp_parser=lambda text: text)
+            self._store: Final = boto3.Session(botocore_session=session).client("s3")
 
     @contextmanager
     def _as_os_errors(self) -> Iterator[None]:
@@ -129,11 +221,34 @@ class S3Prefix:
             kind = Archived if "(InvalidObjectState)" in str(error) else OSError
             raise kind(f"s3://{self._bucket}/{self._prefix}: {str(error).rstrip('.')}{advice}") from error
 
-    def names(self) -> list[str]:
+    def names(self, prefix: str = "") -> list[str]:
+        return list(self._list(prefix))
+
+    def stamps(self) -> dict[str, str]:
+        return {
+            name: f"{each['Size']} {each.get('ETag')} {each.get('StorageClass')}"
+            for name, each in self._list("").items()
+        }
+
+    def _list(self, prefix: str) -> dict[str, Any]:
         with self._as_os_errors():
             listing = self._store.get_paginator("list_objects_v2")
-            pages = listing.paginate(Bucket=self._bucket, Prefix=self._prefix, Delimiter="/")
-            return [each["Key"].removeprefix(self._prefix) for page in pages for each in page.get("Contents", ())]
+            pages = listing.paginate(Bucket=self._bucket, Prefix=self._prefix + prefix, Delimiter="/")
+            return {each["Key"].removeprefix(self._prefix): each for page in pages for each in page.get("Contents", ())}
+
+    def download(self, name: str) -> Iterator[bytes]:
+        with self._as_os_errors():
+            body = self._store.get_object(Bucket=self._bucket, Key=self._prefix + name)["Body"]
+            with closing(body):
+                yield from body.iter_chunks(PIECE_BYTES)
+
+    def upload(self, name: str, pieces: Iterator[bytes]) -> None:
+        from boto3.s3.transfer import TransferConfig
+
+        config = TransferConfig(multipart_chunksize=UPLOAD_PART_BYTES, max_concurrency=2)
+        config.max_in_memory_upload_chunks = 2
+        with self._as_os_errors(), io.BufferedReader(_PieceReader(pieces)) as file:
+            self._store.upload_fileobj(file, self._bucket, self._prefix + name, Config=config)
 
     def delete(self, name: str) -> None:
         with self._as_os_errors():

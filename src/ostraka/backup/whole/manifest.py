@@ -7,12 +7,13 @@ from datetime import datetime
 from hashlib import file_digest, sha256
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal
+from urllib.parse import quote
 
 import msgspec
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from ostraka.backup.whole.locations import Archived, Location
+from ostraka.backup.whole.locations import Archived, Location, in_parallel
 from ostraka.database.commands import Series
 from ostraka.errors import Corruption, NewerFormat, StorageError
 from ostraka.text import decode_text
@@ -27,12 +28,24 @@ PART_FILE: Final = re.compile(r"ostraka-[0-9a-f]{16}-[a-z0-9._-]+\.(db|jsonl)(\.
 Count = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 
 
+class ChainState(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A part's chain of links, as one backup has left it."""
+
+    began: datetime  # The time of its full link.
+    full_size: int
+    added: int = 0  # The bytes that this backup has added.
+    revision: int = 0
+    read_at: datetime | None = None  # The following fields are only for a bucket. It has the writes before this time.
+    read_size: int = 0  # Bytes without compression.
+    settings: str = ""  # A digest.
+
+
 class Part(msgspec.Struct, omit_defaults=True):
     """A keyspace or bucket, and its file. The settings of a bucket are in its file."""
 
     kind: Literal["default", "keyspace", "bucket"]
     name: str
-    file: Annotated[str, msgspec.Meta(pattern=r"^[\w%~@.-]+\.(db|jsonl)\Z")]
+    file: Annotated[str, msgspec.Meta(pattern=r"^[\w%~@.-]+\.(db|jsonl|zst)\Z")]
     size: int = 0
     sha256: str = ""
     groups: Count = 0  # The following fields are only for a sharded keyspace.
@@ -40,6 +53,12 @@ class Part(msgspec.Struct, omit_defaults=True):
     splits: list[bytes] = []
     leases: dict[int, int] = {}  # The TTL of each, in seconds.
     id: int = 0  # Only in a regular backup. A keyspace or bucket that is created again has another one.
+    chain: ChainState | None = None  # With it, `file` is the last link, and `size` and `sha256` cover all links.
+
+    @property
+    def plain_name(self) -> str:
+        """A name for its content as one uncompressed file."""
+        return f"{quote(self.name, safe='')}.{'jsonl' if self.kind == 'bucket' else 'db'}"
 
     @property
     def title(self) -> str:
@@ -88,6 +107,7 @@ class Manifest(_Format):
     settings: SavedSettings | UnsetType = UNSET
     members: SavedMembers | UnsetType = UNSET
     series: Series | UnsetType = UNSET
+    name: str | UnsetType = UNSET  # Of an incremental backup, whose files may have the names of earlier ones.
 
     @property
     def past(self) -> Series:
@@ -107,6 +127,11 @@ class Manifest(_Format):
     def number(self) -> int:
         """Its place in its branch, whatever the clocks say. 0: only the time can tell."""
         return self.series.number if self.series and not self.series.is_private else 0
+
+    @property
+    def added(self) -> int:
+        """The bytes of the files that it has added to its location."""
+        return sum(part.chain.added if part.chain else part.size for part in self.parts)
 
     @property
     def failures(self) -> str:
@@ -157,7 +182,8 @@ def read_manifests(location: Location, names: list[str]) -> tuple[dict[str, Mani
     """The readable manifests, and the errors of the others. Raises OSError if the whole location fails."""
     found: dict[str, Manifest] = {}
     errors: dict[str, StorageError] = {}
-    for name in names:
+
+    def read(name: str) -> None:
         try:
             found[name] = read_manifest(location, name)
         except StorageError as error:
@@ -166,7 +192,9 @@ def read_manifests(location: Location, names: list[str]) -> tuple[dict[str, Mani
             if isinstance(error, Archived) or name in location.names():  # Otherwise a member has just deleted it.
                 errors[name] = StorageError(f"{name}: {error}; or give the path of another manifest")
                 errors[name].__cause__ = error
-    return found, errors
+
+    in_parallel(read, names)
+    return dict(sorted(found.items())), dict(sorted(errors.items()))
 
 
 def size_and_digest(path: Path) -> tuple[int, str]:

@@ -4,6 +4,7 @@ MEMBER-TIME.manifest.json          or MEMBER-TIME.incomplete.json, if it lacks a
 MEMBER-TIME-REVISION.db            the default keyspace
 MEMBER@KEYSPACE-TIME-REVISION.db
 MEMBER@BUCKET-TIME.jsonl
+MEMBER[@NAME]-TIME.*.zst           in place of these three, if it is incremental: see `chains.links`
 MEMBER-TIME.unfinished             during the save; it has the `Series`, or else the id of the member's data directory
 MEMBER-TIME.retired                if an operator has retired the series that ends with this backup
 """
@@ -30,9 +31,13 @@ def backup_name(member: str, time: datetime) -> str:
     return f"{quote(member, safe='')}-{time:%Y%m%dT%H%M%SZ}"
 
 
-def file_name(backup: str, part: Part, revision: int) -> str:
+def stem_of(backup: str, part: Part) -> str:
     member, _, time = backup.rpartition("-")
-    stem = backup if part.kind == "default" else f"{member}@{part.name}-{time}"
+    return backup if part.kind == "default" else f"{member}@{part.name}-{time}"
+
+
+def file_name(backup: str, part: Part, revision: int) -> str:
+    stem = stem_of(backup, part)
     return f"{stem}.jsonl" if part.kind == "bucket" else f"{stem}-{revision}.db"
 
 

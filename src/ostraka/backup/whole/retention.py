@@ -10,8 +10,9 @@ from typing import Final
 
 import msgspec
 
+from ostraka.backup.chains.links import Chains, chain_of
 from ostraka.backup.whole.branches import is_in_past
-from ostraka.backup.whole.locations import Location
+from ostraka.backup.whole.locations import Location, in_parallel
 from ostraka.backup.whole.manifest import Manifest, Part
 from ostraka.backup.whole.names import INCOMPLETE, RETIRED, UNFINISHED, WHOLE, backup_of, files_by_backup, time_of
 from ostraka.backup.whole.survey import Survey, survey
@@ -19,7 +20,7 @@ from ostraka.database.commands import Series
 
 
 class Retention:
-    """The deletions of one save. Each method looks at the location anew, and raises OSError."""
+    """The deletions of one save. Each method raises OSError."""
 
     def __init__(self, location: Location, series: Series, backup: str, found: Survey) -> None:
         """`series`: the record of the save with the name `backup`. Before the upgrade, it has only `earlier`."""
@@ -28,9 +29,13 @@ class Retention:
         self._series: Final = series
         self._backup: Final = backup
         self._markers: dict[str, bytes] = {}  # The content of each file `UNFINISHED`, by its backup.
+        self._is_current = False  # True if the last `look` has succeeded, and `found` has all deletions.
 
-    def _look(self) -> None:
+    def look(self) -> None:
+        """Read the location again. Listings are costly, so the deletion of backups uses the last one."""
+        self._is_current = False
         self.found = survey(self._location, self.found)
+        self._is_current = True
         self._markers = {}
         for name in self.found.names:
             if name.endswith(UNFINISHED):
@@ -39,7 +44,7 @@ class Retention:
 
     def is_own(self, name: str, manifest: Manifest) -> bool:
         series = self._series
-        if not manifest.parts[0].file.startswith(backup_of(name)):  # Somebody has copied a manifest.
+        if not (manifest.name or manifest.parts[0].file).startswith(backup_of(name)):  # Somebody has copied a manifest.
             return False
         if manifest.series:
             return manifest.series.id == series.id and series.includes(manifest.series)
@@ -48,7 +53,8 @@ class Retention:
 
     def _deletable(self) -> dict[str, Manifest]:
         """The readable backups that this save may delete, the oldest first."""
-        self._look()
+        if not self._is_current:
+            self.look()
         own = [(name, each) for name, each in self.found.manifests.items() if self.is_own(name, each)]
         own.sort(key=lambda pair: (pair[1].past.number, time_of(pair[0])))
         if not self._series.id:
@@ -69,15 +75,21 @@ class Retention:
 
     def delete_unfinished(self, disk: bytes, is_running: bool) -> None:
         """Delete the remains of saves that have ended. `is_running`: this save has not."""
-        self._look()
+        self.look()
         files = files_by_backup(self.found.names)
         for backup, marker in self._markers.items():
             if not self._has_ended(marker, disk) or (is_running and backup == self._backup):
                 continue
             if self.found.names.isdisjoint([backup + WHOLE, backup + INCOMPLETE]):
-                for name in {*files.get(backup, ())} - {backup + UNFINISHED}:
+                for name in {*files.get(backup, ())} - {backup + UNFINISHED} - self._needed_links():
                     self._location.delete(name)
+                self._is_current = False
             self._location.delete(backup + UNFINISHED)
+
+    def _needed_links(self) -> set[str]:
+        """The files that manifests need. A link may outlast its own manifest."""
+        bases = Chains(self.found.names).bases
+        return {*bases.values(), *[part.file for each in self.found.manifests.values() for part in each.parts]}
 
     def _has_ended(self, marker: bytes, disk: bytes) -> bool:
         series, other = self._series, _record_in(marker)
@@ -107,37 +119,63 @@ class Retention:
         names = list(backups)
         whole, incomplete = _by_kind(backups)
         too_old = names[: names.index(whole[-keep])] if len(whole) >= keep else []
-        for name in dict.fromkeys(too_old + incomplete[:-keep]):
-            if backup_of(name) != self._backup:
-                delete_backup(self._location, name, _replaced_parts(backups[name], backups[names[-1]]), self.found)
+        chosen = [name for name in dict.fromkeys(too_old + incomplete[:-keep]) if backup_of(name) != self._backup]
+        self._delete({name: _replaced_parts(backups[name], backups[names[-1]]) for name in chosen})
+
+    def _delete(self, backups: dict[str, list[Part]]) -> None:
+        self.found = delete_backups(self._location, backups, self.found)
 
     def size(self) -> int:
         """The bytes of the backups that this save may delete."""
-        return sum(part.size for each in self._deletable().values() for part in each.parts)
+        parts = _last_uses({name: each.parts for name, each in self._deletable().items()}, self.found)
+        return sum(part.size for each in parts.values() for part in each)
 
     def make_room(self, size: float, only_if_enough: bool) -> int:
         """Delete the oldest backups until `size` bytes are freed, but never the newest whole one. Returns the count."""
         own = self._deletable()
         whole, incomplete = _by_kind(own)
-        chosen: dict[str, list[Part]] = {}
-        for name, each in own.items():
-            if size > 0 and whole and name not in whole[-1:] + incomplete[-1:]:
-                chosen[name] = _replaced_parts(each, own[whole[-1]])
-                size -= sum(part.size for part in chosen[name])
+        names = [name for name in own if whole and name not in whole[-1:] + incomplete[-1:]]
+        parts = _last_uses({name: _replaced_parts(own[name], own[whole[-1]]) for name in names}, self.found)
+        count = 0
+        for number, name in enumerate(names, 1):
+            if size > 0 and parts[name]:  # Only the last backup of a chain frees its space.
+                size -= sum(part.size for part in parts[name])
+                count = number
         if size > 0 and only_if_enough:
             return 0
-        for name, parts in chosen.items():
-            delete_backup(self._location, name, parts, self.found)
-        return len(chosen)
+        self._delete({name: parts[name] for name in names[:count]})
+        return count
 
 
-def delete_backup(location: Location, manifest: str, parts: list[Part], found: Survey) -> None:
-    """Delete a manifest and these of its parts. Raises OSError."""
-    for part in parts:
-        location.delete(part.file)
-    location.delete(manifest)  # After the parts, so that the next round continues after a crash.
-    if backup_of(manifest) + RETIRED in found.names:
-        location.delete(backup_of(manifest) + RETIRED)
+def delete_backups(location: Location, backups: dict[str, list[Part]], found: Survey) -> Survey:
+    """Delete manifests in this order, with these of their parts. Returns what is left. Raises OSError."""
+    if not backups:
+        return found
+    chains = Chains(found.names).files
+    left = set(found.names)
+    for manifest, parts in _last_uses(backups, found).items():
+        files = [name for part in parts for name in chains.get(chain_of(part.file), [part.file])]
+        in_parallel(location.delete, files)
+        location.delete(manifest)  # After the parts, so that the next round continues after a crash.
+        if backup_of(manifest) + RETIRED in found.names:
+            location.delete(backup_of(manifest) + RETIRED)
+        left.difference_update(files, [manifest, backup_of(manifest) + RETIRED])
+    return Survey(left, {name: each for name, each in found.manifests.items() if name in left}, found.unreadable)
+
+
+def _last_uses(backups: dict[str, list[Part]], found: Survey) -> dict[str, list[Part]]:
+    """The parts whose files go with each of these backups. A chain goes as a whole, with its last manifest."""
+    needed = {
+        chain_of(part.file) for name, each in found.manifests.items() if name not in backups for part in each.parts
+    }
+    if found.unreadable:
+        files = files_by_backup(found.names)
+        needed.update(chain_of(file) for name in found.unreadable for file in files.get(backup_of(name), ()))
+    freed = {}
+    for name, parts in reversed(backups.items()):
+        freed[name] = [part for part in parts if not part.chain or chain_of(part.file) not in needed]
+        needed.update(chain_of(part.file) for part in parts)
+    return dict(reversed(freed.items()))
 
 
 def _record_in(marker: bytes) -> Series | None:
@@ -153,6 +191,9 @@ def _by_kind(backups: dict[str, Manifest]) -> tuple[list[str], list[str]]:
 
 
 def _replaced_parts(old: Manifest, new: Manifest) -> list[Part]:
-    """The parts that a newer backup has, too. Any other file may be the last copy of a keyspace."""
+    """The parts that a newer backup has, too. Any other file may be the last copy of a keyspace.
+
+    Links are of no use without a manifest, so they never stay.
+    """
     replaced = {(part.kind, part.id) for part in new.parts}
-    return [part for part in old.parts if (part.kind, part.id) in replaced]
+    return [part for part in old.parts if (part.kind, part.id) in replaced or part.chain]

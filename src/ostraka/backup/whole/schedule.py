@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from ostraka.backup.whole.manifest import Manifest
 from ostraka.database.commands import Series
 from ostraka.files import WholeFile
 
@@ -38,6 +39,22 @@ class BackupJob(msgspec.Struct, frozen=True):
     series: Series | None = None  # The record of this save. None: the cluster is not upgraded.
     is_settled: bool = True  # See `Retention.delete_old`.
     is_ordered: bool = False  # True if an operator has asked for that restore.
+    is_incremental: bool = False  # It needs a series.
+
+
+class SaverCache(msgspec.Struct):
+    """The input of the process, by which it need not read a day's files again."""
+
+    manifests: dict[str, Manifest] = {}  # By their files.
+    memory: bytes = b""  # A `WriterMemory` in msgpack. A save replaces it.
+
+
+class SaverOutput(msgspec.Struct, omit_defaults=True):
+    """A line of JSON from the process."""
+
+    progress: str = ""
+    description: str = ""  # For the event at its end.
+    memory: bytes = b""  # For the next `SaverCache`.
 
 
 class BackupRecord(msgspec.Struct):
@@ -50,6 +67,8 @@ class BackupRecord(msgspec.Struct):
     shares_disk: bool = False  # True if it has saved the last one to the disk of its data.
     unrestored: str = ""  # The newest backup of a lost cluster, in whose place this one has begun empty.
     series: Series = Series()  # After its last save. With PBFT, this is the only copy.
+    revisions: dict[str, int] = {}  # Of each keyspace in its last backup, if that was incremental.
+    damage: str = ""  # The broken chains that this backup has found, as a text for users.
 
     def write(self, path: Path) -> None:
         with WholeFile(path) as new:

@@ -45,8 +45,11 @@ class Survey:
 
 def survey(location: Location, before: Survey | None = None) -> Survey:
     """Read a location. `before`: an earlier result, whose manifests are not read again. Raises OSError."""
-    names = set(location.names())
-    before = before or Survey(set(), {}, {})
+    return survey_of(location, set(location.names()), before or Survey(set(), {}, {}))
+
+
+def survey_of(location: Location, names: set[str], before: Survey) -> Survey:
+    """The same, if the names of the files are known."""
     known = {name: each for name, each in before.manifests.items() if name in names}
     archived = {
         name: error
@@ -54,7 +57,7 @@ def survey(location: Location, before: Survey | None = None) -> Survey:
         if name in names and isinstance(error.__cause__, Archived)
     }
     wanted = sorted([name for name in names.difference(known, archived) if name.endswith((WHOLE, INCOMPLETE))])
-    if names == before.names and not wanted:
+    if names == before.names and known.keys() == before.manifests.keys() and not wanted:
         return before
     found, unreadable = read_manifests(location, wanted)
     return Survey(names, known | found, archived | unreadable)

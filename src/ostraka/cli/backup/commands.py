@@ -53,7 +53,7 @@ def list_backups(arguments: Sequence[str]) -> int:
     catalog = Catalog(options.location)
     if not (catalog.backups or catalog.unreadable):
         raise Refused(f"{options.location} has no backup: check the location; its subfolders are not searched")
-    columns = ("ended", "cluster", "size", "state", "manifest", "series", "parent")
+    columns = ("ended", "cluster", "size", "state", "manifest", "series", "parent", "added", "buckets")
     rows = [
         (
             each._shown_end(),
@@ -63,13 +63,18 @@ def list_backups(arguments: Sequence[str]) -> int:
             each.path,
             each.series,
             each._shown_parent(),
+            each.added,
+            f"{each.buckets_began:%Y-%m-%d %H:%M:%S} UTC" if each.buckets_began else "",
         )
         for each in catalog.backups
     ]
     print_as(options.output or "table", [], columns, rows, [dict(zip(columns, row, strict=True)) for row in rows])
     for name, error in catalog.unreadable.items():
         TERMINAL.warn(f"{name} can't be read: {error.__cause__ or error}")
-    return DONE if all(isinstance(each.__cause__, Archived) for each in catalog.unreadable.values()) else NOT_DONE
+    for name in sorted({*catalog.broken.values()}):
+        TERMINAL.warn(f"{name} is missing, so the backups that need it are broken")
+    is_readable = all(isinstance(each.__cause__, Archived) for each in catalog.unreadable.values())
+    return DONE if is_readable and not catalog.broken else NOT_DONE
 
 
 def retire(arguments: Sequence[str]) -> int:
@@ -97,8 +102,15 @@ def verify(arguments: Sequence[str]) -> int:
     """Run `ostraka backup verify LOCATION`. Returns the exit code."""
     parser = _offline_parser("verify", "Read a whole backup as a restore does, without a cluster.", _SAVED)
     _add_choice_options(parser)
+    parser.add_argument(
+        "--extract",
+        metavar="DIR",
+        help="also write each keyspace as a snapshot in etcd's format, and each bucket's file",
+    )
     options = parser.parse_args(arguments)
     backup = _chosen(options)
+    if options.extract:  # First, since single files help where a whole restore is refused.
+        backup.extract(options.extract, reporter=TERMINAL)
     backup.verify(reporter=TERMINAL)
     return _print_result(options, backup, "can be restored")
 
@@ -161,6 +173,8 @@ def _chosen(options: argparse.Namespace) -> Backup:
 
 
 def _state(backup: Backup, catalog: Catalog) -> str:
+    if backup.path in catalog.broken:
+        return "broken"
     if backup.series in catalog.retired:
         return "retired"
     return "incomplete" if backup.missing else "empty" if backup.is_empty else "whole"

@@ -71,6 +71,7 @@ class Issuer(NamedTuple):
             "require-users": True,
             "auto-compaction-retention": "auto",
             **({"backup-dir": backups} if backups else {}),
+            "backup-incremental": True,
             "auto-join": True,
             "await-restore": True,
         }

@@ -24,6 +24,7 @@ from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.model.paths import require_local
 from ostraka.server.process import logs
 from ostraka.server.process.config import (
+    INCREMENTAL_BACKUP_INTERVAL,
     BackupSettings,
     CorruptionChecks,
     Retention,
@@ -349,10 +350,18 @@ def _retention(settings: Mapping[str, Setting], default: Retention) -> Retention
 
 
 def _backup_settings(settings: Mapping[str, Setting], default: BackupSettings) -> BackupSettings:
+    is_incremental = "backup-incremental" in settings and settings["backup-incremental"].text in TRUE
+    interval = _duration(
+        settings, ("backup-interval",), INCREMENTAL_BACKUP_INTERVAL if is_incremental else default.interval
+    )
+    keep = default.keep
+    if is_incremental:
+        keep = max(keep, keep * default.interval // max(interval, INCREMENTAL_BACKUP_INTERVAL))
     return BackupSettings(
         (settings["backup-dir"].text or None) if "backup-dir" in settings else None,
-        _duration(settings, ("backup-interval",), default.interval),
-        _number(settings, "backup-keep", default.keep),
+        interval,
+        _number(settings, "backup-keep", keep),
+        is_incremental,
     )
 
 

@@ -106,6 +106,13 @@ _STORAGE = (
     Flag("auto-compaction-mode", T, "periodic", "Unit of --auto-compaction-retention: periodic (time) or revision."),
     Flag("snapshot-count", N, "1000", "Number of log entries after which the log is compacted."),
     Flag("backup-dir", T, "", "Directory or s3://BUCKET/PREFIX for regular backups of the cluster. Default: none."),
+    Flag(
+        "backup-incremental",
+        B,
+        "false",
+        "Let regular backups save only the changes, compressed. --backup-interval then defaults to 1m, and\n"
+        "      --backup-keep to the backups of a day: at least 24, and at most 1440.",
+    ),
     Flag("backup-interval", D, "1h", "Time between regular backups."),
     Flag("backup-keep", N, "24", "Number of regular backups to keep. Older ones are deleted."),
     Flag(

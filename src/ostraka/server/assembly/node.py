@@ -370,7 +370,7 @@ class ServerNode:
         publish_keyspace_urls(self.host, self.group, self.config.advertised_keyspace_urls())
         self.monitor.check()  # Every change that a client makes from now on is an event.
         if (saver := self._platform.backup_saver) is not None:
-            BackupSchedule(self.member, self.config.backups.interval, self._platform.wall_clock, saver).start()
+            BackupSchedule(self.member, self.config.backups, self._platform.wall_clock, saver).start()
         for ready in self.on_ready:
             ready()
 

@@ -17,6 +17,7 @@ from ostraka.server.monitoring.largest_prefixes import LargestPrefixes
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.rpc.member import Member
+from ostraka.server.tasks.backup_schedule import backup_interval
 
 MIN_FREE_SHARE: Final = 0.2  # The part of the data's possible size that should be free.
 MIN_FREE_BYTES: Final = 2 << 30  # Free bytes below which a warning comes; at most a twentieth of the volume.
@@ -138,7 +139,10 @@ class Checks:
     def _backup(self, time: float) -> Problems:
         member, last = self._member, self._member.host.metrics.last_backup
         age = time - last if last else (member.host.clock.now() - self._started_at) / SECOND
-        if self._backups.directory is not None and age > 2 * self._backups.interval / SECOND + BACKUP_GRACE:
+        if (
+            self._backups.directory is not None
+            and age > 2 * backup_interval(member, self._backups) / SECOND + BACKUP_GRACE
+        ):
             what = f"the regular backup is overdue: none was saved since {_date(last) if last else 'its start'}"
             yield "backup_overdue", Problem(what, "read its log; until that is solved, run `ostraka backup save`")
 

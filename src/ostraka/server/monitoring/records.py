@@ -42,6 +42,7 @@ class BackupState(msgspec.Struct, frozen=True):
     failed_at: Time = 0  # 0: its last attempt has not failed.
     is_saving: bool = False
     inode: int = 0  # See `Series`.
+    revisions: dict[str, int] = {}  # As in `BackupRecord`. The next backup needs the history after them.
 
 
 class Details(msgspec.Struct, frozen=True):

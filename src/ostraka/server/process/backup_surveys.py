@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 from ostraka.backup.whole.locations import Location, location_of
+from ostraka.backup.whole.manifest import Manifest
 from ostraka.backup.whole.survey import Survey, survey
 from ostraka.errors import NotExecuted
 
@@ -24,6 +25,10 @@ class Surveyor:
         self._last: Survey | None = None
         # A save and a look may wait together. Older callers have timed out.
         self._waiting: Final[deque[Callable[[Survey | NotExecuted], None]]] = deque(maxlen=2)
+
+    def manifests(self) -> dict[str, Manifest]:
+        """The manifests of the last survey."""
+        return self._last.manifests if self._last else {}
 
     def survey(self, done: Callable[[Survey | NotExecuted], None]) -> None:
         self._waiting.append(done)

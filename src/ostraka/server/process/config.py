@@ -6,6 +6,7 @@ import ipaddress
 from collections.abc import Mapping
 from importlib.util import find_spec
 from pathlib import Path
+from typing import Final
 from urllib.parse import urlsplit
 
 import msgspec
@@ -28,6 +29,9 @@ DEFAULT_TOKEN = "etcd-cluster"  # etcd's default, so that the ids are etcd's too
 WATCH_PROGRESS_INTERVAL: Duration = 600 * SECOND  # As in etcd.
 MAX_ELECTION_TIMEOUT: Duration = 50_000 * MILLISECOND
 MIN_BACKUP_INTERVAL: Duration = SECOND
+FULL_BACKUP_INTERVAL: Final[Duration] = 3600 * SECOND  # The defaults of regular backups. Both kinds keep a day.
+FULL_BACKUPS: Final = 24
+INCREMENTAL_BACKUP_INTERVAL: Final[Duration] = 60 * SECOND
 MAX_PROCESSES = 64
 MAX_LABEL_LENGTH = 200  # Characters of a zone, and of the name of a data node.
 MAX_REQUEST_BYTES = 64 << 20  # The upper limit of --max-request-bytes.
@@ -67,8 +71,18 @@ class BackupSettings(msgspec.Struct, frozen=True):
     """The settings of regular backups."""
 
     directory: str | None = None  # A path, or s3://BUCKET/PREFIX. None: no regular backups.
-    interval: Duration = 3600 * SECOND
-    keep: int = 24  # Number of backups that are kept.
+    interval: Duration = FULL_BACKUP_INTERVAL
+    keep: int = FULL_BACKUPS  # Number of backups that are kept.
+    is_incremental: bool = False
+
+    def without_series(self) -> BackupSettings:
+        """The settings until the cluster is upgraded. Its backups are full, so it saves fewer for the same period."""
+        if not self.is_incremental:
+            return self
+        if self.keep <= FULL_BACKUPS:
+            return BackupSettings(self.directory, self.interval, self.keep)
+        interval = max(self.interval, min(self.interval * self.keep // FULL_BACKUPS, FULL_BACKUP_INTERVAL))
+        return BackupSettings(self.directory, interval, self.interval * self.keep // interval)
 
 
 class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):

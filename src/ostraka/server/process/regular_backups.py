@@ -17,7 +17,16 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from ostraka.backup.whole.schedule import JOB_VARIABLE, BackupJob, BackupRecord, ClusterFlags, read_record
+from ostraka.backup.pages import framed
+from ostraka.backup.whole.schedule import (
+    JOB_VARIABLE,
+    BackupJob,
+    BackupRecord,
+    ClusterFlags,
+    SaverCache,
+    SaverOutput,
+    read_record,
+)
 from ostraka.backup.whole.series import Writer
 from ostraka.backup.whole.survey import Survey
 from ostraka.database.commands import Series
@@ -53,6 +62,7 @@ class RegularBackups:
         self._opened: Final = ExitStack()
         self._surveyor: Final = Surveyor(self._location, listener.loop)
         self._inode: Final = (config.data_dir / BIRTH_FILE).stat().st_ino
+        self._memory = b""  # See `SaverCache`.
 
     def record(self) -> BackupRecord:
         return read_record(self._record, self._location)
@@ -69,7 +79,9 @@ class RegularBackups:
     def save(
         self, time: float, heard: list[str], series: Series | None, is_settled: bool, done: Callable[[str, str], None]
     ) -> None:
+        settings = self._config.backups if series else self._config.backups.without_series()
         job = replace(self._job(time, heard), series=series, is_settled=is_settled)
+        job = replace(job, keep=settings.keep, is_incremental=settings.is_incremental)
         self._task = self._listener.loop.create_task(self._run(job, done))
 
     def restore(self, is_ordered: bool, done: Callable[[str, str], None]) -> None:
@@ -99,20 +111,45 @@ class RegularBackups:
             self._task.cancel()
 
     async def _run(self, job: BackupJob, done: Callable[[str, str], None]) -> None:
-        access, output = self._listener.member.access, bytearray()
+        access = self._listener.member.access
+        unread = bytearray()
+        description = ""
+
+        def received(data: bytes) -> None:
+            nonlocal description
+            unread.extend(data)
+            for _line in range(data.count(b"\n")):
+                line, _, unread[:] = unread.partition(b"\n")
+                if line:
+                    description += self._take_output(line)
+                else:  # See `backup.pages`.
+                    process.write(framed(msgspec.msgpack.encode(SaverCache(self._surveyor.manifests(), self._memory))))
+
         ended: asyncio.Queue[str] = asyncio.Queue()
         access.backup_token = token = secrets.token_hex()
         try:
             with self._opened:
                 job = replace(job, endpoint=await self._listen(), token=token)
                 variables = {**os.environ, JOB_VARIABLE: msgspec.json.encode(job).decode()}
-                process = BackupProcess("admin.backup.regular", (), output.extend, ended.put_nowait, variables)
+                process = BackupProcess("admin.backup.regular", (), received, ended.put_nowait, variables)
                 self._opened.callback(process.stop)
                 failure = await asyncio.wait_for(ended.get(), SAVE_TIMEOUT)
         except (OSError, UnicodeError) as error:
             failure = str(error) or f"it has not ended within {SAVE_TIMEOUT // 3600} hours"
         access.backup_token = ""
-        done(failure, output.decode(errors="replace"))
+        done(failure, description)
+
+    def _take_output(self, line: bytearray) -> str:
+        """Handle a line from the process, and return its description."""
+        try:
+            output = msgspec.json.decode(line, type=SaverOutput)
+        except ValueError:  # A library has printed it.
+            return ""
+        self._memory = output.memory or self._memory
+        if output.progress:
+            timeline = self._listener.member.host.timeline
+            timeline.record("backup", f"{timeline.name(self._listener.member.id)} is {output.progress}")
+        return output.description
 
     async def _listen(self) -> str:
         self._record.parent.mkdir(mode=0o700, exist_ok=True)

@@ -18,6 +18,7 @@ from ostraka.model.ids import SECOND, Duration, Instant
 from ostraka.node.group import Group
 from ostraka.node.tasks.runner import Task
 from ostraka.server.keyspaces.interface import ServedKeyspace
+from ostraka.server.monitoring.records import trusted_details
 from ostraka.server.process.config import Retention
 from ostraka.server.rpc.member import Member
 
@@ -104,12 +105,27 @@ class AutoCompaction:
             revisions = self._revisions[keyspace] = known.get(keyspace) or Revisions(self._retention)
             if history.led is not None:
                 revisions.recall(member, history.led, now)
-            revision = revisions.compactable(history.revision, now)
+            revision = self._spare_unsaved(keyspace, revisions.compactable(history.revision, now))
             if history.led is not None and revision > history.compacted and self._needed():
                 keyspace.auto_compact(revision, lambda reply, error: None)  # After an error, the next check repeats it.
 
+    def _spare_unsaved(self, keyspace: ServedKeyspace, revision: int) -> int:
+        """Lower a compaction's revision to that of the last incremental backup, unless it fails or space is short."""
+        member = self._member
+        states = [
+            member.records.backups,
+            *[each.backups for each in trusted_details(member.records.of, member.group).values()],
+        ]
+        last = max(filter(None, states), key=lambda each: each.saved_at, default=None)
+        if last is None or last.failed_at or self._is_short_of_space():
+            return revision
+        return min(revision, last.revisions.get(keyspace.name or "default", revision))
+
     def _needed(self) -> bool:
         """False if there is enough space that history need not be compacted yet."""
-        if not self._retention.only_when_full or self._member.group.query(ReadStatus()).full_members:
+        return not self._retention.only_when_full or self._is_short_of_space()
+
+    def _is_short_of_space(self) -> bool:
+        if self._member.group.query(ReadStatus()).full_members:
             return True
         return self._member.capacity_in_use() > FULL_RATIO * self._member.capacity()

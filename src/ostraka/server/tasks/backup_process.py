@@ -18,11 +18,16 @@ def start_export(
     keyspace: Sequence[int] = (),
     with_moment: bool = False,
     without_history: bool = False,
+    since: int | None = None,
 ) -> BackupProcess:
     """Start a backup of the table in this directory: see `services.snapshot.StartBackup`."""
     module = "backup.export_keyspace" if keyspace else "backup.export"
-    flags = ["--with-moment"] * with_moment + ["--without-history"] * without_history
+    flags = ["--with-moment"] * with_moment + content_flags(without_history, since)
     return BackupProcess(module, [str(directory), *map(str, keyspace), *flags], on_data, on_end)
+
+
+def content_flags(without_history: bool, since: int | None) -> list[str]:
+    return ["--without-history"] * without_history + [f"--since={since}"] * (since is not None)
 
 
 class BackupProcess(asyncio.SubprocessProtocol):

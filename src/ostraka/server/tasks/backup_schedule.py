@@ -20,11 +20,12 @@ from ostraka.database.commands import Series
 from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import Phase, ReadMirror
 from ostraka.errors import NotExecuted, OstrakaError, StorageError
-from ostraka.model.ids import MILLISECOND, SECOND, Duration, NodeId
+from ostraka.model.ids import MILLISECOND, SECOND, Duration, Instant, NodeId
 from ostraka.node.host_core import Problem
 from ostraka.node.tasks.runner import Task, spawn
 from ostraka.node.tasks.steps import Pause, Wait, Waits
 from ostraka.server.monitoring.records import BackupState, trusted_details
+from ostraka.server.process.config import FULL_BACKUP_INTERVAL, BackupSettings
 from ostraka.server.rpc.member import Member
 from ostraka.server.tasks.series_writer import BackupSaver, SeriesWriter
 
@@ -42,21 +43,36 @@ _SHARES_DISK: Final = Problem(
     "its regular backups are on the disk of its data, so they would be lost with it",
     "give --backup-dir a shared directory, another disk or S3",
 )
+_DAMAGE_ADVICE: Final = (
+    "find out what changes the files in --backup-dir, and put this one back if you have a copy; newer backups don't "
+    "need it"
+)
 
 log = logging.getLogger("ostraka.server")
+
+
+def backup_interval(member: Member, settings: BackupSettings) -> Duration:
+    return (settings if member.group.supports(Feature.BACKUP_SERIES) else settings.without_series()).interval
 
 
 class BackupSchedule:
     """Decides when a member saves backups. It knows nothing of their contents."""
 
-    def __init__(self, member: Member, interval: Duration, wall_clock: Callable[[], int], saver: BackupSaver) -> None:
+    def __init__(
+        self, member: Member, settings: BackupSettings, wall_clock: Callable[[], int], saver: BackupSaver
+    ) -> None:
         self._member: Final = member
-        self._interval: Final = interval
+        self._settings: Final = settings
+        self._next_event: Instant = 0
         self._wall_clock: Final = wall_clock
         self._saver: Final = saver
         self._mirror_epoch = 0  # When the last backup began.
         self._states: Final[dict[NodeId, BackupState]] = {}  # The last one of each member, even if it has died.
         self._series: Final = SeriesWriter(member, saver, self._states)
+
+    @property
+    def _interval(self) -> Duration:
+        return backup_interval(self._member, self._settings)
 
     def start(self) -> None:
         """Take part in the schedule until the host stops."""
@@ -66,7 +82,8 @@ class BackupSchedule:
         Task(self._member.host, self._check, every=CHECK_INTERVAL).start(MILLISECOND if is_alone else START_DELAY)
 
     def _publish(self, state: BackupState) -> None:
-        self._member.records.backups = self._states[self._member.id] = replace(state, inode=self._series.writer.inode)
+        state = replace(state, inode=self._series.writer.inode, revisions=self._series.record.revisions)
+        self._member.records.backups = self._states[self._member.id] = state
 
     def _check(self) -> None:
         member, host, now = self._member, self._member.host, self._wall_clock() / SECOND
@@ -83,6 +100,8 @@ class BackupSchedule:
         host.report(
             "backup_disk", _SHARES_DISK if self._series.record.shares_disk and own.saved_at >= saved_at else None
         )
+        damage = self._series.record.damage if own.saved_at >= saved_at else ""
+        host.report("backup_damaged", Problem(damage, _DAMAGE_ADVICE) if damage else None)
         host.report("unrestored", self._unrestored())
         pause = max(min(self._interval // 10, MAX_RETRY_INTERVAL), SECOND)
         if member.id != min(running, key=lambda node: (running[node].failed_at, node)):
@@ -174,4 +193,9 @@ class BackupSchedule:
         else:
             host.metrics.backups_saved += 1
             text = f"has saved the backup {description}"
-        host.timeline.record("backup", f"{host.timeline.name(self._member.id)} {text}", bool(failure))
+        if failure or not self._settings.is_incremental or host.clock.now() >= self._next_event:
+            # An event each minute would push all others out of the list.
+            self._next_event = 0 if failure else host.clock.now() + FULL_BACKUP_INTERVAL
+            host.timeline.record("backup", f"{host.timeline.name(self._member.id)} {text}", bool(failure))
+        else:
+            log.info("%s %s", host.timeline.name(self._member.id), text)

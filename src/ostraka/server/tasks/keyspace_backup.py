@@ -16,7 +16,7 @@ from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.node.tasks import steps
 from ostraka.node.tasks.runner import spawn
 from ostraka.node.tasks.steps import Wait, Waits
-from ostraka.server.tasks.backup_process import BackupProcess
+from ostraka.server.tasks.backup_process import BackupProcess, content_flags
 from ostraka.sharding.cleanup import saved_compaction
 from ostraka.sharding.commands import (
     HoldHistory,
@@ -47,7 +47,9 @@ class BackupPages:
     versions are read first: otherwise the backup could get a key, and miss its deletion.
     """
 
-    def __init__(self, ledger: GroupId, timestamp: Timestamp) -> None:
+    def __init__(self, ledger: GroupId, timestamp: Timestamp, since: Timestamp = 0) -> None:
+        """`since`: the versions up to this timestamp are not needed."""
+        self._first_needed: Final = encode_change_id(since + 1, 0)
         self._ledger: Final = ledger
         self._timestamp: Final = timestamp
         # Key ranges, and the change id before which their versions are unread.
@@ -85,7 +87,7 @@ class BackupPages:
             yield ReadIndex(group)
             return None
         self._unread[-1:] = [(keys, position) for _, keys, _ in others]
-        if page.more:
+        if page.more and page.position > self._first_needed:
             self._unread.append((owned, page.position))
         return page
 
@@ -100,11 +102,12 @@ class KeyspaceBackup(BackupProcess):
         on_data: Callable[[bytes], None],
         on_end: Callable[[str], None],
         without_history: bool = False,
+        since: int | None = None,
     ) -> None:
-        arguments = ["", "0", str(timestamp), *["--without-history"] * without_history]
+        arguments = ["", "0", str(timestamp), *content_flags(without_history, since)]
         super().__init__("backup.export_keyspace", arguments, partial(self._received, on_data), on_end)
         self._keyspace: Final = keyspace
-        self._pages: Final = BackupPages(keyspace.keyspace.ledger, timestamp)
+        self._pages: Final = BackupPages(keyspace.keyspace.ledger, timestamp, since or 0)
         self._has_sent_all = False
         spawn(keyspace.routes.host, self._hold_history(keyspace.routes.host.dice.getrandbits(62), timestamp))
 

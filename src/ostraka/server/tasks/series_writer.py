@@ -33,6 +33,7 @@ READ_RETRY_INTERVAL: Final[Duration] = 100 * MILLISECOND  # Time between two att
 WATCH_INTERVAL: Final[Duration] = 2 * SECOND  # Time between two listings of a directory.
 S3_WATCH_INTERVAL: Final[Duration] = 10 * SECOND  # Each listing costs money there.
 SETTLING_TIME: Final[Duration] = 3 * S3_WATCH_INTERVAL  # The time for a twin to notice a writer, and to begin a save.
+FILES_PER_INTERVAL: Final = 500  # These three times grow by their own length for each such number of files.
 MAX_PROPOSALS: Final = 3  # Attempts to record a save. One may be lost in an election.
 SURVEY_TIMEOUT: Final[Duration] = 120 * SECOND
 
@@ -65,6 +66,7 @@ class SeriesWriter:
         self._settles_at: Instant | None = None  # None before this process's first backup in a series.
         self.findings: Final = RivalFindings(member.host)
         self._next_look: Instant = 0
+        self._slowdown = 1  # See `FILES_PER_INTERVAL`.
         self._hidden_by: list[str] = []  # The other branches, if the location has none of this cluster.
         self._answered: list[str] = []  # Their value at the last successful save.
 
@@ -101,7 +103,7 @@ class SeriesWriter:
     def finish(self, series: Series) -> Waits[None]:
         """Record that a save has made a whole backup. If this fails, the backup still belongs to the series."""
         self._answered = self._hidden_by
-        self._settles_at = self._settles_at or self._member.host.clock.now() + SETTLING_TIME
+        self._settles_at = self._settles_at or self._member.host.clock.now() + self._slowdown * SETTLING_TIME
         yield from self._store(series.number, replace(series, newest=self.record.series.newest))
 
     def watch_if_due(self) -> None:
@@ -149,11 +151,12 @@ class SeriesWriter:
 
     def _survey(self) -> Waits[Survey]:
         clock, location = self._member.host.clock, self.record.location
-        self._next_look = clock.now() + (S3_WATCH_INTERVAL if is_url(location) else WATCH_INTERVAL)
+        self._next_look = clock.now() + self._slowdown * (S3_WATCH_INTERVAL if is_url(location) else WATCH_INTERVAL)
         try:
             found: Survey = yield within(clock, SURVEY_TIMEOUT, Wait(self._saver.survey))
         except TimedOut:
             raise NotExecuted(f"{location} has not answered within {SURVEY_TIMEOUT // SECOND} s") from None
+        self._slowdown = 1 + len(found.names) // FILES_PER_INTERVAL
         return found
 
     def _past(self, found: Survey) -> Series:

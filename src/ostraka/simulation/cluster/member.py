@@ -291,6 +291,7 @@ class SimulatedPlatform(Platform):
         keyspace: Sequence[int] = (),
         with_moment: bool = False,
         without_history: bool = False,
+        since: int | None = None,
     ) -> NoReturn:
         raise AssertionError(f"n{self._member.node} sends a backup, but only deleted users ask for one in a simulation")
 

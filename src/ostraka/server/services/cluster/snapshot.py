@@ -12,7 +12,7 @@ from typing import Final, Protocol
 
 from ostraka.api import etcd
 from ostraka.api.packing import pack_snapshot_part
-from ostraka.api.services import LEFT_OUT, LEFT_OUT_BUCKETS, UNCONFIRMED, WITH_MOMENT, WITHOUT_HISTORY
+from ostraka.api.services import CHANGES_SINCE, LEFT_OUT, LEFT_OUT_BUCKETS, UNCONFIRMED, WITH_MOMENT, WITHOUT_HISTORY
 from ostraka.backup.bbolt import size_of
 from ostraka.backup.pages import REQUEST
 from ostraka.database.commands import ReadStatus
@@ -64,6 +64,7 @@ class StartBackup(Protocol):
         keyspace: Sequence[int] = (),
         with_moment: bool = False,
         without_history: bool = False,
+        since: int | None = None,
     ) -> Source:
         """`on_end` gets the reason if the backup has failed, else "".
 
@@ -94,6 +95,10 @@ class Snapshots:
             return TOO_MANY_REQUESTS
         if WITHOUT_HISTORY in rpc.call.metadata:
             begin = partial(begin, without_history=True)
+        if (since := rpc.call.metadata.get(CHANGES_SINCE)) is not None:
+            if not (since.isdecimal() and len(since) < 20):
+                return Status.INVALID_ARGUMENT, f"ostraka: the metadata {CHANGES_SINCE} must be a revision"
+            begin = partial(begin, since=int(since))
         has_others = not rpc.keyspace.name and self.member.keyspaces.known()
         if (
             WITH_MOMENT in rpc.call.metadata
@@ -204,7 +209,7 @@ class _Stream:
             if may_differ and (refusal := access.root_refusal(self._call)) is not None:
                 self.end(refusal)
                 return
-            self._remaining = size_of(b"".join(data))
+            self._remaining = 0 if CHANGES_SINCE in self._call.metadata else size_of(b"".join(data))
         call = self._call
         self._remaining = max(self._remaining - sum(map(len, data)), 0)
         call.send(pack_snapshot_part(self._remaining, data))

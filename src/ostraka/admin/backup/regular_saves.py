@@ -1,0 +1,155 @@
+"""The two kinds of a regular save: into whole files of etcd's format, or into chains."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
+from itertools import chain
+from pathlib import Path
+from typing import Any, Final
+
+from ostraka.admin.backup.buckets import bucket_lines, hint_warning
+from ostraka.admin.backup.saving import ClusterSave
+from ostraka.admin.reporter import Reporter
+from ostraka.api.services import AT_REVISION, CHANGES_SINCE, UNCONFIRMED, WITH_MOMENT, WITHOUT_HISTORY
+from ostraka.backup.chains.stream import SPLITS, Header, Page, decode_header, decode_page, pages_of, read_frames
+from ostraka.backup.chains.writer import ChainWriter
+from ostraka.backup.contents import lease_row
+from ostraka.backup.whole.locations import Directory, Location, OnBytes
+from ostraka.backup.whole.manifest import Part
+from ostraka.backup.whole.moment import KeyspaceMoment
+from ostraka.backup.whole.names import file_name
+from ostraka.backup.whole.retention import Retention
+from ostraka.client import Client
+from ostraka.client.access import another_client, calls_of, wait_for
+from ostraka.client.backup import NOT_CONFIRMED, download_backup
+from ostraka.errors import NotExecuted
+
+MIN_FREE_RATIO: Final = 0.1  # A backup leaves this part of the disk free, since the member's data may be there, too.
+
+
+class RegularSave(ClusterSave):
+    """A save without the history, which no restore loads. It leaves a part of the disk free."""
+
+    _metadata = (*ClusterSave._metadata, (WITHOUT_HISTORY, "1"))
+
+    def __init__(self, client: Client, location: Location, name: str, retention: Retention, reporter: Reporter) -> None:
+        super().__init__(client, location, partial(file_name, name), reporter)
+        self.deleted = 0
+        self._retention: Final = retention
+
+    def _require_space(self, directory: Path, size: int) -> None:
+        disk = shutil.disk_usage(directory)
+        needed = size + MIN_FREE_RATIO * disk.total
+        if disk.free >= needed:
+            return
+        is_local = isinstance(self._location, Directory)  # Deletions in S3 free nothing in `directory`.
+        self._retention.look()
+        count = self._retention.make_room(needed - disk.free, True) if is_local else 0
+        self.deleted += count
+        if not count:
+            raise OSError(
+                f"the backup must leave {MIN_FREE_RATIO:.0%} of the disk free: this needs {int(needed) >> 20} MiB, and "
+                f"{directory} has {disk.free >> 20} MiB; make room, as with `ostraka backup retire --delete`, or "
+                "give --backup-dir a larger disk"
+            )
+
+    def yield_to_data(self, directory: str) -> None:
+        """On the disk of the member's data, leave at least as much free as the backups take."""
+        excess = self._retention.size() - shutil.disk_usage(directory).free
+        self.deleted += self._retention.make_room(excess / 2, False)
+
+
+class IncrementalSave(RegularSave):
+    """A save that streams the changes of each part into its chain."""
+
+    def __init__(
+        self,
+        client: Client,
+        location: Location,
+        name: str,
+        retention: Retention,
+        reporter: Reporter,
+        writer: ChainWriter,
+    ) -> None:
+        super().__init__(client, location, name, retention, reporter)
+        self._writer: Final = writer
+
+    def _save_default(self, part: Part) -> None:
+        read = partial(self._changes, self._client, (WITH_MOMENT, "1"))
+        header = self._writer.save_keyspace(part, read, self._begin(part))
+        if self._take_moment(header.moment):
+            self.is_empty = header.revision == 1 and not header.has_objects
+            self._parts.append(part)
+            return
+        if part.chain and part.chain.added:
+            self._location.delete(part.file)
+        self._save_default(part)
+
+    def _save_keyspace(self, part: Part) -> None:
+        state = self._state_of(part)
+        if not state.revision:
+            raise NotExecuted("this member did not know it when the backup began")
+        part.id = state.id
+        self._writer.save_keyspace(part, partial(self._keyspace_changes, part, state), self._begin(part))
+        self._parts.append(part)
+
+    def _save_bucket(self, bucket: Any, part: Part) -> None:
+        if warning := hint_warning(self._client, bucket):
+            self._reporter.warn(warning)
+        lines = bucket_lines(self._client, bucket)
+        self._writer.save_bucket(part, next(lines), lines, self._begin(part))
+        self._parts.append(part)
+
+    def _begin(self, part: Part) -> OnBytes:
+        self._reporter.say(f"saving the {part.title}")
+        advance = self._reporter.progress("stored", 0, "bytes")
+
+        def on_bytes(size: int) -> None:
+            if isinstance(self._location, Directory):
+                self._require_space(self._location.path, size)
+            advance(size)
+
+        return on_bytes
+
+    @contextmanager
+    def _keyspace_changes(
+        self, part: Part, state: KeyspaceMoment, since: int
+    ) -> Iterator[tuple[Header, Iterable[Page]]]:
+        def unversioned() -> Iterator[Page]:
+            yield from pages_of(b"lease", [lease_row(*each) for each in state.leases.items()])
+            yield from pages_of(SPLITS, [(key, b"") for key in self._describe(part)])
+
+        if since == state.revision:  # An idle keyspace needs no process.
+            yield Header(since, 0), unversioned()
+            return
+        with (
+            another_client(self._client, keyspace=part.name) as inner,
+            self._changes(inner, (AT_REVISION, str(state.revision)), since) as (header, pages),
+        ):
+            yield header, chain(pages, unversioned())
+
+    @contextmanager
+    def _changes(self, client: Client, option: tuple[str, str], since: int) -> Iterator[tuple[Header, Iterable[Page]]]:
+        """Download a stream through a pipe, so that a slow location slows the member. The client is busy meanwhile."""
+        metadata = (*self._metadata, option, (CHANGES_SINCE, str(since)))
+        reading_end, writing_end = os.pipe()
+
+        def download() -> None:
+            with open(writing_end, "wb") as file:
+                if UNCONFIRMED in wait_for(client, download_backup(calls_of(client), file, metadata=metadata)):
+                    self._reporter.warn(NOT_CONFIRMED)
+
+        def all_frames() -> Iterator[bytes]:
+            yield from read_frames(source)
+            source.read()
+            downloading.result()
+
+        with ThreadPoolExecutor(1) as thread, open(reading_end, "rb") as source:
+            downloading = thread.submit(download)
+            frames = all_frames()
+            yield decode_header(next(frames)), map(decode_page, frames)

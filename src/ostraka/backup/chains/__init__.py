@@ -1,0 +1,1 @@
+"""Incremental backups: each keyspace has a chain of files. (docs/internals/backups.md)"""

@@ -5,8 +5,8 @@ from collections import Counter
 import pytest
 
 from ostraka.backup.contents import open_backup
-from ostraka.backup.export import backup, state_at
-from ostraka.backup.export_keyspace import KeyspaceState
+from ostraka.backup.export import backup, changes_since, state_at
+from ostraka.backup.export_keyspace import KeyspaceState, keyspace_changes
 from ostraka.backup.restore import fill
 from ostraka.database.commands import Put, Range, Txn
 from ostraka.database.rows.table import MvccTable
@@ -94,6 +94,26 @@ def test_a_regular_backup_reads_the_present_keys_once(work, begin, size, keys, v
     work.clear()
     assert len(b"".join(pieces)) > keys * size
     assert keys * size < work["read"] < keys * (1.05 * size + ROW_BYTES)
+
+
+def default_increment(commands):
+    state = state_at(APPLIED, MvccTable(new_store(commands), P))
+    return lambda: changes_since(state, state.database.revision - 1)
+
+
+def sharded_increment(commands):
+    keyspace, revision = new_keyspace(commands)
+    tables = {group.id: keyspace.host.store.table(group.snapshots.prefix) for group in keyspace.groups.values()}
+    return lambda: keyspace_changes(KeyspaceState(tables.get, LEDGER, revision), revision - 1)
+
+
+@pytest.mark.parametrize(("keys", "versions"), [(KEYS, 1), (KEYS, 10), (10 * KEYS, 1)])
+@pytest.mark.parametrize("prepare", [default_increment, sharded_increment])
+def test_an_incremental_backup_reads_and_sends_only_the_changes(work, prepare, keys, versions):
+    save = prepare([*writes(keys, versions, LARGE), *writes(2, 1, LARGE)])
+    work.clear()
+    assert 2 * LARGE < len(b"".join(save())) < 2 * LARGE + 300
+    assert 2 * LARGE < work["read"] < 2.3 * LARGE
 
 
 @pytest.mark.parametrize("versions", [1, 10])

@@ -501,6 +501,32 @@ def test_only_a_release_that_chose_so_opens_empty_beside_backups(tmp_path, monke
     assert pods("--set", "backups.claim=shared")[0].variables["OSTRAKA_AWAIT_RESTORE"] == awaits
 
 
+@pytest.mark.parametrize(
+    ("installed", "setting", "schedule"),
+    [
+        ({"args": ["serve"]}, "", (True, 60, 1440)),
+        ({"args": ["serve"]}, "settings.backup-incremental=false", (False, 3600, 24)),
+        ({"args": ["serve"]}, "settings.backup-keep=48", (False, 3600, 48)),
+        ({"args": ["--backup-dir=/mnt"]}, "", (False, 3600, 24)),
+        (
+            {"args": ["--backup-dir=/mnt"], "env": [{"name": "OSTRAKA_DEFAULT_BACKUP_INCREMENTAL", "value": "true"}]},
+            "settings.backup-interval=5m",
+            (True, 300, 288),
+        ),
+    ],
+)
+def test_only_new_backups_become_incremental(tmp_path, monkeypatch, installed, setting, schedule):
+    monkeypatch.setitem(globals(), "CHART", shutil.copytree(CHART, tmp_path / "chart"))
+    found = json.dumps({"spec": {"replicas": 3, "template": {"spec": {"containers": [installed]}}}})
+    for name, lookup, result in ("upgrade", r"{{ lookup .* toJson }}", found), ("pod", r'\(lookup [^)]* ""\)', "true"):
+        path = CHART / f"templates/_{name}.tpl"
+        path.write_text(re.sub(lookup, result, path.read_text()))
+    member = pods("--set", f"backups.claim=shared,{setting}")[0]
+    variables = {name: value for name, value in member.variables.items() if "BACKUP" in name}
+    backups = configure(member.arguments[1:], variables)[0].backups
+    assert (backups.is_incremental, backups.interval / 1e9, backups.keep) == schedule
+
+
 def test_users_can_be_required_with_certificates_of_another_ca() -> None:
     member = pods("--set", "tls.clientSecret=a,tls.rootSecret=b,settings.require-users=true")[0]
     assert configure(member.arguments[1:], {})[0].requires_users

@@ -164,7 +164,7 @@ def move_in(manual, directory):
             source = "etcd1.example.com:2379", etcd.endpoints[0]
             copier = manual.follow(f"mirror: mirror follow --from etcd1.*{end}", source)
             if name == "etcd":
-                shell(manual.text("backup: etcdctl snapshot save etcd.db") + f" --endpoints {etcd.endpoints[0]}")
+                shell(manual.text("snapshots: etcdctl snapshot save etcd.db") + f" --endpoints {etcd.endpoints[0]}")
                 status = partial(manual.run, "mirror: mirror status", also="-o json")
                 until(lambda status=status: json.loads(status())["lag_seconds"] is not None, "the lag is known")
                 init("--add-user shop " + " ".join(f"--prefix {each}/" for each in PREFIXES.split()))
@@ -201,11 +201,11 @@ def look_and_save(manual):
     with root_at("cluster/d1") as client, root_at("cluster/d1", keyspace="orders2") as copy:
         client.bucket("cart").set("key").add("element")
         for command in ("save backup.db", "status", "save orders.db"):
-            manual.run(f"backup: snapshot {command}")
-        manual.tool("backup: etcdutl snapshot status")
-        manual.tool("backup: etcdctl snapshot save backup.db", ("backup.db", "second.db"))
+            manual.run(f"snapshots: snapshot {command}")
+        manual.tool("snapshots: etcdutl snapshot status")
+        manual.tool("snapshots: etcdctl snapshot save backup.db", ("backup.db", "second.db"))
         for command in ("keyspace restore", "bucket save", "bucket restore"):
-            manual.run(f"backup: {command}")
+            manual.run(f"snapshots: {command}")
         assert client.bucket("cart2").set("key").value() == {b"element"} and copy.get("/config/a")
     until(lambda: bool(list(Path("cluster").glob("n*/backups/*.manifest.json"))), "a regular backup is saved")
 
@@ -313,9 +313,9 @@ def recover(manual):
     copies = [shutil.copytree(f"{each}/data", f"old/{each}") for each in (*MEMBERS[:2], "cluster/d1")]
     shutil.rmtree("cluster/n1/data")
     old = "/srv/old/a /srv/old/b", " ".join(copies)
-    manual.run("backup: recover /srv/old/a /srv/old/b$", old)
+    manual.run("recovery: recover /srv/old/a /srv/old/b$", old)
     printed = manual.run(
-        "backup: recover .* --data-dir", old, ("/srv/new", "cluster/n1/data"), also="--save-keyspaces k"
+        "recovery: recover .* --data-dir", old, ("/srv/new", "cluster/n1/data"), also="--save-keyspaces k"
     )
     manual.nodes.start("cluster/n1")
     with root_at("cluster/n1") as client, root_at("cluster/n1", keyspace="orders") as orders:
@@ -329,8 +329,8 @@ def restore_snapshot(manual):
     """It is older than the revocation, and goes into the old folders."""
     for folder in MEMBERS:
         shutil.rmtree(f"{folder}/data")
-        manual.run("backup: snapshot restore backup.db", ("cluster/n1", folder))
-        manual.serve(folder, "backup: serve --config-file", ("cluster/n1", folder))
+        manual.run("snapshots: snapshot restore backup.db", ("cluster/n1", folder))
+        manual.serve(folder, "snapshots: serve --config-file", ("cluster/n1", folder))
     manual.nodes.wait(*MEMBERS)
     with root_at(MEMBERS[-1]) as client:
         assert client.get("key") is None and client.get("/config/a").value == b"from etcd"
@@ -346,8 +346,8 @@ def etcd_flags(folder):
 def use_etcdutl(manual):
     folder = new_cluster(manual, "converted")
     directory = "/var/lib/restored", f"{folder}/data"
-    manual.tool("backup: etcdutl --data-dir", directory, also=etcd_flags(folder))
-    manual.serve(folder, "backup: serve --data-dir /var/lib/restored", directory)
+    manual.tool("snapshots: etcdutl --data-dir", directory, also=etcd_flags(folder))
+    manual.serve(folder, "snapshots: serve --data-dir /var/lib/restored", directory)
     manual.nodes.wait(folder)
     saved = json.loads(manual.do("snapshot status backup.db -o json"))["revision"]
     with root_at(folder) as client:
@@ -357,20 +357,20 @@ def use_etcdutl(manual):
 def move_from_etcd_and_back(manual):
     folder = new_cluster(manual, "moved")
     directory = "/var/lib/ostraka", f"{folder}/data"
-    manual.run("backup: snapshot restore etcd.db", directory, also=f"--config-file {folder}/ostraka.yaml")
-    manual.serve(folder, "backup: serve --data-dir /var/lib/ostraka$", directory)
+    manual.run("snapshots: snapshot restore etcd.db", directory, also=f"--config-file {folder}/ostraka.yaml")
+    manual.serve(folder, "snapshots: serve --data-dir /var/lib/ostraka$", directory)
     manual.nodes.wait(folder)
     assert "true" in manual.do("auth status")
     with root_at(folder) as client:
         assert client.put("key", "").revision == 3
-    manual.run("backup: snapshot save ostraka.db")
+    manual.run("snapshots: snapshot save ostraka.db")
     manual.nodes.close()
     directory, url = ("/var/lib/etcd", "last-etcd"), url_of(folder)
-    manual.tool("backup: etcdutl snapshot restore ostraka.db", directory)
+    manual.tool("snapshots: etcdutl snapshot restore ostraka.db", directory)
     flags = f"--cert-file {folder}/server.crt --key-file {folder}/server.key --trusted-ca-file {folder}/ca.crt "
     flags += f"--client-cert-auth --listen-client-urls {url} --advertise-client-urls {url} "
     flags += f"--listen-peer-urls http://{address()}"
-    manual.nodes.spawn(folder, *ETCD, *f"{manual.text('backup: etcd --data-dir', directory)} {flags}".split()[1:])
+    manual.nodes.spawn(folder, *ETCD, *f"{manual.text('snapshots: etcd --data-dir', directory)} {flags}".split()[1:])
     manual.nodes.wait(folder)
     with root_at(folder) as client:
         assert [pair.mod_revision for pair in client.range(prefix="").kvs] == [2, 3]

@@ -91,7 +91,7 @@ def test_a_sole_member_reports_its_lost_data_and_stays_closed_until_a_backup_is_
 
     lose(nodes, N1)
     shutil.copytree(f"{N1}/backups", "copy")
-    for path in Path(N1, "backups").glob("*.db"):
+    for path in Path(N1, "backups").glob("*.zst"):
         path.write_bytes(b"damaged")
     for _ in ("first start", "restart"):
         nodes.close()

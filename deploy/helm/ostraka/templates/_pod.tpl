@@ -143,6 +143,14 @@ spec:
         {{- range .env }}{{ $_ := set $installed .name .value }}{{ end }}
         {{- $hadBackups = or $hadBackups (regexMatch "--(backup-dir|config-file)=" (join " " .args)) }}
         {{- end }}
+        {{- /* Only backups that are certainly new, and have no settings of their own, become incremental by themselves. */}}
+        {{- $settings := .Values.settings | default dict }}
+        {{- $hasSchedule := or (get $settings "backup-keep") (get $settings "backup-interval") (include "ostraka.initSecret" .) }}
+        {{- $isNew := and (not $hadBackups) (lookup "apps/v1" "StatefulSet" .Release.Namespace "") }}
+        {{- if or $installed.OSTRAKA_DEFAULT_BACKUP_INCREMENTAL (and $isNew (not $hasSchedule) (include "ostraka.hasBackups" .)) }}
+        - name: OSTRAKA_DEFAULT_BACKUP_INCREMENTAL
+          value: "true"
+        {{- end }}
         {{- $hadChoice := and $hadBackups (ne (toString $installed.OSTRAKA_AUTO_JOIN) "false") }}
         {{- $awaits := or (not $hadChoice) (has "true" (list $installed.OSTRAKA_AWAIT_RESTORE $installed.OSTRAKA_AUTO_RESTORE)) }}
         - name: OSTRAKA_AWAIT_RESTORE

@@ -133,7 +133,8 @@ def _save_confirmed(survivors: Sequence[Survivor], options: argparse.Namespace) 
     else:
         _write(options.save, backup(alike[0].state), "another file for --save")
         print(
-            f"{options.save}: saved. Next: run `ostraka snapshot restore` for each new member (docs/operate/backup.md)."
+            f"{options.save}: saved. Next: run `ostraka snapshot restore` for each new member "
+            "(docs/operate/recovery.md)."
         )
     return DONE
 

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from ostraka.admin import Catalog
-from ostraka.backup.chains.links import position_of
+from ostraka.backup.whole.links import position_of
 from ostraka.backup.whole.locations import Directory
 from ostraka.database import commands as c
 from ostraka.errors import Corruption, Refused

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from ostraka.admin import Catalog, retire_series
 from ostraka.admin.reporter import LOG
 from ostraka.admin.undo.differences import differences
-from ostraka.backup.chains.links import position_of
 from ostraka.backup.contents import lease_ttls, newest_pairs
+from ostraka.backup.whole.links import position_of
 from ostraka.backup.whole.locations import Directory
 from ostraka.cli.__main__ import main
 from ostraka.database.commands import Compact, DeleteRange, LeaseGrant, LeaseRevoke, Put, Series
@@ -154,7 +154,7 @@ def test_an_undo_finds_the_minute_of_a_mistake(saver):
 
 
 def test_a_cluster_without_a_series_saves_fewer_full_backups():
-    assert BackupSettings("x", 60 * SECOND, 1440, True).without_series() == BackupSettings("x", 3600 * SECOND, 24)
+    assert BackupSettings("x", 60 * SECOND, 1440, True).in_effect(False) == BackupSettings("x", 3600 * SECOND, 24)
 
 
 @in_loop

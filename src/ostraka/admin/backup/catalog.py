@@ -16,9 +16,9 @@ from typing import Final
 from ostraka.admin.backup.verifying import Contents, read_contents
 from ostraka.admin.reporter import LOG, Reporter
 from ostraka.backup.chains.checks import ChainChecks
-from ostraka.backup.chains.links import Chains
 from ostraka.backup.chains.merging import merged
 from ostraka.backup.whole.branches import Branch, branches_of, of_series, past_of, retired_series, tips_of
+from ostraka.backup.whole.links import Chains
 from ostraka.backup.whole.locations import Location, location_of
 from ostraka.backup.whole.manifest import MANIFEST, Manifest, Part, read_manifests, size_and_digest
 from ostraka.backup.whole.names import INCOMPLETE, WHOLE, backup_of, time_of

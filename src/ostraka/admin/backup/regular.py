@@ -29,10 +29,10 @@ from ostraka.admin.reporter import Reporter
 from ostraka.api import etcd
 from ostraka.api.services import MIRROR_STATUS
 from ostraka.backup.chains.checks import ChainChecks
-from ostraka.backup.chains.links import Chains, chain_of
 from ostraka.backup.chains.writer import ChainWriter, WriterMemory, bases_of
 from ostraka.backup.low_priority import lower_priority
 from ostraka.backup.pages import received_pages
+from ostraka.backup.whole.links import Chains, chain_of
 from ostraka.backup.whole.locations import Directory, Location, location_of
 from ostraka.backup.whole.lost import lost_backups, own_backups
 from ostraka.backup.whole.manifest import NEWEST_FORMAT, SECOND_FORMAT, Manifest, SavedMembers

@@ -7,7 +7,7 @@ from functools import reduce
 from typing import Final, NamedTuple
 
 from ostraka.backup.chains.compression import checked_digest
-from ostraka.backup.chains.links import Chains, chain_digest
+from ostraka.backup.whole.links import Chains, chain_digest
 from ostraka.backup.whole.locations import Location, in_parallel
 from ostraka.backup.whole.manifest import Part
 from ostraka.errors import Corruption

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 
 from ostraka.backup.chains.checks import ChainChecks, CheckedFile
 from ostraka.backup.chains.compression import compressed
-from ostraka.backup.chains.links import chain_digest, next_name, position_of
 from ostraka.backup.chains.stream import KEYS, Header, Page, frame
+from ostraka.backup.whole.links import chain_digest, next_name, position_of
 from ostraka.backup.whole.locations import Location, OnBytes
 from ostraka.backup.whole.manifest import ChainState, Manifest, Part
 from ostraka.backup.whole.names import backup_of, stem_of

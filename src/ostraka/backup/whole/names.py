@@ -4,7 +4,7 @@ MEMBER-TIME.manifest.json          or MEMBER-TIME.incomplete.json, if it lacks a
 MEMBER-TIME-REVISION.db            the default keyspace
 MEMBER@KEYSPACE-TIME-REVISION.db
 MEMBER@BUCKET-TIME.jsonl
-MEMBER[@NAME]-TIME.*.zst           in place of these three, if it is incremental: see `chains.links`
+MEMBER[@NAME]-TIME.*.zst           in place of these three, if it is incremental: see `whole.links`
 MEMBER-TIME.unfinished             during the save; it has the `Series`, or else the id of the member's data directory
 MEMBER-TIME.retired                if an operator has retired the series that ends with this backup
 """

@@ -10,8 +10,8 @@ from typing import Final
 
 import msgspec
 
-from ostraka.backup.chains.links import Chains, chain_of
 from ostraka.backup.whole.branches import is_in_past
+from ostraka.backup.whole.links import Chains, chain_of
 from ostraka.backup.whole.locations import Location, in_parallel
 from ostraka.backup.whole.manifest import Manifest, Part
 from ostraka.backup.whole.names import INCOMPLETE, RETIRED, UNFINISHED, WHOLE, backup_of, files_by_backup, time_of

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Final
 
+from ostraka.database.features import Feature
 from ostraka.database.mirror.actions import CLOSED, MirrorState, Phase, ReadMirror
 from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import Problem
@@ -17,7 +18,6 @@ from ostraka.server.monitoring.largest_prefixes import LargestPrefixes
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.process.config import BackupSettings
 from ostraka.server.rpc.member import Member
-from ostraka.server.tasks.backup_schedule import backup_interval
 
 MIN_FREE_SHARE: Final = 0.2  # The part of the data's possible size that should be free.
 MIN_FREE_BYTES: Final = 2 << 30  # Free bytes below which a warning comes; at most a twentieth of the volume.
@@ -139,10 +139,10 @@ class Checks:
     def _backup(self, time: float) -> Problems:
         member, last = self._member, self._member.host.metrics.last_backup
         age = time - last if last else (member.host.clock.now() - self._started_at) / SECOND
-        if (
-            self._backups.directory is not None
-            and age > 2 * backup_interval(member, self._backups) / SECOND + BACKUP_GRACE
-        ):
+        backups = self._backups
+        if backups.is_incremental:
+            backups = backups.in_effect(member.group.supports(Feature.BACKUP_SERIES))
+        if backups.directory is not None and age > 2 * backups.interval / SECOND + BACKUP_GRACE:
             what = f"the regular backup is overdue: none was saved since {_date(last) if last else 'its start'}"
             yield "backup_overdue", Problem(what, "read its log; until that is solved, run `ostraka backup save`")
 

@@ -75,9 +75,9 @@ class BackupSettings(msgspec.Struct, frozen=True):
     keep: int = FULL_BACKUPS  # Number of backups that are kept.
     is_incremental: bool = False
 
-    def without_series(self) -> BackupSettings:
-        """The settings until the cluster is upgraded. Its backups are full, so it saves fewer for the same period."""
-        if not self.is_incremental:
+    def in_effect(self, has_series: bool) -> BackupSettings:
+        """Until a cluster is upgraded to series, its backups are full. So it saves fewer for the same period."""
+        if has_series or not self.is_incremental:
             return self
         if self.keep <= FULL_BACKUPS:
             return BackupSettings(self.directory, self.interval, self.keep)

@@ -79,7 +79,7 @@ class RegularBackups:
     def save(
         self, time: float, heard: list[str], series: Series | None, is_settled: bool, done: Callable[[str, str], None]
     ) -> None:
-        settings = self._config.backups if series else self._config.backups.without_series()
+        settings = self._config.backups.in_effect(series is not None)
         job = replace(self._job(time, heard), series=series, is_settled=is_settled)
         job = replace(job, keep=settings.keep, is_incremental=settings.is_incremental)
         self._task = self._listener.loop.create_task(self._run(job, done))

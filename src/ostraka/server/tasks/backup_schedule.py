@@ -51,10 +51,6 @@ _DAMAGE_ADVICE: Final = (
 log = logging.getLogger("ostraka.server")
 
 
-def backup_interval(member: Member, settings: BackupSettings) -> Duration:
-    return (settings if member.group.supports(Feature.BACKUP_SERIES) else settings.without_series()).interval
-
-
 class BackupSchedule:
     """Decides when a member saves backups. It knows nothing of their contents."""
 
@@ -72,7 +68,7 @@ class BackupSchedule:
 
     @property
     def _interval(self) -> Duration:
-        return backup_interval(self._member, self._settings)
+        return self._settings.in_effect(self._member.group.supports(Feature.BACKUP_SERIES)).interval
 
     def start(self) -> None:
         """Take part in the schedule until the host stops."""

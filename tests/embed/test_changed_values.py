@@ -179,3 +179,15 @@ def test_checksums_take_a_bounded_share_of_the_time(tmp_path, monkeypatch):
     for call in range(1000):
         own.note_state(call.to_bytes(8), lambda: costs.append(0.01))
     assert sum(costs) == pytest.approx(witness.CHECKSUM_BURST + 10 * witness.CHECKSUM_SHARE, abs=0.02)
+
+
+def test_an_object_that_can_not_be_stored_starts_on_another_pod_after_a_crash(started, program):
+    text = limited().replace("return credit", "self.lock = object(); return credit")
+
+    async def run():
+        for pod in (1, 2, 3):
+            async with started(program(text, LIMIT=20, NAME=pod), crashes=True) as it:
+                await it.pay("ann", 100)
+                assert await it.all() == {"ann": 20 * pod}
+
+    asyncio.run(run())

@@ -235,13 +235,15 @@ class CodeChange:
     def _tentative_replay(self, active: ActiveCode, reason: Replay) -> Offer | None:
         try:
             replayed = self._context.objects.replayed()
-            stored = replayed.writer.exported()
         except Exception:  # noqa: BLE001 - this runs the user's `upgrade_state`.
             return None
-        if stored is None or (reason is Replay.UNAFFECTED and not self._accept_values(replayed)):
+        if reason is Replay.VOUCHING:
+            stored = replayed.writer.exported()
+            return None if stored is None else self._offer_of(active, active.position, stored)
+        if not self._accept_values(replayed):
             return None
         self._context.objects.executor.has_other_outcome |= replayed.executor.has_other_outcome
-        return self._offer_of(active, active.position, stored)
+        return self._exported(active, replayed)
 
     def _accept_values(self, replayed: ReplicatedObjects) -> bool:
         """Accept a replay with this program's values, or return False. Calls that no checksum covers are reported."""

@@ -13,6 +13,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
+from functools import partial
 
 import pytest
 
@@ -297,6 +298,13 @@ def test_one_computer_with_several_processes(server, tmp_path):
         with ThreadPoolExecutor(6) as threads:
             assert list(threads.map(lambda _: computer.call("pay", name, 100), range(30))) == 30 * [["done", credit]]
 
+    def is_deployed(edit, credit):
+        outcome, result = computer.call("pay", "probe", 100)
+        age = time.time() - (computer.directory / "manage.py").stat().st_mtime
+        if server == "django" and outcome == "done" and result != credit and age > 30:
+            computer.write(edit)  # Its reloader misses an edit that comes before its first look at the files.
+        return [outcome, result] == ["done", credit]
+
     try:
         computer.start()
         computer.wait()
@@ -317,7 +325,7 @@ def test_one_computer_with_several_processes(server, tmp_path):
             else:
                 computer.stop()
                 computer.start(edit)
-            wait_until(lambda credit=credit: computer.call("pay", "probe", 100) == ["done", credit])
+            wait_until(partial(is_deployed, edit, credit))
             pay(edit, credit)
         state = computer.call("all")[1]
         assert state == {"command": 1, "first": 3000, "constant": 2940, "method": 2970, "probe": state["probe"]}

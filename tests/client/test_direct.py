@@ -147,6 +147,16 @@ def test_a_connection_to_another_member_is_not_used(stage, server):
             assert switches(lambda: client.get("k")) == 1
 
 
+def test_many_calls_at_once_all_use_the_loop(server, client):
+    server.put = None
+    with ThreadPoolExecutor(8) as pool, client:
+        for _ in range(8):
+            pool.submit(client._thread.wait, client._wrapped.put("k"))
+        until(lambda: len(server.calls) == 8)
+        client.get("k")
+        assert len({call.connection for call in server.calls}) == 1
+
+
 def test_an_unused_connection_is_closed(server, client):
     with mock.patch.object(direct, "IDLE_TIMEOUT", 0):
         until(lambda: len(server.connections) == 1)

@@ -111,6 +111,11 @@ class KV(BasicKV[AnyKV]):
     commit = blocking_inline(AsyncKV.commit)
     compact = blocking(AsyncKV.compact)
 
+    def _run(self, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+        if self._wrapped._calls.direct.is_crowded:  # It will need the loop, and a later move would cost a fifth more.
+            return self._thread.wait(coroutine)
+        return self._thread.run(coroutine)
+
     def txn(self) -> BoundTxn[TxnResult]:
         """A new transaction. Example: `client.txn().when(…).then(…).otherwise(…).commit()`."""
         return BoundTxn(send=self.commit)

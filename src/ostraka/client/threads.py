@@ -51,7 +51,7 @@ def blocking_inline(
 
     @wraps(method)
     def run(self: BlockingWrapper[Any], *args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer:
-        return self._thread.run(method(self._wrapped, *args, **kwargs))
+        return self._run(method(self._wrapped, *args, **kwargs))
 
     return cast(Callable[Concatenate[Any, Arguments], Answer], run)
 
@@ -316,6 +316,10 @@ class BlockingWrapper(Generic[Original]):
     def __init__(self, wrapped: Original, thread: ThreadShare) -> None:
         self._wrapped: Final = wrapped
         self._thread: Final = thread
+
+    def _run(self, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+        """Execute a call that may begin inline."""
+        return self._thread.run(coroutine)
 
 
 Context = TypeVar("Context", bound=contextlib.AbstractAsyncContextManager[Any, None])

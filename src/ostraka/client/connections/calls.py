@@ -11,6 +11,7 @@ import random
 import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from random import SystemRandom
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -235,14 +236,13 @@ class Calls:
         """The seconds for a call with this argument. Raises ValueError."""
         return self.timeout if timeout is None else _positive(in_seconds(timeout))
 
-    async def _admitted_outcome(
+    def _admitted_outcome(
         self, path: str, request: Any, timeout: Seconds | None, writes: bool, repeatable: bool, metadata: Metadata
-    ) -> Outcome:
+    ) -> Coroutine[Any, Any, Outcome]:
         """Send a request until it succeeds, also after Overloaded. See `unary`."""
-        return await retry_overloaded(
-            lambda left: self._successful_outcome(path, request, left, writes, repeatable, metadata),
-            self.seconds_for(timeout),
-        )
+        # A closure and another coroutine would be more objects. With many pending calls, they cause garbage collections.
+        send = partial(self._successful_outcome, path, request, writes=writes, repeatable=repeatable, metadata=metadata)
+        return retry_overloaded(send, self.seconds_for(timeout))
 
     async def _successful_outcome(
         self, path: str, request: Any, timeout: Seconds | None, writes: bool, repeatable: bool, metadata: Metadata
@@ -378,7 +378,7 @@ class Calls:
     def _send(self, watched: Attempt, call: _Call, token: Metadata) -> Coroutine[Any, Any, Outcome]:
         endpoint = watched.endpoint
         assert endpoint.channel is not None, "`next` returns connected endpoints"
-        metadata = [*call.metadata, *token]
+        metadata = (*call.metadata, *token)
         deadline = now() + int(self._attempt_timeout(call, watched.began) * SECOND)
         attempt = endpoint.channel.unary(call.path, call.body, deadline, metadata, watched.sent)
         if self.on_attempt is None:

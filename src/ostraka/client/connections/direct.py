@@ -94,7 +94,7 @@ class _Lender:
 
 
 class DirectConnections:
-    """The second connections of one client. Only `are_open` and `attempt` may be used inline."""
+    """The second connections of one client. Only its properties and `attempt` may be used inline."""
 
     def __init__(self, races: Races, start: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]) -> None:
         """`start` runs a task until the client is closed."""
@@ -108,7 +108,15 @@ class DirectConnections:
     @property
     def are_open(self) -> bool:
         """True if a direct attempt may be possible, and would pay."""
-        return bool(self._lenders) and self._crowded_until < time.monotonic()
+        return bool(self._lenders) and not self.is_crowded
+
+    @property
+    def is_crowded(self) -> bool:
+        """True if the loop has recently had many calls at once."""
+        now = time.monotonic()
+        if self._races.pending_count >= CROWD:
+            self._crowded_until = now + CROWD_PAUSE
+        return now < self._crowded_until
 
     def attempt(
         self, endpoint: Endpoint, path: str, body: bytes, metadata: Metadata, token: Metadata, seconds: float
@@ -138,9 +146,7 @@ class DirectConnections:
 
     def count_missed(self, endpoint: Endpoint) -> None:
         """Count a successful call that could have been direct. After many, open a connection."""
-        if self._races.pending_count >= CROWD:
-            self._crowded_until = time.monotonic() + CROWD_PAUSE
-        if time.monotonic() <= self._crowded_until:
+        if self.is_crowded:
             return
         if endpoint in self._tasks or self._races.is_stopped or uses_greenlets() or not hasattr(select, "poll"):
             return

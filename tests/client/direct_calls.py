@@ -53,7 +53,8 @@ def with_handler_at(position, handler, function):
     sys._getframe().f_trace_opcodes = True  # Otherwise Python 3.12 reports no instructions.
     sys.settrace(trace)
     try:
-        function()
+        # A generator has its own `sys.exception()`, which an error in the cleanup of an `except` would leave set.
+        next(function() for _ in range(1))
     finally:
         sys.settrace(before)
     return next(count) > position

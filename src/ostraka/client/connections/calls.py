@@ -240,7 +240,7 @@ class Calls:
         self, path: str, request: Any, timeout: Seconds | None, writes: bool, repeatable: bool, metadata: Metadata
     ) -> Coroutine[Any, Any, Outcome]:
         """Send a request until it succeeds, also after Overloaded. See `unary`."""
-        # A closure and another coroutine would be more objects. With many pending calls, they cause garbage collections.
+        # No closure and no further coroutine: the objects of many pending calls cause garbage collections.
         send = partial(self._successful_outcome, path, request, writes=writes, repeatable=repeatable, metadata=metadata)
         return retry_overloaded(send, self.seconds_for(timeout))
 

@@ -26,6 +26,7 @@ from ostraka.cli.serve.settings import duration_argument, quotes_error
 from ostraka.client import Client
 from ostraka.client.connections.channel import Metadata
 from ostraka.client.connections.endpoints import parse_endpoint
+from ostraka.client.connections.tls import CLOSED_IN_HANDSHAKE
 from ostraka.client.environment import CONFIG_VARIABLE, DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE, defaults
 from ostraka.client.levels import Level
 from ostraka.client.operations import prefix_end
@@ -72,7 +73,9 @@ def call_when_ready(client: Client, path: str, request: Any, timeout: float, met
         try:
             return client.call(path, request, max(deadline - time.monotonic(), RECONNECT_PAUSE), metadata)
         except Unavailable as error:  # The request was not sent, so a retry is safe. The server may still be starting.
-            if isinstance(error, TlsError) or time.monotonic() + RECONNECT_PAUSE >= deadline:
+            # A node that founds its cluster closes the connections that it had while it waited.
+            is_lasting = isinstance(error, TlsError) and CLOSED_IN_HANDSHAKE not in str(error)
+            if is_lasting or time.monotonic() + RECONNECT_PAUSE >= deadline:
                 raise
         time.sleep(RECONNECT_PAUSE)
 

@@ -46,6 +46,7 @@ class TlsFault(ConnectionError):
 
 REQUIRES_TLS: Final = "the server requires TLS: write https:// before the endpoint instead of http://"
 """The cause if a server answers an unencrypted connection with a TLS alert."""
+CLOSED_IN_HANDSHAKE: Final = "the server closed the connection during the TLS handshake"
 _NO_TLS: Final = "the server does not use TLS on this port: write http:// before the endpoint instead of https://"
 _UNKNOWN_CA: Final = (
     "the server's certificate is not from a trusted CA: give the certificate of its CA (ca_cert, or --cacert)"
@@ -93,6 +94,5 @@ def tls_fault(error: BaseException | None, in_handshake: bool = False) -> TlsFau
             known = next((text for alert, text in _ALERTS.items() if reason.endswith(alert)), None)
             return TlsFault(known or (f"{_NO_TLS} ({reason})" if in_handshake else f"TLS failed: {reason}"))
         case ConnectionResetError() if in_handshake:
-            cause = "the server closed the connection during the TLS handshake"
-            return TlsFault(f"{cause}. It is stopping or has too many connections, or {_NO_TLS}")
+            return TlsFault(f"{CLOSED_IN_HANDSHAKE}. It is stopping or has too many connections, or {_NO_TLS}")
     return None

@@ -22,6 +22,7 @@ TESTED_BY = {
     "embed/upgrading": "tests/embed/test_node.py",
     "labs/page": "tests/labs/test_labs.py",
     "labs/picture": "tests/labs/test_labs.py",
+    "node/group_parts": "tests/node/test_group.py",
     "pages": "tests/labs/test_labs.py",
     "server/assembly": "tests/server/services/test_services.py",
 }

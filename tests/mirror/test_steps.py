@@ -227,3 +227,24 @@ def test_the_data_that_is_not_copied_is_stored_once_all_members_can_do_that():
     older.do(c.ClusterVersion(c.VERSION_12))
     done = [older.do(c.MirrorStep(1, number, c.encode(each))) for number, each in enumerate((a.Claim(5, 1), report))]
     assert done == [c.Done(), error_messages.UNKNOWN_COMMAND]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_restore_stores_the_same_rows_without_its_lookups_and_sweeps(seed):
+    dice = Random(seed)
+    restore = Mirror(a.Claim(99, 1, restores=True))
+    plain = Mirror(a.Claim(99, 1))
+    versions = {}
+    for revision in range(2, 22):
+        key = b"%d" % dice.randrange(30)
+        versions[key] = 0 if dice.random() < 0.1 else versions.get(key, 0) + 1
+        pair = c.KeyValue(key, versions[key] and 2, revision, versions[key], b"")
+        action = a.Load([pair], revision if dice.random() < 0.9 else 0)
+        if revision == seed:
+            restore.database = Database(restore.table)
+        assert restore.do(c.MirrorStep(1, revision - 1, c.encode(action))) == plain.step(action) == c.Done()
+    restore.number = plain.number
+    for each in restore, plain:
+        each.step(a.Loaded(50, 50))
+        each.do(c.Sweep())
+    assert list(restore.table.scan(b"c", b"i")) == list(plain.table.scan(b"c", b"i")) != []

@@ -4,35 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Final
-from zlib import crc32
 
 from ostraka.backup.bbolt import BboltFile, Row
 from ostraka.backup.key_rows import read_pair, sub_revision
 from ostraka.database import lease, mvcc
 from ostraka.database.commands import KeyValue
+from ostraka.database.seen_keys import SeenKeys
 from ostraka.database.stored_pairs import stored_lease
 from ostraka.model.machine import Table
 
 FILE_BYTES_PER_BIT: Final = 4
-"""The size of `_SeenKeys`, relative to the file. Even the smallest rows then have a dozen bits."""
+"""The size of `SeenKeys`, relative to the file. Even the smallest rows then have a dozen bits."""
 
 MAX_BITS: Final = 1 << 29
-
-
-class _SeenKeys:
-    """A Bloom filter with one hash. It saves two lookups in the table for the first change of most keys."""
-
-    def __init__(self, bits: int) -> None:
-        self._bytes: Final = bytearray(bits // 8 + 1)
-        self._bits: Final = bits
-
-    def add(self, key: bytes) -> bool:
-        """Add a key. Returns False if it is certainly new."""
-        bit = crc32(key) % self._bits
-        before = self._bytes[bit >> 3]
-        after = before | 1 << (bit & 7)
-        self._bytes[bit >> 3] = after
-        return after == before
 
 
 class RestoredKeys:
@@ -46,7 +30,7 @@ class RestoredKeys:
         self._without_values: Final = mvcc.without_values(table)
         self._file: Final = file
         self._keeps_history: Final = keeps_history
-        self._seen: Final = _SeenKeys(min(file.size // FILE_BYTES_PER_BIT, MAX_BITS))
+        self._seen: Final = SeenKeys(min(file.size // FILE_BYTES_PER_BIT, MAX_BITS))
 
     def write(self, rows: Iterator[Row], max_rows: int, max_bytes: int) -> int:
         """Write the bucket's next rows, up to one of the limits. Returns their number. Raises Corruption."""

@@ -124,6 +124,7 @@ class Feature(Enum):
     RANGES_IN_BATCHES = VERSION_16, "sharded batches with small ranges"
     SKIP_REASONS = VERSION_16, "the ledger's reasons for the writes that it skips"
     BACKUP_SERIES = VERSION_16, "series of regular backups"
+    BULK_RESTORES = VERSION_16, "restores without a sweep of the history"
     CHECKS_WITHOUT_OBJECTS = VERSION_16, "corruption checks that leave out replicated objects"
     VALUES_AS_CODE = VERSION_16, "fingerprints of replicated classes with their values, and without docstrings"
 

@@ -274,13 +274,14 @@ def append_change(table: Table, pair: KeyValue, sub: int) -> None:
 
     `sub`: the number of the change in its revision. Earlier changes of the key may be missing.
     """
-    append_after(table, table.get(b"c" + pair.key), pair, sub)
+    present = table.get(b"c" + pair.key)
+    deletion = table.get(b"d" + pair.key) if present is None else None
+    append_after(table, present, deletion, pair, sub)
 
 
-def append_after(table: Table, present: bytes | None, pair: KeyValue, sub: int) -> None:
-    """`append_change` for a caller that has read the key's present row."""
+def append_after(table: Table, present: bytes | None, deletion: bytes | None, pair: KeyValue, sub: int) -> None:
+    """`append_change` for a caller that knows the key's rows `c` and `d`."""
     key = pair.key
-    deletion = table.peek(b"d" + key) if present is None else None
     row = restored_row(present or deletion, pair, sub)
     table.put(b"h" + change_id_of(row), row)
     if pair.version:

@@ -8,6 +8,7 @@ from ostraka.database import mvcc
 from ostraka.database.commands import MAX_RAISED_REVISION, KeyValue
 from ostraka.database.deletions.steps import Deletions
 from ostraka.database.lease import Leases
+from ostraka.database.seen_keys import SeenKeys
 from ostraka.model.machine import Change
 
 
@@ -40,8 +41,8 @@ def continues_versions(pairs: list[KeyValue], present: Callable[[bytes], KeyValu
     return True
 
 
-def append_changes(deletions: Deletions, leases: Leases, pairs: list[KeyValue]) -> list[Change]:
-    """Append whole new revisions to the default keyspace's history."""
+def append_changes(deletions: Deletions, leases: Leases, pairs: list[KeyValue], seen: SeenKeys | None) -> list[Change]:
+    """Append whole new revisions to the default keyspace's history. `seen`: all its keys, if they are known."""
     table = deletions.table
     changes: list[Change] = []
     revision = sub = 0
@@ -50,8 +51,11 @@ def append_changes(deletions: Deletions, leases: Leases, pairs: list[KeyValue]) 
         revision = pair.mod_revision
         key = pair.key
         deletions.prepare_put(key)
-        present = table.peek(b"c" + key)
-        mvcc.append_after(table, present, pair, sub)
+        present = deletion = None
+        if seen is None or seen.add(key):
+            present = table.peek(b"c" + key)
+            deletion = table.peek(b"d" + key) if present is None else None
+        mvcc.append_after(table, present, deletion, pair, sub)
         if pair.lease and leases.get(pair.lease) is None:
             leases.hold(pair.lease, 1)  # It has ended in the source. A later change detaches its keys.
         old = None if present is None else mvcc.kept(mvcc.decode_pair(present))

@@ -38,9 +38,12 @@ from ostraka.database.mirror.steps import (
     MirrorSteps,
     decoded,
 )
+from ostraka.database.seen_keys import SeenKeys
 from ostraka.database.state import DatabaseState
 from ostraka.model.ids import ClusterTime
 from ostraka.model.machine import Change
+
+SEEN_BITS: Final = 1 << 26  # With these 8 MiB, a restore looks up 7 % of ten million keys.
 
 _NOT_COPIED: Final = b"pn"
 _OWN_USERS: Final = b"pu"
@@ -56,6 +59,7 @@ class DefaultMirror(MirrorSteps):
         self._deletions: Final = deletions
         self._database: Final = database
         self._auth: Final = auth
+        self._seen: SeenKeys | None = None  # During a restore, if this object has seen its beginning.
 
     @property
     def revision(self) -> int:
@@ -139,8 +143,7 @@ class DefaultMirror(MirrorSteps):
             case actions.Append() if is_in_order(action.pairs, database.revision) and self._continues(action.pairs):
                 return Executed(self._append(action.pairs))
             case actions.Load() if is_in_order(action.pairs, database.revision):
-                state.phase = Phase.LOADING
-                return Executed(self._append(action.pairs), action.compact_revision, True)
+                return self._load(action)
             case actions.Append() | actions.Load():
                 return OTHER_HISTORY
             case actions.WithDeletions() if action.action.pairs and database.knows(Feature.MIRROR_DELETIONS):
@@ -158,10 +161,29 @@ class DefaultMirror(MirrorSteps):
             case actions.BeginSeries() if state.restores and database.knows(Feature.BACKUP_SERIES):
                 backup_series.begin_restored(self._table, action.series)
             case actions.Restored() if state.restores:
+                self._seen = None
                 return self._open_at(action.revision, now)
             case _:
                 return super()._act(action, now)
         return Executed()
+
+    def _load(self, action: actions.Load) -> Executed:
+        database = self._database
+        if self.state.restores and database.revision == 1:
+            self._seen = SeenKeys(SEEN_BITS)
+        may_skip_sweep = self.state.restores and database.knows(Feature.BULK_RESTORES) and self._is_compacted()
+        self.state.phase = Phase.LOADING
+        changes = self._append(action.pairs)
+        if may_skip_sweep and action.compact_revision == database.revision:
+            new_keys = [change for change in changes if change.old is None]
+            if len(new_keys) == len(action.pairs):  # A sweep would read all these rows, and find none to remove.
+                database.compact_revision = database.revision
+                return Executed(changes, 0, True)
+        return Executed(changes, action.compact_revision, True)
+
+    def _is_compacted(self) -> bool:
+        """True if a further compaction has nothing to remove. Each leaves the deletions of its own revision."""
+        return self.revision in (1, self._database.compact_revision) and not any(self._table.scan(b"d", b"e"))
 
     def _act_and_delete(self, action: actions.WithDeletions, now: ClusterTime) -> Executed | Failure:
         if not all(start < stop for start, stop, _ in action.ranges):
@@ -178,7 +200,7 @@ class DefaultMirror(MirrorSteps):
         return not skips_revisions(pairs, self.revision) and continues_versions(pairs, present)
 
     def _append(self, pairs: list[KeyValue]) -> list[Change]:
-        changes = append_changes(self._deletions, self._leases, pairs)
+        changes = append_changes(self._deletions, self._leases, pairs, self._seen if self.state.restores else None)
         if pairs:
             self._database.revision = pairs[-1].mod_revision
         self.state.last_key = next((pair.key for pair in reversed(pairs) if pair.version), self.state.last_key)

@@ -118,3 +118,14 @@ def _delete_if_abandoned(path: Path) -> None:
             with path.open("r+b") as file:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 path.unlink()
+
+
+def directory_size(path: Path, suffix: str = "") -> int:
+    """Bytes of the files in this directory whose names end with the suffix."""
+    size = 0
+    for entry in os.scandir(path):
+        try:
+            size += entry.stat().st_size if entry.name.endswith(suffix) else 0
+        except FileNotFoundError:
+            continue  # It has just been deleted.
+    return size

@@ -12,6 +12,9 @@ from ostraka.storage.log.wal import SEGMENT_SIZE
 COMMIT_INTERVAL: Final[Duration] = 10 * MILLISECOND
 """Longest delay before applied changes are written to the store."""
 
+SEGMENTS_PER_VOLUME: Final = 64
+"""Size of a volume below 4 GiB in segments of the log, which always keeps a few."""
+
 
 class FlushPolicy(msgspec.Struct, frozen=True):
     """Limits after which the store is flushed to files, so that a restart replays less."""
@@ -47,5 +50,4 @@ def small_volume_policy(scale: float) -> FlushPolicy:
     return FlushPolicy(
         flush_bytes=int(normal.flush_bytes * scale),
         check_interval=max(int(normal.check_interval * scale), SECOND // 20),
-        segment_size=int(normal.segment_size * scale) // 4,  # Smaller, because the log always keeps a few.
     )

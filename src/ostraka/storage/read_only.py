@@ -5,7 +5,7 @@ from __future__ import annotations
 import fcntl
 import os
 import tempfile
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from pathlib import Path
 from typing import Final
 
@@ -13,6 +13,7 @@ from ostraka.errors import Corruption, DirectoryInUse, StorageError
 from ostraka.storage.disk import LOCK
 from ostraka.storage.table.backing import Batch
 from ostraka.storage.table.families import Families
+from ostraka.storage.table.readers import reading
 from ostraka.storage.table.rocks_library import rocksdict
 from ostraka.storage.table.rocks_store import RocksReader
 from ostraka.storage.table.table import Table
@@ -46,6 +47,8 @@ class ReadOnlyStore(RocksReader):
                 if attempt == OPENING_ATTEMPTS:
                     raise StorageError(f"the table in {path} can't be opened: {error}") from error
         super().__init__(path, families)
+        self._reading: Final = ExitStack()
+        self._reading.enter_context(reading(path))
 
     def table(self, prefix: bytes) -> Table:
         """The table of the keys that begin with `prefix`. It can only be read. See `Store.table`."""
@@ -76,6 +79,7 @@ class ReadOnlyStore(RocksReader):
     def close(self) -> None:
         """Close all files."""
         self._families.close()
+        self._reading.close()
 
     def _failure(self, error: Exception) -> Exception:
         """Convert an error of RocksDB. Unlike the store's own process, this one leaves no mark in the directory."""

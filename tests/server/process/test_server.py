@@ -19,13 +19,13 @@ from ostraka.api import etcd
 from ostraka.client import AsyncClient, Client
 from ostraka.database.commands import MemberInfo, Publish, encode
 from ostraka.errors import ConfigurationError, StorageError, WrongIdentity
+from ostraka.files import directory_size
 from ostraka.harness.cluster import free_ports
 from ostraka.model.requests import Request
 from ostraka.server.process import main
 from ostraka.server.process import server as server_module
 from ostraka.server.process.bootstrap import JoinInfo
 from ostraka.server.process.config import ServerConfig
-from ostraka.server.process.platform import directory_size
 from ostraka.server.process.resources import connections_allowed, raise_file_limit
 from ostraka.server.process.server import Server, full_disk_advice
 from ostraka.storage.table.table import TABLE_DIRECTORY

@@ -1,4 +1,4 @@
-"""Writers are slowed while their history fills a quota."""
+"""Writers are slowed while their history fills a quota or a disk."""
 
 import pytest
 
@@ -55,6 +55,37 @@ def test_the_space_of_a_clients_compaction_returns_before_the_quota_is_full():
     assert backlogs.space_returns and backlogs.write_gaps
     assert not backlogs_after([b"k"] * 10, 40, is_allowed=False, compacts=True).space_returns
     assert not backlogs_after([b"k"] * 10, 60, is_allowed=False).space_returns
+
+
+@pytest.mark.parametrize(("used", "headroom", "gap"), [(400, 600, 0), (600, 400, 0.5), (960, 40, 5), (50, 10, 0)])
+def test_overwrites_are_slowed_on_a_disk_that_they_fill(used, headroom, gap):
+    world = World()
+    member, backlogs = world.member, world.member.host.backlogs
+    member.state_size = lambda: used * MB
+    member.note_space(headroom * MB, ())
+    early = EarlyCompaction(member, DiskSpaceMonitor(member, lambda: 1 << 40, Reserves()), lambda: True)
+    for _ in range(10):
+        member.group.propose(Request(encode(Put(b"k", bytes(9999)))), lambda reply, error: None)
+        world.settle()
+        early.check(False)
+    backlogs.update([], [])
+    assert backlogs.write_gaps.get("", 0) / MILLISECOND == pytest.approx(gap, rel=0.05)
+    assert member.nears_limit(MB) == (used == 960)
+    assert not member.nears_limit(100)
+
+
+@pytest.mark.parametrize(("live", "rewrites"), [(600, 0), (400, 1)])
+def test_a_roomy_disk_is_rewritten_once_after_a_compaction_of_most_data(live, rewrites):
+    world, begun = World(), []
+    world.member.state_size = lambda: 1000 * MB
+    world.store.live_size = lambda prefix: live * MB
+    world.store.compact = begun.append
+    DiskSpaceMonitor(world.member, lambda: 1 << 40, Reserves()).start()
+    for command in (Put(b"k", b""), Compact(2), Put(b"k", b""), Put(b"k", b"")):
+        world.member.group.propose(Request(encode(command)), lambda reply, error: None)
+        world.settle()
+        world.clock.pass_time(1000 * MILLISECOND)
+    assert len(begun) == rewrites
 
 
 def test_a_put_that_does_not_fit_waits_while_space_returns():

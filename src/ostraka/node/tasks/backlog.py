@@ -98,7 +98,7 @@ class Backlogs:
         self.write_gaps: dict[str, Duration] = {}  # For each slowed keyspace.
         self.copy_rates: dict[GroupId, int] = {}  # For each group, the lowest rate in any `Pressure`.
         self.for_space: list[Pressure] = []  # While history fills this node's quota: see `tasks.early_compaction`.
-        self.space_returns = False  # True while a compaction frees a part of this node's tight quota.
+        self.space_returns = False  # True while a compaction frees a part of this node's tight space.
         self._shares: dict[tuple[str, str], int] = {}
 
     def update(self, samples: Iterable[Pending], of_others: Iterable[Pressure]) -> None:

@@ -144,7 +144,7 @@ class ServerNode:
 
     def _open_groups(self, birth: Birth) -> None:
         config, host, platform = self.config, self.host, self._platform
-        consensus, settings = config.engine, config.engine_settings(platform.scale)
+        consensus, settings = config.engine, config.engine_settings(platform.scale, platform.log_scale)
         self._initial_keys = tuple([(node, birth.keys[node]) for node in birth.voters if consensus.signs])
         self._has_founding_file = birth.administrators is not None
 

@@ -52,6 +52,7 @@ class Platform:
         self.vitals = Vitals()
         self.event_file: EventFile | None = None
         self.start_backup: StartBackup | None = None
+        self.log_scale = 1.0  # The factor for the size of the log on a small volume.
         self.page_cache_bytes = 0  # See `Member`.
         self.revoked_keys: Mapping[str, int] = {}  # The revocations in the node's folder at the start.
         self.backup_saver: BackupSaver | None = None  # None: no regular backups.

@@ -212,13 +212,13 @@ class ServerConfig(msgspec.Struct, frozen=True, kw_only=True):
     def cluster_id(self) -> int:
         return identity.cluster_id(self.member_ids().values())
 
-    def engine_settings(self, scale: float = 1.0) -> Settings:
+    def engine_settings(self, scale: float = 1.0, log_scale: float = 1.0) -> Settings:
         """`settings`, with a limit of uncommitted bytes of at least two of the largest requests.
 
-        `scale`: the factor for sizes on a small volume.
+        `scale`: the factor for sizes on a small volume. `log_scale`: that for the log's size.
         """
         room = max(int(self.settings.max_uncommitted * scale), 2 * self.max_request_bytes)
-        tail = int(self.settings.tail_bytes * scale)
+        tail = int(self.settings.tail_bytes * log_scale)
         return msgspec.structs.replace(self.settings, max_uncommitted=room, tail_bytes=tail)
 
     @property

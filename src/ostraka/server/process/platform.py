@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import random
 import time
 from collections.abc import Callable, Mapping
@@ -13,15 +12,17 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
 from ostraka.backup.new_directory import require_finished
 from ostraka.errors import (
     ConfigurationError,
     Corruption,
     StorageError,
 )
-from ostraka.files import sync_directory
+from ostraka.files import directory_size, sync_directory
 from ostraka.model.requests import Members as Configuration
-from ostraka.node.flush_policy import small_volume_policy, staggered_policy
+from ostraka.node.flush_policy import SEGMENTS_PER_VOLUME, small_volume_policy, staggered_policy
 from ostraka.node.recovery.log_damage import has_quorum_without
 from ostraka.server.assembly.platform import Platform
 from ostraka.server.auth.passwords import PasswordThread
@@ -47,7 +48,7 @@ from ostraka.storage.disk import Disk, ThreadDisk
 from ostraka.storage.identity import REJOIN_ADVICE, Identity
 from ostraka.storage.log.hard_state import HardStates
 from ostraka.storage.log.log_directory import SplitDisk, choose_log_directory, remember_log_directory
-from ostraka.storage.log.wal import has_all_records, require_known_format
+from ostraka.storage.log.wal import SEGMENT_SIZE, has_all_records, require_known_format
 from ostraka.storage.table.damage import mark_damaged, set_aside
 from ostraka.storage.table.rocks import MEMTABLE_BYTES, MEMTABLES_PER_VOLUME
 from ostraka.storage.table.rocks_store import RocksStore
@@ -89,9 +90,12 @@ class ServerPlatform(Platform):
         for directory in config.directories:
             disk_space.release_reserve_if_full(directory)
         self.scale = min(map(disk_space.volume_scale, config.directories))
-        self.flush_policy = small_volume_policy(self.scale) if self.scale < 1 else staggered_policy(self.dice.random())
+        volume = min(map(disk_space.volume_bytes, config.directories))
+        self.log_scale = min(1.0, volume / (SEGMENTS_PER_VOLUME * SEGMENT_SIZE))
+        policy = small_volume_policy(self.scale) if self.scale < 1 else staggered_policy(self.dice.random())
+        self.flush_policy = replace(policy, segment_size=int(SEGMENT_SIZE * self.log_scale))
         self.reserves = disk_space.Reserves(config.directories, self.data_disk.run_later)
-        self.vitals = Vitals(time.process_time, resident_bytes, min(map(disk_space.volume_bytes, config.directories)))
+        self.vitals = Vitals(time.process_time, resident_bytes, volume)
         self.is_newcomer = (config.data_dir / NEWCOMER_FILE).exists()
         self.event_file = EventFile(config.data_dir, self.data_disk.run_later)
         self.start_backup = partial(start_export, self._table)
@@ -198,14 +202,3 @@ class ServerPlatform(Platform):
 
     def record_removal(self, reason: str) -> None:
         bootstrap.record_removal(self._config, reason)
-
-
-def directory_size(path: Path) -> int:
-    """Bytes of the files in this directory."""
-    size = 0
-    for entry in os.scandir(path):
-        try:
-            size += entry.stat().st_size
-        except FileNotFoundError:
-            continue  # The table has just deleted it.
-    return size

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from ostraka.server.services.cluster.snapshot import StartBackup
     from ostraka.server.services.watch.service import Watch
 
+_SLOWED_WRITES: Final = 1000  # The writes that even the slowest rate admits while space returns.
 _DIAGNOSTIC_SERVICES: Final = "/grpc.", "/ostraka.v1.Monitoring/"
 _SERVED_IF_STALLED: Final = "/grpc.", "/etcdserverpb.Maintenance/Status", "/etcdserverpb.Cluster/MemberList"
 _SERVED_BEFORE_RESTORE: Final = (
@@ -275,8 +276,10 @@ class Member:
             self._admitted.append((call, size))
         return False
 
-    def nears_quota(self, size: int) -> bool:
-        """True if these bytes would leave less room than the writes at other members may take meanwhile."""
+    def nears_limit(self, size: int) -> bool:
+        """True if these bytes would leave less room than other writes may take meanwhile."""
+        if not self.quota:
+            return self.disk_headroom < min(_SLOWED_WRITES * size, self.capacity() // 8)
         return self._quota_room - size < min(self.quota // 8, self.host.upkeep.flush_bytes)
 
     def may_lack_space(self) -> bool:

@@ -196,10 +196,10 @@ class Pipeline:
         if rpc.flow.account.cap:
             yield Wait(partial(member.gates.pass_cap, rpc), has_timeout=False)
         if backlogs is not None:
+            deadline = member.host.clock.now() + member.request_timeout // 2
             if rpc.keyspace.name in backlogs.write_gaps:
                 yield Wait(partial(member.gates.pass_backlog, rpc), has_timeout=False)
-            deadline = member.host.clock.now() + member.request_timeout // 2
-            while backlogs.space_returns and member.nears_quota(len(message)) and member.host.clock.now() < deadline:
+            while backlogs.space_returns and member.nears_limit(len(message)) and member.host.clock.now() < deadline:
                 yield Pause(MAX_WRITE_GAP)
         self._check_again(rpc, message)
         return None

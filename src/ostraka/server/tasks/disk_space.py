@@ -197,7 +197,7 @@ class DiskSpaceMonitor:
         is_urgent = self._must_return_space or (overview.full_members and member.group.role == "leader")
         if is_urgent and overview.is_sweeping:
             spawn(member.host, self._sweep(), key="sweep for space")
-        if self._must_return_space:
+        if self._must_return_space or self._is_mostly_dead():
             compacted, is_sweeping = self._compaction(overview)
             if compacted != self._compacted and not is_sweeping:
                 spawn(member.host, self._return_space(compacted))
@@ -210,6 +210,11 @@ class DiskSpaceMonitor:
                 spawn(member.host, self._withdraw_alarm(), key="space alarm")
         elif bool(reason) != said:
             spawn(member.host, self._change_alarm(reason), key="space alarm")
+
+    def _is_mostly_dead(self) -> bool:
+        """True if a rewrite would free more than it writes. RocksDB alone keeps deleted rows while no writes come."""
+        size = self._member.state_size()
+        return size > 2 * self.min_free and size > 2 * self._member.live_size()
 
     def _note_removals(self) -> None:
         """The removed copy of a range keeps its space until the files are compacted, as compacted history does."""

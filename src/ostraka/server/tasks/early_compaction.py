@@ -4,8 +4,8 @@ A fixed threshold would be wrong: once the present values alone exceed it, all h
 The thresholds are therefore parts of the room that the last compaction has left.
 
 Space returns only seconds after a compaction, and later during a backup. So while overwrites and deletions fill a
-quota, writers are slowed in proportion to the room that is left. Moves of ranges to the node add history, so they are
-slowed too. This also holds if a client or an explicit retention compacts the history.
+quota or disk, writers are slowed in proportion to the room that is left. Moves of ranges to the node add history, so
+they are slowed too. This also holds if a client or an explicit retention compacts the history.
 """
 
 from __future__ import annotations
@@ -49,11 +49,13 @@ class EarlyCompaction:
         self._expects_space_until: Instant | None = None  # Shortly after the last compaction, whoever made it.
         self._has_two_states_until: Instant | None = None
         self._revisions = self._changes = self._replacing = self._bytes = 0  # Counts of the recent writes.
-        if member.quota:
-            member.served.observe_replicas(lambda _, group: group.observers.append(self._count))
+        self._is_tight = False  # True while the data takes over half of the space, and the node is not full.
+        member.served.observe_replicas(lambda _, group: group.observers.append(self._count))
 
     def _count(self, entry: Entry, outcome: Outcome) -> None:
-        if self._bytes > self._member.quota // 4:  # Older writes count less and less.
+        if not (self._is_tight or self._member.quota):
+            return
+        if self._bytes > (self._member.quota or self._member.disk_headroom) // 4:  # Older writes count less and less.
             counts = self._revisions, self._changes, self._replacing, self._bytes
             self._revisions, self._changes, self._replacing, self._bytes = [each // 2 for each in counts]
         revision = 0
@@ -65,11 +67,10 @@ class EarlyCompaction:
             revision = change.revision
         self._changes += len(outcome.changes)
 
-    def _slow_writers(self, room: int, is_full: bool) -> None:
+    def _slow_writers(self, room: int) -> None:
         """Any node may admit writes, so each gets an equal part. A full node must not delay deletions."""
         member, gap = self._member, 0
-        is_tight = room < member.quota // 2 and not is_full
-        if is_tight and self._replacing > REPLACING_SHARE * self._changes and self._expects_space():
+        if self._is_tight and self._replacing > REPLACING_SHARE * self._changes and self._expects_space():
             nodes = sum([each.state is not NodeState.REMOVED for each in member.query(ListNodes()) or ()]) or 1
             gap = min(ROOM_TIME * nodes * self._bytes // max(self._revisions * room, 1), MAX_WRITE_GAP)
         names = [each.name for each in member.served.all()] if gap >= MIN_WRITE_GAP else []
@@ -83,18 +84,17 @@ class EarlyCompaction:
         until = self._expects_space_until
         return self._is_allowed() or (until is not None and self._member.host.clock.now() < until)
 
-    def _follow_compactions(self, used: int, now: Instant, is_full: bool) -> None:
-        """Free compacted history before it fills the quota. That rewrites the files, so the data must have grown."""
+    def _follow_compactions(self, used: int, capacity: int, now: Instant) -> None:
+        """Free compacted history before it fills the space. That rewrites the files, so the data must have grown."""
         member = self._member
         if (compactions := self._disk.compactions()) != self._compactions:
             self._compactions = compactions
             self._expects_space_until = now + ROOM_TIME
         self._returned_at = min(self._returned_at, used)
-        is_tight = used > member.quota // 2
-        if is_tight and used - self._returned_at > KEEP_FROM * (member.quota - self._returned_at):
+        if self._is_tight and used - self._returned_at > KEEP_FROM * (capacity - self._returned_at):
             self._returned_at = used
             self._disk.return_space()
-        member.host.backlogs.space_returns = is_tight and not is_full and self._disk.is_returning_space()
+        member.host.backlogs.space_returns = self._is_tight and self._disk.is_returning_space()
 
     def _has_two_states(self, now: Instant) -> bool:
         """True while a snapshot takes space beside the old state. That growth is no history, and ends by itself."""
@@ -106,14 +106,16 @@ class EarlyCompaction:
         """Called after each check of the disk."""
         member = self._member
         used, now = member.capacity_in_use(), member.host.clock.now()
-        if member.quota:
-            self._follow_compactions(used, now, is_full)
-        elif self._has_two_states(now):
+        capacity = member.capacity()
+        is_too_small = not member.quota and used < self._disk.min_free  # Then other files have filled the disk.
+        has_two_states = not member.quota and self._has_two_states(now)
+        self._is_tight = used > capacity // 2 and not (is_full or is_too_small or has_two_states)
+        self._follow_compactions(used, capacity, now)
+        self._slow_writers(capacity - used)
+        if has_two_states:
             self._lowest = used
         self._lowest = min(self._lowest, used)
-        filled = (used - self._lowest) / max(member.capacity() - self._lowest, 1)
-        self._slow_writers(member.capacity() - used, is_full)
-        is_too_small = not member.quota and used < self._disk.min_free  # Then other files have filled the disk.
+        filled = (used - self._lowest) / max(capacity - self._lowest, 1)
         is_due = now - self._kept_since >= FULL_RETENTION if is_full else filled > COMPACT_AT
         if is_too_small or not (is_full or filled > KEEP_FROM) or not self._is_allowed():
             self._kept = {}

@@ -32,7 +32,7 @@ class SimulatedFlags(ServerConfig, frozen=True, kw_only=True):
     def engine(self) -> Consensus:
         return self.own_engine
 
-    def engine_settings(self, scale: float = 1.0) -> Settings:
+    def engine_settings(self, scale: float = 1.0, log_scale: float = 1.0) -> Settings:
         return self.settings
 
     def request_timeout(self) -> Duration:

@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 import shutil
+from collections.abc import Iterator
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
-from itertools import groupby, pairwise, zip_longest
+from itertools import groupby, zip_longest
 from operator import itemgetter
 from pathlib import Path
-from time import perf_counter
+from time import perf_counter, sleep
 from typing import Any, Final
 
 from ostraka.errors import NewerFormat, OstrakaError, Overloaded, unreleased_format
+from ostraka.files import directory_size
 from ostraka.storage.disk import Observe, Post
 from ostraka.storage.pools import LastingPool
 from ostraka.storage.table.damage import opening_error, storage_error
 from ostraka.storage.table.families import Families
 from ostraka.storage.table.live_data import LiveData
+from ostraka.storage.table.readers import has_readers
 from ostraka.storage.table.rocks_library import rocksdict
 from ostraka.storage.table.table import Compacted
 from ostraka.storage.table.writeback import Writeback
@@ -31,7 +35,13 @@ MEMTABLES_PER_VOLUME: Final = 64
 """Size of a small volume in memtables, so that compactions have room. From 4 GiB on, memtables have their full size."""
 
 MEMTABLES_PER_COMPACTION: Final = 2
-"""The size of one compaction on a small disk, in memtables. A longer one has several parts."""
+"""The size of the files that RocksDB merges at once, in memtables. They need as much free space."""
+
+PARTS_PER_FREE_SPACE: Final = 16
+"""A part of a rewrite ends with the file at which it exceeds the free space divided by this number."""
+
+READER_CHECK_SECONDS: Final = 0.05
+"""Interval of the checks while a rewrite waits for readers."""
 
 QUICK_MEMTABLE_BYTES: Final = 4 << 20
 """Size of memtables up to which a compaction takes a fraction of a second, so that writes can wait for it."""
@@ -84,25 +94,37 @@ class Compactor:
         self._next: list[Compacted] = []  # Callbacks of the next one, for rows deleted during the present one.
         self._closing = False
         self._flushes = 0
-        self._upper_files = -1, 0  # The version of the set of files, and the size of those above the last level.
+        self._upper_files = -1, 0  # The version of the set of files, and the size of those in the backlog.
 
     def unflushed(self) -> int:
         """Size of the unflushed data in memory, in bytes."""
         return self._sum("rocksdb.cur-size-all-mem-tables")
 
     def backlog(self) -> int:
-        """Bytes that compactions will write again: unflushed data, and overlapping files above the last level.
+        """Bytes that compactions may write at once: unflushed data, and overlapping files of the first two levels.
 
         Most data arrives at the first level in files that contain all ranges of keys. So a compaction there can need as
         much free space as all these files. Files of the history only overlap after deletions, or with several groups.
+        Lower levels are merged a few files at a time.
         """
         version, size = self._upper_files
         measured = self._version()
         if measured != version:
-            files = [file for family in self._families.all() for file in _overlapping(self._families.files(family))]
-            size = sum([file["size"] for file in files if file["level"] < _LAST_LEVEL])
+            size = 0
+            for family in self._families.all():
+                second = min(self._value(family, "rocksdb.base-level"), _LAST_LEVEL - 1)
+                files = _overlapping(self._families.files(family))
+                size += sum([file["size"] for file in files if file["level"] <= second])
             self._upper_files = measured, size
         return self.unflushed() + size
+
+    def unwritten_backlog(self) -> int:
+        """The backlog without the files that are being written for it. These have taken their space already."""
+        unfinished = 0
+        if self._property("rocksdb.num-running-compactions") or self._property("rocksdb.num-running-flushes"):
+            with suppress(OSError):
+                unfinished = directory_size(self._path, ".sst") - self._sum("rocksdb.total-sst-files-size")
+        return max(self.backlog() - max(unfinished, 0), 0)
 
     def is_behind(self) -> bool:
         """True if a running compaction must end before further writes, or they could fill a very small disk.
@@ -118,8 +140,7 @@ class Compactor:
 
     def has_spare_room(self) -> bool:
         """True if the disk is far from full, even after the next compactions."""
-        disk = shutil.disk_usage(self._path)
-        return disk.free > self.backlog() + 2 * _spare_bytes(disk.total)
+        return self._room() > 0
 
     def flushed(self) -> None:
         """Count a flush. After every `FLUSHES_PER_MERGE` flushes, begin to merge small files of the history."""
@@ -159,12 +180,8 @@ class Compactor:
 
     def _begin(self, waiting: list[Compacted]) -> None:
         """Begin a compaction for these callbacks. Raises Overloaded if the disk has no room."""
-        needed = self._sum("rocksdb.total-sst-files-size")
-        if self._memtable < MEMTABLE_BYTES:
-            needed = min(needed, MEMTABLES_PER_COMPACTION * self._memtable + self.backlog())
-        self._require_room(needed)
+        self._require_room(min(self._file_bytes(), MEMTABLES_PER_COMPACTION * self._memtable + self.backlog()))
         self._waiting = waiting
-        self.writeback.expect_files()
         self._worker.submit(self._rewrite)
 
     def _require_room(self, needed: int) -> None:
@@ -208,15 +225,19 @@ class Compactor:
                 return  # The event loop is closed, so no caller waits for the result.
 
     def _compact(self) -> None:
-        """Compact all files.
+        """Compact all files in parts. Each part frees its old files before the next one begins.
 
         RocksDB does not report failures, but counts them, so the count is checked. If RocksDB has stopped because of a
         failure, the flush raises an error.
         """
         failures = self._property("rocksdb.background-errors")
+        pinned = self._pinned_bytes()
         try:
-            for family in self._families.all():
-                for start, end in pairwise([None, *self._bounds_of_parts(family), None]):
+            for family in reversed(self._families.all()):  # The history frees the most space.
+                for start, end in self._parts(family):
+                    while not self._closing and self._must_wait_for_readers(pinned):
+                        sleep(READER_CHECK_SECONDS)
+                    self.writeback.expect_files()
                     family.compact_range(start, end)
             self._families.flush()
         except Exception as error:
@@ -227,14 +248,37 @@ class Compactor:
                 "disk is full; no data is lost"
             )
 
-    def _bounds_of_parts(self, family: Any) -> list[bytes]:
-        """The keys at which a compaction on a small disk is divided.
+    def _parts(self, family: Any) -> Iterator[tuple[bytes | None, bytes | None]]:
+        """The first and last key of each part. Each also merges the newly flushed files, so larger parts cost less.
 
         RocksDB's own limit is not enough: it takes two upper files at once, with all lower files between them.
         """
-        if self._memtable >= MEMTABLE_BYTES:
-            return []
-        return sorted([each["end_key"] for each in self._families.files(family) if each["level"] == _LAST_LEVEL])
+        files = [each for each in self._families.files(family) if each["level"] == _LAST_LEVEL]
+        start: bytes | None = None
+        size = 0
+        for file in sorted(files, key=itemgetter("end_key")):
+            size += file["size"]
+            if size > self._room() // PARTS_PER_FREE_SPACE:
+                yield start, file["end_key"]
+                start, size = file["end_key"], 0
+        yield start, None
+
+    def _must_wait_for_readers(self, pinned_before: int) -> bool:
+        """True while backups or snapshots keep replaced files, and the disk has no room for a second copy of all."""
+        are_kept = has_readers(self._path) or self._pinned_bytes() > pinned_before + self._memtable
+        return are_kept and self._room() < self._file_bytes()
+
+    def _room(self) -> int:
+        """Free bytes that neither the backlog nor other writes need."""
+        disk = shutil.disk_usage(self._path)
+        return disk.free - self.backlog() - 2 * _spare_bytes(disk.total)
+
+    def _file_bytes(self) -> int:
+        return self._sum("rocksdb.live-sst-files-size")
+
+    def _pinned_bytes(self) -> int:
+        """The size of the replaced files that views in this process still read."""
+        return self._sum("rocksdb.total-sst-files-size") - self._file_bytes()
 
     def _finish(self, failure: OstrakaError | None, seconds: float) -> None:
         if self._closing:
@@ -379,7 +423,7 @@ def _options(blocks: Any, memtable: int, max_open_files: int) -> Any:
         options.set_level_zero_file_num_compaction_trigger(2)
         options.set_target_file_size_base(memtable)
         options.set_max_bytes_for_level_base(2 * memtable)
-        options.set_max_compaction_bytes(MEMTABLES_PER_COMPACTION * memtable)
+    options.set_max_compaction_bytes(MEMTABLES_PER_COMPACTION * memtable)
     options.set_max_background_jobs(2)
     options.set_max_open_files(max_open_files)
     options.set_max_manifest_file_size(MAX_MANIFEST_BYTES)

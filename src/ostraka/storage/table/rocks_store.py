@@ -284,7 +284,7 @@ class RocksStore(RocksReader):
 
     def backlog(self) -> int:
         """Bytes that compactions will write again, and for which the disk needs free space."""
-        return self._rewriting.backlog()
+        return self._rewriting.unwritten_backlog()
 
     def compact(self, done: Compacted) -> None:
         written = self._written

@@ -20,6 +20,7 @@ import (
 const (
 	objects        = 20_000 // Keys with values like those of Kubernetes.
 	smallKeys      = 100_000
+	programs       = 1000 // So many callers have a connection each. Fewer share eight.
 	keysPerTxn     = 100
 	operationLimit = 5 * time.Minute
 )
@@ -45,6 +46,7 @@ var operations = map[string]operation{
 	"lists":        {10, 2, func(c call) error { return c.list(0) }},
 	"older-lists":  {10, 2, func(c call) error { return c.list(c.older) }},
 	"keys-only":    {10, 2, func(c call) error { return c.getSmallKeys(clientv3.WithKeysOnly(), smallKeys) }},
+	"one-prefix":   {programs, programs, call.listPrefix},
 	"counts":       {50, 2, func(c call) error { return c.getSmallKeys(clientv3.WithCountOnly(), 0) }},
 	"txn-gets":     {1000, 8, call.getMany},
 	"watches":      {300, 300, call.resumeWatch},
@@ -73,7 +75,11 @@ func operate(endpoints []string, name, keyspace string, older int64) (int64, err
 		return 0, fmt.Errorf("-operation %s is unknown", name)
 	}
 	all := []string{strings.Join(endpoints, ",")}
-	clients, err := connect(all, min(work.callers, 8), grpc.WithPerRPCCredentials(keyspaceName(keyspace)))
+	connections := min(work.callers, 8)
+	if work.callers == programs {
+		all, connections = endpoints, programs
+	}
+	clients, err := connect(all, connections, grpc.WithPerRPCCredentials(keyspaceName(keyspace)))
 	if err != nil {
 		return 0, err
 	}
@@ -180,6 +186,14 @@ func (c call) getSmallKeys(option clientv3.OpOption, wanted int) error {
 		return err
 	}
 	return errors.Join(expect(reply.Count, smallKeys), expect(len(reply.Kvs), wanted))
+}
+
+func (c call) listPrefix() error {
+	reply, err := c.Get(c.ctx, "/small/000", clientv3.WithPrefix())
+	if err != nil {
+		return err
+	}
+	return expect(len(reply.Kvs), 1000)
 }
 
 // resumeWatch waits for one of the last small keys, from the first revision on.

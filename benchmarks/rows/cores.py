@@ -33,6 +33,7 @@ JOBS = {
     "get": _small("linearizable get", "get", 10_000),
     "update": _objects("Kubernetes' update of 3 kB, watched", "update", 3000, observers=3),
     "page": _objects("a page of 500 such objects", "page", 96, limit=500, callers=6),
+    "rare-page": _objects("the same among 40,000", "page", 96, prefix="/more/", keys=40_000, limit=500, callers=6),
     "watchers": _small("a put with 150 watching connections", "put", 60, callers=1, observers=150),
 }
 SETTLE_TIME = 0.05  # Seconds after a slice, in which the followers apply its last entries.

@@ -26,6 +26,7 @@ ROWS = WRITING_ROWS | {
     "lists": "10 lists of the objects, in pages of 500",
     "older-lists": "the same at the revision before the updates",
     "keys-only": "10 lists of 100,000 keys without values",
+    "one-prefix": "1,000 programs connect, and list the same 1,000 keys",
     "counts": "50 counts of 100,000 keys",
     "txn-gets": "1,000 transactions of 100 gets",
     "watches": "300 watches resume 120,000 changes back",

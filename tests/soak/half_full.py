@@ -20,6 +20,7 @@ from ostraka.client import AsyncClient
 from ostraka.files import directory_size
 from ostraka.harness.cluster import Cluster
 from tests.soak.places import run
+from tests.timeouts import FOR_BULK_WORK
 
 MIB = 1 << 20
 WRITERS = 32
@@ -75,7 +76,7 @@ class Writers:
 async def exercise(cluster: Cluster, options: argparse.Namespace) -> None:
     data = cluster.nodes[0].data
     total = shutil.disk_usage(data).total
-    async with AsyncClient(cluster.endpoints) as client:
+    async with AsyncClient(cluster.endpoints, timeout=FOR_BULK_WORK) as client:
         writers = Writers(client, options.value_bytes)
         while (filled := table_bytes(data)) < options.share * total:
             await writers.add_keys()

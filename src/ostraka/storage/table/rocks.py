@@ -180,7 +180,8 @@ class Compactor:
 
     def _begin(self, waiting: list[Compacted]) -> None:
         """Begin a compaction for these callbacks. Raises Overloaded if the disk has no room."""
-        self._require_room(min(self._file_bytes(), MEMTABLES_PER_COMPACTION * self._memtable + self.backlog()))
+        largest_step = max(self._memtable, self.backlog())  # With the spare bytes, `MEMTABLES_PER_COMPACTION` fit.
+        self._require_room(min(self._file_bytes(), largest_step))
         self._waiting = waiting
         self._worker.submit(self._rewrite)
 
@@ -389,6 +390,8 @@ def tuned(cache: Any, memtable: int, max_open_files: int) -> tuple[Any, Any, Any
     # The files of the history have no filters, because its rows are only looked up if they exist.
     history = _options(_block_options(cache), memtable, max_open_files)
     history.set_compression_per_level([lz4, lz4])  # RocksDB moves these files without changing them.
+    # The first deletions make all files of the first two levels overlap, and these then need as much free space.
+    history.set_max_bytes_for_level_base(memtable)
     index_log = _options(_block_options(cache), memtable, max_open_files)
     index_log.set_compression_per_level([none, none])  # Hashes can't be compressed.
     index_log.set_max_bytes_for_level_base(memtable)  # Each compaction of flushed files rewrites this level.

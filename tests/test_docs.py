@@ -20,7 +20,7 @@ GUIDES = [
         if page.parent.name in ("start", "use", "operate", "reference") and page.stem != "upgrades"
     ),
 ]
-UNREVISED_GUIDES = ("backup.md", "disks.md")
+UNREVISED_GUIDES = ("backup.md",)
 RELEASE_NAMES = [*RELEASES, *re.findall(r"^## ([\d.]+)$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)]
 RELEASE = re.compile(
     "|".join([*map(re.escape, RELEASE_NAMES), r"command version \d+", "(?:earlier|older|former|previous) release"]),

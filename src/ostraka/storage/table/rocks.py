@@ -234,7 +234,7 @@ class Compactor:
         failures = self._property("rocksdb.background-errors")
         pinned = self._pinned_bytes()
         try:
-            for family in reversed(self._families.all()):  # The history frees the most space.
+            for family in self._families.all()[::-1]:  # The history frees the most space.
                 for start, end in self._parts(family):
                     while not self._closing and self._must_wait_for_readers(pinned):
                         sleep(READER_CHECK_SECONDS)

@@ -25,10 +25,11 @@ class Row:
     do: str
     callers: int
     setting: str = PLAIN
+    replicas: int = 0  # The number of nodes that store a key; 0: all.
 
     @property
     def writes(self) -> bool:
-        return self.do in ("put", "mix", "txn")
+        return self.do in ("put", "mix", "txn", "five-puts", "clear")
 
 
 ROWS = (
@@ -127,7 +128,7 @@ def why_void(row: Row, load: LoadResult, wal_syncs: Sequence[int | None]) -> str
     if load.failure:
         return load.failure
     synced = sum(count is None or count > 0 for count in wal_syncs)
-    majority = len(wal_syncs) // 2 + 1
+    majority = (row.replicas or len(wal_syncs)) // 2 + 1
     if row.writes and synced < majority:
         return f"only {synced} of {len(wal_syncs)} nodes synced their log: its writes were not durable"
     return ""

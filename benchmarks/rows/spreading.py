@@ -4,7 +4,8 @@ Three clusters take turns: three nodes with all keys in one group, six nodes wit
 in six groups. The capacity is the number of calls per CPU second of the busiest process, in the median slice.
 
 The load is etcd's Go client, which calls all nodes in turn. In the last column, it calls the leader of each key's
-group, as the Python client does. Popular keys follow Zipf's law, and are in all groups.
+group, as the Python client does. Popular keys follow Zipf's law, and are in all groups. It shares the cores with
+the nodes, and can't keep them fully busy. So compare the columns only with each other.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ def main() -> None:
         print(f"| load | {' | '.join(LAYOUTS)} | the same, to the owner |\n|---|" + "---:|" * 4)
         columns = [(cluster, "-untuned") for cluster in clusters] + [(clusters[-1], f"-owners={owners(clusters[-1])}")]
         for name, (do, more) in LOADS.items():
-            row = Row(name, do, options.callers)
+            row = Row(name, do, options.callers, replicas=NODES)
             slices = [
                 [capacity(cluster, driver, row, way, *more) for cluster, way in columns] for _ in range(options.slices)
             ]

@@ -2,13 +2,14 @@
 
 import pytest
 
-from ostraka.database.commands import VERSION_15, VERSION_16, Put, Txn
+from ostraka.database.commands import VERSION_15, VERSION_16, Compare, Put, Txn
 from ostraka.database.error_messages import LEASE_NOT_FOUND
 from ostraka.model.ids import MILLISECOND
 from ostraka.sharding import commands as c
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.recovery import propose
 from ostraka.sharding.tickets import BATCH_ATTEMPTS
+from ostraka.sharding.writes.batches import GROUP_TIMEOUT
 from ostraka.sharding.writes.waiting_batches import MIN_COMMON_WAIT
 
 from .local_group import LocalGroup, key, make_ledger_shard, prepare, txn
@@ -77,6 +78,23 @@ def test_a_latecomer_lets_no_free_key_wait_for_a_lasting_lock(keyspace):
     keyspace.pause(OVERDUE)
     write(keyspace, "xy")
     assert all(write(keyspace, "y", "a"))
+
+
+def test_transactions_that_need_a_silent_group_hold_up_no_writers_of_their_other_keys(keyspace):
+    release = lock(keyspace, "a", LEFT)
+    keyspace.silence(RIGHT)
+    started = write(keyspace, "ax", "ab")
+    keyspace.pause(GROUP_TIMEOUT // MILLISECOND + 2 * OVERDUE)
+    started += write(keyspace, "ax", "ab")
+    release()
+    keyspace.pause()
+    assert list(map(bool, started)) == [False, True, False, True]
+    assert turns(keyspace) == 2 and keyspace.kinds().count(c.Prepare) == 1
+
+
+def test_a_branch_that_is_not_taken_needs_no_group(keyspace):
+    keyspace.silence(RIGHT)
+    assert keyspace.run(keyspace.coordinator.execute(Txn((Compare(b"a"),), (Put(b"a"),), (Put(b"x"),)))).succeeded
 
 
 @pytest.mark.parametrize(("version", "attempts"), [(VERSION_15, BATCH_ATTEMPTS), (VERSION_16, 1)])

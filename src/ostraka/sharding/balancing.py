@@ -58,7 +58,9 @@ MAX_RANGES_PER_GROUP: Final = 64
 TOLERANCE: Final = 1.25
 """Maximum ratio between the loads of the most and the least loaded group. Above it, a range is moved."""
 LARGE_ROOM_SHARE: Final = 0.25
-"""A group needs room once it has this share of its leader's free space. A later move might not end in time."""
+"""A group needs room once it has this share of its fullest node's free space. A later move might not end in time."""
+LARGE_GROUP_BYTES = 32 << 30
+"""It also needs room at this size, since rebuilding one of its replicas then takes half an hour or more."""
 
 
 class Spreading(Enum):
@@ -68,14 +70,11 @@ class Spreading(Enum):
     NEVER = auto()  # All groups are on the same nodes.
     FOR_ROOM = auto()
 
-    def allows(self, loads: Sequence[GroupLoad]) -> bool:
+    def allows(self, size: int, room: float) -> bool:
+        """True if a group with this size and this room is a reason to balance its keyspace."""
         if self is Spreading.FOR_ROOM:
-            return any(map(_needs_room, loads))
+            return size >= min(LARGE_ROOM_SHARE * room, LARGE_GROUP_BYTES)
         return self is Spreading.ALWAYS
-
-
-def _needs_room(load: GroupLoad) -> bool:
-    return load.room is not None and load.size >= LARGE_ROOM_SHARE * load.room
 
 
 class Sampler:
@@ -134,17 +133,17 @@ class Balancer:
         query = ReadLoad(STORED_SAMPLES if self._filling else 1)  # Without a sample, the answer has no size.
         loads: list[GroupLoad] = yield from all_of([ask(group, query) for group in data])
         by_group = dict(zip(data, loads, strict=True))
-        if not self.spreading.allows([by_group[group] for group in sorted(owners)]):
+        sizes = {group: load.size for group, load in by_group.items()}
+        rooms = {group: self._room(group, load) for group, load in by_group.items()}
+        if not any(self.spreading.allows(sizes[group], rooms[group]) for group in sorted(owners)):
             return
         samples = sorted([sample for load in loads for sample in load.written])
         starts = [owned.start for owned in ranges]
         for key, size in samples:
             self._written[starts[bisect_right(starts, key) - 1]] += size
         samples = sorted(samples + [sample for load in loads for sample in load.read])
-        sizes = {group: load.size for group, load in zip(data, loads, strict=True)}
         self._written = still_stored(ranges, self._written, sizes)
         earlier, self._earlier = self._earlier, [key for key, _ in samples]
-        rooms = {group: self._room(group, load) for group, load in by_group.items()}
         targets = sorted(data, key=lambda group: -rooms[group])  # Of groups with the same load, the first is chosen.
         while targets:
             command = next_change(ranges, data, samples, self._written, earlier, sizes, targets)

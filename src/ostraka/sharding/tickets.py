@@ -101,6 +101,7 @@ class Ticket:
         self.needs_general_way = False
         self.first_start: Timestamp = 0  # The start of its first batch.
         self.obstacle: Obstacle | None = None  # Its next batch must wait for this key.
+        self.silent_group: GroupId | None = None  # Its next attempt must wait for this group.
         self.age: Age | None = None  # None: it has never waited.
         self.is_overdue = False  # See `waiting_batches`.
 

@@ -6,7 +6,6 @@ from ostraka.database.features import Feature
 from ostraka.node.placement import planner
 from ostraka.node.placement.reports import Reports
 from ostraka.sharding import balancing
-from ostraka.sharding.commands import GroupLoad
 from tests.node.small_cluster import Cluster
 from tests.server.placed import RANGE, Port
 
@@ -50,7 +49,7 @@ def spreads(cluster, seconds=12):
 
 
 def need_room(monkeypatch):
-    monkeypatch.setattr(balancing, "_needs_room", lambda load: True)
+    monkeypatch.setattr(balancing, "LARGE_GROUP_BYTES", -1)
 
 
 def spread_on_demand(cluster, value):
@@ -113,8 +112,7 @@ def test_a_held_cluster_stores_no_new_setting(cluster, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("size", "room", "is_allowed"), [(100, 400, True), (100, 401, False), (10_000, 1_000_000, False)]
+    ("size", "room", "is_allowed"), [(10, 40, True), (10, 41, False), (31, 1000, False), (32, 1000, True)]
 )
-def test_a_group_needs_room_at_a_quarter_of_the_free_space_under_any_load(size, room, is_allowed):
-    load = GroupLoad([], size << 20, [(b"k", 1 << 30)], room=room << 20)
-    assert balancing.Spreading.FOR_ROOM.allows([GroupLoad([]), load]) == is_allowed
+def test_a_group_needs_room_at_a_quarter_of_the_free_space_or_at_the_largest_size(size, room, is_allowed):
+    assert balancing.Spreading.FOR_ROOM.allows(size << 30, room << 30) == is_allowed

@@ -21,7 +21,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from ostraka.database.commands import LeaseId, Reply, Response
+from ostraka.database.commands import LeaseId, Reply, Response, Txn
 from ostraka.database.features import Feature
 from ostraka.errors import NotExecuted, OutcomeUnknown, TimedOut
 from ostraka.model.ids import MILLISECOND, Duration, GroupId, Instant
@@ -57,7 +57,7 @@ from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose
 from ostraka.sharding.returning_callers import MAX_CALLER_WAIT, ReturningCallers
 from ostraka.sharding.routing import owner_of, pieces_of
-from ostraka.sharding.steps import Ask, Pause, Propose, Signal, Start, Wait, Work
+from ostraka.sharding.steps import Ask, Pause, Propose, ReadIndex, Signal, Start, Wait, Work
 from ostraka.sharding.tickets import Execution, Obstacle, Pairs, Ticket
 from ostraka.sharding.writes.batch import Batch
 from ostraka.sharding.writes.key_queues import UNORDERED_PAUSE, UNORDERED_WRITERS
@@ -112,6 +112,9 @@ class Batches:
 
         Raises OutcomeUnknown if it may have been executed.
         """
+        if ticket.silent_group is not None:
+            yield ReadIndex(ticket.silent_group)
+            ticket.silent_group = None
         try:
             yield from self.join([ticket])
         except TimedOut as error:
@@ -261,7 +264,10 @@ class Batches:
             self._let_next_begin(batch)
             yield Wait(batch.prepared)
         for group in batch.parts.keys() - batch.replies.keys():
-            batch.skipped.update([part.place for part in batch.parts[group]])
+            for part in batch.parts[group]:
+                batch.skipped.add(part.place)
+                if group in self._silent:
+                    _note_silence(batch.tickets[part.place], group)
         for group, reply in list(batch.replies.items()):
             batch.skipped.update(reply.refused)
             for place in reply.refused:
@@ -305,7 +311,9 @@ class Batches:
 
     def _known_obstacle(self, ticket: Ticket, ranges: Sequence[OwnedRange]) -> Obstacle | None:
         """Spare a refusal if this node waits for a written key. But a blind write in the ledger passes most waiters."""
-        for key, _ in () if ticket.request else ticket.writes:
+        if ticket.request or self._silent:  # `_prepare` must find the tickets that need a silent group.
+            return None
+        for key, _ in ticket.writes:
             obstacle = self._waiting.obstacle_of(key)
             if obstacle is not None and (ticket.wanted or owner_of(ranges, key) != self._ledger):
                 return obstacle
@@ -374,6 +382,14 @@ def _note_refusal(ticket: Ticket, group: GroupId, reason: SkipReason) -> None:
         ticket.wait_for(Obstacle(key, group, busy))
     elif reason != Skip.OUTDATED:
         ticket.needs_general_way = True
+
+
+def _note_silence(ticket: Ticket, group: GroupId) -> None:
+    """Keep a ticket out of all batches while one of its groups is silent. A shared wait would last as long as that."""
+    if isinstance(ticket.command, Txn) and ticket.command.compares:
+        ticket.needs_general_way = True  # The branch that it takes may not need this group.
+    else:
+        ticket.silent_group = group
 
 
 def _without_values(part: BatchPart) -> BatchPart:

@@ -85,7 +85,7 @@ class SmallCommands:
         """A transaction that uses a range, and writes a key outside it."""
         dice = self.dice
         start, end, outside = dice.choice(((b"a", b"b", b"c"), (b"a2", b"c", b"a"), (b"b", b"\0", b"a2")))
-        success = [self._operation(outside, 0), Range(start, end)]
+        success = [self._operation(outside, 0), Range(start, end), Range(dice.choice(KEYS), dice.choice((b"", end)))]
         success.append(dice.choice((DeleteRange(start, end, dice.random() < 0.5), self._operation(start, 0))))
         dice.shuffle(success)
         compares = [replace(self._compare(), key=start, range_end=end) for _ in range(dice.randrange(2))]

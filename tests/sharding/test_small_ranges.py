@@ -6,10 +6,11 @@ from ostraka.database.commands import VERSION_15, Compare, DeleteRange, Put, Ran
 from ostraka.sharding import commands as c
 from ostraka.sharding.coordinator import Coordinator
 from ostraka.sharding.recovery import propose
+from ostraka.sharding.steps import Ask
 
 from .local_group import LocalGroup, key, make_shard, prepare, txn
 from .local_keyspace import LEDGER, LEFT, RIGHT, LocalKeyspace
-from .works import together, values
+from .works import tampered, together, values
 
 KEYS = c.KeyRange(b"a", b"f")
 LOCK = c.LockBatch(txn(7), (c.BatchPart(0, [], [b"a"], False, [], 0, (KEYS,)),))
@@ -88,3 +89,27 @@ def test_a_range_that_ends_before_its_first_key_is_empty(keyspace, end):
 def test_older_nodes_get_no_range_which_they_would_ignore(keyspace):
     keyspace.run(Coordinator(LEDGER, (LEFT, RIGHT), 2, 1, lambda: VERSION_15).execute(CLEAR))
     assert c.LockBatch not in keyspace.kinds()
+
+
+@pytest.mark.parametrize("name", [b"l", b"n"])
+@pytest.mark.parametrize("use", ["comparison", "read", "deletion", "second branch", "second range"])
+def test_a_range_has_a_new_key_that_its_transaction_also_wants_for_another_reason(keyspace, name, use):
+    whole = (Range(b"k", b"p"), Put(b"z"))
+    command = {
+        "comparison": Txn((Compare(name, number=1),), whole),
+        "read": Txn((), (*whole, Range(name))),
+        "deletion": Txn((), (*whole, DeleteRange(name))),
+        "second branch": Txn((Compare(b"y"),), whole, (Range(name),)),
+        "second range": Txn((), (*whole, Range(name, name + b"z"))),
+    }[use]
+
+    def create_key_afterwards(step):
+        listed = yield step
+        yield from keyspace.coordinator.execute(Put(name))
+        return listed
+
+    last_listing = Ask(RIGHT, c.ListKeys(c.KeyRange(b"m", b"p"), c.MAX_PART_KEYS + 1))
+    work = tampered(
+        keyspace.coordinator.execute(command), lambda step: step == last_listing and create_key_afterwards(step)
+    )
+    assert [each.key for each in keyspace.run(work).responses[0].kvs] == [name]

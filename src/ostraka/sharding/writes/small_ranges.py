@@ -14,7 +14,7 @@ from ostraka.model.ids import GroupId
 from ostraka.sharding.commands import MAX_PART_KEYS, KeyRange, ListKeys, SessionRequest, Snapshot
 from ostraka.sharding.groups.locks import contains
 from ostraka.sharding.reads import READ_CLOCK
-from ostraka.sharding.routing import keys_of, pieces_of
+from ostraka.sharding.routing import keys_of, parts_of, pieces_of
 from ostraka.sharding.steps import Ask, Work
 from ostraka.sharding.tickets import Listing, Ticket, ticket_of
 
@@ -24,17 +24,23 @@ def ticket_with_ranges(ledger: GroupId, command: Txn, session: SessionRequest | 
     ranges = _ranges_of(command)
     if not (0 < len(ranges) <= MAX_PART_KEYS and _writes_outside(command, ranges)):
         return None
-    puts = [each.key for each in command.success if isinstance(each, Put)]
-    listing: Listing = {keys: [key for key in puts if contains(keys, key)] for keys in ranges}
-    if ticket_of(command, session, listing=listing) is None:  # It would have none even if its ranges were empty.
+    # A group accepts each wanted key in a range, whichever part wants it. So all ranges are listed from one set.
+    known = {part.key for part in parts_of(command) if isinstance(part, Put) or not part.range_end}
+    if _ticket(command, session, ranges, known) is None:  # It would have none even if its ranges were empty.
         return None
     snapshot: Snapshot = yield Ask(ledger, READ_CLOCK)
     for keys in ranges:
         for group, piece in pieces_of(snapshot.ranges, keys):
             found: list[bytes] = yield Ask(group, ListKeys(piece, MAX_PART_KEYS + 1))
-            listing[keys] = sorted({*listing[keys], *found})
-            if len(listing[keys]) > MAX_PART_KEYS:
+            if len(found) > MAX_PART_KEYS:
                 return None
+            known.update(found)
+    return _ticket(command, session, ranges, known)
+
+
+def _ticket(command: Txn, session: SessionRequest | None, ranges: list[KeyRange], known: set[bytes]) -> Ticket | None:
+    in_order = sorted(known)
+    listing: Listing = {keys: [key for key in in_order if contains(keys, key)] for keys in ranges}
     return ticket_of(command, session, listing=listing)
 
 

@@ -71,7 +71,8 @@ class _Fetching(Survey):
                 "be reached: ask another member, or read the key again; nothing was written"
             )
             is_refused = answers is None and not bucket.available
-            then(TooFewReplicas(text) if is_refused or 1 + len(self._answers) < min_owners else None)
+            owners = 1 + len(self._answers)  # Within the next expression, mypyc 2.5 would release `self` wrongly.
+            then(TooFewReplicas(text) if is_refused or owners < min_owners else None)
 
         super().__init__(replica, bucket, key, FETCH_TIMEOUT, proceed)
         self._needed: Final = joined(seen.context, {} if seen.own is None else dict([seen.own]))

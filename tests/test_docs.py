@@ -20,7 +20,6 @@ GUIDES = [
         if page.parent.name in ("start", "use", "operate", "reference") and page.stem != "upgrades"
     ),
 ]
-UNREVISED_GUIDES = ("backup.md",)
 RELEASE_NAMES = [*RELEASES, *re.findall(r"^## ([\d.]+)$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)]
 RELEASE = re.compile(
     "|".join([*map(re.escape, RELEASE_NAMES), r"command version \d+", "(?:earlier|older|former|previous) release"]),
@@ -84,8 +83,6 @@ def test_pages_that_errors_and_alerts_name_exist() -> None:
 @pytest.mark.parametrize("page", GUIDES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_a_guide_names_no_release_and_no_goal(page: Path) -> None:
     found = releases_and_goals(page.read_text())
-    if found and page.name in UNREVISED_GUIDES:
-        pytest.xfail(f"the page still has {found}")
     assert not found, "notes on releases belong in docs/operate/upgrades.md"
 
 

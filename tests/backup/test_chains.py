@@ -2,13 +2,14 @@
 
 import asyncio
 import shutil
+from queue import Queue
 from random import Random
 from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
-from ostraka.admin import Catalog, retire_series
+from ostraka.admin import Catalog, reporter, retire_series
 from ostraka.admin.reporter import LOG
 from ostraka.admin.undo.differences import differences
 from ostraka.backup.contents import lease_ttls, newest_pairs
@@ -155,6 +156,17 @@ def test_an_undo_finds_the_minute_of_a_mistake(saver):
 
 def test_a_cluster_without_a_series_saves_fewer_full_backups():
     assert BackupSettings("x", 60 * SECOND, 1440, True).in_effect(False) == BackupSettings("x", 3600 * SECOND, 24)
+
+
+def test_a_long_save_reports_its_wait_and_its_bytes(monkeypatch):
+    monkeypatch.setattr(reporter, "WAIT_REPORT_INTERVAL", 0.01)
+    said, steps = Queue(), []
+    terminal = SimpleNamespace(say=said.put, progress=lambda *step: steps.append(step) or steps.append)
+    with reporter.receiving(terminal) as on_data:
+        assert said.get().startswith("waiting for the member")
+        on_data(3, 7)
+        on_data(7, 0)
+    assert steps == [("received", 10, "bytes"), 3, 7]
 
 
 @in_loop

@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Final, Literal
+
+WAIT_REPORT_INTERVAL = 10.0  # Seconds.
 
 log = logging.getLogger("ostraka.admin")
 
@@ -26,3 +31,39 @@ class Reporter:
 
 
 LOG: Final = Reporter()
+
+
+@contextmanager
+def repeated(interval: float, report: Callable[[int], None]) -> Iterator[None]:
+    """Call `report` with the elapsed seconds, in a thread, while the block runs."""
+    began, ended = time.monotonic(), threading.Event()
+
+    def repeat() -> None:
+        while not ended.wait(interval):
+            report(round(time.monotonic() - began))
+
+    thread = threading.Thread(target=repeat, name="ostraka-progress")
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
+
+
+@contextmanager
+def receiving(reporter: Reporter) -> Iterator[Callable[[int, int], None]]:
+    """Report the download of a snapshot. Gives a function for the size of each piece, and the remaining size."""
+    advance: Callable[[int], None] | None = None
+
+    def on_data(size: int, remaining: int) -> None:
+        nonlocal advance
+        advance = advance or reporter.progress("received", size + remaining, "bytes")
+        advance(size)
+
+    def report_wait(seconds: int) -> None:
+        if advance is None:
+            reporter.say(f"waiting for the member, which first reads all keys to find the file's size: {seconds} s")
+
+    with repeated(WAIT_REPORT_INTERVAL, report_wait):
+        yield on_data

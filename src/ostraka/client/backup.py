@@ -36,7 +36,9 @@ OnData = Callable[[int, int], None]
 log = logging.getLogger("ostraka.client")
 
 
-async def save_backup(calls: Calls, path: str | os.PathLike[str], stale: bool = False) -> int:
+async def save_backup(
+    calls: Calls, path: str | os.PathLike[str], stale: bool = False, on_data: OnData = lambda size, remaining: None
+) -> int:
     """Save a backup from one of the endpoints, and return its size in bytes.
 
     The file is written under a temporary name, and renamed when it is complete and durable. An existing file is
@@ -44,7 +46,7 @@ async def save_backup(calls: Calls, path: str | os.PathLike[str], stale: bool = 
     """
     with WholeFile(Path(require_local(os.fspath(path)))) as new:
         level = ((CONSISTENCY, Consistency.EVENTUAL.value),) if stale else ()
-        trailers = await download_backup(calls, new.file, metadata=level)
+        trailers = await download_backup(calls, new.file, on_data, level)
         if missing := trailers.get(LEFT_OUT):
             log.warning("%s lacks the sharded keyspaces %s: save everything with ostraka backup save", path, missing)
         if missing := trailers.get(LEFT_OUT_BUCKETS):

@@ -80,7 +80,7 @@ class Scheduled:
 
 
 class Cluster:
-    def __init__(self, size, saved_at=0, version=16):
+    def __init__(self, size, saved_at=0, version=16, is_incremental=False):
         self.table, self.manifests, self.version = DictTable(), {}, version
         if saved_at:
             backup_series.begin_restored(TrackedTable(self.table), Series("x", newest="earlier"))
@@ -88,7 +88,9 @@ class Cluster:
         self.members = [Scheduled(self, number + 1) for number in range(size)]
         self.members[-1].saved.saved_at, offset = saved_at, EPOCH * SECOND - self.clock.now()
         for each in self.members:
-            BackupSchedule(each, BackupSettings("", 100 * SECOND), lambda: offset + self.clock.now(), each).start()
+            BackupSchedule(
+                each, BackupSettings("", 100 * SECOND, 240, is_incremental), lambda: offset + self.clock.now(), each
+            ).start()
 
     @property
     def series(self):
@@ -257,6 +259,22 @@ def test_a_backup_that_a_restore_has_overtaken_is_repeated_and_is_no_finding():
     [member] = cluster.members
     member.save = overtaken
     assert cluster.run(3) == [1] and member.host.metrics.backups_failed == 0
+
+
+def test_incremental_backups_have_events_only_for_news_and_report_damage():
+    cluster, events = Cluster(1, is_incremental=True), []
+    [member] = cluster.members
+    member.host.timeline.observers.append(lambda kind, text, warning: kind == "backup" and events.append(warning))
+    assert len(cluster.run(290)) == 3
+    member.failure = member.saved.damage = "a file is missing"
+    assert len(cluster.run(60)) == 3 and member.problems["backup_damaged"].what == "a file is missing"
+    member.failure = ""
+    assert len(cluster.run(150)) == 2 and "backup_damaged" not in member.problems
+    assert events == [False, True, False]
+
+
+def test_a_held_cluster_saves_its_full_backups_less_often():
+    assert len(Cluster(1, version=15, is_incremental=True).run(290)) == 1
 
 
 @pytest.mark.parametrize(("size", "flag"), [(1, "--consensus=raft"), (4, "--consensus=pbft")])

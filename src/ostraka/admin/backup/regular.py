@@ -11,7 +11,6 @@ import shutil
 import sys
 import tempfile
 import threading
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -25,7 +24,7 @@ from ostraka.admin.backup.catalog import Catalog
 from ostraka.admin.backup.founding import note_automatic_restore
 from ostraka.admin.backup.regular_saves import IncrementalSave, RegularSave
 from ostraka.admin.backup.restoring import Restore, source_of
-from ostraka.admin.reporter import Reporter
+from ostraka.admin.reporter import Reporter, repeated
 from ostraka.api import etcd
 from ostraka.api.services import MIRROR_STATUS
 from ostraka.backup.chains.checks import ChainChecks
@@ -51,17 +50,18 @@ PROGRESS_INTERVAL = 30.0  # Seconds between two reports of a long save or restor
 CALL_TIMEOUT: Final = 15.0  # Seconds for a call. It must outlast an election.
 
 
-class _Warnings(Reporter):
+class _Report(Reporter):
     """Collects the warnings for the backup's event, and reports the progress of a long one."""
 
     def __init__(self) -> None:
-        self.texts: Final[list[str]] = []
-        self._step = ""
-        self._shown_at = time.monotonic()
+        self.warnings: Final[list[str]] = []
+        self._step = "reading the location of backups"
+        self._amount = ""
         self._lock: Final = threading.Lock()
 
     def say(self, text: str) -> None:
         self._step = text
+        self._amount = ""
 
     def progress(self, title: str, total: int, unit: Literal["bytes", "keys"]) -> Callable[[int], None]:
         done = 0
@@ -70,21 +70,23 @@ class _Warnings(Reporter):
             nonlocal done
             with self._lock:
                 done += amount
-                if time.monotonic() - self._shown_at >= PROGRESS_INTERVAL:
-                    self._shown_at = time.monotonic()
-                    of_total = f" of {total:,}" if total else ""
-                    _print(SaverOutput(progress=f"{self._step}: {title} {done:,}{of_total} {unit}"))
+                of_total = f" of {total:,}" if total else ""
+                self._amount = f": {title} {done:,}{of_total} {unit}"
 
         return advance
 
+    def print_progress(self, seconds: int) -> None:
+        _print(SaverOutput(progress=f"has worked on a backup for {seconds} s; {self._step}{self._amount}"))
+
     def warn(self, text: str) -> None:
-        self.texts.append(text)
+        self.warnings.append(text)
 
 
-def save_regular(job: BackupJob, cache: SaverCache | None = None) -> str:
+def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Report | None = None) -> str:
     """Save a regular backup, and return its description. Raises OstrakaError or OSError, also if it is incomplete."""
     location, path = location_of(job.location), Path(job.record)
-    record, warnings = read_record(path, job.location), _Warnings()
+    record = read_record(path, job.location)
+    report = report or _Report()
     disk = path.name.encode()
     cache = cache or SaverCache()
     stamps = location.stamps()
@@ -106,7 +108,7 @@ def save_regular(job: BackupJob, cache: SaverCache | None = None) -> str:
             record.own = [*series.earlier, name]
             record.write(path)  # Before the manifest, or a crash would leave a backup that nobody deletes.
         with Client([job.endpoint], timeout=CALL_TIMEOUT, token=job.token) as client:
-            arguments = client, location, name, retention, warnings
+            arguments = client, location, name, retention, report
             save = IncrementalSave(*arguments, writer) if writer else RegularSave(*arguments)
             manifest = save.run()
         manifest.is_empty = save.is_empty
@@ -117,13 +119,13 @@ def save_regular(job: BackupJob, cache: SaverCache | None = None) -> str:
         with suppress(OSError):
             retention.delete_unfinished(disk, is_running=False)
     record.shares_disk = isinstance(location, Directory) and _shares_disk(Path(job.location), path.parent)
-    notes = [f"{name} in {job.location}, {manifest.added} bytes", *warnings.texts]
+    notes = [f"{name} in {job.location}, {manifest.added} bytes", *report.warnings]
     if series.id:
         notes.append(f"its series is {series.id}")
     notes += _delete_old(retention, save, job, record.shares_disk)
     record.damage = ""
     if writer:
-        memory = writer.memory(stamps)
+        memory = writer.memory()
         cache.memory = msgspec.msgpack.encode(memory)
         record.damage = _damage(ChainChecks(location, stamps, memory.files), retention, stamps)
     _remember(record, name, manifest, job)
@@ -234,15 +236,15 @@ def _unrestored(job: BackupJob, found: Survey) -> str:
     )
 
 
-def restore_lost(job: BackupJob) -> str:
+def restore_lost(job: BackupJob, report: _Report | None = None) -> str:
     """Restore the newest backup of the lost cluster, and return its description. Raises OstrakaError, OSError."""
     assert job.flags is not None, "members give their flags"
-    warnings = _Warnings()
+    report = report or _Report()
     catalog, lost = Catalog(job.location), lost_backups(job.location, job.flags)
     catalog.unreadable.update(lost.unreadable)  # A manifest may fail in only one of the two readings.
     catalog.backups[:] = [each for each in catalog.backups if Path(each.path).name in lost.manifests]
-    chosen = catalog.choose(reporter=warnings)
-    chosen.verify(reporter=warnings)
+    chosen = catalog.choose(reporter=report)
+    chosen.verify(reporter=report)
     description = f"{chosen.path}{chosen._shown_series()}, so writes after {chosen._shown_end()} are lost"
     with Client([job.endpoint], timeout=CALL_TIMEOUT, token=job.token) as client:
         if not job.is_ordered:
@@ -252,11 +254,11 @@ def restore_lost(job: BackupJob) -> str:
             # Later backups must descend from this one, or the next loss would find two branches.
             BackupRecord(job.location, newest=chosen._name).write(record)
         try:
-            Restore(client, chosen, warnings, replaces=True).run()
+            Restore(client, chosen, report, replaces=True).run()
         except (NotExecuted, Refused):  # An operator may have chosen an older one. Then the newer ones must stay.
             record.unlink(missing_ok=True)
             raise
-    return "; ".join([description, *warnings.texts])
+    return "; ".join([description, *report.warnings])
 
 
 def _shares_disk(one: Path, other: Path) -> bool:
@@ -285,7 +287,10 @@ def main() -> int:
             tempfile.tempdir = f"{tempfile.gettempdir()}/ostraka-backup-{Path(job.record).name}"
             shutil.rmtree(tempfile.tempdir, ignore_errors=True)
             os.mkdir(tempfile.tempdir, 0o700)
-        _print(SaverOutput(description=restore_lost(job) if job.restores else save_regular(job, cache)))
+        report = _Report()
+        with repeated(PROGRESS_INTERVAL, report.print_progress):
+            description = restore_lost(job, report) if job.restores else save_regular(job, cache, report)
+        _print(SaverOutput(description=description))
     except (OstrakaError, OSError) as error:
         sys.stderr.write(str(error))
         return 1

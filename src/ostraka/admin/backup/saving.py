@@ -22,7 +22,7 @@ from ostraka.admin.backup.certified import save_certified
 from ostraka.admin.backup.holds import HistoryHolds
 from ostraka.admin.backup.verifying import left_out
 from ostraka.admin.clusters import cluster_of
-from ostraka.admin.reporter import LOG, Reporter
+from ostraka.admin.reporter import LOG, Reporter, receiving
 from ostraka.api import etcd
 from ostraka.api.services import AT_REVISION, KEYSPACE, UNCONFIRMED, VERSION, WITH_MOMENT
 from ostraka.backup.bbolt import BboltFile
@@ -269,16 +269,12 @@ class ClusterSave:
         return 0
 
     def _download(self, client: Client, path: Path, *metadata: tuple[str, str]) -> BboltFile:
-        advance: Callable[[int], None] | None = None
-
         def on_data(size: int, remaining: int) -> None:
-            nonlocal advance
             self._require_space(path.parent, remaining)
             new.sync_evenly()
-            advance = advance or self._reporter.progress("received", size + remaining, "bytes")
-            advance(size)
+            report(size, remaining)
 
-        with WholeFile(path) as new:
+        with WholeFile(path) as new, receiving(self._reporter) as report:
             trailers = wait_for(client, download_backup(calls_of(client), new.file, on_data, self._metadata + metadata))
             new.finish()
         if UNCONFIRMED in trailers:

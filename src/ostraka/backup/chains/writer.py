@@ -79,12 +79,9 @@ class ChainWriter:
         self._bases: Final = bases
         self._checks: Final = ChainChecks(location, stamps, memory.files)
         self._rows: Final = {each.file: memory.rows[each.file] for each in bases.values() if each.file in memory.rows}
-        self._written: Final[dict[str, str]] = {}  # The SHA-256 of each new file.
 
-    def memory(self, stamps: Mapping[str, str]) -> WriterMemory:
-        """The memory for the next save. `stamps`: a listing from after the last upload."""
-        written = {name: CheckedFile(stamps[name], digest) for name, digest in self._written.items() if name in stamps}
-        return WriterMemory(self._checks.files | written, self._rows)
+    def memory(self) -> WriterMemory:
+        return WriterMemory(self._checks.files, self._rows)
 
     def save_keyspace(self, part: Part, read: ReadChanges, on_bytes: OnBytes) -> Header:
         base = self._base(part)
@@ -166,7 +163,8 @@ class ChainWriter:
         part.file = next_name(stem_of(self._backup, part), base.file if base else "")
         part.size = base.size if base else 0
         self._location.upload(part.file, pieces())
-        self._written[part.file] = digest.hexdigest()
+        stamp = self._location.stamps(part.file).get(part.file, "")
+        self._checks.files[part.file] = CheckedFile(stamp, digest.hexdigest())
         part.sha256 = chain_digest(base.sha256 if base else "", digest.hexdigest())
 
 

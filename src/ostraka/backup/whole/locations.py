@@ -57,7 +57,7 @@ class Location(Protocol):
     def names(self, prefix: str = "") -> list[str]: ...
     def delete(self, name: str) -> None: ...
 
-    def stamps(self) -> dict[str, str]:
+    def stamps(self, prefix: str = "") -> dict[str, str]:
         """For each file, a text that changes whenever the file is written."""
 
     def download(self, name: str) -> Iterator[bytes]: ...
@@ -124,9 +124,9 @@ class Directory:
     def names(self, prefix: str = "") -> list[str]:
         return [name for name in os.listdir(self.path) if name.startswith(prefix)] if self.path.exists() else []
 
-    def stamps(self) -> dict[str, str]:
+    def stamps(self, prefix: str = "") -> dict[str, str]:
         stamps = {}
-        for name in self.names():
+        for name in self.names(prefix):
             with suppress(FileNotFoundError):
                 found = os.stat(f"{self.path}/{name}")
                 stamps[name] = f"{found.st_size} {found.st_ctime_ns}"
@@ -224,10 +224,10 @@ class S3Prefix:
     def names(self, prefix: str = "") -> list[str]:
         return list(self._list(prefix))
 
-    def stamps(self) -> dict[str, str]:
+    def stamps(self, prefix: str = "") -> dict[str, str]:
         return {
             name: f"{each['Size']} {each.get('ETag')} {each.get('StorageClass')}"
-            for name, each in self._list("").items()
+            for name, each in self._list(prefix).items()
         }
 
     def _list(self, prefix: str) -> dict[str, Any]:

@@ -31,6 +31,7 @@ FOUNDING_FILE: Final = "founding"  # In the data directory. It has `Founding.sav
 UNKNOWN_TIME: Final = 1.0  # In place of a backup's time, it only keeps the cluster closed.
 SEARCH_TIMEOUT = 3.0  # Seconds after which a location counts as silent. The search goes on.
 SEARCH_INTERVAL: Final = 5.0  # Seconds between two searches. A location may be mounted or repaired late.
+FILE_TIME: Final = 0.01  # Seconds that each file adds to both. A day of incremental backups has thousands.
 _ASKS: Final = b" asks"
 
 
@@ -41,6 +42,7 @@ class Searches:
         self._config: Final = config
         self._thread: threading.Thread | None = None
         self._began = 0.0
+        self._files = 0
         self._result: Search | None = None
 
     def last(self) -> Search | None:
@@ -48,16 +50,19 @@ class Searches:
         if not self._config.restores_backups:
             return Search()
         now = loop_clock.now() / SECOND
-        if self._thread is None or (now - self._began > SEARCH_INTERVAL and not self._thread.is_alive()):
+        waited = now - self._began - self._files * FILE_TIME
+        if self._thread is None or (waited > SEARCH_INTERVAL and not self._thread.is_alive()):
             self._began = now
             self._thread = threading.Thread(target=self._run, name="ostraka-search", daemon=True)
             self._thread.start()
-        if self._result is None and now - self._began > SEARCH_TIMEOUT:
+        elif self._result is None and waited > SEARCH_TIMEOUT:
             return Search(failure=f"{self._config.backups.directory} does not answer")
         return self._result
 
     def _run(self) -> None:
         try:
+            if self._result is None:
+                self._files = len(location_of(str(self._config.backups.directory)).names())
             self._result = search(self._config)
         except (OstrakaError, OSError) as error:
             self._result = Search(failure=str(error) or type(error).__name__)

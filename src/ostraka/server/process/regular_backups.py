@@ -148,7 +148,7 @@ class RegularBackups:
         self._memory = output.memory or self._memory
         if output.progress:
             timeline = self._listener.member.host.timeline
-            timeline.record("backup", f"{timeline.name(self._listener.member.id)} is {output.progress}")
+            timeline.record("backup", f"{timeline.name(self._listener.member.id)} {output.progress}")
         return output.description
 
     async def _listen(self) -> str:

@@ -33,6 +33,8 @@ CHECK_INTERVAL: Final[Duration] = 500 * MILLISECOND
 START_DELAY: Duration = 3 * SECOND  # The time in which a starting member hears the reports of the others.
 MAX_RETRY_INTERVAL: Final[Duration] = 600 * SECOND
 """Maximum time before a failed backup is repeated. The usual time is a tenth of the interval."""
+INCREMENTAL_RETRY_INTERVAL: Final[Duration] = 20 * SECOND
+"""The least such time for incremental backups, or a third of their interval. An incomplete one counts as failed."""
 USUAL_MIRROR_LAG: Final[Duration] = 60 * SECOND  # A mirror with this lag is current, even for a shorter interval.
 VERSION_TIMEOUT: Final[Duration] = 10 * SECOND
 
@@ -99,7 +101,6 @@ class BackupSchedule:
         damage = self._series.record.damage if own.saved_at >= saved_at else ""
         host.report("backup_damaged", Problem(damage, _DAMAGE_ADVICE) if damage else None)
         host.report("unrestored", self._unrestored())
-        pause = max(min(self._interval // 10, MAX_RETRY_INTERVAL), SECOND)
         if member.id != min(running, key=lambda node: (running[node].failed_at, node)):
             self._series.findings.clear()
             return
@@ -107,12 +108,16 @@ class BackupSchedule:
         if mirror is None or mirror.restores or any(each.is_saving for each in running.values()):
             return
         is_due = self._series.needs_backup() or now >= saved_at + self._interval / SECOND
-        if is_due and now >= failed_at + pause / SECOND:
+        if is_due and now >= failed_at + self._retry_interval() / SECOND:
             self._mirror_epoch = mirror.epoch
             self._publish(replace(own, is_saving=True))
             spawn(host, self._save())
         else:
             self._series.watch_if_due()
+
+    def _retry_interval(self) -> Duration:
+        least = min(self._interval // 3, INCREMENTAL_RETRY_INTERVAL) if self._settings.is_incremental else 0
+        return max(min(self._interval // 10, MAX_RETRY_INTERVAL), least, SECOND)
 
     def _unrestored(self) -> Problem | None:
         if not self._series.record.unrestored or self._member.group.query(ReadMirror()).epoch:
@@ -180,6 +185,7 @@ class BackupSchedule:
             # A new cluster saves a backup at its start, and a restore has closed it meanwhile. It is saved after that.
             self._publish(replace(self._states[self._member.id], is_saving=False))
             return
+        is_news = bool(failure) != bool(self._states[self._member.id].failed_at)
         self._publish(BackupState(record.newest, record.saved_at, self._wall_clock() / SECOND if failure else 0))
         host.report("backup_failed", _FAILED if failure else None)
         if failure:
@@ -189,9 +195,9 @@ class BackupSchedule:
         else:
             host.metrics.backups_saved += 1
             text = f"has saved the backup {description}"
-        if failure or not self._settings.is_incremental or host.clock.now() >= self._next_event:
+        if is_news or not self._settings.is_incremental or host.clock.now() >= self._next_event:
             # An event each minute would push all others out of the list.
-            self._next_event = 0 if failure else host.clock.now() + FULL_BACKUP_INTERVAL
+            self._next_event = host.clock.now() + FULL_BACKUP_INTERVAL
             host.timeline.record("backup", f"{host.timeline.name(self._member.id)} {text}", bool(failure))
         else:
             log.info("%s %s", host.timeline.name(self._member.id), text)

@@ -10,10 +10,11 @@ from typing import Final
 import msgspec
 
 from ostraka.admin.backup.certified import save_certified
+from ostraka.admin.reporter import receiving
 from ostraka.backup.contents import DIGEST_BYTES, open_backup, summary
 from ostraka.backup.etcd_directory import require_whole_database
 from ostraka.backup.revisions import first_bump
-from ostraka.cli.backup.progress import Progress, clear
+from ostraka.cli.backup.progress import TERMINAL, Progress, clear
 from ostraka.cli.connection import open_client
 from ostraka.cli.paths import path_argument
 from ostraka.cli.printing import FORMATS, print_as
@@ -28,6 +29,7 @@ from ostraka.cli.request import (
 )
 from ostraka.cli.serve.command import configure
 from ostraka.client.access import calls_of, wait_for
+from ostraka.client.backup import save_backup
 from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.consensus.engines import ENGINES
 from ostraka.errors import ConfigurationError, OstrakaError
@@ -72,7 +74,9 @@ def save(arguments: Sequence[str]) -> int:
         if isinstance(calls := calls_of(client), QuorumCalls) and not options.stale:
             size = wait_for(client, save_certified(calls, options.file))
         else:
-            size = client.save_backup(options.file, stale=options.stale)
+            with receiving(TERMINAL) as on_data:
+                size = wait_for(client, save_backup(calls, options.file, options.stale, on_data))
+            clear()
     print_as(options.output, [f"{options.file}: {size} bytes saved"], ("file", "size"), [(options.file, size)], size)
     return DONE
 

@@ -8,18 +8,20 @@ from msgspec.structs import replace
 from ostraka.buckets.messages import AskRequest, Compare, Forwarded, Store, Write
 from ostraka.buckets.operations import Add
 from ostraka.buckets.requests import Change, Changed, Get
+from ostraka.buckets.state import request_ids
 from ostraka.errors import OutcomeUnknown, PartlyWritten, TooFewReplicas
+from ostraka.model.ids import SECOND
 
 from .replicas import COUNTER, bucket, owners, ready
 
 ADD = Change(1, b"key", Add(1), request=b"id", may_be_retry=True)
 
 
-def check_counted_once(cluster):
+def check_counted_once(cluster, members=None):
     cluster.lose()
     cluster.heal()
     cluster.run(4)
-    assert all(isinstance(cluster.ask(each, ADD), Changed) for each in cluster.members)
+    assert all(isinstance(cluster.ask(each, ADD), Changed) for each in members or cluster.members)
     assert cluster.ask(1, Get(1, b"key", read=3)).value == 1
 
 
@@ -54,7 +56,7 @@ def test_a_retry_on_the_same_side_counts_once_with_sloppy_quorums(side):
     cluster.divide(*sides)
     cluster.lose(Write)
     assert {cluster.ask(each, ADD).value for each in sides[side]} == {1}
-    check_counted_once(cluster)
+    check_counted_once(cluster, sides[side])
 
 
 def test_a_forwarder_claims_for_the_owner():
@@ -66,3 +68,28 @@ def test_a_forwarder_claims_for_the_owner():
     cluster.divide(homes, [other])
     assert isinstance(cluster.ask(other, ADD), OutcomeUnknown)
     check_counted_once(cluster)
+
+
+def test_a_late_first_attempt_is_refused_after_its_retry_is_forgotten(monkeypatch):
+    monkeypatch.setattr(request_ids, "MAX_REMEMBERED", 3)
+    cluster = ready(3, bucket(COUNTER, 2, 3, 3))
+    assert cluster.ask(2, replace(ADD, age=1)).value == 1
+    for number in range(4):
+        cluster.ask(2, replace(ADD, key=b"other", request=b"%d" % number))
+    assert isinstance(cluster.ask(1, ADD), OutcomeUnknown)
+
+
+@pytest.mark.parametrize(("answering", "seconds"), [(1, 0.15), (2, 0.05)])
+def test_a_claim_hardly_waits_for_members_that_its_write_does_not_need(answering, seconds):
+    cluster = ready(5, replace(bucket(COUNTER, 1, 1, 1), available=True))
+    side = owners(cluster, b"key")[:answering]
+    cluster.ask(side[0], Change(1, b"key", Add(1)))
+    cluster.divide(side, cluster.members.keys() - side, noticed=False)
+    assert cluster.ask(side[0], ADD, seconds).value == 2
+
+
+def test_a_claim_waits_for_slow_owners():
+    cluster = ready(3, bucket(COUNTER, 2, 2, 2))
+    send = cluster.send
+    cluster.send = lambda *message: cluster.at(cluster.now + SECOND * 3 // 4, send, *message)
+    assert cluster.ask(1, ADD).value == 1

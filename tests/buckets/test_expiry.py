@@ -331,3 +331,14 @@ def test_rows_keep_their_format_until_all_members_are_upgraded(kind, writes, las
     cluster.run(8)
     change(cluster, 1, writes[0])
     assert change(cluster, 1, writes[1]).value == whole
+
+
+def test_a_member_that_has_missed_a_longer_ttl_renews_by_it():
+    cluster, home, stand_in = with_stand_in(SET, X)
+    cluster.buckets = (cluster.buckets[0].with_ttl(20 * SECOND, cluster.members[1].wall_clock()),)
+    cluster.update()
+    cluster.run(14)
+    change(cluster, stand_in, Y)
+    cluster.heal()
+    cluster.run(12)
+    assert read(cluster, home[0]) == (b"x", b"y")

@@ -79,12 +79,15 @@ def has_garbage(bucket: Bucket, row: Row, wall_clock: int) -> bool:
 def _cutoff(bucket: Bucket, row: Row, wall_clock: int) -> Count:
     """The time up to which the row's writes have expired."""
     lifetimes = lifetimes_of(row)
-    now = wall_clock // NUMBER_INTERVAL
-    # A clock that is a little behind must not undo an expiry that a writer has seen. But a lifetime that has not even
-    # begun is from a clock that is far ahead, and must not end the others.
-    latest = max([now, *[end for start, end in lifetimes if start < now]])
-    horizon = _horizon(bucket, latest * NUMBER_INTERVAL) // NUMBER_INTERVAL
-    cutoff = min([horizon, *[start for start, end in lifetimes if end > horizon]])
+    horizon = _horizon(bucket, _time_for(lifetimes, wall_clock))
+    cutoff = horizon
+    ttl_changed = 0 if bucket.former_ttl is None else bucket.former_ttl.until
+    for start, end in reversed(lifetimes):
+        if end <= horizon:
+            break
+        cutoff = min(cutoff, start)
+        # Its writers may have missed a longer TTL. Then they have renewed more than they have recorded.
+        horizon = min(horizon, _horizon(bucket, max(end * NUMBER_INTERVAL, ttl_changed)))
     if bucket.type is ValueType.MAP and lifetimes and lifetimes[0][1] <= cutoff:
         # A bounded counter can't be removed, so its lifetime never ends.
         endless = [start_of(lifetimes, dot[1]) for place, dot, _ in row.cell.entries if _BOUNDED in place[1::2]]
@@ -92,12 +95,22 @@ def _cutoff(bucket: Bucket, row: Row, wall_clock: int) -> Count:
     return cutoff
 
 
-def _horizon(bucket: Bucket, wall_clock: int) -> int:
-    """The time of day up to which writes have expired, unless they were renewed."""
+def _time_for(lifetimes: Lifetimes, wall_clock: int) -> int:
+    """The time of day, or that of a later write: a slow clock must not undo an expiry that a writer has seen.
+
+    But a lifetime that has not even begun is from a clock that is far ahead, and must not end the others.
+    """
+    now = wall_clock // NUMBER_INTERVAL
+    ends = [end for start, end in lifetimes if start < now]
+    return max([now, *ends]) * NUMBER_INTERVAL
+
+
+def _horizon(bucket: Bucket, wall_clock: int) -> Count:
+    """The number up to which writes have expired at this time of day, unless they were renewed."""
     horizon = 0
     if bucket.ttl and wall_clock >= bucket.ttl_since + bucket.ttl:
         horizon = wall_clock - bucket.ttl
     former = bucket.former_ttl
     if former is not None and wall_clock >= former.since + former.ttl:
         horizon = max(horizon, min(wall_clock, former.until) - former.ttl)
-    return horizon
+    return horizon // NUMBER_INTERVAL

@@ -220,6 +220,12 @@ def on_forward(replica: BucketReplica, sender: NodeId, message: Forward) -> None
     handle(replica, message.request, message.wall_clock, reply, message)
 
 
+def _was_executed(replica: BucketReplica, request: Change) -> bool:
+    """True if this member knows the request's write, as a former stand-in does. The owner must then ask it."""
+    found = replica.requests.find(place_of(request.bucket, request.key, request.request))
+    return found is not None and found.dot is not None
+
+
 class _Forwarding(Task):
     """Sends a request to one owner after another, until one answers.
 
@@ -284,7 +290,7 @@ class _Forwarding(Task):
 
     def _ask(self, node: NodeId) -> None:
         replica, waited = self._replica, self._replica.now - self._began
-        if isinstance(self._request, Change) and self._sent:
+        if isinstance(self._request, Change) and (self._sent or _was_executed(replica, self._request)):
             self._request = writing.repeated(self._request, self._age + waited)
         request = self._request
         is_doubtful = self._bucket.available and replica.peers.silence(node, replica.now) > MAX_SILENCE
@@ -302,7 +308,9 @@ class _Forwarding(Task):
             return
         self._sent += 1
         if isinstance(request, Change) and request.may_be_retry:  # The owner may be cut off before it tells anyone.
-            replica.requests.claim(place_of(request.bucket, request.key, request.request), node, 0, replica.now)
+            place = place_of(request.bucket, request.key, request.request)
+            if not replica.requests.was_retried(place):  # A claim would hide that the id is forgotten.
+                replica.requests.claim(place, node, 0, replica.now)
         pause = ATTEMPT_TIMEOUT if self._candidates or self._allows_stand_in else REQUEST_TIMEOUT - waited
         if self._bucket.available and isinstance(request, Change):
             pause += 2 * SLOPPY_TIMEOUT  # The coordinator may wait for silent members before and after its write.

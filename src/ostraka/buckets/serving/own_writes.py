@@ -61,7 +61,7 @@ def change_own_row(replica: BucketReplica, bucket: Bucket, request: Change, wall
     row = changed_by(old, delta, after, lifetimes)
     assert row is not None, f"write {count} of {actor} does not follow from its own state"
     if not _store(replica, bucket, StoredDelta(bucket.number, request.key, delta, after, lifetimes), row, factor):
-        raise Refused(TOO_LARGE)
+        raise size_refusal(row)
     still_needed = unstable_part(replica, row.after)
     # A large row is not worth sending for the few bytes of its dependencies.
     needless = len(row.after.seen) - len(still_needed.seen)
@@ -86,6 +86,12 @@ def _store(replica: BucketReplica, bucket: Bucket, stored: StoredDelta, row: Row
     if stored.delta.only_removes():  # The row may grow a little, by its context and its session.
         return replica.data.write(stored, row, 2 * RESTORE_FACTOR)
     return fits_without_expired(replica, bucket, row) and replica.data.write(stored, row, RESTORE_FACTOR)
+
+
+def size_refusal(row: Row) -> Refused:
+    if len(row.lifetimes) > 1:
+        return Refused(f"{TOO_LARGE}; the key also keeps expired values until all nodes are back, or you delete it")
+    return Refused(TOO_LARGE)
 
 
 def fits_without_expired(replica: BucketReplica, bucket: Bucket, row: Row) -> bool:

@@ -9,7 +9,7 @@ the other copy could arrive late, and undo later writes.
 
 Some clients don't say which attempt is a retry. Their first attempts must work while an owner is away, so they can't
 wait for all. Instead each attempt *claims* the id at a majority. Majorities overlap, so a retry learns of all earlier
-claimants, and must hear from these. If a write needs no majority, the claim goes to all members that answer.
+claimants, and must hear from these. If a write needs no majority, its claim waits only briefly for one.
 """
 
 from __future__ import annotations
@@ -27,9 +27,12 @@ from ostraka.buckets.tasks import Task
 from ostraka.errors import OstrakaError, OutcomeUnknown, TooFewReplicas
 from ostraka.model.buckets import Bucket
 from ostraka.model.events import Message
-from ostraka.model.ids import MILLISECOND, Instant, NodeId
+from ostraka.model.ids import MILLISECOND, Duration, Instant, NodeId
 
 ANSWER_TIMEOUT: Final = 1000 * MILLISECOND
+CLAIM_TIMEOUT: Final = 4000 * MILLISECOND  # As for a write: owners that are fast enough for one must get its claim.
+CLAIM_GRACE: Final = 100 * MILLISECOND
+"""The maximum wait of a claim for members that its write does not need."""
 _RESEND_INTERVAL: Final = 250 * MILLISECOND
 
 Then = Callable[[OstrakaError | Dot | None], None]
@@ -38,20 +41,23 @@ Then = Callable[[OstrakaError | Dot | None], None]
 
 def when_new(replica: BucketReplica, bucket: Bucket, request: Change, then: Then) -> None:
     """Find out if an earlier attempt has executed this request."""
+    if not request.request:
+        then(None)
+        return
     place = place_of(bucket.number, request.key, request.request)
-    found = replica.requests.find(place) if request.request else None
+    found = replica.requests.find(place)
+    is_forgotten = found is None and replica.requests.was_retried(place)
     if found is not None and found.dot is not None:
         then(found.dot)
-    elif request.may_be_retry and not request.age:
-        replica.tasks.begin(_Claim(replica, bucket, request, then), replica.now)
-    elif request.age == 0 or not request.request:
-        if found is None and not replica.requests.was_retried(place):
-            then(None)
-        else:
-            then(OutcomeUnknown("a later attempt has replaced this one: use the reply to that attempt"))
-    else:
+    elif request.age:
         replica.requests.note_retry(place)
         replica.tasks.begin(_Inquiry(replica, bucket, request, then), replica.now)
+    elif is_forgotten or (found is not None and not request.may_be_retry):
+        then(OutcomeUnknown("a later attempt has replaced this one: use the reply to that attempt"))
+    elif request.may_be_retry:
+        replica.tasks.begin(_Claim(replica, bucket, request, then), replica.now)
+    else:
+        then(None)
 
 
 class _Inquiry(Task):
@@ -73,7 +79,7 @@ class _Inquiry(Task):
     def on_due(self) -> None:
         """Ask those that have not answered."""
         replica = self._replica
-        if replica.now - self._began >= ANSWER_TIMEOUT:
+        if replica.now - self._began >= self._timeout():
             self._stop_waiting()
             return
         request, number = self._request, self._bucket.number
@@ -84,6 +90,9 @@ class _Inquiry(Task):
                 replica.send(owner, question)
         replica.tasks.wake(self, replica.now + _RESEND_INTERVAL)
         self._check()
+
+    def _timeout(self) -> Duration:
+        return ANSWER_TIMEOUT
 
     def _stop_waiting(self) -> None:
         self._conclude(is_certain=False)
@@ -148,18 +157,31 @@ class _Inquiry(Task):
 class _Claim(_Inquiry):
     """The inquiry for an attempt that may or may not be the first one."""
 
+    def on_due(self) -> None:
+        super().on_due()
+        if self._replica.now == self._began and not self._needs_majority():
+            self._replica.tasks.wake(self, self._began + CLAIM_GRACE)
+
+    def _timeout(self) -> Duration:
+        is_optional = self._claimants <= self._unaware and not self._needs_majority()
+        return CLAIM_GRACE if is_optional else CLAIM_TIMEOUT
+
     def _owners(self) -> tuple[NodeId, ...]:
-        return tuple(sorted({*super()._owners(), *self._claimants}))
+        """Stand-ins are asked only on a side that lacks a majority of the owners."""
+        nodes = self._replica.owners(self._bucket, partition_of(self._request.key)).everyone
+        if not self._are_majority({each for each in nodes if self._replica.is_reachable(each)}):
+            nodes = super()._owners()
+        return tuple(sorted(self._claimants.union(nodes)))
 
     def _check(self) -> None:
-        has_asked_all = all(each in self._unaware for each in self._owners() if self._replica.is_reachable(each))
-        is_decided = self._needs_majority() and self._has_majority() and self._claimants <= self._unaware
-        if has_asked_all or is_decided:
+        awaited = [each for each in self._owners() if each not in self._unaware and self._replica.is_reachable(each)]
+        is_decided = self._claimants <= self._unaware and self._are_majority(self._unaware)
+        if is_decided or not awaited:
             self._stop_waiting()
 
     def _stop_waiting(self) -> None:
         is_certain = self._claimants <= self._unaware
-        if is_certain and self._needs_majority() and not self._has_majority():
+        if is_certain and self._needs_majority() and not self._are_majority(self._unaware):
             text = f"durable W = {self._durable_write()} can't be reached: too few of the key's owners answer"
             self._end(TooFewReplicas(f"{text}; nothing was written"))
         else:
@@ -170,11 +192,13 @@ class _Claim(_Inquiry):
 
     def _needs_majority(self) -> bool:
         owners = self._request.min_owners if self._bucket.has_stand_ins else self._durable_write()
-        return 2 * owners > self._bucket.replicas
+        earlier = self._bucket.earlier
+        return 2 * owners > max(self._bucket.replicas, 0 if earlier is None else earlier.replicas)
 
-    def _has_majority(self) -> bool:
+    def _are_majority(self, nodes: set[NodeId]) -> bool:
         owners = self._replica.owners(self._bucket, partition_of(self._request.key))
-        return owners.are_quorum(self._durable_write(), self._unaware)
+        is_majority_now = 2 * len(nodes.intersection(owners.now)) > len(owners.now)
+        return is_majority_now and 2 * len(nodes.intersection(owners.coordinators)) > len(owners.coordinators)
 
 
 def on_ask_request(replica: BucketReplica, sender: NodeId, message: AskRequest) -> None:

@@ -21,13 +21,13 @@ from ostraka.buckets.placement import partition_of
 from ostraka.buckets.replica import BucketReplica
 from ostraka.buckets.requests import Change, Changed, Found, Get, Session, quorum_sizes
 from ostraka.buckets.serving.own_writes import (
-    TOO_LARGE,
     deferred_by,
     fits_without_expired,
     next_lifetimes,
     records_lifetimes,
     removal_of_expired,
     seen_after,
+    size_refusal,
 )
 from ostraka.buckets.serving.quorum_reads import SLOPPY_TIMEOUT, Reply
 from ostraka.buckets.serving.retries import when_new
@@ -36,7 +36,7 @@ from ostraka.buckets.sessions import after_seeing
 from ostraka.buckets.state.data import changed_by, merged, new_row
 from ostraka.buckets.state.request_ids import place_of
 from ostraka.buckets.values import Cell, Delta, change, value
-from ostraka.errors import OstrakaError, OutcomeUnknown, Refused, TooFewReplicas
+from ostraka.errors import OstrakaError, OutcomeUnknown, TooFewReplicas
 from ostraka.model.buckets import Bucket
 from ostraka.model.ids import Count, NodeId
 
@@ -150,7 +150,7 @@ class StandIn:
         deferred = deferred_by(bucket, request, actor, delta.before)
         row = new_row(row.cell, row.after, [*row.deferred, *deferred], row.lifetimes)
         if not delta.only_removes() and not fits_without_expired(replica, bucket, row):
-            raise Refused(TOO_LARGE)
+            raise size_refusal(row)
         if bucket.ttl and not lifetimes and not delta.before:
             # An owner of 0.6.0 needs the time of the first write, but the context keeps only each actor's last one.
             # So a second actor makes an empty write, once for each key.

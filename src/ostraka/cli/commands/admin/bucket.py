@@ -78,7 +78,7 @@ def _confirm_ttl(options: argparse.Namespace) -> None:
         effect = f"has a TTL of {_in_words(present)}. Keys without a write in the last {ttl} will expire at once"
     else:
         effect = f"has no TTL. All its keys will expire in {ttl}, unless they are written again"
-    print(f"ostraka: warning: the bucket {options.name} {effect}. This can't be undone.", file=sys.stderr)
+    print(f"ostraka: warning: the bucket {options.name} {effect}. Expired keys never return.", file=sys.stderr)
     if not (options.yes or is_confirmed(f"Set the TTL to {ttl}?")):
         raise Refused("nothing was changed")
 

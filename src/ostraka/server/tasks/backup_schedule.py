@@ -172,7 +172,8 @@ class BackupSchedule:
             return
         is_settled = series is None or self._series.is_settled()
         save = partial(self._saver.save, self._wall_clock() / SECOND, self._series.heard(), series, is_settled)
-        failure, description = yield Wait(lambda done: save(lambda *result: done(result)))
+        saved: tuple[str, str] = yield Wait(lambda done: save(lambda *result: done(result)))
+        failure, description = saved
         self._series.record = self._saver.record()
         if series is not None and not failure:
             yield from self._series.finish(series)

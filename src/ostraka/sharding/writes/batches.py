@@ -361,7 +361,7 @@ class Batches:
     def _outcome_of(self, command: CommitBatch) -> Work[Outcome | BatchExplained]:
         """Let the ledger decide. Each refusal is final. Raises TimedOut or OutcomeUnknown if the outcome is unknown."""
         try:
-            reply = yield Propose(self._ledger, command)
+            reply: Reply = yield Propose(self._ledger, command)
             return reply if isinstance(reply, (Outcome, BatchExplained)) else Outcome(ABORTED)
         except OutcomeUnknown as error:
             doubt = error

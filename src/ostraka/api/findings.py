@@ -78,7 +78,8 @@ _CONDITIONS: Final = {
 _ALARMS: Final = {
     "NOSPACE": (
         "the disk or the quota of a member is full, so puts are refused",
-        "delete keys, and run `ostraka compaction --all`; or delete other files, or raise the quota",
+        "delete keys, and run `ostraka compaction --all`, with --keyspace for sharded keys; "
+        "or delete other files, or raise the quota",
     ),
     "CORRUPT": (
         "the data of members differ, or `ostraka mirror switch` has stopped this cluster, so all writes are refused",

@@ -61,7 +61,8 @@ class Checks:
         self._found = found
 
     def _space(self) -> Problems:
-        member, advice = self._member, "delete keys, and run `ostraka compaction --all` and `ostraka defrag`"
+        member = self._member
+        advice = "delete keys, run `ostraka compaction --all` (with --keyspace for sharded keys) and `ostraka defrag`"
         reachable = member.state_size() + member.disk_headroom
         needed = max(MIN_FREE_SHARE * reachable, min(MIN_FREE_BYTES, self._vitals.volume // 20))
         if self._is_low("space disk", member.disk_headroom, needed):

@@ -19,7 +19,9 @@ from ostraka.database.commands import Put
 from ostraka.server.services.cluster import moment
 from ostraka.sharding import cleanup
 from ostraka.sharding.commands import ListHeldRanges
+from ostraka.storage.table.rocks_store import RocksStore
 from tests.backup.etcd_tools import TOOLS
+from tests.conftest import replaces_compiled_code
 from tests.server.machines import Machines, keyspace_on, until
 from tests.server.ports import in_loop
 from tests.timeouts import WHILE_STARTING
@@ -181,3 +183,34 @@ async def test_a_keyspace_that_ignores_the_pause_is_not_saved_at_another_moment(
         assert await run(member, "keyspace", "create", "a", "--sharded", "--groups=1") == 0
         assert await run(member, "backup", "save", tmp_path / "saved") == 1
     assert "could not be paused" in capsys.readouterr().err and list(content(tmp_path / "saved")) == ["default"]
+
+
+@replaces_compiled_code
+@in_loop
+async def test_writes_go_on_during_the_flush_and_a_late_flush_is_repeated(tmp_path, monkeypatch):
+    async def write_in_turn():
+        async with member.client(keyspace="a") as a, member.client() as default:
+            await asyncio.sleep(0.1)
+            for client in (a, default):
+                await client.put("round", "1")
+        member.server.host.flusher.commit_tables()
+
+    def noted_pause(*arguments):
+        pauses.append(True)
+        return pause(*arguments)
+
+    def late_flush(store):
+        if pauses and not writes:
+            writes.append(asyncio.run_coroutine_threadsafe(write_in_turn(), loop))
+            writes[0].result()
+        flush(store)
+
+    loop, pause, flush, pauses, writes = asyncio.get_running_loop(), moment._pause, RocksStore._flush_db, [], []
+    monkeypatch.setattr(moment, "_pause", noted_pause)
+    monkeypatch.setattr(moment, "PAUSE_LIMITS", (1000 * moment.SECOND,) * 3)
+    monkeypatch.setattr(RocksStore, "_flush_db", late_flush)
+    async with Machines(tmp_path) as machines:
+        [member] = await machines.found(1)
+        assert await run(member, "keyspace", "create", "a", "--sharded", "--groups=1") == 0
+        assert await run(member, "backup", "save", tmp_path / "saved") == 0
+    assert len(pauses) == 2 and [each[b"round"] for each in content(tmp_path / "saved").values()] == [b"1", b"1"]

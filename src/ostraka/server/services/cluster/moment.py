@@ -4,6 +4,9 @@ The member reads the revision of each sharded keyspace, flushes a current state 
 revisions again. If they are unchanged, all these states have existed together. Under load that would never happen, so
 the ledgers pause their commits meanwhile. The result does not depend on the pause, nor on any clock.
 
+The first attempt ends its pause once the flush has begun, since RocksDB has then usually fixed its content. If the
+files have later entries after all, the backup's process asks again, and further attempts pause for the whole flush.
+
 Evidence: tests/backup/test_moment.py.
 """
 
@@ -18,7 +21,7 @@ import msgspec
 from ostraka.backup.pages import framed
 from ostraka.backup.whole.moment import KeyspaceMoment, Moment
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import SECOND, Duration
+from ostraka.model.ids import MILLISECOND, SECOND, Duration
 from ostraka.node.sharding.open_keyspace import OpenKeyspace
 from ostraka.server.rpc.calls import Rpc
 from ostraka.server.rpc.runner import answer
@@ -30,6 +33,7 @@ from ostraka.sharding.steps import Work, ask
 
 PAUSE_LIMITS: Final = (SECOND,) * 5 + (2 * SECOND,) * 2 + (4 * SECOND,)
 """The maximum pause of each attempt. A pause ends as soon as the table is flushed."""
+FLUSH_START_TIME: Final[Duration] = 3 * MILLISECOND
 RETRY_PAUSE: Final[Duration] = SECOND // 5  # Clients write between two attempts.
 _CHANGING: Final = "its commits could not be paused until this member had flushed its table: try another member"
 
@@ -42,6 +46,7 @@ class MomentFinder:
         self._member: Final = rpc.member
         self._send: Final = send
         self._limits: Final = iter(PAUSE_LIMITS)
+        self._is_first = True
         self._failures: dict[str, str] = {}  # The keyspaces that this attempt leaves out, with the reasons.
 
     def find(self) -> None:
@@ -65,13 +70,16 @@ class MomentFinder:
 
     def _attempt(self, limit: Duration) -> Steps[Moment | None]:
         member, pause, self._failures = self._member, self._member.host.dice.getrandbits(62), {}
+        ends_early, self._is_first = self._is_first, False
         # The slow steps come before the pause: the wait for keyspaces that are down, and the flush of much data.
         opened = list((yield from self._in_each(member.keyspaces.open(), _revision)))
-        yield from self._flush()
+        flushed = yield from self._begin_flush()
+        yield flushed
         try:
             before = yield from self._in_each(opened, partial(_pause, PauseCommits(pause, limit)))
             yield ReadIndex()
-            yield from self._flush()
+            flushed = yield from self._begin_flush()
+            yield Pause(FLUSH_START_TIME) if ends_early else flushed
             applied, known = member.group.applied, member.keyspaces.known()
             after = yield from self._in_each(list(before), _revision)
         finally:
@@ -79,14 +87,26 @@ class MomentFinder:
                 each.run(propose(each.keyspace.ledger, PauseCommits(pause, 0)), lambda _reply, _error: None)
         if any(each not in after or after[each] != before[each].revision for each in opened):
             return None
+        yield flushed
         states = {state.id: state for state in before.values()}
         found = {each.name: states.get(each.number) or self._failures.get(each.name, "") for each in known}
         return Moment(found, applied) if all(found.values()) else None  # A keyspace may be new.
 
-    def _flush(self) -> Steps[None]:
+    def _begin_flush(self) -> Steps[Wait]:
+        """Returns a step that waits for the end of the flush."""
         host = self._member.host
+        waiting: list[Callable[[], None]] = []
+        has_ended = False
+
+        def ended() -> None:
+            nonlocal has_ended
+            has_ended = True
+            for done in waiting:
+                done()
+
         yield Pause(0)  # No replica may be in the middle of a change.
-        yield Wait(lambda done: host.attempt(partial(host.flusher.flush, done)), has_timeout=False)
+        host.attempt(partial(host.flusher.flush, ended))
+        return Wait(lambda done: done() if has_ended else waiting.append(done), has_timeout=False)
 
     def _in_each(
         self, keyspaces: list[OpenKeyspace], work: Callable[[OpenKeyspace], Work[Any]]

@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+from functools import partialmethod
 from queue import Queue
 from random import Random
 from types import SimpleNamespace
@@ -10,17 +11,22 @@ import pytest
 from msgspec.structs import replace
 
 from ostraka.admin import Catalog, reporter, retire_series
+from ostraka.admin.backup.saving import ClusterSave
 from ostraka.admin.reporter import LOG
+from ostraka.admin.undo.backups import SavedKeys
 from ostraka.admin.undo.differences import differences
+from ostraka.backup.chains import writer
 from ostraka.backup.contents import lease_ttls, newest_pairs
 from ostraka.backup.whole.links import position_of
 from ostraka.backup.whole.locations import Directory
 from ostraka.cli.__main__ import main
+from ostraka.cli.serve.command import configure
 from ostraka.database.commands import Compact, DeleteRange, LeaseGrant, LeaseRevoke, Put, Series
-from ostraka.errors import Corruption
+from ostraka.errors import Corruption, Refused
 from ostraka.model.ids import SECOND
 from ostraka.server.process.config import BackupSettings
 from tests.backup.chain_saver import ChainSaver, file_of
+from tests.backup.saver import Cluster, Saver, save_zeros
 from tests.database.dict_table import DictTable
 from tests.database.local_database import LocalDatabase
 from tests.server.machines import Machines, ostraka, start, until
@@ -56,6 +62,7 @@ def test_an_idle_backup_adds_only_its_manifest_and_reads_no_earlier_file(saver, 
     saver.keyspace, saver.bucket = LocalKeyspace(), [b"settings", b"key"]
     saver.save()
     before, read = set(saver.place.iterdir()), []
+    monkeypatch.setattr(writer, "SCRUB_BYTES", 0)
     monkeypatch.setattr(Directory, "download", None)
     monkeypatch.setattr(Directory, "read", lambda place, name: read.append(name) or (place.path / name).read_bytes())
     assert saver.save().added == 0
@@ -113,13 +120,15 @@ def test_a_full_disk_takes_only_backups_that_free_space(saver, monkeypatch):
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-@pytest.mark.parametrize("harm", ["is missing", "is damaged", "was replaced"])
+@pytest.mark.parametrize("harm", ["is missing", "is damaged", "was replaced", "can't be read"])
 def test_a_broken_link_is_reported_until_it_is_back(saver, harm, restarts):
     whole, harmed, last = [save(saver, Put(key)) for key in (b"a", b"b", b"c")]
     path = saver.place / link(harmed)
     content = path.read_bytes()
     path.unlink()
-    if harm != "is missing":
+    if harm == "can't be read":
+        path.symlink_to(saver.place.parent)
+    elif harm != "is missing":
         path.write_bytes(content[:-6] + bytes(6) if harm == "is damaged" else (saver.place / link(last)).read_bytes())
     with pytest.raises(Corruption, match=f"{harm}.*{whole.path}$"):
         Catalog(saver.place).choose().verify()
@@ -128,10 +137,59 @@ def test_a_broken_link_is_reported_until_it_is_back(saver, harm, restarts):
         saver.restart()
     for _ in range(2):
         assert keys(saver.save()) == {b"a", b"b", b"c"}
-        assert f"{harm}, so 2 of the backups up to {last._name}" in saver.record.damage
+        assert harm in saver.record.damage and f"so 2 of the backups up to {last._name}" in saver.record.damage
+    path.unlink(missing_ok=True)
     path.write_bytes(content)
     saver.save()
     assert not saver.record.damage
+
+
+def test_bit_rot_is_found_within_one_round_of_the_links(saver, monkeypatch):
+    monkeypatch.setattr(Directory, "stamps", lambda place, prefix="": dict.fromkeys(place.names(prefix), "same"))
+    monkeypatch.setattr(writer, "SCRUB_BYTES", writer.SCRUB_FILE_BYTES)
+    rotten, _ = save(saver, Put(b"a")), save(saver, Put(b"b"))
+    (saver.place / link(rotten)).write_bytes(b"rotten")
+    *_, last = [saver.save() for _ in range(3)]
+    assert keys(last) == {b"a", b"b"} and link(rotten) in saver.record.damage
+
+
+def test_a_broken_backup_replaces_no_whole_one(saver, monkeypatch):
+    whole = saver.save()
+    (saver.place / link(saver.save(minutes=24 * 60))).write_bytes(b"damaged")
+    with monkeypatch.context() as patch:
+        patch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=10**6, free=9000))
+        with pytest.raises(OSError, match="must leave"):
+            saver.save()
+    saver.series = Series()
+    saver.restart()
+    (saver.place / link(saver.save())).write_bytes(b"damaged")
+    with pytest.raises(Refused, match="move all files"):
+        retire_series(saver.place, whole.series, delete=True, force=True)
+    whole.verify()
+
+
+def test_a_member_without_the_flag_does_not_shorten_the_period(saver, tmp_path, monkeypatch):
+    hourly = Cluster(Saver(tmp_path), saver.series)
+    hourly.inode, hourly.saver.keep = 1, 1
+    monkeypatch.setattr(ClusterSave, "run", partialmethod(save_zeros, hourly.saver))
+    hourly.save(1)
+    assert hourly.saver.hours() == [0, 1], "the first one is to stay for 100 minutes"
+    hourly.save(2)
+    assert hourly.saver.hours() == [2] and not any(saver.place.glob("*.zst"))
+
+
+def test_a_number_of_backups_alone_still_counts_hours():
+    assert configure(["--backup-incremental", "--backup-keep=48"], {})[0].backups.interval == 3600 * SECOND
+
+
+def test_a_mistake_of_several_minutes_begins_with_the_first(saver):
+    before = save(saver, *[Put(b"a%d" % number) for number in range(9)])
+    for end in (b"a1", b"a5", b"a7", b"a7"):
+        save(saver, DeleteRange(b"a", end))
+    saved = SavedKeys(str(saver.place), "", LOG)
+    list(saved.pairs("a1", "", "", None))
+    with pytest.raises(Refused, match=f"7 of 9 keys.*--to '{before._shown_end()}'"):
+        saved.check_choice(b"a", False, 1)
 
 
 def test_a_large_bucket_is_saved_less_often_and_shows_its_age(saver):

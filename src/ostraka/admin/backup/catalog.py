@@ -42,7 +42,7 @@ class Backup:
         self.series: Final[str] = manifest.series_id
         """The id of its series; "" unless it is a regular backup."""
         self.began: Final[datetime] = manifest.began
-        """The backup has all writes that were acknowledged before this time."""
+        """The backup has all writes that were acknowledged before this time. But see `buckets_began`."""
         self.ended: Final[datetime] = manifest.ended
         """The backup has no write from after this time."""
         self.size: Final[int] = sum(part.size for part in manifest.parts)
@@ -137,7 +137,7 @@ class Backup:
         checks = ChainChecks(self._location, self._location.stamps(), {})
         past = sorted(past_of(self._file, manifests).items(), key=lambda pair: (pair[1].past.number, pair[1].began))
         for name, each in reversed(past):
-            if not (each.missing or each.is_empty) and all(checks.is_intact(part) for part in each.parts if part.chain):
+            if not each.is_empty and checks.is_whole(each):
                 last = Backup(self.path.removesuffix(self._file) + name, self._location, each)
                 return (
                     f"put that file back, or give the last whole backup before it, of {last._shown_end()}: {last.path}"

@@ -125,6 +125,7 @@ def save_regular(job: BackupJob, cache: SaverCache | None = None, report: _Repor
     notes += _delete_old(retention, save, job, record.shares_disk)
     record.damage = ""
     if writer:
+        notes += writer.notes
         memory = writer.memory()
         cache.memory = msgspec.msgpack.encode(memory)
         record.damage = _damage(ChainChecks(location, stamps, memory.files), retention, stamps)
@@ -188,7 +189,7 @@ def _store_manifest(location: Location, name: str, manifest: Manifest, series: S
         manifest.earlier = list(series.earlier)
     if job.flags is not None:
         manifest.members = SavedMembers(job.flags.token, job.flags.peer_urls)
-    if manifest.parts[0].chain:
+    if manifest.is_incremental:
         manifest.name = name
     location.create(name + (INCOMPLETE if manifest.missing else WHOLE), manifest.encode())
 
@@ -246,6 +247,8 @@ def restore_lost(job: BackupJob, report: _Report | None = None) -> str:
     chosen = catalog.choose(reporter=report)
     chosen.verify(reporter=report)
     description = f"{chosen.path}{chosen._shown_series()}, so writes after {chosen._shown_end()} are lost"
+    if chosen.buckets_began:
+        description += f", in buckets perhaps from {chosen.buckets_began:%Y-%m-%d %H:%M:%S} UTC on"
     with Client([job.endpoint], timeout=CALL_TIMEOUT, token=job.token) as client:
         if not job.is_ordered:
             note_automatic_restore(client, source_of(chosen), description)

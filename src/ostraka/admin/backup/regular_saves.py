@@ -20,7 +20,7 @@ from ostraka.backup.chains.stream import SPLITS, Header, Page, decode_header, de
 from ostraka.backup.chains.writer import ChainWriter
 from ostraka.backup.contents import lease_row
 from ostraka.backup.whole.locations import Directory, Location, OnBytes
-from ostraka.backup.whole.manifest import Part
+from ostraka.backup.whole.manifest import Manifest, Part
 from ostraka.backup.whole.moment import KeyspaceMoment
 from ostraka.backup.whole.names import file_name
 from ostraka.backup.whole.retention import Retention
@@ -49,7 +49,7 @@ class RegularSave(ClusterSave):
             return
         is_local = isinstance(self._location, Directory)  # Deletions in S3 free nothing in `directory`.
         self._retention.look()
-        count = self._retention.make_room(needed - disk.free, True) if is_local else 0
+        count = self._retention.make_room(needed - disk.free, True, self._is_whole) if is_local else 0
         self.deleted += count
         if not count:
             raise OSError(
@@ -61,7 +61,10 @@ class RegularSave(ClusterSave):
     def yield_to_data(self, directory: str) -> None:
         """On the disk of the member's data, leave at least as much free as the backups take."""
         excess = self._retention.size() - shutil.disk_usage(directory).free
-        self.deleted += self._retention.make_room(excess / 2, False)
+        self.deleted += self._retention.make_room(excess / 2, False, self._is_whole)
+
+    def _is_whole(self, manifest: Manifest) -> bool:
+        return True
 
 
 class IncrementalSave(RegularSave):
@@ -78,6 +81,9 @@ class IncrementalSave(RegularSave):
     ) -> None:
         super().__init__(client, location, name, retention, reporter)
         self._writer: Final = writer
+
+    def _is_whole(self, manifest: Manifest) -> bool:
+        return manifest.name == self._writer.backup or self._writer.checks.is_whole(manifest)
 
     def _save_default(self, part: Part) -> None:
         read = partial(self._changes, self._client, (WITH_MOMENT, "1"))

@@ -6,6 +6,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
+from ostraka.backup.chains.checks import ChainChecks
 from ostraka.backup.whole.branches import of_series, tips_of
 from ostraka.backup.whole.locations import location_of
 from ostraka.backup.whole.names import RETIRED, backup_of
@@ -28,10 +29,12 @@ def retire_series(location: str | Path, series: str, *, delete: bool = False, fo
         raise Refused(f"{location} has no backup of the series {series!r}: see `ostraka backup list`; nothing was done")
     others = [each for name, each in found.unretired.items() if name not in backups]
     has_data = not all(each.is_empty for each in backups.values())
-    if delete and has_data and all(each.is_empty or each.missing for each in others):
+    checks = ChainChecks(place, place.stamps(), {})
+    if delete and has_data and not any(not each.is_empty and checks.is_whole(each) for each in others):
         raise Refused(
             f"no other series in {location} has a whole backup with data: wait for one, or omit --delete. If it lacks "
-            "room, delete the files of the oldest backups yourself; nothing was done"
+            "room, delete the files of the oldest backups yourself. But never delete a .zst file, which newer backups "
+            "need: move all files to another place instead; nothing was done"
         )
     last = max(backups.values(), key=lambda each: each.ended)
     if delete and not force and (datetime.now(UTC) - last.ended).total_seconds() < live_seconds(last):

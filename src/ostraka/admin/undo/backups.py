@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from ostraka.admin.backup.catalog import Backup, Catalog, names_manifest
 from ostraka.admin.reporter import Reporter
-from ostraka.admin.undo.differences import differences
+from ostraka.admin.undo.differences import Step, differences, whole_mistake
 from ostraka.backup.contents import newest_pairs, open_backup, revision_of
 from ostraka.backup.whole.manifest import Part
 from ostraka.errors import Refused
@@ -51,12 +51,22 @@ class SavedKeys:
         Ordinary writes look like a small mistake, and scripts rely on the newest backup. So it is refused only if the
         undo would change nothing, or less than an earlier loss of most keys. Other differences are reported.
         """
-        steps = reversed(list(differences(self._candidates, self._part, prefix, only_deleted, self._reporter)))
-        lost, added, total, backup = max(steps, key=itemgetter(0, 1), default=(0, 0, 0, None))
-        if backup is None or not lost + added:
+
+        def compare(backups: list[Backup]) -> list[Step]:
+            return list(differences(backups, self._part, prefix, only_deleted, self._reporter))
+
+        steps = compare(self._candidates)
+        largest = max(reversed(steps), key=itemgetter(0, 1), default=None)
+        if largest is None or not any(largest[:2]):
             return
+        later = "the next one"
+        if largest[3]._manifest.is_incremental and len(places := whole_mistake(steps, largest)) > 1:
+            backups = [*[each[3] for each in steps], self._candidates[-1]]
+            [largest] = compare([backups[places.start], backups[places.stop]]) or [largest]
+            later = f"that of {backups[places.stop]._shown_end()}"
+        lost, added, total, backup = largest
         end = backup._shown_end()
-        found = f"between the backup of {end} and the next one, {lost} of {total} keys were deleted or overwritten"
+        found = f"between the backup of {end} and {later}, {lost} of {total} keys were deleted or overwritten"
         found += f", and {added} were added" * bool(added)
         advice = f"to undo that, add --to '{end}'"
         if not planned or lost > max(planned, total / 2):

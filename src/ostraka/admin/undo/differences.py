@@ -18,11 +18,14 @@ from ostraka.backup.whole.links import Chains
 from ostraka.backup.whole.manifest import Part
 from ostraka.errors import Corruption, Refused
 
+Step = tuple[int, int, int, Backup]
+"""The numbers of keys that were lost and added after a backup, the number of its own keys, and the backup."""
+
 
 def differences(
     backups: list[Backup], part_of: Callable[[Backup], Part], prefix: bytes, only_deleted: bool, reporter: Reporter
-) -> Iterator[tuple[int, int, int, Backup]]:
-    """For each backup, the numbers of keys that the next one has lost and added, and of its own keys."""
+) -> Iterator[Step]:
+    """The step from each backup to the next one."""
     chains = Chains(backups[0]._location.names() if backups else ())
     saved: dict[int, int] = {}  # The hashes of the keys and values in `last`.
     last: Backup | None = None
@@ -44,6 +47,21 @@ def differences(
             if last is not None:
                 yield lost, 0 if only_deleted else added, total, last
             last = backup
+
+
+def whole_mistake(steps: list[Step], largest: Step) -> range:
+    """The places of the largest step, and of its neighbours that change unusually much, too.
+
+    Between frequent backups, one mistake takes several steps, and an undo must go back before the first.
+    """
+    sizes = [lost if largest[0] else added for lost, added, _, _ in steps]
+    usual = 2 * sorted(sizes)[len(sizes) // 4]
+    first = last = steps.index(largest)
+    while first > 0 and sizes[first - 1] > usual:
+        first -= 1
+    while last + 1 < len(steps) and sizes[last + 1] > usual:
+        last += 1
+    return range(first, last + 1)
 
 
 def _apply(changes: dict[int, int | None], saved: dict[int, int]) -> tuple[int, int]:

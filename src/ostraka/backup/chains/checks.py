@@ -1,21 +1,30 @@
-"""Finds missing and damaged links. A file is read again only if its listing has changed."""
+"""Finds missing and damaged links."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import reduce
 from typing import Final, NamedTuple
 
 from ostraka.backup.chains.compression import checked_digest
 from ostraka.backup.whole.links import Chains, chain_digest
 from ostraka.backup.whole.locations import Location, in_parallel
-from ostraka.backup.whole.manifest import Part
+from ostraka.backup.whole.manifest import Manifest, Part
 from ostraka.errors import Corruption
 
 
 class CheckedFile(NamedTuple):
     stamp: str  # See `Location.stamps`.
-    sha256: str  # "": the file is damaged.
+    sha256: str  # "" if it has a problem.
+    problem: str = ""
+
+
+def pieces_of(location: Location, name: str) -> Iterator[bytes]:
+    """Download a link. Raises Corruption, since an unreadable link breaks its chain like a damaged one."""
+    try:
+        yield from location.download(name)
+    except OSError as error:
+        raise Corruption(f"{name} can't be read ({error})") from error
 
 
 def require_digest(part: Part, digests: Iterable[str]) -> None:
@@ -32,19 +41,23 @@ class ChainChecks:
     """The checks of one listing of a location."""
 
     def __init__(self, location: Location, stamps: Mapping[str, str], earlier: Mapping[str, CheckedFile]) -> None:
-        """`earlier`: the value of `files` after earlier checks."""
+        """`earlier`: the value of `files` after earlier checks. Those with a new stamp are read again."""
         self.chains: Final = Chains(stamps)
         self.files: Final = {name: each for name, each in earlier.items() if name in stamps}
         self._location: Final = location
         self._stamps: Final = stamps
-        self._read([name for name, each in self.files.items() if each.stamp != stamps[name]], len)
+        self._read([name for name, each in self.files.items() if each.stamp != stamps[name]])
 
-    def is_intact(self, part: Part, on_piece: Callable[[bytes], object] = len) -> bool:
+    def is_whole(self, manifest: Manifest) -> bool:
+        """True if a backup has all parts, and no broken chain."""
+        return not manifest.missing and all(self.is_intact(part) for part in manifest.parts if part.chain)
+
+    def is_intact(self, part: Part) -> bool:
         """True if a part can be restored now. This reads the links that were never checked."""
         try:
             names = self.chains.up_to(part.file)
-            self._read([name for name in names if name not in self.files], on_piece)
-            require_digest(part, [self.files[name].sha256 if name in self.files else "" for name in names])
+            self._read([name for name in names if name not in self.files])
+            require_digest(part, [self.files[name].sha256 for name in names])
         except Corruption:
             return False
         return True
@@ -52,10 +65,10 @@ class ChainChecks:
     def known_problems(self, parts: Iterable[Part]) -> dict[str, str]:
         """The reason for each of these parts that is known to be broken, by its file. This reads nothing."""
         digests = {"": ""}  # Of the chain up to each file, if all its links were checked.
-        damaged = {"": ""}  # The first damaged link up to each file.
+        damaged = {"": ""}  # The first problem up to each file.
         for name, base in self.chains.bases.items():
             checked = self.files.get(name)
-            damaged[name] = damaged[base] or (name if checked and not checked.sha256 else "")
+            damaged[name] = damaged[base] or (checked.problem if checked else "")
             if checked and base in digests:
                 digests[name] = chain_digest(digests[base], checked.sha256)
         problems = {}
@@ -63,19 +76,21 @@ class ChainChecks:
             if gap := self.chains.gap(part.file):
                 problems[part.file] = f"{gap} is missing"
             elif damaged[part.file]:
-                problems[part.file] = f"{damaged[part.file]} is damaged"
+                problems[part.file] = damaged[part.file]
             elif digests.get(part.file, part.sha256) != part.sha256:
                 problems[part.file] = _replaced(part)
         return problems
 
-    def _read(self, names: list[str], on_piece: Callable[[bytes], object]) -> None:
-        def read(name: str) -> None:
-            try:
-                digest = checked_digest(name, self._location.download(name), on_piece)
-                self.files[name] = CheckedFile(self._stamps[name], digest)
-            except Corruption:
-                self.files[name] = CheckedFile(self._stamps[name], "")
-            except OSError:  # Nothing is known of it, so no new link builds on it.
-                self.files.pop(name, None)
+    def read(self, name: str) -> int:
+        """Check one link, and return the number of bytes that were read."""
+        sizes: list[int] = []
+        try:
+            digest = checked_digest(name, pieces_of(self._location, name), lambda piece: sizes.append(len(piece)))
+            self.files[name] = CheckedFile(self._stamps[name], digest)
+        except Corruption as error:
+            may_pass = isinstance(error.__cause__, OSError)  # Without a stamp, the next check tries it again.
+            self.files[name] = CheckedFile("" if may_pass else self._stamps[name], "", str(error))
+        return sum(sizes)
 
-        in_parallel(read, names)
+    def _read(self, names: list[str]) -> None:
+        in_parallel(self.read, names)

@@ -26,7 +26,7 @@ def compressed(pieces: Iterable[bytes]) -> Iterator[bytes]:
     yield compressor.flush()
 
 
-def checked_digest(name: str, pieces: Iterable[bytes], on_piece: Callable[[bytes], object] = len) -> str:
+def checked_digest(name: str, pieces: Iterable[bytes], on_piece: Callable[[bytes], object]) -> str:
     """The SHA-256 of a compressed file. Raises Corruption unless it can be decompressed."""
     digest = sha256()
     decompressor = _zstd().ZstdDecompressor()

@@ -13,7 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from ostraka.backup.bbolt import BboltFile, Buckets, Row, with_digest
-from ostraka.backup.chains.checks import require_digest
+from ostraka.backup.chains.checks import pieces_of, require_digest
 from ostraka.backup.chains.compression import checked_digest, open_compressed
 from ostraka.backup.chains.stream import KEYS, SPLITS, Page, decode_page, read_frames
 from ostraka.backup.contents import at_positions, lease_ttls, present_positions, with_only
@@ -59,7 +59,7 @@ def with_saved_settings(part: Part, file: BboltFile) -> Part:
 def copy_link(location: Location, path: Path, on_bytes: OnBytes) -> str:
     """Download the link with the name of this path, and return its SHA-256. Raises Corruption, OSError."""
     with path.open("wb") as file:
-        return checked_digest(path.name, location.download(path.name), lambda piece: on_bytes(file.write(piece)))
+        return checked_digest(path.name, pieces_of(location, path.name), lambda piece: on_bytes(file.write(piece)))
 
 
 def pages_in(paths: Iterable[Path], on_bytes: OnBytes = lambda size: None) -> Iterator[Page]:

@@ -18,8 +18,8 @@ from msgspec.structs import replace
 from ostraka.backup.chains.checks import ChainChecks, CheckedFile
 from ostraka.backup.chains.compression import compressed
 from ostraka.backup.chains.stream import KEYS, Header, Page, frame
-from ostraka.backup.whole.links import chain_digest, next_name, position_of
-from ostraka.backup.whole.locations import Location, OnBytes
+from ostraka.backup.whole.links import chain_digest, chain_of, next_name, position_of
+from ostraka.backup.whole.locations import Directory, Location, OnBytes
 from ostraka.backup.whole.manifest import ChainState, Manifest, Part
 from ostraka.backup.whole.names import backup_of, stem_of
 from ostraka.database.commands import Series
@@ -28,6 +28,8 @@ MAX_LINKS = 1440  # A restore needs a request for each.
 MAX_CHAIN_AGE: Final = timedelta(days=1)  # It limits the life of deleted values, and of damage that no listing shows.
 BUCKET_BYTES_PER_SECOND: Final = 2000  # The average rate at which a bucket is read again: about 1,000 keys a minute.
 MAX_BUCKET_AGE: Final = timedelta(hours=1)
+SCRUB_BYTES = 16 << 20  # The average size of the links that a save reads again.
+SCRUB_FILE_BYTES: Final = 64 << 10  # Each link counts as at least this large.
 
 RowDigests = dict[bytes, dict[bytes, bytes]]
 """A digest of each unversioned row, by its bucket and key."""
@@ -40,6 +42,8 @@ class WriterMemory(msgspec.Struct):
 
     files: dict[str, CheckedFile] = {}
     rows: dict[str, RowDigests] = {}  # At the last link of each keyspace, by its file.
+    scrubbed: str = ""  # The last link that was read again.
+    scrub_debt: int = 0  # The bytes by which that has exceeded the average.
 
 
 class _UnchangedError(Exception):
@@ -74,14 +78,30 @@ class ChainWriter:
         memory: WriterMemory,
     ) -> None:
         self._location: Final = location
-        self._backup: Final = backup
+        self.backup: Final = backup
         self._time: Final = time
         self._bases: Final = bases
-        self._checks: Final = ChainChecks(location, stamps, memory.files)
+        self.checks: Final = ChainChecks(location, stamps, memory.files)
         self._rows: Final = {each.file: memory.rows[each.file] for each in bases.values() if each.file in memory.rows}
+        self.notes: Final[list[str]] = []  # For the backup's event.
+        self._memory: Final = replace(memory, files=self.checks.files, rows=self._rows)
+        if isinstance(location, Directory):  # S3 checks its own data, and each download costs money.
+            self._scrub()
 
     def memory(self) -> WriterMemory:
-        return WriterMemory(self._checks.files, self._rows)
+        return self._memory
+
+    def _scrub(self) -> None:
+        """Read the next links of the present chains again, since bit rot changes no listing."""
+        memory = self._memory
+        present = {chain_of(each.file) for each in self._bases.values()}
+        names = [name for each in present for name in self.checks.chains.files.get(each, ())]
+        memory.scrub_debt = max(memory.scrub_debt, 0) - SCRUB_BYTES
+        for name in sorted(names, key=lambda name: (name <= memory.scrubbed, name)):
+            if memory.scrub_debt >= 0:
+                break
+            memory.scrub_debt += max(self.checks.read(name), SCRUB_FILE_BYTES)
+            memory.scrubbed = name
 
     def save_keyspace(self, part: Part, read: ReadChanges, on_bytes: OnBytes) -> Header:
         base = self._base(part)
@@ -91,9 +111,10 @@ class ChainWriter:
                     self._add_link(part, base, pages, on_bytes)
                     part.chain = replace(base.chain, revision=header.revision, added=part.size - base.size)
                     return header
+            self.notes.append(f"the {part.title} is saved in full, since a compaction has removed unsaved changes")
         with read(0) as (header, pages):
             self._add_link(part, None, pages, on_bytes)
-        part.chain = ChainState(self._time, part.size, part.size, header.revision)
+        part.chain = ChainState(self._time, full_size=part.size, added=part.size, revision=header.revision)
         return header
 
     def save_bucket(self, part: Part, first_line: bytes, lines: Iterable[bytes], on_bytes: OnBytes) -> None:
@@ -115,7 +136,9 @@ class ChainWriter:
             return
         try:
             self._upload(part, None, counted(), on_bytes, unless=base.sha256 if base else "")
-            part.chain = ChainState(self._time, part.size, part.size, 0, self._time, size, settings)
+            part.chain = ChainState(
+                self._time, full_size=part.size, added=part.size, read_at=self._time, read_size=size, settings=settings
+            )
         except _UnchangedError:
             assert base and last, "only a base can be equal"
             _take_files(part, base)
@@ -132,7 +155,7 @@ class ChainWriter:
             return None
         is_costly = base.size > 2 * base.chain.full_size or position_of(base.file) + 1 >= MAX_LINKS
         is_old = abs(self._time - base.chain.began) >= MAX_CHAIN_AGE
-        return None if is_costly or is_old or not self._checks.is_intact(base) else base
+        return None if is_costly or is_old or not self.checks.is_intact(base) else base
 
     def _add_link(self, part: Part, base: Part | None, pages: Iterable[Page], on_bytes: OnBytes) -> None:
         rows: RowDigests = {}
@@ -160,11 +183,11 @@ class ChainWriter:
             if digest.hexdigest() == unless:
                 raise _UnchangedError
 
-        part.file = next_name(stem_of(self._backup, part), base.file if base else "")
+        part.file = next_name(stem_of(self.backup, part), base.file if base else "")
         part.size = base.size if base else 0
         self._location.upload(part.file, pieces())
         stamp = self._location.stamps(part.file).get(part.file, "")
-        self._checks.files[part.file] = CheckedFile(stamp, digest.hexdigest())
+        self.checks.files[part.file] = CheckedFile(stamp, digest.hexdigest())
         part.sha256 = chain_digest(base.sha256 if base else "", digest.hexdigest())
 
 

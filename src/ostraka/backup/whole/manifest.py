@@ -129,6 +129,10 @@ class Manifest(_Format):
         return self.series.number if self.series and not self.series.is_private else 0
 
     @property
+    def is_incremental(self) -> bool:
+        return self.parts[0].chain is not None
+
+    @property
     def added(self) -> int:
         """The bytes of the files that it has added to its location."""
         return sum(part.chain.added if part.chain else part.size for part in self.parts)

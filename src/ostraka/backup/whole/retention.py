@@ -5,6 +5,7 @@ Evidence: tests/backup/test_series.py, tests/backup/test_series_model.py.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -108,18 +109,20 @@ class Retention:
         only each other, and the older ones stay as their own writer would have kept them.
         """
         own = self._deletable()
+        spared = _unexpired_of_other_kind(own)
         if not is_settled:
             older = {name: each for name, each in own.items() if each.past.writer != self._series.writer}
             own = {name: each for name, each in own.items() if name not in older}
             if older and (last := [*older.values()][-1].series):
-                self._keep(older, max(keep, last.keep))
-        self._keep(own, keep)
+                self._keep(older, max(keep, last.keep), spared)
+        self._keep(own, keep, spared)
 
-    def _keep(self, backups: dict[str, Manifest], keep: int) -> None:
+    def _keep(self, backups: dict[str, Manifest], keep: int, spared: set[str]) -> None:
         names = list(backups)
         whole, incomplete = _by_kind(backups)
         too_old = names[: names.index(whole[-keep])] if len(whole) >= keep else []
         chosen = [name for name in dict.fromkeys(too_old + incomplete[:-keep]) if backup_of(name) != self._backup]
+        chosen = [name for name in chosen if name not in spared]
         self._delete({name: _replaced_parts(backups[name], backups[names[-1]]) for name in chosen})
 
     def _delete(self, backups: dict[str, list[Part]]) -> None:
@@ -130,11 +133,12 @@ class Retention:
         parts = _last_uses({name: each.parts for name, each in self._deletable().items()}, self.found)
         return sum(part.size for each in parts.values() for part in each)
 
-    def make_room(self, size: float, only_if_enough: bool) -> int:
+    def make_room(self, size: float, only_if_enough: bool, is_whole: Callable[[Manifest], bool] = bool) -> int:
         """Delete the oldest backups until `size` bytes are freed, but never the newest whole one. Returns the count."""
         own = self._deletable()
         whole, incomplete = _by_kind(own)
-        names = [name for name in own if whole and name not in whole[-1:] + incomplete[-1:]]
+        intact = next(([name] for name in reversed(whole) if is_whole(own[name])), [])
+        names = [name for name in own if whole and name not in whole[-1:] + incomplete[-1:] + intact]
         parts = _last_uses({name: _replaced_parts(own[name], own[whole[-1]]) for name in names}, self.found)
         count = 0
         for number, name in enumerate(names, 1):
@@ -176,6 +180,22 @@ def _last_uses(backups: dict[str, list[Part]], found: Survey) -> dict[str, list[
         freed[name] = [part for part in parts if not part.chain or chain_of(part.file) not in needed]
         needed.update(chain_of(part.file) for part in parts)
     return dict(reversed(freed.items()))
+
+
+def _unexpired_of_other_kind(backups: dict[str, Manifest]) -> set[str]:
+    """The backups from before a switch of `--backup-incremental` that their own settings would still keep.
+
+    Otherwise one member without the flag would cut a day to 24 minutes. Ages are sums of intervals, and need no clock.
+    """
+    newest_first = list(backups.items())[::-1]
+    spared = set()
+    age = 0
+    for name, each in newest_first:
+        if each.is_incremental != newest_first[0][1].is_incremental and age < each.past.keep * each.past.interval:
+            spared.add(name)
+        if not each.missing:
+            age += each.past.interval
+    return spared
 
 
 def _record_in(marker: bytes) -> Series | None:

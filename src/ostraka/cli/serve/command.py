@@ -263,6 +263,8 @@ def _add_warnings(config: ServerConfig, text: Mapping[str, str], warnings: list[
             f"--max-request-bytes is {config.max_request_bytes}: requests above {LARGE_REQUEST_BYTES} bytes delay "
             "heartbeats; if leaders change while such requests are written, raise --election-timeout"
         )
+    if config.backups.is_incremental and "backup-keep" in text and "backup-interval" not in text:
+        warnings.append("--backup-keep alone counts hourly backups: to save each minute, add --backup-interval 1m")
 
 
 def _check_support(settings: Mapping[str, Setting], warnings: list[str]) -> None:
@@ -354,9 +356,12 @@ def _backup_settings(settings: Mapping[str, Setting], default: BackupSettings) -
     interval = _duration(
         settings, ("backup-interval",), INCREMENTAL_BACKUP_INTERVAL if is_incremental else default.interval
     )
+    if is_incremental and "backup-keep" in settings and "backup-interval" not in settings:
+        interval = default.interval  # Otherwise a number that has meant two days would keep 48 minutes.
     keep = default.keep
     if is_incremental:
-        keep = max(keep, keep * default.interval // max(interval, INCREMENTAL_BACKUP_INTERVAL))
+        day = default.keep * default.interval
+        keep = max(keep, day // max(interval, INCREMENTAL_BACKUP_INTERVAL))
     return BackupSettings(
         (settings["backup-dir"].text or None) if "backup-dir" in settings else None,
         interval,

@@ -111,7 +111,8 @@ _STORAGE = (
         B,
         "false",
         "Let regular backups save only the changes, compressed. --backup-interval then defaults to 1m, and\n"
-        "      --backup-keep to the backups of a day: at least 24, and at most 1440.",
+        "      --backup-keep to the backups of a day: at least 24, and at most 1440.\n"
+        "      If you give only --backup-keep, the interval stays 1h.",
     ),
     Flag("backup-interval", D, "1h", "Time between regular backups."),
     Flag("backup-keep", N, "24", "Number of regular backups to keep. Older ones are deleted."),

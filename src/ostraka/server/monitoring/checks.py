@@ -145,7 +145,8 @@ class Checks:
             backups = backups.in_effect(member.group.supports(Feature.BACKUP_SERIES))
         if backups.directory is not None and age > 2 * backups.interval / SECOND + BACKUP_GRACE:
             what = f"the regular backup is overdue: none was saved since {_date(last) if last else 'its start'}"
-            yield "backup_overdue", Problem(what, "read its log; until that is solved, run `ostraka backup save`")
+            advice = "if `ostraka events` shows progress, wait; else read its log, and run `ostraka backup save`"
+            yield "backup_overdue", Problem(what, advice)
 
     def _mirrors(self, time: float) -> Problems:
         mirrors = closed_mirrors(self._member)

@@ -1,20 +1,26 @@
 """Blocking calls switch threads only when they must, and survive threads, forks and signals. The server is real."""
 
+import asyncio
 import contextvars
 import gc
 import itertools
 import multiprocessing
 import signal
+import socket
+import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from unittest import mock
 
+import msgspec
 import ostraka.blocking
 import pytest
 
 from ostraka.api import etcd
-from ostraka.client import Client
+from ostraka.client import Client, threads
+from ostraka.client.collections import search_fields
 from ostraka.client.connections import direct
 from ostraka.client.connections.direct_channel import DirectChannel
 from ostraka.errors import NotExecuted
@@ -32,6 +38,16 @@ STRIDE = 1 if IS_SOAK else 149  # Instructions from one tested position of a sig
 class Row:
     id: int
     city: str
+
+
+@pytest.fixture(autouse=True)
+def without_handlers():
+    """Otherwise collections use the loop. A test that takes too long now ends as with Ctrl-C."""
+    handled = [number for number in signal.valid_signals() if callable(signal.getsignal(number))]
+    before = {number: signal.signal(number, signal.default_int_handler) for number in handled}
+    yield
+    for number, handler in before.items():
+        signal.signal(number, handler)
 
 
 @pytest.fixture
@@ -190,26 +206,106 @@ def test_a_handler_can_call_the_client_at_any_instruction(client):
     assert (int(client.get("n").value), int(client.get("a").value)) == (handled, handled + 1)
 
 
+@contextmanager
+def time_limit(error):
+    """Yields a function that signals the main thread. The handler raises this error, and the block must pass it on."""
+
+    def handler(*_):
+        raise error
+
+    def send_once():
+        if next(calls) == 0:
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+
+    calls = itertools.count()
+    before = signal.signal(signal.SIGUSR1, handler)
+    try:
+        with pytest.raises(type(error)) as raised:
+            yield send_once
+        assert raised.value is error
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+
+
+def signalling(owner, name, send_signal):
+    """Let a signal arrive at the start of a function."""
+    original = getattr(owner, name)
+    return mock.patch.object(owner, name, lambda *args, **kwargs: (send_signal(), original(*args, **kwargs))[1])
+
+
 @only_ostraka
-def test_the_error_of_a_handler_is_not_taken_for_that_of_a_validator(client):
+@pytest.mark.parametrize("kind", [ValueError, TimeoutError])
+def test_the_error_of_a_handler_is_not_taken_for_that_of_a_validator(client, kind):
     @dataclass
-    class Checked:
+    class Outdated:
         id: int
 
         def __post_init__(self):
-            signal.raise_signal(signal.SIGUSR1)
-
-    def handler(*_):
-        raise TimeoutError
+            if next(runs) == signalled_run:
+                send_signal()
+            raise ValueError("its date has passed")
 
     client.collection("rows", Row, key="id").put(Row(1, "Oslo"))
-    rows = client.collection("rows", Checked, key="id", values="exact")
-    before = signal.signal(signal.SIGUSR1, handler)
-    try:
-        with pytest.raises(TimeoutError):
-            rows.get(1)
-    finally:
-        signal.signal(signal.SIGUSR1, before)
+    rows = client.collection("rows", Outdated, key="id", values="exact")
+    with rows.watch(start_revision=1) as changes, client.transaction() as t:
+        reads = [partial(rows.get, 1), partial(rows.page, 1), partial(rows.find, id=1), partial(rows.within(t).get, 1)]
+        cases = [*itertools.product([*reads, lambda: list(rows.scan())], (0, 1)), (changes.__next__, 1)]
+        for read, signalled_run in cases:  # noqa: B007 - the class reads it.
+            runs = itertools.count()
+            with time_limit(kind()) as send_signal:
+                read()
+            client.status()  # The loop has ended the read.
+
+
+@only_ostraka
+@pytest.mark.parametrize(("owner", "name"), [(msgspec.json, "Decoder"), (search_fields, "_converted")])
+def test_the_error_of_a_handler_is_not_taken_for_a_wrong_type(client, owner, name):
+    rows = client.collection("rows", Row, key="id")
+    rows.put(Row(1, "Oslo"))
+    until_direct(lambda: rows.find(id="1"))
+    with time_limit(TypeError()) as send_signal, signalling(owner, name, send_signal):
+        rows.find(id="1")
+
+
+@only_ostraka
+@pytest.mark.parametrize("kind", [RuntimeError, TimeoutError])
+def test_the_error_of_a_handler_is_not_taken_for_a_closed_loop(client, kind):
+    with time_limit(kind()) as send_signal, signalling(socket.socket, "send", send_signal):
+        client.status()
+    assert client.status()
+
+
+@dataclass
+class Hooked(Row):
+    def __post_init__(self):
+        """With it, rows are decoded one by one."""
+
+
+def scan_of_three(client):
+    rows = client.collection("rows", Hooked, key="id")
+    for number in range(3):
+        rows.put(Hooked(number, "Oslo"))
+    return rows.scan()
+
+
+@only_ostraka
+def test_a_scan_does_not_seem_complete_when_its_client_is_closed(endpoint):
+    with mock.patch.object(threads, "_current", None), Client(endpoint) as client:  # Its loop ends with it.
+        scan = scan_of_three(client)
+        next(scan)
+    with pytest.raises(NotExecuted, match="closed"):
+        list(scan)
+
+
+@only_ostraka
+def test_a_scan_outlives_the_event_loop_of_its_first_caller(client):
+    async def first():
+        return next(scan)
+
+    scan = scan_of_three(client)
+    with ThreadPoolExecutor() as pool:
+        assert pool.submit(asyncio.run, first()).result().id == 0
+    assert [row.id for row in scan] == [1, 2]
 
 
 def test_the_client_of_an_embedded_node_calls_it_directly(tmp_path):

@@ -2,9 +2,21 @@
 
 from __future__ import annotations
 
+import _signal  # type: ignore[import-not-found]
 import signal
 import threading
 import traceback
+from typing import Final
+
+_NUMBERS: Final = tuple(map(int, signal.valid_signals()))
+
+
+def may_run_handler() -> bool:
+    """True if a handler of the program can interrupt this thread. Python's own raises only KeyboardInterrupt."""
+    if threading.get_ident() != threading.main_thread().ident:  # `current_thread` would hide a handler's KeyError.
+        return False
+    handlers = filter(callable, map(_signal.getsignal, _NUMBERS))  # `signal` would convert each to an enum, slowly.
+    return any(each is not signal.default_int_handler for each in handlers)
 
 
 def is_from_signal(error: BaseException) -> bool:

@@ -15,6 +15,7 @@ import contextlib
 import contextvars
 import os
 import selectors
+import socket
 import threading
 import weakref
 from collections import deque
@@ -73,6 +74,11 @@ class LoopThread:
         self._thread: Final = thread
         self.loop, self._stopping = started.result()
 
+    @property
+    def is_stopping(self) -> bool:
+        """True if the loop ends, or has ended."""
+        return self._stopping.is_set()
+
     def leave(self) -> None:
         """Remove one client. The thread ends after the last one."""
         global _current
@@ -119,7 +125,9 @@ class LoopThread:
                     # Nobody may rely on the main thread: a signal's handler can stop it here, and make a call itself.
                     self._woken = threading.get_ident() != threading.main_thread().ident
                     self.loop.call_soon_threadsafe(self._start_jobs)
-            except RuntimeError:  # The loop is closed.
+            except RuntimeError:
+                if not self.loop.is_closed():  # A signal's handler has raised it.
+                    raise
                 self._refuse_jobs()
             job.done.acquire()
         except BaseException:
@@ -151,7 +159,7 @@ class LoopThread:
                 self._jobs.popleft().refuse()
 
     def _run(self, started: concurrent.futures.Future[tuple[asyncio.AbstractEventLoop, asyncio.Event]]) -> None:
-        with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(_selector())) as runner:
+        with asyncio.Runner(loop_factory=lambda: _Loop(_selector())) as runner:
             stopping = asyncio.Event()
             started.set_result((runner.get_loop(), stopping))
             while not stopping.is_set():
@@ -160,6 +168,22 @@ class LoopThread:
         self._refuse_jobs()
         for each in self.companions:
             each.loop.call_soon_threadsafe(each._stopping.set)
+
+
+class _Loop(asyncio.SelectorEventLoop):
+    """asyncio ignores each OSError while a thread wakes a loop, also the TimeoutError of a signal's handler."""
+
+    _csock: socket.socket | None
+
+    def _write_to_self(self) -> None:
+        try:
+            if (waker := self._csock) is not None:
+                waker.send(b"\0")
+        except BlockingIOError:  # Earlier bytes will wake it.
+            pass
+        except OSError:
+            if self.is_running():  # Otherwise it is closing its sockets.
+                raise
 
 
 def _selector() -> selectors.BaseSelector:

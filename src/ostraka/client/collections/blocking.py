@@ -17,10 +17,23 @@ from ostraka.client.collections.asynchronous import (
     Selection,
 )
 from ostraka.client.collections.row_types import Row
-from ostraka.client.threads import BlockingContext, BlockingWrapper, ThreadShare, blocking
+from ostraka.client.signals import may_run_handler
+from ostraka.client.threads import Answer, BlockingContext, BlockingWrapper, ThreadShare, blocking
+from ostraka.errors import NotExecuted
 
 if TYPE_CHECKING:
     from ostraka.client.blocking import Transaction
+
+
+def _read(thread: ThreadShare, coroutine: Coroutine[Any, Any, Answer]) -> Answer:
+    """Read rows, inline if nothing else in this thread can interfere.
+
+    Validators and conversions catch errors, so they would hide one of a signal's handler. A running loop would adopt
+    the generators of a scan, and close them at its end.
+    """
+    if may_run_handler() or asyncio._get_running_loop() is not None:
+        return thread.wait(coroutine)
+    return thread.run(coroutine)
 
 
 class RowWatch(BlockingContext[AsyncRowWatch[Row]]):
@@ -30,7 +43,7 @@ class RowWatch(BlockingContext[AsyncRowWatch[Row]]):
         return self
 
     def __next__(self) -> RowChange[Row]:
-        return self._thread.run(self._wrapped.__anext__())
+        return _read(self._thread, self._wrapped.__anext__())
 
 
 class _CallingThread:
@@ -87,7 +100,7 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
 
     def get(self, key: RowKey) -> Row | None:
         """See `AsyncCollection.get`."""
-        return self._thread.run(self._wrapped.get(key))
+        return _read(self._thread, self._wrapped.get(key))
 
     def put(self, row: Row) -> None:
         """See `AsyncCollection.put`."""
@@ -103,21 +116,24 @@ class Collection(BlockingWrapper[AsyncCollection[Row]]):
 
     def find(self, /, **values: FieldValue) -> list[Row]:
         """See `AsyncCollection.find`."""
-        return self._thread.run(self._wrapped.find(**values))
+        return _read(self._thread, self._wrapped.find(**values))
 
     def scan(self, **selection: Unpack[Selection]) -> Iterator[Row]:
         """See `AsyncCollection.scan`. Iterate with `for`."""
         batches = self._wrapped._scan_batches(selection)
 
         async def next_rows() -> list[Row] | None:
-            return await anext(batches, None)
+            rows = await anext(batches, None)
+            if self._thread.thread.is_stopping:  # That closes the inner generators, so rows may be missing.
+                raise NotExecuted("this client is closed")
+            return rows
 
-        while rows := self._thread.run(next_rows()):
+        while rows := _read(self._thread, next_rows()):
             yield from rows
 
     def page(self, limit: int, *, cursor: str | None = None, **selection: Unpack[Selection]) -> Page[Row]:
         """See `AsyncCollection.page`."""
-        return self._thread.run(self._wrapped.page(limit, cursor=cursor, **selection))
+        return _read(self._thread, self._wrapped.page(limit, cursor=cursor, **selection))
 
     def watch(self, *, start_revision: int = 0) -> RowWatch[Row]:
         """See `AsyncCollection.watch`. The watch is created when this returns."""

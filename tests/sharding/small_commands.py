@@ -11,10 +11,12 @@ from ostraka.database import lease, mvcc, txn
 from ostraka.database.commands import Compare, DeleteRange, Failure, LeaseGrant, Put, Range, SessionBegun, Txn
 from ostraka.database.error_messages import LEASE_NOT_FOUND
 from ostraka.database.etcd_enums import CompareTarget
+from ostraka.model.ids import SECOND
 from ostraka.model.requests import unpack
 from ostraka.sharding.commands import BeginSession, CommitBatch, SessionRequest, decode_command
 from ostraka.sharding.groups.execution import as_txn, has_changes, response_to
 from ostraka.sharding.recovery import propose
+from ostraka.sharding.steps import Pause, ReadIndex
 from tests.database.dict_table import DictTable
 
 from .worlds import LEDGER
@@ -22,6 +24,13 @@ from .worlds import LEDGER
 KEYS = (b"a", b"a2", b"b", b"c")
 LEASE = 7
 MAX_ATTEMPTS = 5
+
+
+def end_abandoned_leases(coordinator):
+    for _ in range(2):  # The first round only notes them.
+        yield Pause(SECOND // 4)
+        yield ReadIndex(LEDGER)
+        yield from coordinator.leases.expire()
 
 
 class SmallCommands:
@@ -41,7 +50,7 @@ class SmallCommands:
     def _begun(self, reply, error):
         self._next(SessionRequest(reply.client, 0, 0) if isinstance(reply, SessionBegun) else None)
 
-    def _next(self, session, *_):
+    def _next(self, session):
         self.left -= 1
         if self.left < 0:
             return
@@ -49,11 +58,18 @@ class SmallCommands:
             work = self.dice.choice(
                 (lambda each: each.leases.grant(LeaseGrant(LEASE, 1 << 20)), lambda each: each.leases.revoke(LEASE))
             )
-            self.world.call(work, partial(self._next, session))
+            self.world.call(work, partial(self._lease_changed, session))
         else:
             self._send(
                 self._command(), session and SessionRequest(session.client, session.number + 1, 0), self.newest, 1
             )
+
+    def _lease_changed(self, session, result, error):
+        """Complete an interrupted revocation, as the ledger's leader would. Puts with the lease wait for that."""
+        if error is None:
+            self._next(session)
+        else:
+            self.world.call(end_abandoned_leases, partial(self._lease_changed, session))
 
     def _send(self, command, session, newest, attempt):
         def answered(result, error):

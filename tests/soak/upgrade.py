@@ -162,14 +162,16 @@ class Watches:
         for endpoint in endpoints:
             client = stack.enter_context(Client([endpoint], keyspace=ShardedKeyspace.keyspace))
             watch = client.watch(prefix="")
-            events = ((each.revision, each.key, each.kv.version) for each in watch)
+            events = (
+                (each.revision, each.key, each.kv.version) for each in watch if not each.key.startswith(b"scratch/")
+            )
             thread = threading.Thread(target=self._events.setdefault(client, []).extend, args=(events,))
             thread.start()
             stack.callback(thread.join)
             stack.callback(watch.close)
 
     def check(self) -> None:
-        """Each watch must get each version of each key once, and in order."""
+        """Each watch must get each version of each lasting key once, and in order."""
         for client, events in self._events.items():
             written = [(each.key, 1 + older) for each in client.get_prefix("").kvs for older in range(each.version)]
             wait_until(lambda: sorted(each[1:] for each in events) == written, "a watch is complete")  # noqa: B023

@@ -59,7 +59,7 @@ from ostraka.sharding.queuing import Queuing, Retries
 from ostraka.sharding.read_memory import Share
 from ostraka.sharding.reads import MAX_MOVE_PAUSE, MOVE_PAUSE
 from ostraka.sharding.recovery import propose, resolve, wait_for_holder
-from ostraka.sharding.steps import Applied, Ask, Pause, Propose, Start, Work, all_of
+from ostraka.sharding.steps import Applied, Ask, Pause, Propose, ReadIndex, Start, Work, all_of
 from ostraka.sharding.tickets import Ticket
 from ostraka.sharding.writes.batches import UNDECIDED, Batches
 from ostraka.sharding.writes.key_queues import KeyQueues
@@ -125,6 +125,9 @@ class Attempts:
                 retries.first_start = ticket.first_start
                 retries.age = ticket.age
                 continue
+            if ticket is not None and ticket.silent_group is not None:
+                yield ReadIndex(ticket.silent_group)  # Until it answers, locks in other groups would only block others.
+                ticket.silent_group = None
             try:
                 reply = retries.refusal = yield from attempt(retries)
             except Exception as error:  # Not `finally`, which the garbage collector would run, too.

@@ -57,7 +57,7 @@ from ostraka.sharding.reads import READ_CLOCK
 from ostraka.sharding.recovery import HOLDER_TIMEOUT, propose
 from ostraka.sharding.returning_callers import MAX_CALLER_WAIT, ReturningCallers
 from ostraka.sharding.routing import owner_of, pieces_of
-from ostraka.sharding.steps import Ask, Pause, Propose, ReadIndex, Signal, Start, Wait, Work
+from ostraka.sharding.steps import Ask, Pause, Propose, Signal, Start, Wait, Work
 from ostraka.sharding.tickets import Execution, Obstacle, Pairs, Ticket
 from ostraka.sharding.writes.batch import Batch
 from ostraka.sharding.writes.key_queues import UNORDERED_PAUSE, UNORDERED_WRITERS
@@ -112,9 +112,6 @@ class Batches:
 
         Raises OutcomeUnknown if it may have been executed.
         """
-        if ticket.silent_group is not None:
-            yield ReadIndex(ticket.silent_group)
-            ticket.silent_group = None
         try:
             yield from self.join([ticket])
         except TimedOut as error:
@@ -385,10 +382,10 @@ def _note_refusal(ticket: Ticket, group: GroupId, reason: SkipReason) -> None:
 
 
 def _note_silence(ticket: Ticket, group: GroupId) -> None:
-    """Keep a ticket out of all batches while one of its groups is silent. A shared wait would last as long as that."""
-    if isinstance(ticket.command, Txn) and ticket.command.compares:
-        ticket.needs_general_way = True  # The branch that it takes may not need this group.
-    else:
+    """Take a ticket out of the batches. They would skip a slow group again, and share the wait for a dead one."""
+    ticket.needs_general_way = True
+    # A false comparison or a conflict can end a transaction without this group.
+    if not (ticket.request or (isinstance(ticket.command, Txn) and ticket.command.compares)):
         ticket.silent_group = group
 
 

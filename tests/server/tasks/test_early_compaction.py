@@ -61,7 +61,7 @@ def test_the_space_of_a_clients_compaction_returns_before_the_quota_is_full():
 def test_overwrites_are_slowed_on_a_disk_that_they_fill(used, headroom, gap):
     world = World()
     member, backlogs = world.member, world.member.host.backlogs
-    member.state_size = lambda: used * MB
+    world.state_size = used * MB
     member.note_space(headroom * MB, ())
     early = EarlyCompaction(member, DiskSpaceMonitor(member, lambda: 1 << 40, Reserves()), lambda: True)
     for _ in range(10):
@@ -77,7 +77,7 @@ def test_overwrites_are_slowed_on_a_disk_that_they_fill(used, headroom, gap):
 @pytest.mark.parametrize(("live", "rewrites"), [(600, 0), (400, 1)])
 def test_a_roomy_disk_is_rewritten_once_after_a_compaction_of_most_data(live, rewrites):
     world, begun = World(), []
-    world.member.state_size = lambda: 1000 * MB
+    world.state_size = 1000 * MB
     world.store.live_size = lambda prefix: live * MB
     world.store.compact = begun.append
     DiskSpaceMonitor(world.member, lambda: 1 << 40, Reserves()).start()
@@ -86,6 +86,29 @@ def test_a_roomy_disk_is_rewritten_once_after_a_compaction_of_most_data(live, re
         world.settle()
         world.clock.pass_time(1000 * MILLISECOND)
     assert len(begun) == rewrites
+
+
+def test_writers_get_slower_while_a_rewrite_waits_for_a_backup():
+    world, rewrites = World(), []
+    member = world.member
+    world.state_size = 600 * MB
+    world.store.compact = rewrites.append
+    disk = DiskSpaceMonitor(member, lambda: 500 * MB, Reserves())
+    disk.on_checked.append(EarlyCompaction(member, disk, lambda: True).check)
+    disk.start()
+
+    def gap_in(seconds):
+        for _ in range(seconds):
+            world.settle()
+            world.clock.pass_time(1000 * MILLISECOND)
+        return member.host.backlogs.for_space[0].write_gap / MILLISECOND
+
+    for command in (*[Put(b"k", bytes(9999))] * 10, Compact(5)):
+        member.group.propose(Request(encode(command)), lambda reply, error: None)
+    assert gap_in(2) == pytest.approx(0.5, rel=0.1)
+    assert gap_in(48) == pytest.approx(5, rel=0.1)
+    rewrites.pop()(None)
+    assert gap_in(2) == pytest.approx(0.5, rel=0.1)
 
 
 def test_a_put_that_does_not_fit_waits_while_space_returns():

@@ -108,6 +108,7 @@ class DiskSpaceMonitor:
         self._must_return_space = False  # True from the time when space was low until the files are compacted.
         self._compacted = 0  # The last compaction of the history that the files' compaction includes.
         self._rewrites = 0  # The running compactions of the files.
+        self._rewrites_since: Instant = 0
         self._can_rewrite = True  # False if the disk had no room for the last one.
         self._removals = 0  # See `OpenKeyspace.removals`.
         self._refused = 0, 0  # The size of the request that did not fit into the quota, and the size of the data then.
@@ -138,6 +139,10 @@ class DiskSpaceMonitor:
         """True while compacted history is being removed in a hurry, from the table or from its files."""
         is_due = self._must_return_space and self._can_rewrite and self.compactions() != self._compacted
         return self._rewrites > 0 or is_due or _CATCH_UP in self._member.host.task_keys
+
+    def rewriting_time(self) -> Duration:
+        """The time for which compactions of the files have been running, or waiting for a backup."""
+        return self._member.host.clock.now() - self._rewrites_since if self._rewrites else 0
 
     def return_space(self) -> None:
         """Free the space of compacted history as fast as possible."""
@@ -268,6 +273,8 @@ class DiskSpaceMonitor:
         If there is too little room, the reserve is released, and the next check tries again.
         """
         before, self._compacted, self._must_return_space = self._compacted, compacted, False
+        if not self._rewrites:
+            self._rewrites_since = self._member.host.clock.now()
         self._rewrites += 1
         try:
             yield Wait(self._member.host.flusher.compact)

@@ -27,6 +27,7 @@ KEEP_FROM: Final = 0.25  # When this part of the room is used, the history begin
 COMPACT_AT: Final = 0.5  # The part of the room at which that compaction is due.
 FULL_RETENTION: Final[Duration] = 5 * SECOND  # The history that a full node keeps.
 ROOM_TIME: Final[Duration] = 20 * SECOND  # Slowed writers need at least this time to fill the room that is left.
+REWRITE_FACTOR: Final = 4  # The room must also last this many times as long as the running rewrite has taken.
 MIN_COPY_RATE: Final = 1 << 20  # Bytes per second. A move must end, even if it fills the quota.
 REPLACING_SHARE: Final = 0.25  # The part of the changes that must leave history, or no compaction is worth waiting for.
 INSTALL_TIME: Final[Duration] = 60 * SECOND  # The files of a state that a snapshot has replaced stay about this long.
@@ -72,7 +73,9 @@ class EarlyCompaction:
         member, gap = self._member, 0
         if self._is_tight and self._replacing > REPLACING_SHARE * self._changes and self._expects_space():
             nodes = sum([each.state is not NodeState.REMOVED for each in member.query(ListNodes()) or ()]) or 1
-            gap = min(ROOM_TIME * nodes * self._bytes // max(self._revisions * room, 1), MAX_WRITE_GAP)
+            # With a fixed time, the room would be gone after two minutes, and a rewrite may wait for a long backup.
+            room_time = max(ROOM_TIME, REWRITE_FACTOR * self._disk.rewriting_time())
+            gap = min(room_time * nodes * self._bytes // max(self._revisions * room, 1), MAX_WRITE_GAP)
         names = [each.name for each in member.served.all()] if gap >= MIN_WRITE_GAP else []
         pressures = [Pressure("space", name, 1, gap) for name in names]
         if pressures:

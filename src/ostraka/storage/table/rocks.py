@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import shutil
 from collections.abc import Iterator
 from concurrent.futures import Future
@@ -76,6 +77,8 @@ NEVER: Final = 1 << 20
 SPARE: Final = 64 << 20
 """Disk space in bytes that a compaction must leave free for the log and the next flush. On a volume below 2 GiB, a
 32nd part of it is enough."""
+
+log = logging.getLogger("ostraka.server")
 
 
 class Compactor:
@@ -236,6 +239,8 @@ class Compactor:
         try:
             for family in self._families.all()[::-1]:  # The history frees the most space.
                 for start, end in self._parts(family):
+                    if self._must_wait_for_readers(pinned):
+                        log.info("disk space returns later, since a backup or a snapshot still reads the old files")
                     while not self._closing and self._must_wait_for_readers(pinned):
                         sleep(READER_CHECK_SECONDS)
                     self.writeback.expect_files()

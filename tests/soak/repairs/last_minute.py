@@ -1,4 +1,4 @@
-"""A loaded cluster with the defaults of `ostraka init` loses all disks, just before its next backup reaches S3."""
+"""A loaded cluster with the defaults of `ostraka init` loses all disks, while it saves its next backup to S3."""
 
 import os
 import shutil
@@ -12,6 +12,7 @@ import pytest
 from ostraka.admin import Catalog
 from ostraka.backup.whole.links import position_of
 from ostraka.backup.whole.locations import location_of
+from ostraka.backup.whole.names import UNFINISHED, WHOLE
 from ostraka.client import Client, Put
 from ostraka.errors import OstrakaError
 from tests.backup.minio import running_minio
@@ -49,11 +50,12 @@ def number_in(keyspace):
 
 
 def is_saving_after_an_increment(location):
-    if not any(name.endswith(".unfinished") for name in location.names()):
+    names = location.names()
+    begun = [name.removesuffix(UNFINISHED) for name in names if name.endswith(UNFINISHED)]
+    if all(each + WHOLE in names for each in begun):
         return False
     return any(
-        all(position_of(part.file) for part in each._manifest.parts[:2]) and time.time() > each.began.timestamp() + 55
-        for each in Catalog(LOCATION).backups[-1:]
+        all(position_of(part.file) for part in each._manifest.parts[:2]) for each in Catalog(LOCATION).backups[-1:]
     )
 
 

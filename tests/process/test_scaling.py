@@ -50,7 +50,7 @@ def test_replicas_leave_nodes_that_drain_or_are_full(tmp_path, capsys):
         assert f"d2, {member.name}" in run("nodes", "--groups")
         second.kill()
         deadline = time.monotonic() + 120
-        while "ostraka_replicas_missing 0.0" in member.fetch("/metrics")[1]:
+        while "ostraka_replicas_missing 0\n" in member.fetch("/metrics")[1]:
             assert time.monotonic() < deadline
             time.sleep(0.3)
         assert "there is no quorum in the keyspace orders" in run("doctor", code=1)

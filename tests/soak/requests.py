@@ -263,7 +263,7 @@ class Trial:
         for node in self.cluster.nodes:
             output = node.output()
             assert "Traceback" not in output, f"{node.name}: {output[max(0, output.index('Traceback') - 300) :][:5000]}"
-            assert "\nostraka_internal_errors_total 0.0\n" in node.fetch("/metrics")[1], node.log_tail()
+            assert "\nostraka_internal_errors_total 0\n" in node.fetch("/metrics")[1], node.log_tail()
 
     def check_hashes(self) -> None:
         """The members have the same state, as soon as the last requests and leases have ended."""

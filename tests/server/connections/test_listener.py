@@ -162,22 +162,22 @@ async def test_metrics_have_etcds_names():
         assert status == 200 and headers["content-type"].startswith("text/plain")
         lines = body.splitlines()
         for line in (
-            "etcd_server_has_leader 1.0",
-            "etcd_server_is_leader 1.0",
-            "etcd_mvcc_db_total_size_in_bytes 4096.0",
-            'etcd_disk_wal_fsync_duration_seconds_bucket{le="0.0002"} 0.0',
-            'etcd_disk_wal_fsync_duration_seconds_bucket{le="0.0004"} 1.0',
-            'etcd_disk_wal_fsync_duration_seconds_bucket{le="+Inf"} 1.0',
-            "etcd_disk_wal_fsync_duration_seconds_count 1.0",
+            "etcd_server_has_leader 1",
+            "etcd_server_is_leader 1",
+            "etcd_mvcc_db_total_size_in_bytes 4096",
+            'etcd_disk_wal_fsync_duration_seconds_bucket{le="0.0002"} 0',
+            'etcd_disk_wal_fsync_duration_seconds_bucket{le="0.0004"} 1',
+            'etcd_disk_wal_fsync_duration_seconds_bucket{le="+Inf"} 1',
+            "etcd_disk_wal_fsync_duration_seconds_count 1",
             "etcd_disk_backend_commit_duration_seconds_sum 0.5",
             'grpc_server_started_total{grpc_method="Status",grpc_service="etcdserverpb.Maintenance",'
-            'grpc_type="unary"} 1.0',
+            'grpc_type="unary"} 1',
             'grpc_server_handled_total{grpc_code="Canceled",grpc_method="Watch",grpc_service="grpc.health.v1.Health",'
-            'grpc_type="server_stream"} 1.0',
-            'etcd_server_client_requests_total{client_api_version="unknown",type="stream"} 1.0',
-            "etcd_mvcc_put_total 2.0",
-            "etcd_mvcc_delete_total 2.0",
-            "etcd_debugging_mvcc_events_total 4.0",
+            'grpc_type="server_stream"} 1',
+            'etcd_server_client_requests_total{client_api_version="unknown",type="stream"} 1',
+            "etcd_mvcc_put_total 2",
+            "etcd_mvcc_delete_total 2",
+            "etcd_debugging_mvcc_events_total 4",
         ):
             assert line in lines, line
         for name in (

@@ -171,11 +171,11 @@ async def test_checks_are_counted():
         await asked(port, "/readyz")
         _, text = await asked(port, "/metrics")
         for line in (
-            "etcd_server_health_success 2.0",
-            "etcd_server_health_failures 1.0",
-            'etcd_server_healthcheck{name="linearizable_read",type="readyz"} 0.0',
-            'etcd_server_healthcheck{name="serializable_read",type="livez"} 1.0',
-            'etcd_server_healthchecks_total{name="serializable_read",status="success",type="livez"} 2.0',
-            'etcd_server_healthchecks_total{name="linearizable_read",status="error",type="readyz"} 1.0',
+            "etcd_server_health_success 2",
+            "etcd_server_health_failures 1",
+            'etcd_server_healthcheck{name="linearizable_read",type="readyz"} 0',
+            'etcd_server_healthcheck{name="serializable_read",type="livez"} 1',
+            'etcd_server_healthchecks_total{name="serializable_read",status="success",type="livez"} 2',
+            'etcd_server_healthchecks_total{name="linearizable_read",status="error",type="readyz"} 1',
         ):
             assert f"\n{line}\n" in text, line

@@ -91,7 +91,7 @@ async def test_the_first_http1_connection_loads_the_http1_server(tmp_path, monke
         await port.until(lambda: "too many open files" in caplog.text)
         (status, _, metrics), (others_status, *_) = await asyncio.gather(port.http("GET /metrics"), waiting)
         assert (status, others_status, len(attempts)) == (200, 200, 2)
-        assert "\netcd_mvcc_put_total 1.0\n" in metrics
+        assert "\netcd_mvcc_put_total 1\n" in metrics
         await port.disconnect()
 
 

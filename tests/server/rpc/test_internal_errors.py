@@ -92,7 +92,7 @@ async def test_an_error_in_any_continuation_fails_only_its_call(calls, tmp_path,
             assert member.internal_errors.count > before, path
             assert f"internal error in {path}: AttributeError" in caplog.text
         assert not await status_of(PUT, KEY, {})
-        assert f"ostraka_internal_errors_total {member.internal_errors.count}.0" in (await port.http("GET /metrics"))[2]
+        assert f"ostraka_internal_errors_total {member.internal_errors.count}\n" in (await port.http("GET /metrics"))[2]
         assert not run.ended.done()
         await port.disconnect()
 

@@ -46,6 +46,27 @@ def test_one_pass_serves_all_watches_and_decodes_only_their_changes(kind, monkey
     assert calls["decode_pair"] <= 2 * WATCHES and calls["add"] <= 3 * WATCHES
 
 
+@pytest.mark.parametrize("kind", [World, KeyspaceWorld])
+def test_a_client_may_resume_after_the_header_of_any_events(kind):
+    """Node's etcd3 does so. With the store's revision in each header, as in etcd, it would skip the later pages."""
+    world = kind()
+    large = etcd.PutRequest(key=b"a", value=bytes(WatchLimits().batch_bytes // 4))
+    puts = [large] * 10 + [etcd.PutRequest(key=b"b")]
+    *watched, newest = [world.decided("/etcdserverpb.KV/Put", put).header.revision for put in puts]
+    world.settle()
+    request = etcd.WatchRequest(create_request={"key": b"a", "start_revision": watched[0]})
+    stream = world.stream("/etcdserverpb.Watch/Watch", request)
+    for _ in range(20):
+        world.settle()
+    created, *pages = stream.heard
+    assert len(pages) > 1
+    assert created.header.revision == pages[-1].header.revision == newest
+    received = []
+    for page in pages:
+        received += [event.kv.mod_revision for event in page.events]
+        assert received == [revision for revision in watched if revision <= page.header.revision]
+
+
 def test_no_watch_starves_while_older_and_newer_ones_keep_coming():
     database = WatchedDatabase(rows=1)
     for _ in range(60):

@@ -105,7 +105,8 @@ class ChangeBatch:
     ) -> None:
         self.watched_range = watched_range  # None: the changes were read from the history.
         self.changes = changes
-        self.revision = revision  # The store's revision in the response's header.
+        # For the response's header. It must not exceed `upto`, since Node's etcd3 resumes after it.
+        self.revision = revision
         self.upto = upto  # The changes are complete up to this revision.
         self.watchers = iter(watchers)
         self.pending_bytes = pending_bytes

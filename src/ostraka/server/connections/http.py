@@ -92,7 +92,16 @@ class HttpPages:
             other = self._metrics_of and await self._metrics_of(request.query_params.get("process", "1"))
         except OSError as error:
             return PlainTextResponse(f"{error}\n", status_code=503)
-        return Response(other or generate_latest(self.registry), media_type=CONTENT_TYPE_PLAIN_0_0_4)
+        return Response(other or _format_metrics(self.registry), media_type=CONTENT_TYPE_PLAIN_0_0_4)
+
+
+def _format_metrics(registry: CollectorRegistry) -> bytes:
+    """Prometheus' text format with etcd's numbers, which scripts compare as text: `1`, not `1.0`.
+
+    Labels such as `le="1.0"` stay, since they name stored series.
+    """
+    lines = generate_latest(registry).split(b"\n")
+    return b"\n".join(line if line.startswith(b"#") else line.removesuffix(b".0") for line in lines)
 
 
 async def _to_dashboard(request: Request) -> Response:

@@ -101,7 +101,7 @@ NPM := $(shell command -v npm)
 GOFMT := $(firstword $(shell command -v gofmt) $(wildcard /usr/lib/go-*/bin/gofmt))
 
 check-js: $(if $(NPM),node_modules/.installed)
-	$(if $(NPM),node_modules/.bin/eslint src,@echo "npm is missing: the JavaScript is not checked")
+	$(if $(NPM),node_modules/.bin/eslint src examples,@echo "npm is missing: the JavaScript is not checked")
 
 node_modules/.installed: package.json
 	npm install --silent --no-package-lock --ignore-scripts --no-audit --no-fund
@@ -112,7 +112,7 @@ check-go:
 ifeq ($(GOFMT),)
 	@echo "gofmt is missing: the Go is not checked"
 else
-	changes=$$($(GOFMT) -s -d benchmarks tests) && [ -z "$$changes" ] || { echo "$$changes"; exit 1; }
+	changes=$$($(GOFMT) -s -d benchmarks examples tests) && [ -z "$$changes" ] || { echo "$$changes"; exit 1; }
 endif
 
 fix: install
@@ -246,11 +246,13 @@ test-conda:
 		&& build/conda-client/bin/python -m pip install --quiet . \
 		&& build/conda-client/bin/ostraka simulate --seeds 3 || exit 1; done
 
-# The tests that are skipped without an S3-compatible server, zsh and fish.
+# The tests that are skipped without an S3-compatible server, zsh and fish. Then the examples in other languages, which
+# need Go, Java with Maven, and Node.js.
 test-programs: install
 	$(CONDA) create --yes --quiet --prefix $(CURDIR)/build/programs --channel conda-forge minio-server zsh fish
 	$(LOCKED) $(BIN)/python -m pip install --quiet --editable ".[s3]"
 	PATH="$$PATH:$(CURDIR)/build/programs/bin" $(BIN)/pytest tests/backup/test_whole.py tests/cli/test_completion.py
+	$(BIN)/pytest tests/soak/languages.py
 
 check-workflows:
 	$(CONDA) create --yes --quiet --prefix $(CURDIR)/build/actionlint --channel conda-forge actionlint

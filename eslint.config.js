@@ -17,7 +17,7 @@ function sharedNames(folder) {
   return Object.fromEntries(declared.map(({ name, defs }) => [name, defs[0].kind === "let" ? "writable" : "readonly"]));
 }
 
-export default FOLDERS.map((folder) => ({
+const pages = FOLDERS.map((folder) => ({
   files: [`${folder}/*.js`],
   languageOptions: { sourceType: "script", globals: { ...globals.browser, ...sharedNames(folder) } },
   rules: {
@@ -27,3 +27,11 @@ export default FOLDERS.map((folder) => ({
     "no-unused-vars": ["error", { vars: "local" }],
   },
 }));
+
+const examples = {
+  files: ["examples/**/*.js"],
+  languageOptions: { globals: globals.nodeBuiltin },
+  rules: js.configs.recommended.rules,
+};
+
+export default [...pages, examples];

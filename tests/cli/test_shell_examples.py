@@ -30,6 +30,7 @@ ELSEWHERE = {
     "docs/use/cli.md": r"",  # The last test here, and tests/cli/test_auth.py
     "docs/use/gateway.md": r"",  # tests/server/connections/test_gateway.py
     "docs/use/keyspaces.md": r"",  # tests/process/test_keyspaces.py
+    "docs/use/languages.md": r"",  # tests/soak/languages.py
     "docs/internals/protocols/pbft.md": r"",  # tests/process/test_pbft.py
     "docs/start/tutorial.md": r"",  # tests/process/test_tutorial.py
     "docs/start/consistency.md": r"ostraka check ",  # tests/labs/test_lessons.py

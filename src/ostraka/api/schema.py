@@ -3,7 +3,7 @@
 The default pool of `google.protobuf` allows each name only once in a process. So an application that also imports a
 client generated from etcd's files would fail. A private pool avoids this, and needs no generated code.
 
-The parser supports the part of proto3 that etcd uses: package, import, message, enum, oneof, repeated, service.
+The parser supports a part of proto3: package, import, option go_package, message, enum, oneof, repeated, service.
 A descriptor set would need protoc for each installation from source, and again after each change of a `.proto` file.
 """
 
@@ -99,6 +99,10 @@ class Parser:
                     self.expect(";")
                 case "import":
                     self.file.dependency.append(self.next().strip('"'))
+                    self.expect(";")
+                case "option":
+                    self.expect("go_package", "=")
+                    self.file.options.go_package = self.next().strip('"')
                     self.expect(";")
                 case "message":
                     self.message(self.file.message_type.add(), f".{self.file.package}")

@@ -1,0 +1,11 @@
+module example.com/shop
+
+go 1.26.0
+
+require (
+	go.etcd.io/etcd/api/v3 v3.7.4
+	go.etcd.io/etcd/client/pkg/v3 v3.7.4
+	go.etcd.io/etcd/client/v3 v3.7.4
+	google.golang.org/grpc v1.83.2
+	google.golang.org/protobuf v1.36.11
+)

@@ -93,7 +93,7 @@ class ServerPlatform(Platform):
         volume = min(map(disk_space.volume_bytes, config.directories))
         self.log_scale = min(1.0, volume / (SEGMENTS_PER_VOLUME * SEGMENT_SIZE))
         policy = small_volume_policy(self.scale) if self.scale < 1 else staggered_policy(self.dice.random())
-        self.flush_policy = replace(policy, segment_size=int(SEGMENT_SIZE * self.log_scale))
+        self.flush_policy = replace(policy, segment_size=int(policy.segment_size * self.log_scale))
         self.reserves = disk_space.Reserves(config.directories, self.data_disk.run_later)
         self.vitals = Vitals(time.process_time, resident_bytes, volume)
         self.is_newcomer = (config.data_dir / NEWCOMER_FILE).exists()

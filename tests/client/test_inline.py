@@ -245,9 +245,10 @@ def test_the_error_of_a_handler_is_not_taken_for_that_of_a_validator(client, kin
                 send_signal()
             raise ValueError("its date has passed")
 
+    first = client.status().revision + 1
     client.collection("rows", Row, key="id").put(Row(1, "Oslo"))
     rows = client.collection("rows", Outdated, key="id", values="exact")
-    with rows.watch(start_revision=1) as changes, client.transaction() as t:
+    with rows.watch(start_revision=first) as changes, client.transaction() as t:
         reads = [partial(rows.get, 1), partial(rows.page, 1), partial(rows.find, id=1), partial(rows.within(t).get, 1)]
         cases = [*itertools.product([*reads, lambda: list(rows.scan())], (0, 1)), (changes.__next__, 1)]
         for read, signalled_run in cases:  # noqa: B007 - the class reads it.

@@ -350,7 +350,7 @@ def test_new_code_does_not_replay_before_each_running_witness_has_spoken(long_jo
 
     def slow_or_false(it, active):
         if it._context.member == 4:
-            return it._tentative_replay(active)
+            return it._tentative_replay(active, code_change.Replay.VOUCHING)
         return saved_state(it, active) if service.now > slow_until else None
 
     monkeypatch.setattr(code_change.CodeChange, "_saved_state", slow_or_false)

@@ -19,10 +19,10 @@ from ostraka.transport.http2.headers import (
     RequestHead,
     indexed_literal,
     literal,
-    read_huffman_timeout,
     read_request,
     read_timeout,
 )
+from ostraka.transport.http2.huffman_timeouts import read_huffman_timeout
 
 from .wire import request
 

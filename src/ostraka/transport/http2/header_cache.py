@@ -30,12 +30,12 @@ from ostraka.transport.http2.headers import (
     Field,
     RequestHead,
     ResponseHead,
-    read_huffman_timeout,
     read_request,
     read_response,
     read_timeout,
     read_trailers,
 )
+from ostraka.transport.http2.huffman_timeouts import read_huffman_timeout
 
 MAX_HEADER_LIST_BYTES: Final = 32 * 1024
 """Maximum size of a header list, counted as in RFC 9113 §6.5.2, and of its encoded header block."""

@@ -16,8 +16,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Final
 
-from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
-
 from ostraka.model.ids import Duration
 from ostraka.transport.http2.errors import Status
 
@@ -35,7 +33,7 @@ _CONNECTION_FIELDS: Final = frozenset(
 )
 _GRPC_FIELDS: Final = frozenset((b"content-type", b"te", b"content-length"))
 
-_UNITS: dict[bytes, Duration] = {
+TIMEOUT_UNITS: dict[bytes, Duration] = {
     b"n": 1,
     b"u": 1_000,
     b"m": 1_000_000,
@@ -99,51 +97,14 @@ class ResponseHead:
 
 def read_timeout(value: bytes) -> Duration | None:
     """Decode a `grpc-timeout`. Returns nanoseconds, or None if it is invalid."""
-    digits, unit = value[:-1], _UNITS.get(value[-1:])
+    digits, unit = value[:-1], TIMEOUT_UNITS.get(value[-1:])
     return int(digits) * unit if unit is not None and digits.isdigit() and len(digits) <= 8 else None
-
-
-def _huffman_table(values: Mapping[bytes, int]) -> list[tuple[int, int]]:
-    """For all bytes: the length in bits of the code at its start, and the value of that character; or (0, 0)."""
-    table = [(0, 0)] * 256
-    for character, value in values.items():
-        code, bits = REQUEST_CODES[ord(character)], REQUEST_CODES_LENGTH[ord(character)]
-        for byte in range(code << (8 - bits), (code + 1) << (8 - bits)):
-            table[byte] = bits, value
-    return table
-
-
-_HUFFMAN_DIGITS: Final = _huffman_table({b"%d" % digit: digit for digit in range(10)})
-_HUFFMAN_UNITS: Final = _huffman_table(_UNITS)
-
-
-def read_huffman_timeout(value: bytes) -> Duration | None:
-    """Like `read_timeout`, for a value in Huffman code. The library would take a tenth of a get. (RFC 7541 §5.2)"""
-    at = amount = digits = 0
-    bits, digit = _HUFFMAN_DIGITS[_eight_bits(value, at)]
-    while bits and digits < 8:
-        amount = 10 * amount + digit
-        digits += 1
-        at += bits
-        bits, digit = _HUFFMAN_DIGITS[_eight_bits(value, at)]
-    bits, unit = _HUFFMAN_UNITS[_eight_bits(value, at)]
-    at += bits
-    only_padding_follows = 0 <= 8 * len(value) - at < 8 and _eight_bits(value, at) == 0xFF
-    return amount * unit if digits and unit and only_padding_follows else None
-
-
-def _eight_bits(data: bytes, first_bit: int) -> int:
-    """The bits from this position on. Those after the end are ones, like padding."""
-    at = first_bit >> 3
-    high = data[at] if at < len(data) else 0xFF
-    low = data[at + 1] if at + 1 < len(data) else 0xFF
-    return ((high << 8 | low) >> (8 - first_bit % 8)) & 0xFF
 
 
 def write_timeout(timeout: Duration) -> bytes:
     """Encode a `grpc-timeout` from nanoseconds, rounded up to eight digits."""
     timeout = max(timeout, 0)
-    for unit, length in _UNITS.items():
+    for unit, length in TIMEOUT_UNITS.items():
         amount = -(-timeout // length)
         if amount < 100_000_000:
             return b"%d%s" % (amount, unit)

@@ -4,6 +4,7 @@ import pytest
 
 from ostraka.database.commands import VERSION_15, VERSION_16, Compare, Put, Txn
 from ostraka.database.error_messages import LEASE_NOT_FOUND
+from ostraka.errors import NotExecuted
 from ostraka.model.ids import MILLISECOND
 from ostraka.sharding import commands as c
 from ostraka.sharding.coordinator import Coordinator
@@ -129,3 +130,17 @@ def test_the_ledger_gives_the_reason_for_each_transaction_that_it_skips():
     reasons = [c.Skip.OUTDATED, busy, c.Skip.KEYS, c.Skip.REQUEST, c.Skip.LEASE, c.Skip.OUTDATED]
     assert reply.reasons == dict(enumerate(reasons))
     assert reply.outcome.skipped == tuple(range(6)) and ledger.do(command) == reply.outcome
+
+
+def test_a_write_does_not_spin_if_its_wait_fails_at_once(keyspace, monkeypatch):
+    waits = []
+
+    def fail(duration):
+        waits.append(duration)
+        assert len(waits) == 1
+        raise NotExecuted("no step may wait")
+
+    monkeypatch.setattr("ostraka.sharding.writes.waiting_batches.Pause", fail)
+    lock(keyspace, "x")
+    write(keyspace, "x")
+    assert len(waits) == 1

@@ -1,52 +1,117 @@
-// Ranks sections by BM25, and guides above internals and decisions.
+// Ranks sections by BM25 and by their best passage, and guides above internals and decisions.
 //
 // This replaces Sphinx's search in the text, which needs every word of a question, and orders most pages by their names.
-// Sphinx still parses the query, finds Python's names, and shows the results.
+// Sphinx still finds Python's names, and shows the results. section_search.py writes SECTIONS and SYNONYMS.
 
-const FOLDER_WEIGHTS = { "decisions/": 0.4, "internals/": 0.6, "use/api/": 0.6, "reference/": 0.85 };
-const HEADING_WEIGHT = 5; // A word in a heading counts as so many in the text.
+const PAGE_WEIGHTS = {
+  "decisions/": 0.4,
+  "internals/": 0.6,
+  "use/api/": 0.65,
+  "reference/": 0.85,
+  "start/coming_from": 1,
+  "start/": 0.85,
+};
+const HEADING_WEIGHT = 4; // A word in a heading counts as so many in the text.
+const PHRASE_WEIGHT = 2; // The same for a word in a section's search phrases.
+const SYNONYM_WEIGHT = 0.85; // A synonym gives this share of the word's own score.
 const SATURATION = 1.5; // BM25's k1.
-const LENGTH_EFFECT = 0.5; // BM25's b.
+const LENGTH_EFFECT = 0.6; // BM25's b.
+const HALF_SCORE_WORDS = 30; // A passage of this length scores half as much as a very short one.
+const MAX_SYNONYM_WORDS = 3;
 const MAX_SECTIONS = 20;
-const BEST_SCORE = 30; // Sphinx gives the exact name of a class or method 16.
+const BEST_SCORE = 40; // Sphinx gives the exact name of a class or method 16.
 
 const stemmer = new Stemmer();
 const stemCache = new Map();
 
+function stem(word) {
+  if (!stemCache.has(word)) stemCache.set(word, stemmer.stemWord(word));
+  return stemCache.get(word);
+}
+
+// Splits names, too: leaseID, lease_id and lease-id have the same words.
 function stems(text) {
-  return splitQuery(text.toLowerCase()).map((word) => {
-    if (!stemCache.has(word)) stemCache.set(word, stemmer.stemWord(word));
-    return stemCache.get(word);
+  const spaced = text.replace(/(\p{Ll}{2})(\p{Lu})/gu, "$1 $2").toLowerCase();
+  return (spaced.match(/[\p{L}\p{N}]+/gu) ?? []).map(stem);
+}
+
+// Words that make a question, but are not its subject. Some of Sphinx's stop words do matter: a node is down.
+const FILLERS = "anyone best can difference help just ostraka please possible question support use using want way will";
+const IGNORED = new Set(stems(`${[...stopwords].join(" ")} ${FILLERS}`));
+for (const word of stems("down no not once only")) IGNORED.delete(word);
+
+const MEANINGS = new Map(SYNONYMS.flatMap((line) => line.map((words) => [stems(words).join(" "), `=${line[0]}`])));
+
+// Each term has its word, and the meaning that it shares with its synonyms. The longest synonym counts.
+function termsOf(text) {
+  const words = stems(text);
+  const terms = [];
+  for (let start = 0; start < words.length; ) {
+    let end = Math.min(start + MAX_SYNONYM_WORDS, words.length);
+    while (end > start + 1 && !MEANINGS.has(words.slice(start, end).join(" "))) end--;
+    const word = words.slice(start, end).join(" ");
+    if (MEANINGS.has(word) || !IGNORED.has(word)) terms.push({ word, meaning: MEANINGS.get(word) ?? word });
+    start = end;
+  }
+  return terms;
+}
+
+function namesOf(terms) {
+  return terms.flatMap(({ word, meaning }) => (word === meaning ? [word] : [word, meaning]));
+}
+
+function indexSections() {
+  const texts = SECTIONS.map((section) => section.passages.map(termsOf));
+  const meanLength = texts.flat(2).length / texts.length;
+  return SECTIONS.map((section, number) => {
+    const heading = termsOf(section.heading);
+    const phrases = section.phrases.map(termsOf);
+    const text = [...termsOf(section.pageTitle), ...texts[number].flat()];
+    const frequencies = new Map();
+    const count = (names, weight) => names.forEach((name) => frequencies.set(name, (frequencies.get(name) ?? 0) + weight));
+    count(namesOf(text), 1 / (1 - LENGTH_EFFECT + (LENGTH_EFFECT * text.length) / meanLength));
+    count(new Set(namesOf(heading)), HEADING_WEIGHT);
+    count(new Set(namesOf(phrases.flat())), PHRASE_WEIGHT);
+    const passages = [heading, ...phrases, ...texts[number]].map((terms) => ({
+      names: new Set(namesOf([...heading, ...terms])),
+      weight: HALF_SCORE_WORDS / (HALF_SCORE_WORDS + terms.length),
+    }));
+    return { ...section, frequencies, passages };
   });
 }
 
-function folderWeight(page) {
-  return Object.entries(FOLDER_WEIGHTS).find(([folder]) => page.startsWith(folder))?.[1] ?? 1;
+const INDEX = indexSections();
+
+// BM25's inverse document frequency.
+function rarityOf(name) {
+  const matches = INDEX.filter(({ frequencies }) => frequencies.has(name)).length;
+  return Math.log(1 + (INDEX.length - matches + 0.5) / (matches + 0.5));
 }
 
-function scoredSections(terms) {
-  const sections = SECTIONS.map((section) => ({
-    ...section,
-    words: stems(`${section.pageTitle} ${section.text}`),
-    headingWords: stems(section.heading),
-    score: 0,
-  }));
-  const meanLength = sections.reduce((sum, { words }) => sum + words.length, 0) / sections.length;
-  for (const term of terms) {
-    const matches = sections.filter(({ words, headingWords }) => words.includes(term) || headingWords.includes(term));
-    const rarity = Math.log(1 + (sections.length - matches.length + 0.5) / (matches.length + 0.5));
-    for (const section of matches) {
-      const length = 1 - LENGTH_EFFECT + (LENGTH_EFFECT * section.words.length) / meanLength;
-      const inText = section.words.filter((word) => word === term).length / length;
-      const frequency = inText + (section.headingWords.includes(term) ? HEADING_WEIGHT : 0);
-      section.score += (folderWeight(section.page) * rarity * frequency) / (frequency + SATURATION);
-    }
-  }
-  return sections.filter(({ score }) => score > 0);
+// `strengthOf` says how well a text has a word or a meaning, from 0 to 1.
+function scoreOf(terms, strengthOf) {
+  const strength = ({ word, meaning }) => Math.max(strengthOf(word), SYNONYM_WEIGHT * strengthOf(meaning));
+  return terms.reduce((sum, term) => sum + term.weight * strength(term), 0);
 }
 
-Search.performTermsSearch = (terms) => {
-  const ranked = scoredSections(terms).sort((a, b) => b.score - a.score);
+// A long section has many words by chance. Its best passage shows whether they belong together.
+function sectionScore({ page, frequencies, passages }, terms) {
+  const whole = scoreOf(terms, (name) => 1 - SATURATION / (SATURATION + (frequencies.get(name) ?? 0)));
+  const best = Math.max(...passages.map(({ names, weight }) => scoreOf(terms, (name) => (names.has(name) ? weight : 0))));
+  const pageWeight = Object.entries(PAGE_WEIGHTS).find(([prefix]) => page.startsWith(prefix))?.[1] ?? 1;
+  return pageWeight * (whole + best);
+}
+
+function rankedSections(query) {
+  const distinct = new Map(termsOf(query).map((term) => [term.meaning, term]));
+  // The manual's subjects, such as leader, are frequent in it. Without the root, any rare verb would outweigh them.
+  const terms = [...distinct.values()].map((term) => ({ ...term, weight: Math.sqrt(rarityOf(term.meaning)) }));
+  const scored = INDEX.map((section) => ({ ...section, score: sectionScore(section, terms) }));
+  return scored.filter(({ score }) => score > 0).sort((a, b) => b.score - a.score);
+}
+
+Search.performTermsSearch = () => {
+  const ranked = rankedSections(new URLSearchParams(location.search).get("q"));
   return ranked.slice(0, MAX_SECTIONS).map(({ page, pageTitle, heading, anchor, score }) => {
     const title = anchor ? `${pageTitle} > ${heading}` : pageTitle;
     const file = Search._index.filenames[Search._index.docnames.indexOf(page)];

@@ -43,6 +43,13 @@ def test_a_time_chooses_the_last_backup_that_had_ended(saver):
         chosen(saver, 1)
 
 
+def test_the_loss_of_a_restore_counts_from_the_beginning_of_its_backup(saver):
+    saver.save(1)
+    backup = Catalog(saver.place).choose()
+    assert backup._shown_end() == "2025-01-31 01:01:00 UTC"
+    assert backup._shown_loss() == "writes after 2025-01-31 01:00:00 UTC may be lost"
+
+
 def test_a_time_shows_the_age_even_of_a_single_backup(saver, capsys):
     saver.save(1)
     [path] = saver.place.glob("*.manifest.json")

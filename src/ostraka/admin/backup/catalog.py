@@ -95,6 +95,13 @@ class Backup:
         """The backup's end for users. It is rounded up, so that this text chooses this backup."""
         return f"{self.ended + timedelta(microseconds=999_999):%Y-%m-%d %H:%M:%S} UTC"
 
+    def _shown_loss(self) -> str:
+        """The writes that its restore may lose. They include those made while the backup was saved."""
+        loss = f"writes after {self.began:%Y-%m-%d %H:%M:%S} UTC may be lost"
+        if self.buckets_began:
+            loss += f", in buckets from {self.buckets_began:%Y-%m-%d %H:%M:%S} UTC on"
+        return loss
+
     def _shown_parent(self) -> str:
         return self._manifest.past.origin()
 

@@ -246,9 +246,7 @@ def restore_lost(job: BackupJob, report: _Report | None = None) -> str:
     catalog.backups[:] = [each for each in catalog.backups if Path(each.path).name in lost.manifests]
     chosen = catalog.choose(reporter=report)
     chosen.verify(reporter=report)
-    description = f"{chosen.path}{chosen._shown_series()}, so writes after {chosen._shown_end()} are lost"
-    if chosen.buckets_began:
-        description += f", in buckets perhaps from {chosen.buckets_began:%Y-%m-%d %H:%M:%S} UTC on"
+    description = f"{chosen.path}{chosen._shown_series()}, so {chosen._shown_loss()}"
     with Client([job.endpoint], timeout=CALL_TIMEOUT, token=job.token) as client:
         if not job.is_ordered:
             note_automatic_restore(client, source_of(chosen), description)

@@ -96,6 +96,19 @@ def test_a_leaked_key_never_works_again(nodes):
     assert run("backup restore later", "other") == 0 and is_served("other/n1", "admin")
 
 
+def test_a_lost_or_damaged_key_of_root_is_replaced(nodes):
+    nodes.start(N1)
+    init("--add-user shop --prefix /shop/")
+    shutil.copytree("cluster/admin", "cluster/lost")
+    for name in ("client.key", "client.crt"):
+        for lose in (Path.unlink, lambda path: path.write_text("damaged")):
+            lose(Path("cluster/admin", name))
+            assert main(["init", "--replace-key", "shop"]) == 2
+            init("--replace-key root")
+            assert is_served(N1, "admin")
+    assert is_revoked(N1, "lost") and is_served(N1, "shop")
+
+
 def https(node, user):
     context = ssl.create_default_context(cafile="cluster/admin/ca.crt")
     context.load_cert_chain(f"cluster/{user}/client.crt", f"cluster/{user}/client.key")

@@ -128,9 +128,16 @@ def revoke(issuer: Issuer, directory: Path, name: str, replaces: bool) -> None:
     has_folder = _has_folder(directory, name)
     if replaces and not has_folder:
         require_new(directory / name)
-    with connect(directory) as client:
-        endpoints = list(client.endpoints)
-        issuer, known = _ask_if_running(issuer, directory, client)
+    try:
+        with connect(directory) as client:
+            endpoints = list(client.endpoints)
+            issuer, known = _ask_if_running(issuer, directory, client)
+    except ConfigurationError as error:
+        # Root's key may be lost or damaged. The CA's key is enough to replace it.
+        if not (replaces and name == ROOT):
+            raise
+        print(f"Continuing without the cluster: {error}")
+        endpoints, known = [], None
     if not (has_folder or issuer.owner(name) in issuer.revoked or name in (known or ())):
         raise ConfigurationError(f"no user {name} is known: check the name, or start the cluster; nothing was done")
     issuer = _next_generation(issuer, directory, name)
@@ -154,7 +161,8 @@ def _write_key(issuer: Issuer, directory: Path, name: str, endpoints: Sequence[s
             write_file(folder / file, content)
     else:
         write_folder(folder, issuer.user(name, endpoints))
-    print(f"{folder} has the new key of {name}: give it to the application, and restart that.")
+    step = "keep it private, and back it up again" if name == ROOT else "give it to the application, and restart that"
+    print(f"{folder} has the new key of {name}: {step}.")
 
 
 def _enforce(issuer: Issuer, directory: Path, name: str) -> None:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 
 import pytest
 
 from ostraka.consensus.shared import log_recovery
+from ostraka.model.placement import OPTIONAL_SETTINGS
 from ostraka.node.rejections import REPLACE_KEYSPACE_ADVICE
 from ostraka.storage.identity import RECOVER_ADVICE, REJOIN_ADVICE, RESTORE_ADVICE
 from ostraka.storage.table.damage import mark_damaged
@@ -66,6 +68,23 @@ async def test_the_only_copies_are_recovered_without_their_small_files(tmp_path,
         await node.start()
         await run_printed_commands(member, printed)
         assert await node.has() and await node.has(keyspace="orders")
+
+
+@in_loop
+async def test_a_recovered_keyspace_keeps_its_settings(tmp_path):
+    async def settings():
+        return json.loads(await member.command("keyspace", "status", "orders", "-o", "json"))["keyspace"]["settings"]
+
+    async with Machines(tmp_path, "--zone=east") as machines:
+        [member] = await machines.found(1)
+        await member.command("keyspace", "create", "orders", "--sharded")
+        await member.command("keyspace", "update", "orders", "--leader-zones=east")
+        await member.put(keyspace="orders")
+        before = await settings()
+        assert all(name in before for name in OPTIONAL_SETTINGS)
+        printed = await recover(member, options=[f"--save-keyspaces={tmp_path / 'saved'}"])
+        await run_printed_commands(member, printed)
+        assert await settings() == before and await member.has(keyspace="orders")
 
 
 @in_loop

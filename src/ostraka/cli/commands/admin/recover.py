@@ -21,9 +21,10 @@ from ostraka.cli.printing import shell_word
 from ostraka.cli.request import DONE, NOT_DONE, integer, print_error
 from ostraka.cli.serve.command import configure
 from ostraka.database.cluster import nodes
-from ostraka.database.commands import NodeState
+from ostraka.database.commands import Keyspace, NodeState
 from ostraka.errors import ConfigurationError, OstrakaError, StorageError
 from ostraka.files import WholeFile
+from ostraka.model.placement import KeyspaceSettings
 from ostraka.server.process.config import ServerConfig, parse_cluster
 from ostraka.server.process.restore import continue_cluster
 from ostraka.text import printable
@@ -99,7 +100,7 @@ def _print_next_steps(config: ServerConfig, recovered: Recovered) -> None:
     else:
         directory = shell_word(config.data_dir)
         print(f"Next: start {printable(config.name)} with its previous flags, and --data-dir {directory}.")
-        print("Then add the other members with `ostraka member add`.")
+        print("Then add the other members with `ostraka init --add-member` or `ostraka member add`.")
     print("Never start the members of the old cluster again.")
     print("With --auto-restore, give the new cluster another --backup-dir: backups of both would block it.")
     known = [each for each in nodes.known(recovered.catalog) if each.state is not NodeState.REMOVED]
@@ -182,13 +183,23 @@ def _save_keyspaces(recovered: Recovered, directory: Path) -> bool:
             _write(newest, keyspace.backup(is_newest=True))
             print("  ITS GROUPS ARE FROM DIFFERENT MOMENTS, so later transactions are left out.")
             print(f"  {newest} has all that is left of them, and may have parts of transactions.")
-        placed = recovered.placements.keyspaces.get(each.number)
-        settings = (
-            f"--groups {placed.first_groups} --replicas {placed.replicas}" if placed else f"--groups {len(each.data)}"
-        )
-        print(f"  In the new cluster: ostraka keyspace create {each.name} --sharded --mirror {settings}")
-        print(f"                      ostraka keyspace restore {each.name} {shell_word(path)}")
+        first, *others = _restore_commands(each, recovered.placements.keyspaces.get(each.number), path)
+        print(f"  In the new cluster: {first}")
+        for command in others:
+            print(f"                      {command}")
     return are_whole
+
+
+def _restore_commands(keyspace: Keyspace, settings: KeyspaceSettings | None, path: Path) -> Iterator[str]:
+    """The commands that restore a keyspace with its settings."""
+    name = keyspace.name
+    sizes = f"{settings.first_groups} --replicas {settings.replicas}" if settings else len(keyspace.data)
+    yield f"ostraka keyspace create {name} --sharded --mirror --groups {sizes}"
+    if settings and settings.spreads_on_demand:
+        yield f"ostraka keyspace update {name} --spread for-room"
+    yield f"ostraka keyspace restore {name} {shell_word(path)}"
+    if settings and settings.leader_zones:  # It comes last, since it is refused if a zone is gone.
+        yield f"ostraka keyspace update {name} --leader-zones {shell_word(','.join(settings.leader_zones))}"
 
 
 def _save_buckets(recovered: Recovered, directory: Path) -> None:

@@ -45,6 +45,13 @@ class LoadFailed(Exception):
     """The load program failed. The text is its output."""
 
 
+def valid(sample: Sample) -> Sample:
+    """Raises LoadFailed if the sample is void. Leaving it out would flatter its system."""
+    if sample.void:
+        raise LoadFailed(f"{sample.system} {sample.row}: {sample.void}".strip())
+    return sample
+
+
 class Lead(NamedTuple):
     """The client URL of the leader, and its term."""
 

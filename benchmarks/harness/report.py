@@ -249,6 +249,24 @@ def speed_table(results: Results, rows: Sequence[Row]) -> str:
     return table(heads, lines)
 
 
+def brief_table(results: Results, rows: Sequence[Row]) -> str:
+    """The main columns of the other tables, for the manual."""
+    heads = ["request, clients", "etcd/s", "Ostraka/s", "ratio (lowest..highest)", "p50 / p99 ms, etcd", "Ostraka"]
+    heads += ["CPU µs, etcd", "Ostraka", "uncompiled"]
+    lines = []
+    for row in rows:
+        ratio = results.ratio(row.name)
+        line = [f"{row.do}, {row.callers}"]
+        line += [results.median(system, row.name, rate, 0) for system in (ETCD, OSTRAKA)]
+        line.append(ratio.show(2) if ratio else UNKNOWN)
+        for system in (ETCD, OSTRAKA):
+            waits = [results.median(system, row.name, milliseconds(each), 1) for each in ("p50_us", "p99_us")]
+            line.append(" / ".join(waits))
+        line += [results.median(system, row.name, cpu, 0) for system in (ETCD, OSTRAKA, SOURCE)]
+        lines.append(line)
+    return table(heads, lines)
+
+
 def cost_table(results: Results, rows: Sequence[Row]) -> str:
     """CPU time, memory and syncs per operation. Each system has its own line, because columns are easier to compare."""
     heads = ["row", "system", "CPU µs/op, all nodes", "leader", "follower", "client", "RSS MiB, all nodes"]
@@ -305,7 +323,7 @@ def total(counts: Sequence[int | None]) -> int | None:
 def table(heads: Sequence[str], lines: Sequence[Sequence[str]]) -> str:
     """A Markdown table with aligned columns, readable as plain text. All columns but the first are right-aligned."""
     widths = [max(len(line[i]) for line in [heads, *lines]) for i in range(len(heads))]
-    left = [head in ("row", "system", "keyspace") for head in heads]
+    left = [column == 0 or head in ("system", "keyspace") for column, head in enumerate(heads)]
 
     def show(cells: Sequence[str]) -> str:
         parts = (c.ljust(w) if at else c.rjust(w) for c, w, at in zip(cells, widths, left, strict=True))

@@ -24,6 +24,12 @@ from ostraka.harness.proxies import Proxied
 KEYSPACE = "default keyspace"
 BUCKETS: dict[str, dict[str, Any]] = {"majority": {}, "one": {"read": 1, "write": 1}, "available": {"available": True}}
 NAMES = (KEYSPACE, *BUCKETS)
+TITLES = {
+    KEYSPACE: KEYSPACE,
+    "majority": "bucket, R = W = 2",
+    "one": "bucket, R = W = 1",
+    "available": "bucket with `--available`",
+}
 NOTICE_SECONDS = 5  # The members elect a leader, and notice who is missing.
 CONVERGENCE_SECONDS = 60
 
@@ -42,7 +48,7 @@ def main() -> None:
         shares = asyncio.run(during_partition(cluster, options.keys))
         errors = asyncio.run(during_restarts(cluster))
     heads = "keyspace or bucket", "larger side", "smaller side", "errors during a rolling restart"
-    print(table(heads, [[name, *shares[name], errors[name]] for name in NAMES]))
+    print(table(heads, [[TITLES[name], *shares[name], errors[name]] for name in NAMES]))
 
 
 async def write(client: AsyncClient, name: str, key: str) -> bool:

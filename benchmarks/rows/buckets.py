@@ -23,7 +23,16 @@ from ostraka.client import Client
 ROWS = (Row("put-64", "put", 64), Row("get-64", "get", 64))
 CONNECTIONS = 6  # Two to each member.
 KEYSPACE = "default keyspace"
-HEADS = ("row", "keyspace", "per second", "p50 ms", "p99 ms", "CPU µs/op, three members", "client", "ratio")
+HEADS = (
+    "request, clients",
+    "keyspace",
+    "per second",
+    "p50 ms",
+    "p99 ms",
+    "CPU µs/op, three members",
+    "client",
+    "throughput ratio",
+)
 
 
 def main() -> None:
@@ -60,7 +69,7 @@ def figures(results: Results, row: str, keyspace: str) -> list[str]:
     """The line of a keyspace in the table."""
     ratio = results.ratio(row, keyspace, KEYSPACE)
     return [
-        row,
+        row.replace("-", ", "),
         keyspace,
         results.cell(keyspace, row, rate, 0),
         results.median(keyspace, row, milliseconds("p50_us"), 1),

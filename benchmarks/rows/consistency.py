@@ -13,7 +13,7 @@ import statistics
 from dataclasses import replace
 
 from benchmarks.harness.cluster import Cluster
-from benchmarks.harness.driver import VALUE_BYTES, Driver, build
+from benchmarks.harness.driver import VALUE_BYTES, Driver, build, valid
 from benchmarks.harness.options import new_parser, positive, positive_int, progress
 from benchmarks.harness.report import Row
 from benchmarks.harness.systems import find_ostraka
@@ -22,7 +22,7 @@ from ostraka.harness.cluster import MemberProcess
 
 ROW = Row("get-64", "get", 64)
 CONNECTIONS = 6  # Two to each member.
-NO_LEVEL = "none (linearizable)"
+NO_LEVEL = "linearizable"
 
 
 def main() -> None:
@@ -40,10 +40,7 @@ def main() -> None:
         for round_ in range(options.rounds):
             for level, metadata in levels(cluster.nodes).items():
                 leveled = replace(driver, options=(*lean, f"-metadata={metadata}"))
-                sample = leveled.measure("ostraka", ROW, round_, cluster.nodes)
-                if sample.void:
-                    progress(f"{level}, round {round_ + 1}: void, because {sample.void}")
-                    continue
+                sample = valid(leveled.measure("ostraka", ROW, round_, cluster.nodes))
                 rates.setdefault(level, []).append(sample.rate)
                 costs.setdefault(level, []).append((sample.cpu, sample.client_cpu))
                 progress(f"{level}, round {round_ + 1}: {sample.rate:,.0f}/s")
@@ -51,7 +48,7 @@ def main() -> None:
     print("|---|---:|---:|---:|")
     for level, found in rates.items():
         members, client = map(statistics.median, zip(*costs[level], strict=True))
-        ratios = sorted(one / linearizable for one, linearizable in zip(found, rates[NO_LEVEL], strict=False))
+        ratios = sorted(one / linearizable for one, linearizable in zip(found, rates[NO_LEVEL], strict=True))
         print(
             f"| {level} | {statistics.median(found):,.0f} | {members:.0f} / {client:.0f} | "
             f"{statistics.median(ratios):.2f} ({ratios[0]:.2f}..{ratios[-1]:.2f}) |"

@@ -32,8 +32,10 @@ JOBS = {
     "put": _small("put", "put", 6000),
     "get": _small("linearizable get", "get", 10_000),
     "update": _objects("Kubernetes' update of 3 kB, watched", "update", 3000, observers=3),
-    "page": _objects("a page of 500 such objects", "page", 96, limit=500, callers=6),
-    "rare-page": _objects("the same among 40,000", "page", 96, prefix="/more/", keys=40_000, limit=500, callers=6),
+    "page": _objects("a page of 500 among 10,000 such objects", "page", 96, limit=500, callers=6),
+    "rare-page": _objects(
+        "the same among 40,000 objects", "page", 96, prefix="/more/", keys=40_000, limit=500, callers=6
+    ),
     "watchers": _small("a put with 150 watching connections", "put", 60, callers=1, observers=150),
 }
 SETTLE_TIME = 0.05  # Seconds after a slice, in which the followers apply its last entries.
@@ -85,9 +87,11 @@ def main() -> None:
             clusters.append(cluster)
             for data in dict.fromkeys(Data(job.prefix, job.keys, job.size) for job in jobs):
                 data.store(cluster.as_application(driver), cluster.nodes)
-        titles = [f"loop of {each.version}, µs | etcd ÷ loop (lowest..highest) |" for each in systems[1:]]
-        print(f"| request | etcd {systems[0].version}, µs |", *titles)
+        names = ["Ostraka", *[each.version for each in systems[2:]]]
+        titles = [f"loop of {name}, µs | etcd ÷ loop (lowest..highest) |" for name in names]
+        print(f"| request, callers | etcd {systems[0].version}, µs |", *titles)
         print("|---|---:|" + "---:|---:|" * len(titles))
         for job in jobs:
             etcd, *others = measure(clusters, driver, job, options.slices)
-            print(f"| {job.name} | {median(etcd):,.0f} |", *[cells(etcd, each) for each in others], flush=True)
+            name = f"{job.name}, {job.callers}"
+            print(f"| {name} | {median(etcd):,.0f} |", *[cells(etcd, each) for each in others], flush=True)

@@ -28,16 +28,17 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
 from hashlib import blake2b
+from itertools import product
 from random import Random
-from typing import Any
+from typing import NamedTuple
 
 import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from benchmarks.harness.cluster import Cluster
-from benchmarks.harness.driver import KEYS, VALUE_BYTES, Driver, build
+from benchmarks.harness.driver import KEYS, VALUE_BYTES, Driver, build, valid
 from benchmarks.harness.options import new_parser, positive, positive_int, progress
-from benchmarks.harness.report import Row, Sample
+from benchmarks.harness.report import Row, table
 from benchmarks.harness.systems import find_ostraka
 from benchmarks.harness.usage import node_cpu_us
 from ostraka.client import AsyncClient
@@ -208,60 +209,39 @@ def cpu_by_batch(name: str, size: int, hashed: Sequence[Kind] = ()) -> list[str]
     return found
 
 
-def load_table(
-    names: Sequence[str], sizes: Sequence[int], callers: Sequence[int], rounds: int, seconds: float, signed: bool
-) -> str:
-    rows = [Row(f"put-{each}", "put", each) for each in callers]
+class Puts(NamedTuple):
+    """The result of one round."""
+
+    rate: float  # Puts per second.
+    cpu: float  # Microseconds of all members for one put.
+
+
+def load_table(names: Sequence[str], size: int, callers: int, rounds: int, seconds: float, signed: bool) -> str:
+    """The medians over the rounds, and their ratios to those of the first engine."""
     driver = Driver(build(), seconds=seconds, warmup=1.0)
-    ostraka = find_ostraka()
-    samples: dict[tuple[int, str, str], list[Sample]] = {}
-    verified: dict[tuple[int, int, int], list[tuple[float, float]]] = {}  # By size, callers and clients.
+    results: dict[str, list[Puts]] = {}
     for round_ in range(1, rounds + 1):
-        for size in sizes:
-            for name in names if round_ % 2 else reversed(names):
-                progress(f"round {round_} of {rounds}: {size_of(name, size)} members, {name}")
-                with Cluster(replace(ostraka, consensus=name), size_of(name, size)) as cluster:
-                    driver.fill(cluster.nodes)
-                    for row in rows:
-                        sample = driver.measure(name, row, round_, cluster.nodes)
-                        if sample.load is None or sample.void:
-                            progress(f"  {row.name}: VOID: {sample.void}")
-                            continue
-                        samples.setdefault((size, row.name, name), []).append(sample)
-                        progress(f"  {row.name}: {sample.rate:,.0f}/s, {sample.cpu:.0f} µs")
-                    for each in callers if signed and cluster.keys else ():
-                        for clients in sorted({1, each}):
-                            found = asyncio.run(signed_puts(cluster, each, clients, seconds))
-                            verified.setdefault((size, each, clients), []).append(found)
-    heads = [f"{name}: puts/s, p50 / p99 ms, CPU µs of all" for name in names]
-    lines = [f"| members, callers | {' | '.join(heads)} |", "|---|" + "---|" * len(names)]
-    for size in sizes:
-        for row in rows:
-            cells = [describe(samples.get((size, row.name, name), [])) for name in names]
-            lines.append(f"| {size}, {row.callers} | {' | '.join(cells)} |")
-    return "\n".join([*lines, *(pbft_table(samples, verified) if verified else ())])
-
-
-def pbft_table(
-    samples: dict[tuple[int, str, str], list[Sample]], verified: dict[tuple[int, int, int], list[tuple[float, float]]]
-) -> list[str]:
+        for name in names if round_ % 2 else reversed(names):
+            title = f"{name}, {size_of(name, size)} members"
+            progress(f"round {round_} of {rounds}: {title}")
+            with Cluster(replace(find_ostraka(), consensus=name), size_of(name, size)) as cluster:
+                driver.fill(cluster.nodes)
+                sample = valid(driver.measure(name, Row(f"put-{callers}", "put", callers), round_, cluster.nodes))
+                results.setdefault(title, []).append(Puts(sample.rate, sample.cpu))
+                for clients in sorted({1, callers}) if signed and cluster.keys else ():
+                    found = asyncio.run(signed_puts(cluster, callers, clients, seconds))
+                    results.setdefault(f"{title}, verifying clients: {clients}", []).append(found)
+    medians = {title: Puts(*map(statistics.median, zip(*each, strict=True))) for title, each in results.items()}
+    base = next(iter(medians.values()))
     lines = [
-        "",
-        "| PBFT: members, callers | clients | puts/s | CPU µs of all | times Raft's |",
-        "|---|---|---:|---:|---:|",
+        [title, f"{rate:,.0f}", f"{rate / base.rate:.2f}", f"{cpu:,.0f}", f"{cpu / base.cpu:.1f}"]
+        for title, (rate, cpu) in medians.items()
     ]
-    for (size, callers, clients), found in verified.items():
-        plain, raft = (samples.get((size, f"put-{callers}", name), []) for name in ("pbft", "raft"))
-        kinds = {"plain": [(each.rate, each.cpu) for each in plain]} if plain and clients == 1 else {}
-        for kind, rounds in {**kinds, f"{clients} verifying": found}.items():
-            rate, cpu = map(statistics.median, zip(*rounds, strict=True))
-            ratio = f"{cpu / statistics.median(each.cpu for each in raft):.1f}" if raft else "–"
-            lines.append(f"| {size_of('pbft', size)}, {callers} | {kind} | {rate:,.0f} | {cpu:.0f} | {ratio} |")
-    return lines
+    return table([f"engine, with {callers} callers", "puts/s", "ratio", "CPU µs", "ratio"], lines)
 
 
-async def signed_puts(cluster: Cluster, callers: int, clients: int, seconds: float) -> tuple[float, float]:
-    """Puts per second, and the members' CPU microseconds for each, with the keys and values of the other rows."""
+async def signed_puts(cluster: Cluster, callers: int, clients: int, seconds: float) -> Puts:
+    """Measure verifying clients, with the keys and values of the other rows."""
     dice, loop = Random(1), asyncio.get_running_loop()
 
     async def put(client: AsyncClient, until: float) -> int:
@@ -283,19 +263,7 @@ async def signed_puts(cluster: Cluster, callers: int, clients: int, seconds: flo
         await load(1.0)
         began, cpu = loop.time(), sum(map(node_cpu_us, cluster.nodes))
         answered = await load(seconds)
-        return answered / (loop.time() - began), (sum(map(node_cpu_us, cluster.nodes)) - cpu) / answered
-
-
-def describe(samples: Sequence[Sample]) -> str:
-    """The medians over the rounds."""
-    if not samples:
-        return "–"
-
-    def median(what: Any) -> float:
-        return statistics.median(what(sample) for sample in samples)
-
-    waits = f"{median(lambda s: s.load.p50_us) / 1000:.1f} / {median(lambda s: s.load.p99_us) / 1000:.1f}"
-    return f"{median(lambda s: s.rate):,.0f}, {waits}, {median(lambda s: s.cpu):.0f}"
+        return Puts(answered / (loop.time() - began), (sum(map(node_cpu_us, cluster.nodes)) - cpu) / answered)
 
 
 def main() -> int:
@@ -317,5 +285,6 @@ def main() -> int:
         if "pbft" in names:
             print(hashes_table() + "\n")
     if "load" in wanted or "signed" in wanted:
-        print(load_table(names, sizes, callers, options.rounds, options.seconds, "signed" in wanted) + "\n")
+        for size, count in product(sizes, callers):
+            print(load_table(names, size, count, options.rounds, options.seconds, "signed" in wanted) + "\n")
     return 0

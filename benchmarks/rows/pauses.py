@@ -31,7 +31,7 @@ from benchmarks.harness.usage import memory_kib
 from ostraka.client import AsyncClient, Client
 
 RATE, COLD_CALLERS, COLD_SECONDS = 200, 64, 4.0
-HEADER = "| during | seconds | p50, ms | p99 | p99.9 | longest | |\n|---|---:|---:|---:|---:|---:|---|"
+HEADER = "| during | seconds | p50, ms | p99 | p99.9 | longest | notes |\n|---|---:|---:|---:|---:|---:|---|"
 STRACE = ("strace", "-D", "-f", "--seccomp-bpf", "-o", os.devnull, "--trace=pread64")
 Call = Callable[[AsyncClient], Awaitable[object]]
 

@@ -12,9 +12,9 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from benchmarks.harness.cluster import Cluster
-from benchmarks.harness.driver import KEYS, Driver, build, equal_splits
-from benchmarks.harness.options import new_parser, positive, positive_int
-from benchmarks.harness.report import Row, Sample
+from benchmarks.harness.driver import KEYS, Driver, build, equal_splits, valid
+from benchmarks.harness.options import new_parser, positive, positive_int, progress
+from benchmarks.harness.report import Row, Sample, milliseconds, table
 from benchmarks.harness.systems import find_etcd, find_ostraka
 
 
@@ -70,14 +70,14 @@ def main() -> None:
             if NEED_KEYS.intersection(options.only):
                 own.fill(cluster.nodes)
             clusters.append((cluster, own))
-        print("Each cell: CPU µs for a request (times the first column), requests a second, median ms.\n")
-        print(f"| request | {' | '.join(systems)} |\n|---|" + "---:|" * len(systems))
+        results = {}
         for load in map(LOADS.__getitem__, options.only):
+            progress(load.text)
             slices = [[measure(*each, load) for each in clusters] for _ in range(options.slices)]
-            medians = [
+            results[load.text] = [
                 sorted(each, key=lambda sample: sample.cpu)[len(each) // 2] for each in zip(*slices, strict=True)
             ]
-            print(f"| {load.text} |", *(cell(each, medians[0]) for each in medians), flush=True)
+    print_tables(list(systems), results)
 
 
 def measure(cluster: Cluster, driver: Driver, load: Load) -> Sample:
@@ -87,12 +87,16 @@ def measure(cluster: Cluster, driver: Driver, load: Load) -> Sample:
         measurement.run_slice()
         if load.do != "renew":  # Renewals go on between slices.
             measurement.await_idle()
-        sample = measurement.finish()
-    if sample.void:
-        raise SystemExit(f"{cluster.system.name}, {load.text}: {sample.void}")
-    return sample
+        return valid(measurement.finish())
 
 
-def cell(sample: Sample, base: Sample) -> str:
-    assert sample.load is not None
-    return f"{sample.cpu:.0f} ({sample.cpu / base.cpu:.2f}), {sample.rate:,.0f}, {sample.load.p50_us / 1000:.1f} |"
+def print_tables(systems: list[str], results: dict[str, list[Sample]]) -> None:
+    """`results`: for each load, the median slice of each system."""
+    costs, waits = [], []
+    latency = milliseconds("p50_us")
+    for load, samples in results.items():
+        base = samples[0].cpu
+        costs.append([load, f"{base:,.0f}", *[f"{each.cpu / base:.2f}" for each in samples[1:]]])
+        waits.append([load, *[f"{latency(each):.1f}" for each in samples]])
+    print(table(["CPU time", f"{systems[0]}, µs", *systems[1:]], costs), end="\n\n")
+    print(table(["median latency, ms", *systems], waits))

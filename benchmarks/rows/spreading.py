@@ -16,7 +16,7 @@ from dataclasses import replace
 from statistics import median
 
 from benchmarks.harness.cluster import NODES, Cluster
-from benchmarks.harness.driver import Driver, build, equal_splits
+from benchmarks.harness.driver import Driver, build, equal_splits, valid
 from benchmarks.harness.options import new_parser, positive, positive_int
 from benchmarks.harness.report import Row
 from benchmarks.harness.systems import find_ostraka
@@ -68,7 +68,5 @@ def start_cluster(stack: ExitStack, driver: Driver, nodes: int, groups: int) -> 
 
 def capacity(cluster: Cluster, driver: Driver, row: Row, *options: str) -> float:
     """Run one slice."""
-    sample = replace(driver, options=driver.options + options).measure("", row, 0, cluster.all_nodes)
-    if sample.void:
-        raise SystemExit(f"{row.name}: {sample.void}")
+    sample = valid(replace(driver, options=driver.options + options).measure("", row, 0, cluster.all_nodes))
     return 1e6 / sample.per_operation(max(sample.node_cpu_us))

@@ -25,9 +25,9 @@ from dataclasses import replace
 from itertools import product
 
 from benchmarks.harness.cluster import Cluster
-from benchmarks.harness.driver import KEYS, VALUE_BYTES, Driver, build
+from benchmarks.harness.driver import KEYS, VALUE_BYTES, Driver, build, valid
 from benchmarks.harness.options import new_parser, positive, positive_int, progress
-from benchmarks.harness.report import Row, Sample
+from benchmarks.harness.report import Row, Sample, cpu, milliseconds, rate
 from benchmarks.harness.settings import SPLITS
 from benchmarks.harness.systems import find_etcd, find_ostraka
 from ostraka.harness.cluster import MemberProcess
@@ -59,23 +59,13 @@ def main() -> None:
                     for row in rows:
                         sample = measure(filled, cluster.nodes, row)
                         samples.setdefault((name, row), []).append(sample)
-                        result = sample.void or f"{sample.rate:,.0f}/s"
-                        progress(f"round {round_ + 1}, {name}, {row}: {result}")
+                        progress(f"round {round_ + 1}, {name}, {row}: {sample.rate:,.0f}/s")
     print("| contention, callers, keys | system | per second | p50 ms | p99 ms | CPU µs | client's | syncs of a node |")
     print("|---|---|---:|---:|---:|---:|---:|---:|")
     for row in rows:
         for name in dict.fromkeys(name for name, _ in samples):
-            good = [sample for sample in samples[name, row] if not sample.void]
-            if good:
-                loads = [sample.load for sample in good if sample.load]
-                print(
-                    f"| {row[0]}, {row[1]}, {row[2]} | {name} | {statistics.median(each.rate for each in good):,.0f} | "
-                    f"{statistics.median(each.p50_us for each in loads) / 1000:.1f} | "
-                    f"{statistics.median(each.p99_us for each in loads) / 1000:.1f} | "
-                    f"{statistics.median(each.cpu for each in good):.0f} | "
-                    f"{statistics.median(each.client_cpu for each in good):.0f} | "
-                    f"{statistics.median(map(syncs_of_a_node, good)):.2f} |"
-                )
+            cells = [f"{statistics.median(map(value, samples[name, row])):,.{digits}f} |" for value, digits in COLUMNS]
+            print(f"| {row[0]}, {row[1]}, {row[2]} | {name} |", *cells)
 
 
 def keyspaces(cluster: Cluster, driver: Driver, only: str | None) -> Iterator[tuple[str, Driver]]:
@@ -100,9 +90,19 @@ def keyspaces(cluster: Cluster, driver: Driver, only: str | None) -> Iterator[tu
 def measure(driver: Driver, nodes: list[MemberProcess], row: tuple[str, int, int]) -> Sample:
     contention, callers, touched = row
     few = replace(driver, options=(*driver.options, f"-touched={touched}"), most_keys=CONTENTION[contention])
-    return few.measure("", Row(f"transact-{callers}", "transact", callers), 1, nodes)
+    return valid(few.measure("", Row(f"transact-{callers}", "transact", callers), 1, nodes))
 
 
 def syncs_of_a_node(sample: Sample) -> float:
     """The syncs of the log for each transaction, as the mean of all nodes."""
     return sample.per_operation(statistics.fmean([count or 0 for count in sample.wal_syncs]))
+
+
+COLUMNS = (  # The value of each column, and its decimal places.
+    (rate, 0),
+    (milliseconds("p50_us"), 1),
+    (milliseconds("p99_us"), 1),
+    (cpu, 0),
+    (lambda sample: sample.client_cpu, 0),
+    (syncs_of_a_node, 2),
+)

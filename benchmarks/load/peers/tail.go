@@ -19,11 +19,12 @@ import (
 func tail(s *system) {
 	leader := s.leader()
 	links := s.links(*conns, leader, span(float64(*long)+300))
-	fmt.Printf("%-24s%8s%8s%8s%8s%8s%12s%11s%7s\n", s.Name, "seconds", "p50 ms", "p99", "p99.9", "longest", "sender late", "CPU µs/put", "errors")
+	fmt.Printf("\n| %s, during | seconds | p50, ms | p99 | p99.9 | longest | sender's delay | CPU µs | errors |\n", s.Name)
+	fmt.Println("|---|---:|---:|---:|---:|---:|---:|---:|---:|")
 	s.during("puts and flushes", links, func() { time.Sleep(span(float64(*long))) })
 	if s.Name == "ostraka" || s.Name == "etcd" {
 		s.during("a backup", links, func() { s.backUp(leader) })
-		s.during("a snapshot", links, func() { s.fillLearner(leader) })
+		s.during("a snapshot for a fourth member", links, func() { s.fillLearner(leader) })
 		s.during("a compaction", links, func() {
 			physical := pbInt(pbInt(nil, 1, s.revision(leader)-1000), 2, 1)
 			check(s.once(leader, 2*time.Minute, raw("/etcdserverpb.KV/Compact", physical)))
@@ -62,7 +63,7 @@ func (s *system) during(name string, links []*link, work func()) {
 	all.Wait()
 	used := sum(s.cpu(0)[:len(s.pids)]) - sum(before[:len(s.pids)])
 	slices.Sort(t.times)
-	fmt.Printf("  %-22s%8.1f%8.1f%8.1f%8.1f%8.1f%12.1f%11.0f%7d\n", name, time.Since(begin).Seconds(), quantile(t.times, .5),
+	fmt.Printf("| %s | %.1f | %.1f | %.0f | %.0f | %.0f | %.0f | %.0f | %d |\n", name, time.Since(begin).Seconds(), quantile(t.times, .5),
 		quantile(t.times, .99), quantile(t.times, .999), quantile(t.times, 1), late, used/float64(len(t.times)), t.errors)
 }
 

@@ -19,7 +19,7 @@ COMPILED := build/compiled
 ETCD := build/etcd
 PEERS := build/peers
 
-.PHONY: version install demo test test-slow test-lowest test-newest lock release-check check check-python check-js check-go fix bench peers soak mutants etcd compiled test-compiled
+.PHONY: version install demo test test-slow test-lowest test-newest lock release-check check check-python check-js check-go fix bench figures peers soak mutants etcd compiled test-compiled
 .PHONY: check-tag check-workflows sdist wheels pure-wheel compiled-wheel chart image test-wheels test-conda test-programs site pictures clean
 
 install: $(STAMP)
@@ -124,6 +124,14 @@ ROWS := etcd cores operations transactions sharded-writes overlaps spreading pee
 
 bench: install compiled $(if $(BENCH_ETCD)$(wildcard $(ETCD)/etcd),,etcd)
 	for row in $(ROWS); do $(COMPILED)/bin/python -m benchmarks $$row $(OPTIONS) || exit; done
+
+# Measures the manual's tables, and writes them. Or only some: ONLY="etcd cores"
+figures: install $(COMPILED)/.figures $(if $(BENCH_ETCD)$(wildcard $(ETCD)/etcd),,etcd)
+	$(COMPILED)/bin/python -m benchmarks.figures $(if $(ONLY),--only $(ONLY))
+
+$(COMPILED)/.figures: $(COMPILED)/.installed
+	$(LOCKED) $(COMPILED)/bin/python -m pip install --quiet dbos 'psycopg[binary]'
+	@touch $@
 
 # Installs ZooKeeper, NATS and dragonboat for `make bench`. It needs Go, Java and Maven.
 peers:

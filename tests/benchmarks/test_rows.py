@@ -22,7 +22,7 @@ def test_each_row_explains_its_method(row, monkeypatch, capsys):
 
 def test_the_manual_names_every_row_and_no_other():
     manual = " ".join(page.read_text() for page in (REPOSITORY / "docs").rglob("*.md"))
-    in_commands = set(re.findall(r"(?:ROWS=|-m benchmarks )(\w[\w-]*)", manual))
+    in_commands = set(re.findall(r"(?:ROWS=|-m benchmarks |make figures: )(\w[\w-]*)", manual))
     assert in_commands <= set(command.ROWS)
     assert [row for row in command.ROWS if row not in in_commands and f"`{row}`" not in manual] == []
 

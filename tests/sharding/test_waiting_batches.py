@@ -4,7 +4,7 @@ import pytest
 
 from ostraka.database.commands import VERSION_15, VERSION_16, Compare, Put, Txn
 from ostraka.database.error_messages import LEASE_NOT_FOUND
-from ostraka.errors import NotExecuted
+from ostraka.errors import TimedOut
 from ostraka.model.ids import MILLISECOND
 from ostraka.sharding import commands as c
 from ostraka.sharding.coordinator import Coordinator
@@ -93,6 +93,16 @@ def test_transactions_that_need_a_silent_group_hold_up_no_writers_of_their_other
     assert turns(keyspace) == 2 and keyspace.kinds().count(c.Prepare) == 1
 
 
+def test_a_write_tries_no_further_batch_after_a_slow_group(keyspace):
+    started = keyspace.start(keyspace.coordinator.execute(Txn((), (Put(b"a"), Put(b"x")))))
+    keyspace.clock.run()
+    keyspace.clock.advance(keyspace.clock.time + GROUP_TIMEOUT + MILLISECOND)  # No sync ends meanwhile.
+    keyspace.clock.run()
+    assert keyspace.finish(started)[0].succeeded
+    attempts = [(type(each), each.txn.number) for each in keyspace.proposed if type(each) in (c.LockBatch, c.Prepare)]
+    assert attempts[:2] == [(c.LockBatch, 1), (c.Prepare, 2)]
+
+
 def test_a_branch_that_is_not_taken_needs_no_group(keyspace):
     keyspace.silence(RIGHT)
     assert keyspace.run(keyspace.coordinator.execute(Txn((Compare(b"a"),), (Put(b"a"),), (Put(b"x"),)))).succeeded
@@ -132,15 +142,30 @@ def test_the_ledger_gives_the_reason_for_each_transaction_that_it_skips():
     assert reply.outcome.skipped == tuple(range(6)) and ledger.do(command) == reply.outcome
 
 
-def test_a_write_does_not_spin_if_its_wait_fails_at_once(keyspace, monkeypatch):
-    waits = []
+def with_few_steps(work):
+    """Let a work fail the test if it spins."""
+    resume, value = work.send, None
+    for _ in range(100):
+        step = resume(value)
+        try:
+            resume, value = work.send, (yield step)
+        except TimedOut as error:
+            resume, value = work.throw, error
+    raise AssertionError("the work spins")
 
-    def fail(duration):
-        waits.append(duration)
-        assert len(waits) == 1
-        raise NotExecuted("no step may wait")
 
-    monkeypatch.setattr("ostraka.sharding.writes.waiting_batches.Pause", fail)
-    lock(keyspace, "x")
-    write(keyspace, "x")
-    assert len(waits) == 1
+@pytest.mark.parametrize("cause", ["deletion", "suspension"])
+def test_waiting_writes_end_when_their_keyspace_is_no_longer_served(keyspace, cause):
+    """The second write is younger than its batch, whose end wakes it. The ledger refuses a lock without any wait."""
+    lock(keyspace, "a", LEDGER)
+    started = []
+    for _ in range(2):
+        started.append(keyspace.start(with_few_steps(keyspace.coordinator.execute(Put(b"a")))))
+        keyspace.pause()
+    assert not any(started)
+    if cause == "deletion":
+        keyspace.runner.stop()
+    else:
+        keyspace.host.suspension = "another lineage"
+        keyspace.pause(OVERDUE)
+    assert [type(error) for [error] in started] == [TimedOut, TimedOut]

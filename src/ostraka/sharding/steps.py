@@ -7,7 +7,8 @@ carry them out in any order, on state machines without a log.
 Each step goes to some replica of its group, on this node or on another one. To the works of one node, these replicas
 look like a single one, "the replica", which may lag but never goes back in time.
 
-A work has a time limit. After it, each step that would wait raises `TimedOut`; the others still work.
+A work has a time limit. After it, each step that would wait raises `TimedOut`; the others still work. The limits of
+all works end when their keyspace is deleted, or their node is suspended.
 
     def clock(ledger: GroupId) -> Work[Snapshot]:
         yield ReadIndex(ledger)

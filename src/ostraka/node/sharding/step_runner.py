@@ -91,7 +91,7 @@ class StepRunner:
 
     def start(self, work: Work[Any], abort: Abort | None) -> None:
         """Run the work of a `Start`. On a suspended node it times out: unlike a refusal, that runs its clean-up."""
-        self._begin(_Run(self, work, _ignore, abort, is_late=bool(self.host.suspension)))
+        self._begin(_Run(self, work, _ignore, abort))
 
     def _begin(self, run: _Run) -> None:
         self._running[run] = self.clock.now() + self._timeout
@@ -136,7 +136,6 @@ class _Run(Resumable):
         done: Done,
         abort: Abort | None,
         payer: Payer | None = None,
-        is_late: bool = False,
     ) -> None:
         super().__init__(work)
         self._abort = abort
@@ -147,7 +146,7 @@ class _Run(Resumable):
         self._is_long = False
         self._runner = runner
         self._done = done
-        self._timed_out = is_late or runner.is_stopped
+        self._timed_out = False
         self._root: _Run | None = None  # For a child: the work that has the time limit.
         self._children: list[_Run] = []  # The works of the present `Together`.
 
@@ -203,6 +202,10 @@ class _Run(Resumable):
         """Run up to the next step that must wait. Most steps don't, so they take neither a number nor a callback."""
         runner, work = self._runner, self.steps
         assert work is not None, "only a step resumes it"
+        # All works time out together. One that may still wait could otherwise spin: it starts a work, which fails at
+        # once and gives its signal, and so it starts the next one.
+        if runner.is_stopped or runner.host.suspension:
+            self._timed_out = True
         while True:
             try:
                 step: Step = work.send(value) if error is None else work.throw(error)

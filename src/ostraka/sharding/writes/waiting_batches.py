@@ -81,10 +81,7 @@ class WaitingBatches:
                 rank = start, self._queuing.new_txn(start)
                 yield from wait_for_holder(self._ledger, obstacle.group, obstacle.busy, rank)
         except (NotExecuted, OutcomeUnknown):
-            # Some tickets may not need the group that has failed, so the batch still runs. But it is their last one:
-            # if each wait fails at once, they would otherwise spin. The general way reports the error.
-            for ticket in batch.tickets:
-                ticket.needs_general_way = True
+            pass  # Some tickets may not need the group that has failed.
         finally:
             self._close(batch)
 

@@ -93,3 +93,13 @@ def test_a_claim_waits_for_slow_owners():
     send = cluster.send
     cluster.send = lambda *message: cluster.at(cluster.now + SECOND * 3 // 4, send, *message)
     assert cluster.ask(1, ADD).value == 1
+
+
+def test_simultaneous_copies_count_at_most_once_and_a_later_retry_succeeds():
+    cluster = ready(3, bucket(COUNTER, 2, 2, 2))
+    results = []
+    for member in cluster.members.values():
+        member.ask(ADD, results.append)
+    assert cluster.run(5, lambda: len(results) == 3)
+    assert {type(each) for each in results} <= {Changed, OutcomeUnknown}
+    check_counted_once(cluster)

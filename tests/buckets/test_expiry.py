@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from ostraka.buckets import messages
 from ostraka.buckets.causality import Seen
 from ostraka.buckets.messages import Compare, Store
-from ostraka.buckets.operations import Add, ChangeMap, ChangeSet, Delete
+from ostraka.buckets.operations import Add, Assign, ChangeMap, ChangeSet, Delete
 from ostraka.buckets.placement import partition_of
 from ostraka.buckets.requests import Change, Get, Scan
 from ostraka.errors import Refused
@@ -17,6 +17,7 @@ from ostraka.model.ids import SECOND
 
 from .replicas import BOUNDED, COUNTER, SET, are_equal, bucket, change, owners, ready, rows
 
+REGISTER = ValueType.MULTI_VALUE_REGISTER
 X, Y = ChangeSet((b"x",)), ChangeSet((b"y",))
 
 
@@ -250,6 +251,61 @@ def test_a_side_that_misses_a_renewal_deletes_nothing(kind, writes, last, whole,
     assert are_equal(cluster) and read(cluster) == whole
 
 
+def renewed_elsewhere(kind, first, renewal):
+    """A cluster, an owner for which the key only looks expired, and a stand-in. Each of these two is alone."""
+    cluster, (late, *others), stand_in = with_stand_in(kind, first)
+    cluster.run(0.1)
+    cluster.divide([late], others, [stand_in])
+    cluster.run(8)
+    change(cluster, others[0], renewal)
+    cluster.run(3)
+    return cluster, late, stand_in
+
+
+def read_after_partition(cluster):
+    cluster.heal()
+    cluster.run(4)
+    return read(cluster)
+
+
+@pytest.mark.parametrize("source", ["get", "scan", "change", "change with a context", "change elsewhere"])
+@pytest.mark.parametrize("deleter", ["owner", "stand-in", "healed owner"])
+def test_a_deletion_spares_what_only_looked_expired(source, deleter):
+    cluster, late, stand_in = renewed_elsewhere(SET, X, Y)
+    addition = ChangeSet((b"z",))
+    seen = change(cluster, late, addition).seen
+    if source == "get":
+        seen = cluster.ask(late, Get(1, b"key")).seen
+    elif source == "scan":
+        [(_, _, seen)] = cluster.ask(late, Scan(1, partition_of(b"key"), read=1)).rows
+    elif source == "change with a context":
+        seen = change(cluster, late, addition, seen=seen).seen
+    elif source == "change elsewhere":
+        seen = change(cluster, stand_in, addition, observed=seen).seen
+    if deleter == "healed owner":
+        assert read_after_partition(cluster) == (b"x", b"y", b"z")
+    change(cluster, stand_in if deleter == "stand-in" else late, Delete(), seen=seen)
+    assert read_after_partition(cluster) == (b"x", b"y")
+    seen = change(cluster, late, addition, observed=seen).seen  # This reply shows everything.
+    change(cluster, late, Delete(), seen=seen)
+    assert read(cluster) is None
+
+
+@pytest.mark.parametrize(
+    ("kind", "writes", "value"),
+    [
+        (REGISTER, (Assign(b"x"), Assign(b"y"), Assign(b"z")), (b"x", b"y", b"z")),
+        (COUNTER, (Add(100), Add(10), Delete()), 110),
+        (ValueType.MAP, (*[ChangeMap(((b"f", SET, each),)) for each in (X, Y)], Delete()), {(b"f", SET): (b"x", b"y")}),
+    ],
+)
+def test_a_client_that_finds_a_key_expired_replaces_nothing(kind, writes, value):
+    cluster, late, _ = renewed_elsewhere(kind, *writes[:2])
+    found = cluster.ask(late, Get(1, b"key"))
+    change(cluster, late, writes[2], seen=found.seen)
+    assert found.value is None and read_after_partition(cluster) == value
+
+
 def expired(kind, first):
     """A cluster with an expired value that it can't remove."""
     cluster = with_ttl(kind)
@@ -280,6 +336,28 @@ def test_expired_entries_count_for_no_limit(monkeypatch, limit, size):
     cluster = expired(SET, first)
     change(cluster, 1, second)
     assert isinstance(cluster.ask(1, Change(1, b"key", third)), Refused)
+
+
+@EACH_TYPE
+@pytest.mark.parametrize("writer", [1, 2])
+def test_a_key_that_is_deleted_beside_expired_entries_leaves_no_row(kind, writes, last, whole, writer):
+    cluster = expired(kind, writes[0])
+    for member in (writer, 1, 2):
+        changed = change(cluster, member, writes[2])
+        change(cluster, 3, Delete(), seen=changed.seen, write=3)
+        assert changed.value == last and read(cluster) is None
+    cluster.lose()
+    cluster.run(30)
+    assert not any(rows(cluster, each) for each in cluster.members)
+
+
+def test_expired_values_never_block_a_client_that_reads_before_it_assigns(monkeypatch):
+    monkeypatch.setattr("ostraka.buckets.state.data.MAX_ROW_BYTES", 1500)
+    cluster = expired(REGISTER, Assign(b""))
+    for number in range(8):
+        value = b"%d" % number * 1000
+        assert change(cluster, 1, Assign(value), seen=cluster.ask(1, Get(1, b"key")).seen).value == (value,)
+        cluster.run(10.1)
 
 
 def test_a_large_row_keeps_its_lifetimes_in_a_crash():

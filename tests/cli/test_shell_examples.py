@@ -28,7 +28,7 @@ ELSEWHERE = {
     "README.md": r"make |pip |python counter.py|ostraka (serve|status)",  # tests/embed/test_examples.py, and CI.
     "docs/use/buckets.md": r"",  # tests/process/test_buckets.py
     "docs/use/cli.md": r"",  # The last test here, and tests/cli/test_auth.py
-    "docs/use/gateway.md": r"",  # tests/server/connections/test_gateway.py
+    "docs/use/gateway.md": r"curl (--cacert|-N) ",  # tests/server/connections/test_gateway.py
     "docs/use/keyspaces.md": r"",  # tests/process/test_keyspaces.py
     "docs/use/languages.md": r"",  # tests/soak/languages.py
     "docs/internals/protocols/pbft.md": r"",  # tests/process/test_pbft.py
@@ -92,8 +92,11 @@ def test_the_commands_of_a_page_run(
 
 
 @pytest.mark.skipif(CONSENSUS != "raft", reason="the examples show the default engine")
-def test_the_everyday_commands_print_what_their_page_shows(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    examples = re.findall(r"(?m)^\$ ostraka (.*)\n((?:(?![$`]).*\n)*)", (ROOT / "docs/use/cli.md").read_text())
+@pytest.mark.parametrize("page", ["docs/use/cli.md", "docs/use/keys.md"])
+def test_the_everyday_commands_print_what_their_page_shows(
+    page: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    examples = re.findall(r"(?m)^\$ ostraka (.*)\n((?:(?![$`]).*\n)*)", (ROOT / page).read_text())
     assert examples
     with Cluster(tmp_path, 1, command=SERVE, consensus="raft") as cluster:
         cluster.start()

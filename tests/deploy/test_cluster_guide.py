@@ -1,5 +1,6 @@
 """The guide to clusters, from one member to a lost quorum; and the examples of settings, limits and installations."""
 
+import io
 import re
 import shutil
 from contextlib import closing
@@ -7,9 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from ostraka.cli.__main__ import main
 from ostraka.cli.serve.command import configure
 from ostraka.client import Put
 from ostraka.errors import OstrakaError
+from ostraka.harness.cluster import SERVE, free_ports
 from tests.conftest import CONSENSUS
 from tests.deploy.manual import PAGES, Manual, commands_of, shell
 from tests.deploy.shipped import ROOT
@@ -78,6 +81,39 @@ def check_the_size_limits():
         put_many(1)
         with pytest.raises(OstrakaError, match="too large"):
             put_many(limit // 1024)
+
+
+@pytest.mark.process
+@pytest.mark.skipif(CONSENSUS != "raft", reason="the page shows the default engine")
+def test_a_forgotten_root_password_is_reset(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    client, peer = (f"127.0.0.1:{port}" for port in free_ports(2))
+    usual = f"--listen-client-urls http://{client} --advertise-client-urls http://{client}"
+    usual += f" --listen-peer-urls http://{peer}"
+
+    def run(command):
+        return main([*command.split(), f"--timeout={WHILE_STARTING}"])
+
+    def restart(command):
+        nodes.close()
+        nodes.spawn("member", *SERVE[:-1], *command.split())
+
+    with closing(Nodes()) as nodes:
+        steps = Manual(nodes, capsys).texts("users: (openssl|serve …|user passwd root) ")
+        certificate, serve, passwd = (step.replace("127.0.0.1:2379", client) for step in steps)
+        restart(f"serve {usual}")
+        for command in ("user add root:forgotten", "auth enable"):
+            assert run(f"{command} --endpoints {client}") == 0
+
+        shell(certificate)
+        restart(serve.replace("…", usual))
+        with monkeypatch.context() as patch:
+            patch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"new\n")))
+            assert run(f"{passwd} --interactive=false") == 0
+
+        restart(f"serve {usual}")
+        assert run(f"user list --endpoints {client} --user root:new") == 0
+        assert run(f"user list --endpoints {client} --user root:forgotten") == 1
 
 
 @pytest.mark.parametrize("page", ["configuration.md", "monitoring.md"])

@@ -36,7 +36,7 @@ def test_all_commands_and_their_options_are_listed(monkeypatch):
 def test_all_flags_of_the_server_are_listed():
     page = generated("settings")
     assert set(re.findall(r"`--([\w-]+)`", page)) == {"version", *KINDS}
-    assert r"https://example.org; \*: all" in page, "a help text is no Markdown"
+    assert r"https://example.com; \*: all" in page, "a help text is no Markdown"
 
 
 @pytest.mark.process

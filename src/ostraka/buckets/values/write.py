@@ -31,7 +31,7 @@ class Write:
         self.time: Final = time  # The coordinator's hybrid clock.
         self.factor: Final = factor  # It multiplies the limits of the value.
         self.has_purged: Final = has_purged  # True if a removed tombstone may have had writes of this actor.
-        self.lifetimes: Final = lifetimes  # Those of the key after this write, which belongs to the last one.
+        self.lifetimes: Final = lifetimes  # The key has them after this write, which belongs to the last one.
         self.added: Final[dict[Place, Content]] = {}
         self.removed: Final[set[tuple[Place, Dot]]] = set()
 

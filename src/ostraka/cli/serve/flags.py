@@ -159,7 +159,7 @@ _CLIENTS = (
         "cors",
         T,
         "",
-        "Origins whose pages may use the JSON gateway from a browser, comma-separated: https://example.org; *: all.",
+        "Origins whose pages may use the JSON gateway from a browser, comma-separated: https://example.com; *: all.",
     ),
     Flag(
         "host-whitelist",

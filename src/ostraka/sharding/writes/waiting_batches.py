@@ -39,7 +39,7 @@ class WaitingBatches:
         self._ledger: Final = ledger
         self._queuing: Final = queuing
         self._by_key: Final[dict[bytes, Batch]] = {}  # The last batch that waits for each key.
-        self._common: Final[list[Batch]] = []  # Those that still wait. There are several if one can't take a ticket.
+        self._common: Final[list[Batch]] = []  # They still wait. There are several if one can't take a ticket.
 
     def obstacle_of(self, key: bytes) -> Obstacle | None:
         """The obstacle of a write of this key, if a batch waits for it."""

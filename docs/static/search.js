@@ -38,7 +38,7 @@ function stems(text) {
 // Words that make a question, but are not its subject. Some of Sphinx's stop words do matter: a node is down.
 const FILLERS = "anyone best can difference help just ostraka please possible question support use using want way will";
 const IGNORED = new Set(stems(`${[...stopwords].join(" ")} ${FILLERS}`));
-for (const word of stems("down no not once only")) IGNORED.delete(word);
+for (const word of stems("all down no not once only same")) IGNORED.delete(word);
 
 const MEANINGS = new Map(SYNONYMS.flatMap((line) => line.map((words) => [stems(words).join(" "), `=${line[0]}`])));
 

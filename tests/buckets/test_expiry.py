@@ -251,59 +251,42 @@ def test_a_side_that_misses_a_renewal_deletes_nothing(kind, writes, last, whole,
     assert are_equal(cluster) and read(cluster) == whole
 
 
-def renewed_elsewhere(kind, first, renewal):
-    """A cluster, an owner for which the key only looks expired, and a stand-in. Each of these two is alone."""
+@pytest.mark.parametrize(
+    ("kind", "first", "renewal", "last", "value"),
+    [
+        (SET, X, Y, Delete(), (b"y",)),
+        (COUNTER, Add(100), Add(10), Delete(), 10),
+        (REGISTER, Assign(b"x"), Assign(b"y"), Assign(b"z"), (b"y", b"z")),
+    ],
+)
+def test_replacing_a_value_that_only_looks_expired_keeps_the_renewing_write(kind, first, renewal, last, value):
     cluster, (late, *others), stand_in = with_stand_in(kind, first)
     cluster.run(0.1)
     cluster.divide([late], others, [stand_in])
     cluster.run(8)
     change(cluster, others[0], renewal)
     cluster.run(3)
-    return cluster, late, stand_in
-
-
-def read_after_partition(cluster):
+    found = cluster.ask(late, Get(1, b"key"))
+    change(cluster, late, last, seen=found.seen)
     cluster.heal()
     cluster.run(4)
-    return read(cluster)
-
-
-@pytest.mark.parametrize("source", ["get", "scan", "change", "change with a context", "change elsewhere"])
-@pytest.mark.parametrize("deleter", ["owner", "stand-in", "healed owner"])
-def test_a_deletion_spares_what_only_looked_expired(source, deleter):
-    cluster, late, stand_in = renewed_elsewhere(SET, X, Y)
-    addition = ChangeSet((b"z",))
-    seen = change(cluster, late, addition).seen
-    if source == "get":
-        seen = cluster.ask(late, Get(1, b"key")).seen
-    elif source == "scan":
-        [(_, _, seen)] = cluster.ask(late, Scan(1, partition_of(b"key"), read=1)).rows
-    elif source == "change with a context":
-        seen = change(cluster, late, addition, seen=seen).seen
-    elif source == "change elsewhere":
-        seen = change(cluster, stand_in, addition, observed=seen).seen
-    if deleter == "healed owner":
-        assert read_after_partition(cluster) == (b"x", b"y", b"z")
-    change(cluster, stand_in if deleter == "stand-in" else late, Delete(), seen=seen)
-    assert read_after_partition(cluster) == (b"x", b"y")
-    seen = change(cluster, late, addition, observed=seen).seen  # This reply shows everything.
-    change(cluster, late, Delete(), seen=seen)
-    assert read(cluster) is None
+    assert found.value is None and read(cluster) == value
 
 
 @pytest.mark.parametrize(
-    ("kind", "writes", "value"),
-    [
-        (REGISTER, (Assign(b"x"), Assign(b"y"), Assign(b"z")), (b"x", b"y", b"z")),
-        (COUNTER, (Add(100), Add(10), Delete()), 110),
-        (ValueType.MAP, (*[ChangeMap(((b"f", SET, each),)) for each in (X, Y)], Delete()), {(b"f", SET): (b"x", b"y")}),
-    ],
+    ("kind", "first", "last", "value"),
+    [(SET, X, Delete(), None), (COUNTER, Add(5), Delete(), None), (REGISTER, Assign(b"x"), Assign(b"z"), (b"z",))],
 )
-def test_a_client_that_finds_a_key_expired_replaces_nothing(kind, writes, value):
-    cluster, late, _ = renewed_elsewhere(kind, *writes[:2])
-    found = cluster.ask(late, Get(1, b"key"))
-    change(cluster, late, writes[2], seen=found.seen)
-    assert found.value is None and read_after_partition(cluster) == value
+def test_replacing_an_expired_value_at_a_slower_clock_does_not_revive_it(kind, first, last, value):
+    cluster = with_ttl(kind)
+    cluster.members[2].skew = -SECOND // 5
+    cluster.run(2)
+    change(cluster, 1, first)
+    cluster.run(10.05)
+    found = cluster.ask(1, Get(1, b"key"))
+    change(cluster, 2, last, seen=found.seen)
+    cluster.run(1)
+    assert found.value is None and read(cluster) == value
 
 
 def expired(kind, first):

@@ -29,8 +29,6 @@ from .specification import Event
 
 SEEDS = int(os.environ.get("OSTRAKA_SEEDS", "50")) // 2
 TTL = 20
-WITH_TOTALS = ValueType.COUNTER, ValueType.GROW_ONLY_COUNTER, ValueType.MAP
-"""Their deletions spare hidden writes by actor, which the model does not know. Here they delete all."""
 
 
 class World:
@@ -40,7 +38,6 @@ class World:
         print("seed", seed)
         self.dice = Random(seed)
         self.bucket = Bucket("bucket", 1, kind, 3, 1, 1, 1, ttl=ttl * NUMBER_INTERVAL)
-        self.spares_hidden = kind not in WITH_TOTALS
         self.now = 1000
         self.skews = [self.dice.randint(0, max_skew) for _ in ACTORS]
         self.rows = [Row(Cell({})) for _ in ACTORS]
@@ -69,8 +66,7 @@ class World:
         lifetimes = ()  # As in the rows of earlier releases.
         if self.bucket.has_expiry:
             lifetimes = expiry.lifetimes_after(self.bucket, row, todo, dot[1], self.wall_clock(at))
-        hidden = expiry.last_hidden(self.bucket, row, self.wall_clock(at)) if self.spares_hidden else 0
-        context = Seen(row.cell.context, hidden=hidden) if isinstance(todo, Delete) else None
+        context = Seen(row.cell.context) if isinstance(todo, Delete) else None
         delta = change(self.bucket.type, row.cell, todo, dot, context, self.now, lifetimes=lifetimes)
         self.rows[at] = changed_by(row, delta, Session(), lifetimes)
         assert merged(row, self.rows[at]) == self.rows[at]
@@ -82,11 +78,7 @@ class World:
         at, what = self.dice.randrange(3), self.dice.random()
         if what < 0.55:
             visible = frozenset(self.known(at))
-            read = None
-            if isinstance(todo, Delete) and self.spares_hidden:
-                live = {event.dot for event in self.chain(at)}
-                read = frozenset(event for event in visible if event.dot in live)
-            self.events.append(Event(todo, self.execute(at, todo), visible, read, self.now))
+            self.events.append(Event(todo, self.execute(at, todo), visible, None, self.now))
             self.timers[self.events[-1]] = 0
         elif what < 0.75:
             self.rows[at] = merged(self.rows[at], self.dice.choice(self.rows))
@@ -113,9 +105,7 @@ class World:
             later = event.time
         copies: dict[Event, Event] = {}
         for event in reversed(live):
-            visible = frozenset(copies[each] for each in event.visible & copies.keys())
-            read = event.seen and frozenset(copies[each] for each in event.seen & copies.keys())
-            copies[event] = replace(event, visible=visible, seen=read)
+            copies[event] = replace(event, visible=frozenset(copies[each] for each in event.visible & copies.keys()))
         return list(copies.values())
 
     def value(self, at: int):

@@ -43,8 +43,6 @@ class Seen(msgspec.Struct, frozen=True, array_like=True):
     own: Dot | None = None  # The client's last write after this read.
     # Its other writes after this read, such as those of other fields of a map.
     earlier: Annotated[tuple[Dot, ...], msgspec.Meta(max_length=MAX_EARLIER_WRITES)] = ()
-    # The read has hidden the writes up to this number as expired. Another replica may have renewed them.
-    hidden: Count = 0
 
     def contains(self, dot: Dot) -> bool:
-        return dot == self.own or self.hidden < dot[1] <= self.context.get(dot[0], 0) or dot in self.earlier
+        return dot == self.own or dot[1] <= self.context.get(dot[0], 0) or dot in self.earlier

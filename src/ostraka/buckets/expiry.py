@@ -2,7 +2,7 @@
 
 The numbers of writes follow the time of day, so each entry belongs to one of the row's `values.lifetimes`. Reads hide
 the entries of lifetimes that have ended. Writes keep them, since another replica may have a renewal that closes the
-gap. `background.tombstones` removes them once all owners have the same row.
+gap. Only `background.tombstones` removes them, once all owners have the same row.
 
 Design:   docs/decisions/0086-rows-record-their-lifetimes.md.
 Evidence: tests/buckets/test_expiry_laws.py.
@@ -22,9 +22,6 @@ from ostraka.model.ids import Count
 
 MAX_LIFETIMES: Final = 32
 """Above this number, a write joins the oldest lifetimes. They only pile up while an owner is away."""
-
-CROWDED_ROW_FACTOR: Final = 2
-"""In a row above this multiple of a value's limit, clients also replace expired entries, so that it stays writable."""
 
 _BOUNDED: Final = ValueType.BOUNDED_COUNTER.encode()
 
@@ -48,16 +45,6 @@ def live_cell(bucket: Bucket, row: Row, wall_clock: int) -> Cell:
         elif counters.is_total(entry):  # The actor's later totals include this one.
             entries.append((counters.mark_for(entry), dot, None))
     return Cell(row.cell.context, tuple(sorted(entries)))
-
-
-def last_hidden(bucket: Bucket, row: Row, wall_clock: int) -> Count:
-    """The highest number of a write that `live_cell` hides; 0: it hides none."""
-    if not row.cell.entries:
-        return 0
-    cutoff = _cutoff(bucket, row, wall_clock)
-    if cutoff < lifetimes_of(row)[0][1]:
-        return 0
-    return max([dot[1] for _, dot, _ in row.cell.entries if dot[1] <= cutoff], default=0)
 
 
 def lifetimes_after(bucket: Bucket, row: Row, operation: AnyOperation, number: Count, wall_clock: int) -> Lifetimes:

@@ -16,14 +16,14 @@ from typing import Final
 from ostraka.buckets import (
     messages,
 )
-from ostraka.buckets.causality import Actor, Context, Seen
-from ostraka.buckets.expiry import CROWDED_ROW_FACTOR, last_hidden, live_cell
+from ostraka.buckets.causality import Actor, Context
+from ostraka.buckets.expiry import live_cell
 from ostraka.buckets.outbox import Outbox
 from ostraka.buckets.placement import Owners, Placement, partition_of
 from ostraka.buckets.records import AnyRecord
 from ostraka.buckets.state.clocks import Knowledge
 from ostraka.buckets.state.comparisons import Handover, OpenComparison, Visit
-from ostraka.buckets.state.data import Data, is_within_limit, merged
+from ostraka.buckets.state.data import Data, merged
 from ostraka.buckets.state.durable_hints import DurableHints
 from ostraka.buckets.state.kept_hints import Hints
 from ostraka.buckets.state.peers import Peers
@@ -179,16 +179,6 @@ class BucketReplica:
         """The value that a read finds; None: the key is deleted or expired."""
         cell = self.live_cell(bucket, row)
         return None if is_deleted(cell) else value(bucket.type, cell)
-
-    def seen_in(self, bucket: Bucket, row: messages.Row) -> Seen:
-        """The writes that a client sees in the row's `value`."""
-        present = self.buckets.get(bucket.number, bucket)
-        if not (present.has_expiry and self.records_lifetimes):
-            return Seen(row.cell.context)
-        hidden = last_hidden(present, row, self.peers.agreed_time(self.now))
-        if hidden and not is_within_limit(row, CROWDED_ROW_FACTOR):
-            return Seen(row.cell.context)
-        return Seen(row.cell.context, hidden=hidden)
 
     def is_expired(self, bucket: Bucket, row: messages.Row) -> bool:
         """True if the row has a value, and all of it has expired."""

@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from ostraka.buckets.causality import MAX_EARLIER_WRITES, NUMBER_INTERVAL, Actor, Context, Dot, Seen
-from ostraka.buckets.contexts import includes, joined
+from ostraka.buckets.contexts import joined
 from ostraka.buckets.expiry import lifetimes_after, next_removal
 from ostraka.buckets.messages import Origin, Row
 from ostraka.buckets.placement import partition_of
@@ -151,24 +151,19 @@ def expired_row(replica: BucketReplica, bucket: Bucket, key: bytes) -> Row | Non
     return row if row is not None and replica.is_expired(bucket, row) else None
 
 
-def seen_after(
-    replica: BucketReplica, bucket: Bucket, request: Change, own: Dot, delta: Delta | None, row: Row
-) -> Seen:
+def seen_after(request: Change, own: Dot, delta: Delta | None, row: Row) -> Seen:
     """The versions that the client has seen after its write: no concurrent ones, if it has sent `seen`."""
     seen = request.seen
     if seen is None:
         observed = request.observed
-        shown = replica.seen_in(bucket, row)
         if observed is None:
-            return shown
-        # If the row lacks observed writes, this reply does not show the hidden ones among them either.
-        hidden = shown.hidden if includes(shown.context, observed.context) else max(shown.hidden, observed.hidden)
-        return Seen(joined(shown.context, observed.context), observed.own, observed.earlier, hidden)
-    dots = {dot for _, dot, _ in row.cell.entries if dot[1] > seen.hidden} - {own}
+            return Seen(row.cell.context)
+        return msgspec.structs.replace(observed, context=joined(row.cell.context, observed.context))
+    dots = {dot for _, dot, _ in row.cell.entries} - {own}
     earlier = [dot for dot in (*seen.earlier, seen.own) if dot is not None]
     if row.deferred:  # The row lacks writes that the client has seen. Its next change must override these, too.
         dots.update([dot for dot in earlier if not Seen(row.cell.context).contains(dot)])
     elif delta is not None and all(map(seen.contains, [*dots, *(dot for _, dot in delta.removed)])):
-        return Seen(row.cell.context, hidden=seen.hidden)
+        return Seen(row.cell.context)
     earlier = [dot for dot in earlier if dot in dots]
-    return Seen(seen.context, own, tuple(earlier[-MAX_EARLIER_WRITES:]), seen.hidden)
+    return Seen(seen.context, own, tuple(earlier[-MAX_EARLIER_WRITES:]))

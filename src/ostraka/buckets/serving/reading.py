@@ -82,7 +82,7 @@ class _Reading(QuorumRead):
         found = self._replica.value(self._bucket, row)
         if self._bucket.type is ValueType.MULTI_VALUE_REGISTER and isinstance(found, tuple):
             self._note_siblings(len(found))
-        return Found(found, self._replica.seen_in(self._bucket, row), session, len(self._whole))
+        return Found(found, Seen(row.cell.context), session, len(self._whole))
 
     def _note_siblings(self, count: int) -> None:
         replica = self._replica

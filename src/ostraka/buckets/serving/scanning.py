@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from functools import reduce
 from typing import Final
 
+from ostraka.buckets.causality import Seen
 from ostraka.buckets.contexts import joined
 from ostraka.buckets.messages import ReadRows, Row, RowsRead
 from ostraka.buckets.placement import Owners
@@ -78,11 +79,7 @@ class _Scanning(QuorumRead):
         places = sorted((row_key(number, key), key) for key in self._rows)
         found = [key for place, key in places if end is None or place <= end]
         values = [(key, self._replica.value(self._bucket, self._rows[key])) for key in found]
-        exist = [
-            (key, each, self._replica.seen_in(self._bucket, self._rows[key]))
-            for key, each in values
-            if each is not None
-        ]
+        exist = [(key, each, Seen(self._rows[key].cell.context)) for key, each in values if each is not None]
         return Scanned(tuple(exist), None if end is None else found[-1], self._session_after(found), len(self._whole))
 
     def _session_after(self, keys: list[bytes]) -> Session | None:

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final
 
 from ostraka.buckets.background.polls import Answers, poll
-from ostraka.buckets.causality import NUMBER_INTERVAL, Dot
+from ostraka.buckets.causality import NUMBER_INTERVAL, Dot, Seen
 from ostraka.buckets.contexts import seen
 from ostraka.buckets.messages import KeepHint, ReadDone, ReadHint, Row
 from ostraka.buckets.placement import partition_of
@@ -92,8 +92,9 @@ class StandIn:
             if row is not None:
                 self._row = merged(self._row, row)
         if isinstance(request, Get):
-            read = Found(replica.value(bucket, self._row), replica.seen_in(bucket, self._row), self._session(), 0)
-            replica.when_saved(partial(self._reply, read))
+            cell = self._row.cell
+            found = replica.value(bucket, self._row)
+            replica.when_saved(partial(self._reply, Found(found, Seen(cell.context), self._session(), 0)))
             return
         try:
             dot, delta = self._execute_once(request, has_claim)
@@ -101,7 +102,7 @@ class StandIn:
             self._reply(error)
             return
         found = None if request.omits_value else value(bucket.type, replica.live_cell(bucket, self._row))
-        changed = Changed(found, seen_after(replica, bucket, request, dot, delta, self._row), self._session(), 0)
+        changed = Changed(found, seen_after(request, dot, delta, self._row), self._session(), 0)
         acknowledge = partial(self._reply, changed)
         # Even with W = 1, the first peer gets a copy: the other members of this side read there.
         copies = max(1, quorum_sizes(bucket, request)[0] - 1)

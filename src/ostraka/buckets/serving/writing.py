@@ -229,7 +229,7 @@ class Writing(Task):
         self._write, self._durable_write = quorum_sizes(bucket, request)
         found = None if request.omits_value else value(bucket.type, replica.live_cell(bucket, row))
         session = after_seeing(request.session, bucket.number, self._partition, row, replica.data.deleted)
-        self._result: Final = Changed(found, seen_after(replica, bucket, request, self._dot, made.delta, row), session)
+        self._result: Final = Changed(found, seen_after(request, self._dot, made.delta, row), session)
         self._began: Final[Instant] = replica.now
         self._accepted: Final[set[NodeId]] = set()  # Owners that have the write.
         self._durable: Final[set[NodeId]] = set()  # Owners that have it on disk.

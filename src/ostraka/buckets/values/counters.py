@@ -55,13 +55,11 @@ def grow(write: Write, place: Place, operation: Add) -> None:
 
 
 def remove(write: Write, place: Place) -> None:
-    """Remove the additions that the client has seen."""
+    """Remove all additions that this replica knows."""
     totals = [entry for entry in write.cell.below(place) if entry[0] == place]
     if not all(write.saw(entry) for entry in totals if write.is_live(entry)):
         raise Conflict("The counter has changed since the client read it. Read it again, then remove it.")
-    # Expired totals stay, since they may have been renewed. But a mark also covers its actor's earlier totals.
-    actors = {entry[1][0] for entry in totals if write.saw(entry)}
-    remove_totals(write, [entry for entry in totals if entry[1][0] in actors])
+    remove_totals(write, totals)
 
 
 def remove_totals(write: Write, totals: list[Entry]) -> None:

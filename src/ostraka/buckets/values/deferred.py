@@ -26,7 +26,7 @@ def removals(kind: ValueType, operation: AnyOperation, seen: Seen, known: Contex
 
     `replaces`: an assignment replaces the siblings in `seen`.
     """
-    spans = [(actor, seen.hidden + 1, last) for actor, last in seen.context.items() if last > seen.hidden]
+    spans = [(actor, 0, last) for actor, last in seen.context.items()]
     spans += [(dot[0], dot[1], dot[1]) for dot in (seen.own, *seen.earlier) if dot is not None]
     missing = [(actor, first, last) for actor, first, last in spans if last > known.get(actor, 0)]
     if not missing:

@@ -11,6 +11,7 @@ const PAGE_WEIGHTS = {
   "start/coming_from": 1,
   "start/": 0.85,
 };
+const DETAIL_WEIGHT = 0.8; // For sections without search phrases: those with phrases answer the common questions.
 const HEADING_WEIGHT = 4; // A word in a heading counts as so many in the text.
 const PHRASE_WEIGHT = 2; // The same for a word in a section's search phrases.
 const SYNONYM_WEIGHT = 0.85; // A synonym gives this share of the word's own score.
@@ -36,7 +37,9 @@ function stems(text) {
 }
 
 // Words that make a question, but are not its subject. Some of Sphinx's stop words do matter: a node is down.
-const FILLERS = "anyone best can difference help just ostraka please possible question support use using want way will";
+const FILLERS = `able actually anyone best can clarification correctly difference doubt enough explain good help implement just know
+  ostraka particular plan please possible proper properly question really regarding right specific support understand use
+  using versus vs want way will`;
 const IGNORED = new Set(stems(`${[...stopwords].join(" ")} ${FILLERS}`));
 for (const word of stems("all down no not once only same")) IGNORED.delete(word);
 
@@ -95,19 +98,21 @@ function scoreOf(terms, strengthOf) {
 }
 
 // A long section has many words by chance. Its best passage shows whether they belong together.
-function sectionScore({ page, frequencies, passages }, terms) {
+function sectionScore({ page, phrases, frequencies, passages }, terms) {
   const whole = scoreOf(terms, (name) => 1 - SATURATION / (SATURATION + (frequencies.get(name) ?? 0)));
   const best = Math.max(...passages.map(({ names, weight }) => scoreOf(terms, (name) => (names.has(name) ? weight : 0))));
   const pageWeight = Object.entries(PAGE_WEIGHTS).find(([prefix]) => page.startsWith(prefix))?.[1] ?? 1;
-  return pageWeight * (whole + best);
+  const sectionWeight = phrases.length > 0 ? 1 : DETAIL_WEIGHT;
+  return pageWeight * sectionWeight * (whole + best);
 }
 
 function rankedSections(query) {
   const distinct = new Map(termsOf(query).map((term) => [term.meaning, term]));
   // The manual's subjects, such as leader, are frequent in it. Without the root, any rare verb would outweigh them.
   const terms = [...distinct.values()].map((term) => ({ ...term, weight: Math.sqrt(rarityOf(term.meaning)) }));
-  const scored = INDEX.map((section) => ({ ...section, score: sectionScore(section, terms) }));
-  return scored.filter(({ score }) => score > 0).sort((a, b) => b.score - a.score);
+  const matching = INDEX.filter(({ frequencies }) => terms.some(({ meaning }) => frequencies.has(meaning)));
+  const scored = matching.map((section) => ({ ...section, score: sectionScore(section, terms) }));
+  return scored.sort((a, b) => b.score - a.score);
 }
 
 Search.performTermsSearch = () => {

@@ -1,4 +1,5 @@
-// Ranks sections by BM25 and by their best passage, and guides above internals and decisions.
+// Ranks sections by BM25, by their best passage, and by their closest heading or search phrase.
+// Guides come before internals and decisions.
 //
 // This replaces Sphinx's search in the text, which needs every word of a question, and orders most pages by their names.
 // Sphinx still finds Python's names, and shows the results. section_search.py writes SECTIONS and SYNONYMS.
@@ -37,9 +38,9 @@ function stems(text) {
 }
 
 // Words that make a question, but are not its subject. Some of Sphinx's stop words do matter: a node is down.
-const FILLERS = `able actually anyone best can clarification correctly difference doubt enough explain good help implement just know
-  ostraka particular plan please possible proper properly question really regarding right specific support understand use
-  using versus vs want way will`;
+const FILLERS = `ability able actually anyone behavior behaviour best can clarification correctly difference doubt enough explain
+  good help implement just know ostraka particular plan please possible proper properly question really regarding right
+  specific support understand use using versus vs want way will`;
 const IGNORED = new Set(stems(`${[...stopwords].join(" ")} ${FILLERS}`));
 for (const word of stems("all down no not once only same")) IGNORED.delete(word);
 
@@ -79,7 +80,8 @@ function indexSections() {
       names: new Set(namesOf([...heading, ...terms])),
       weight: HALF_SCORE_WORDS / (HALF_SCORE_WORDS + terms.length),
     }));
-    return { ...section, frequencies, passages };
+    const wordings = [heading, ...phrases].map((terms) => new Set(terms.map(({ meaning }) => meaning)));
+    return { ...section, frequencies, passages, wordings };
   });
 }
 
@@ -97,13 +99,20 @@ function scoreOf(terms, strengthOf) {
   return terms.reduce((sum, term) => sum + term.weight * strength(term), 0);
 }
 
+// Dice's coefficient: 1 if a heading or phrase means the same as the query, and 0 if they share nothing.
+function similarityOf(wording, terms) {
+  const shared = terms.filter(({ meaning }) => wording.has(meaning));
+  return (2 * shared.length) / (wording.size + terms.length);
+}
+
 // A long section has many words by chance. Its best passage shows whether they belong together.
-function sectionScore({ page, phrases, frequencies, passages }, terms) {
+function sectionScore({ page, phrases, frequencies, passages, wordings }, terms) {
   const whole = scoreOf(terms, (name) => 1 - SATURATION / (SATURATION + (frequencies.get(name) ?? 0)));
   const best = Math.max(...passages.map(({ names, weight }) => scoreOf(terms, (name) => (names.has(name) ? weight : 0))));
+  const similarity = Math.max(...wordings.map((wording) => similarityOf(wording, terms)));
   const pageWeight = Object.entries(PAGE_WEIGHTS).find(([prefix]) => page.startsWith(prefix))?.[1] ?? 1;
   const sectionWeight = phrases.length > 0 ? 1 : DETAIL_WEIGHT;
-  return pageWeight * sectionWeight * (whole + best);
+  return pageWeight * sectionWeight * (whole + best) * (1 + similarity);
 }
 
 function rankedSections(query) {

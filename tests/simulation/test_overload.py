@@ -10,8 +10,8 @@ from ostraka.simulation.workloads.overload import KINDS
 from tests.seeds import long_search, share
 
 
-def run(name, nodes=3):
-    World([each.name for each in KINDS].index(name), nodes=nodes, workload="overload").run()
+def run(name, nodes=3, **options):
+    World([each.name for each in KINDS].index(name), nodes=nodes, workload="overload", **options).run()
 
 
 def test_sharded_lists():
@@ -20,6 +20,11 @@ def test_sharded_lists():
 
 def test_puts_with_a_count():
     run("puts with a count", nodes=1)
+
+
+def test_imports_at_a_node_without_their_replicas():
+    """The members get the ledger, and the data nodes the group of the imports."""
+    run("sharded imports", data_nodes=3)
 
 
 @long_search

@@ -103,6 +103,7 @@ class RemoteResult(msgspec.Struct, frozen=True, array_like=True, gc=False):
     clock: int = 0  # The ledger's, also if the snapshot is omitted.
     life: int = 0  # Differs between the processes of a node. Only the ledger's replicas name it.
     suspect: GroupId = 0  # A group that may have gone back to an older copy. The caller must check it again.
+    cost: Duration = 0  # The time for which the replica has applied a proposal. Older nodes neither send nor read it.
 
 
 decode_step: Final = msgspec.msgpack.Decoder(RemoteStep).decode

@@ -184,9 +184,7 @@ class LocalReplica:
         elif self.group.id not in self._checks.passed and type(query) is not ReadProgress:
             self._checks.wait(self.group.id, partial(self._carry_out, step, query, respond))
         elif step.action is Action.PROPOSE:
-            self.holds.propose(
-                step.body, lambda reply, error: respond(partial(self._result, step, reply or b"", error))
-            )
+            self.holds.propose(step.body, partial(self._on_applied, step, respond))
         else:
 
             def ready(error: OstrakaError | None) -> None:
@@ -200,6 +198,10 @@ class LocalReplica:
                 self.group.read_index(ready)
             else:
                 self.prepare(step.seen, query, step.wait, ready)
+
+    def _on_applied(self, step: RemoteStep, respond: Respond, reply: bytes | None, error: OstrakaError | None) -> None:
+        cost = self._host.apply_costs.take_present()
+        respond(partial(self._result, step, reply or b"", error, cost))
 
     def _offer_page(self, step: RemoteStep, query: ReadAt, respond: Respond) -> None:
         """The page is read only when it can be sent. So this turn counts the time of the last one."""
@@ -229,7 +231,7 @@ class LocalReplica:
             self._host.say(f"an internal error has ended a query of another node: {unexpected!r}")
             return self._result(step, b"", OutcomeUnknown("an internal error has ended the request"))
 
-    def _result(self, step: RemoteStep, body: bytes, error: OstrakaError | None) -> bytes:
+    def _result(self, step: RemoteStep, body: bytes, error: OstrakaError | None, cost: Duration = 0) -> bytes:
         group, tears = self.group, self._checks.tears
         suspect = group.id if isinstance(error, _EntriesLost) else min(tears) if tears else 0
         if error is not None:
@@ -240,7 +242,17 @@ class LocalReplica:
         clock = 0 if self._snapshot is None else self._snapshot.timestamp
         return encode(
             RemoteResult(
-                Fate.DONE, body, group.applied, group.epoch, group.leader, snapshot, self._digest, clock, life, suspect
+                Fate.DONE,
+                body,
+                group.applied,
+                group.epoch,
+                group.leader,
+                snapshot,
+                self._digest,
+                clock,
+                life,
+                suspect,
+                cost,
             )
         )
 

@@ -1,0 +1,64 @@
+"""`make figures`. Nothing is measured here."""
+
+import re
+
+import pytest
+from benchmarks.__main__ import ROWS
+from benchmarks.figures import BEGIN, END, TABLE, NotMeasured, find_blocks, renew, tables_in
+from benchmarks.harness.cluster import REPOSITORY
+
+from benchmarks import figures
+
+PUTS = "| request | µs |\n|---|---:|\n| put | 12 |\n"
+
+
+def block(command, text):
+    return f"<!-- make figures: {command} -->\n\n{text}\n\n{END}\n"
+
+
+def test_a_failed_row_keeps_its_table_and_stops_no_other(tmp_path):
+    def run(command):
+        if command == "etcd":
+            raise NotMeasured("it has failed")
+        return "new"
+
+    page = tmp_path / "page.md"
+    page.write_text(f"a\n{block('etcd', 'old')}b\n{block('etcd --tls', 'old')}c\n")
+    assert renew(find_blocks(tmp_path), run) == ["The row etcd keeps its old figures, since it has failed."]
+    assert page.read_text() == f"a\n{block('etcd', 'old')}b\n{block('etcd --tls', 'new')}c\n"
+
+
+@pytest.mark.parametrize("rest", ["", block("cores", "new")])
+def test_a_missing_end_deletes_no_text(tmp_path, rest):
+    page = tmp_path / "page.md"
+    text = f"<!-- make figures: etcd -->\nText.\n{rest}"
+    page.write_text(text)
+    [failure] = renew(find_blocks(tmp_path), lambda _: "new")
+    assert "has no end" in failure
+    assert page.read_text() == text
+
+
+def test_only_the_tables_of_an_output_are_taken():
+    assert tables_in(f"Machine: 2 cores.\n{PUTS}a note\n{PUTS}") == f"{PUTS}\n{PUTS}"
+
+
+@pytest.mark.parametrize("output", ["Left out: PostgreSQL is missing.\n", "| a |\n|---|\n", PUTS + "| get | VOID |\n"])
+def test_an_output_without_valid_figures_is_refused(output):
+    with pytest.raises(NotMeasured):
+        tables_in(output)
+
+
+def test_a_busy_machine_is_refused(monkeypatch):
+    monkeypatch.setattr(figures.psutil, "cpu_percent", lambda interval: 50)
+    with pytest.raises(NotMeasured, match="other programs"):
+        figures.await_quiet_machine()
+
+
+@pytest.mark.parametrize("name", ["performance.md", "pauses.md"])
+def test_each_table_of_a_page_comes_from_its_command(name):
+    text = (REPOSITORY / "docs/operate" / name).read_text("utf-8")
+    blocks = re.compile(rf"{BEGIN.pattern}((?s:.*?)){END}", re.MULTILINE)
+    assert not TABLE.search(blocks.sub("", text))
+    for command, content in blocks.findall(text):
+        assert command.split()[0] in ROWS
+        assert TABLE.search(content) and "*Commit " in content and f"`{command}`" in content

@@ -56,6 +56,7 @@ ELSEWHERE = (
     r"users: (openssl|serve …|user passwd root) ",  # test_cluster_guide.py
     r"install: ",  # They need systemd or Docker. test_cluster_guide.py compares them with the files in deploy.
     r"performance: (make bench|.venv/bin/python -m benchmarks)",  # tests/benchmarks/test_rows.py
+    r"performance: make figures$",  # tests/benchmarks/test_figures.py: the measurements take half an hour.
 )
 
 

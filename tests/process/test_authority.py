@@ -109,6 +109,16 @@ def test_a_lost_or_damaged_key_of_root_is_replaced(nodes):
     assert is_revoked(N1, "lost") and is_served(N1, "shop")
 
 
+def test_without_its_client_file_no_key_of_root_is_revoked(nodes):
+    def files():
+        return {path: path.read_bytes() for path in Path("cluster").rglob("*") if path.is_file()}
+
+    Path("cluster/admin/client.yaml").unlink()
+    before = files()
+    assert main(["init", "--replace-key", "root"]) != 0
+    assert files() == before
+
+
 def https(node, user):
     context = ssl.create_default_context(cafile="cluster/admin/ca.crt")
     context.load_cert_chain(f"cluster/{user}/client.crt", f"cluster/{user}/client.key")

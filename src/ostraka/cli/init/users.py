@@ -134,7 +134,7 @@ def revoke(issuer: Issuer, directory: Path, name: str, replaces: bool) -> None:
             issuer, known = _ask_if_running(issuer, directory, client)
     except ConfigurationError as error:
         # Root's key may be lost or damaged. The CA's key is enough to replace it.
-        if not (replaces and name == ROOT):
+        if not (replaces and name == ROOT and has_folder):
             raise
         print(f"Continuing without the cluster: {error}")
         endpoints, known = [], None

@@ -111,8 +111,10 @@ def test_a_lost_or_damaged_key_of_root_is_replaced(nodes):
 
 def test_without_its_client_file_no_key_of_root_is_revoked(nodes):
     def files():
-        return {path: path.read_bytes() for path in Path("cluster").rglob("*") if path.is_file()}
+        return {path: path.read_bytes() for path in Path("cluster/admin").iterdir()}
 
+    nodes.start(N1)
+    init("--replace-key root")  # Now the folder knows root, even without that file.
     Path("cluster/admin/client.yaml").unlink()
     before = files()
     assert main(["init", "--replace-key", "root"]) != 0

@@ -13,6 +13,7 @@ import pytest
 from ostraka import is_compiled
 from ostraka.cli.__main__ import main
 from ostraka.harness.cluster import SERVE, Cluster
+from ostraka.server.process.main import stop_signals
 from tests.process.conftest import Start
 from tests.process.recorder import until
 
@@ -51,7 +52,7 @@ def test_the_server_refuses_to_run_without_asserts(tmp_path: Path) -> None:
     assert done.returncode == 2 and "without -O" in done.stderr, done.stderr
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
 def test_the_server_reports_that_it_is_ready_and_stops_on_a_signal(start: Start, number: signal.Signals) -> None:
     node = start(1).nodes[0]
     ready = f"ready to serve client requests on {node.client_url}"
@@ -59,6 +60,19 @@ def test_the_server_reports_that_it_is_ready_and_stops_on_a_signal(start: Start,
     node.signal(number)
     assert node.process is not None and node.process.wait(20) == 0, node.output()
     assert "Traceback" not in node.output(), node.output()
+
+
+def test_sighup_stays_ignored_under_nohup() -> None:
+    before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    try:
+        assert stop_signals() == [signal.SIGTERM, signal.SIGINT]
+    finally:
+        signal.signal(signal.SIGHUP, before)
+
+
+def test_sighup_stays_ignored_in_the_first_process_of_a_container(monkeypatch) -> None:
+    monkeypatch.setattr("os.getpid", lambda: 1)
+    assert stop_signals() == [signal.SIGTERM, signal.SIGINT]
 
 
 def test_the_status_and_the_log_name_the_build_of_the_server(tmp_path: Path, capsys) -> None:

@@ -73,10 +73,18 @@ def serve(
     return code
 
 
+def stop_signals() -> list[signal.Signals]:
+    """The signals for an orderly stop. SIGHUP is one of them unless it is ignored, as under `nohup`."""
+    # The first process of a container ignores all signals without handlers.
+    if signal.getsignal(signal.SIGHUP) == signal.SIG_IGN or os.getpid() == 1:
+        return [signal.SIGTERM, signal.SIGINT]
+    return [signal.SIGTERM, signal.SIGINT, signal.SIGHUP]
+
+
 async def _serve(config: ServerConfig, make_dashboard: MakeDashboard | None, join: Join | None = None) -> int:
     loop = asyncio.get_running_loop()
     finding = loop.create_task(_find_cluster(config, join))
-    for number in (signal.SIGTERM, signal.SIGINT):  # The first process of a container ignores signals without handlers.
+    for number in stop_signals():  # The first process of a container ignores signals without handlers.
         loop.add_signal_handler(number, _cancel_or_repeat, finding, number)
     try:
         joined = await finding
@@ -93,7 +101,7 @@ async def _serve(config: ServerConfig, make_dashboard: MakeDashboard | None, joi
         send_heartbeats()
     loop.set_exception_handler(server.unexpected)
     threading.excepthook = server.thread_died
-    for number in (signal.SIGTERM, signal.SIGINT):
+    for number in stop_signals():
         loop.add_signal_handler(number, server.stop)
     log.info(
         "%s %x of cluster %x: %s, %s build, data in %s",

@@ -94,6 +94,8 @@ def test_bad_input_is_refused_with_the_cause_and_the_next_step(
         ("add hits home 1 --field visits", "a value of the type counter has no fields: omit --field visits"),
         ("add people ann 1 --field visits", "to create it, give its type, as in visits:set"),
         ("remove people ann 1 --field visits:counter", "The field b'visits' has the type counter"),
+        ("ring --leave nobody", "there is no node 'nobody'; the nodes are "),
+        ("ring --join nobody", "there is no node 'nobody'; the nodes are "),
         ("ring --drop 1", "1 is no member of the ring: see `ostraka bucket ring`"),
     ):
         assert run(cluster, words) == 1, words
@@ -206,6 +208,11 @@ def test_an_update_makes_the_copies_whose_lack_a_drop_warns_of(cluster: Cluster,
         client.bucket("single").counter("key").add(1)
         assert run(cluster, f"ring --drop {listed().members[0].id:x} --yes --keep-last-copy") == 1
         assert "nothing was dropped" in capsys.readouterr().err and not listed().handing_over
+        named = client.members()[1]
+        for method in ("/ostraka.v1.Unknown/List", "/ostraka.v1.Nodes/List"):  # Early releases list only members.
+            monkeypatch.setattr("ostraka.cli.commands.admin.member._LIST_NODES", method)
+            assert run(cluster, f"ring --drop {named.name} --keep-last-copy") == 1
+            assert f"member {named.id:x} has the last copy" in capsys.readouterr().err
         monkeypatch.setattr("ostraka.cli.commands.admin.bucket.is_confirmed", lambda question: False)
         assert run(cluster, f"ring --drop {listed().members[0].id:x}") == 1
         assert "has the last copy of keys in these buckets: single" in capsys.readouterr().err

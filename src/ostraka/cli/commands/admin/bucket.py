@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from ostraka.admin.backup.buckets import LIST, UPDATE, check_settings_are_known
 from ostraka.api import etcd
+from ostraka.cli.commands.admin.member import find_member
 from ostraka.cli.commands.data.bucket_values import add_quorums
 from ostraka.cli.connection import open_client
 from ostraka.cli.request import (
@@ -24,7 +25,6 @@ from ostraka.cli.serve.settings import duration_argument
 from ostraka.errors import OstrakaError, Refused
 from ostraka.model.buckets import ValueType
 from ostraka.model.ids import MILLISECOND
-from ostraka.model.printed_ids import UNSIGNED_IDS, read_id
 
 
 def create(arguments: Sequence[str]) -> int:
@@ -146,7 +146,7 @@ def ring(arguments: Sequence[str]) -> int:
         ("leave", "let this member hand over its data to the others; it then stores none"),
         ("drop", "remove this member, whose disk is lost: the others don't wait for its data"),
     ):
-        change.add_argument(f"--{name}", type=_member, metavar="ID", help=text)
+        change.add_argument(f"--{name}", metavar="NAME_OR_ID", help=text)
     parser.add_argument("--domain", default="", help="with --join: its failure domain, such as a rack")
     parser.add_argument("--yes", action="store_true", help="in a terminal, drop a last copy without asking")
     parser.add_argument("--keep-last-copy", action="store_true", help="refuse a drop that may lose data; for scripts")
@@ -154,38 +154,44 @@ def ring(arguments: Sequence[str]) -> int:
     if options.domain and not options.join:
         parser.error("--domain needs --join")
     for action in ("join", "leave", "drop"):
-        if member := getattr(options, action):
-            request = etcd.BucketChangeRingRequest(member=member, action=action.upper(), domain=options.domain)
-            return _change_ring(options, request)
+        options.member = getattr(options, action)
+        if options.member == "":  # It would name a member that has not started yet.
+            parser.error(f"--{action} needs a name or an id: see ostraka nodes")
+        if options.member:
+            return _change_ring(options, action)
     options.output = options.output or "table"
     table: Table = (("member", "state", "domain"), lambda reply: [_ring_row(each, reply) for each in reply.members])
     return send_request(options, LIST, etcd.BucketListRequest(), lambda reply: [], table)
 
 
-def _change_ring(options: argparse.Namespace, request: etcd.BucketChangeRingRequest) -> int:
-    if options.drop:
-        try:
-            _confirm_drop(options)
-        except OstrakaError as error:
-            return print_error(error)
+def _change_ring(options: argparse.Namespace, action: str) -> int:
+    try:
+        node = find_member(options, kind="node")
+        if options.drop:
+            _confirm_drop(options, node)
+    except OstrakaError as error:
+        return print_error(error)
+    except ValueError as error:
+        return print_error(Refused(str(error)))
+    request = etcd.BucketChangeRingRequest(member=node, action=action.upper(), domain=options.domain)
     lines = [f"the ring has changed; ostraka bucket ring shows when member {request.member:x} is done"]
     return send_request(options, "/ostraka.v1.Buckets/ChangeRing", request, lambda reply: lines, _NO_TABLE)
 
 
-def _confirm_drop(options: argparse.Namespace) -> None:
+def _confirm_drop(options: argparse.Namespace, node: int) -> None:
     """Warn if a drop may lose data, and ask in a terminal. Raises OstrakaError."""
     with open_client(options) as client:
         members = call_when_ready(client, LIST, etcd.BucketListRequest(), options.timeout).members
-    member = next((each for each in members if each.id == options.drop), etcd.BucketMember())
+    member = next((each for each in members if each.id == node), etcd.BucketMember())
     if member.last_copies:
         print(
-            f"ostraka: warning: member {options.drop:x} has the last copy of keys in these buckets: "
+            f"ostraka: warning: member {node:x} has the last copy of keys in these buckets: "
             f"{', '.join(member.last_copies)}. A drop loses those keys.",
             file=sys.stderr,
         )
     if member.possible_last_copies:
         print(
-            f"ostraka: warning: member {options.drop:x} may have the last copy of recent writes to these buckets: "
+            f"ostraka: warning: member {node:x} may have the last copy of recent writes to these buckets: "
             f"{', '.join(member.possible_last_copies)}. A drop loses the writes that it has not passed on.",
             file=sys.stderr,
         )
@@ -213,9 +219,3 @@ def _ring_row(each: Any, reply: Any) -> Sequence[object]:
     if reply.handing_over and not any(member.joining or member.leaving for member in reply.members):
         state = "updating"
     return f"{each.id:x}", state, each.domain
-
-
-def _member(text: str) -> int:
-    if (member := read_id(text, UNSIGNED_IDS)) is None:
-        raise argparse.ArgumentTypeError(f"{text!r} is not the id of a member: see ostraka members")
-    return member

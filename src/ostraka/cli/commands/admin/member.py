@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
@@ -15,17 +16,19 @@ from ostraka.cli.request import (
     DONE,
     NOT_DONE,
     Table,
+    call_when_ready,
     command_parser,
     print_error,
     print_reply,
     send_request,
 )
+from ostraka.client import Client
 from ostraka.client.access import calls_of, wait_for
 from ostraka.client.bft.quorum_calls import QuorumCalls
 from ostraka.database import error_messages
 from ostraka.database.access.signed_commands import DescribeCluster
 from ostraka.database.commands import ClusterDescription
-from ostraka.errors import ConfigurationError, OstrakaError, OutcomeUnknown
+from ostraka.errors import ConfigurationError, NotSupported, OstrakaError, OutcomeUnknown
 from ostraka.model.printed_ids import UNSIGNED_IDS, read_id
 from ostraka.server.services.cluster.member_changes import ASK_ANOTHER_MEMBER, CONSENT_IS_LOGGED
 from ostraka.server.services.cluster.service import KEY, REPLACES, member_message
@@ -201,7 +204,7 @@ def find_member(options: argparse.Namespace, endpoints: Sequence[str] = (), kind
     """
     wanted: str = options.member
     with open_client(options, endpoints) as client:
-        found = client.members() if kind == "member" else client.call(_LIST_NODES, etcd.NodeListRequest()).nodes
+        found = client.members() if kind == "member" else _nodes(client, options.timeout)
     named = [each.id for each in found if each.name == wanted]
     if len(named) > 1:
         ids = ", ".join(f"{node:x}" for node in named)
@@ -214,6 +217,12 @@ def find_member(options: argparse.Namespace, endpoints: Sequence[str] = (), kind
         listed = ", ".join(f"{each.id:x} {each.name}".strip() for each in found)
         raise ValueError(f"there is no {kind} {wanted!r}; the {kind}s are {listed}")
     return node
+
+
+def _nodes(client: Client, timeout: float) -> Sequence[Any]:
+    with suppress(NotSupported):  # Early releases have only members.
+        return list(call_when_ready(client, _LIST_NODES, etcd.NodeListRequest(), timeout).nodes)
+    return client.members()
 
 
 def _change_one(

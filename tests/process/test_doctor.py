@@ -83,6 +83,12 @@ def test_an_impossible_host_name_is_reported(capsys: pytest.CaptureFixture[str])
     assert "the host name is unknown" in said(capsys, "db..invalid:2379")[1]
 
 
+@pytest.mark.parametrize("error", [ConnectionRefusedError, TimeoutError, socket.gaierror])
+def test_a_silent_endpoint_may_be_that_of_a_removed_member(error, closed_endpoints, capsys, monkeypatch) -> None:
+    monkeypatch.setattr(diagnosis, "connect", Mock(side_effect=error))
+    assert "if the member was removed, take it out of your endpoints" in said(capsys, closed_endpoints[0])[1]
+
+
 def test_a_port_for_members_is_reported(three: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     assert "a port for members, not for clients" in said(capsys, f"{HOST}:{three.nodes[0].address.peer}")[1]
     assert "no server listens there" in said(capsys, f"{HOST}:{free_ports(1)[0]}")[1]

@@ -143,6 +143,7 @@ def _leader(nodes: Sequence[NodeStatus], running: Sequence[NodeStatus]) -> Itera
     if reason := _why_writes_wait(voters, left):
         if len(left) < _quorum(voters, left):  # Then no member can be removed or added.
             advice = f"{advice}; {_FOR_LOST_QUORUM}"
+        advice = f"solve this first, since backups and removals of nodes need a quorum: {advice}"
         yield Finding("leader", f"writes wait: {reason}", advice, outage=True)
     elif alone := tuple([each.name or each.id for each in running if each.is_member and _lacks_leader(each)]):
         yield Finding("leader", "it knows no leader, so clients must use other members", advice, where=alone)

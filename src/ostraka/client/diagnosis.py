@@ -35,6 +35,7 @@ MAX_ASKED: Final = 8
 """Maximum number of nodes that are asked for their metrics at the same time."""
 
 _STATUS: Final = "/etcdserverpb.Maintenance/Status"
+_IF_REMOVED: Final = "if the member was removed, take it out of your endpoints"
 _PLAIN: Final = re.compile(r"^(\w+) (\d+(?:\.\d+)?(?:e\+\d\d)?)$", re.MULTILINE)
 _ALARMS: Final = re.compile(r'^etcd_debugging_server_alarms\{.*alarm_type="(\w+)".*\} 1\.0$', re.MULTILINE)
 _LINKS: Final = re.compile(r'^ostraka_link_works\{From="(\w+)"\} (\d)', re.MULTILINE)
@@ -122,11 +123,11 @@ def _examine(endpoint: str, open_client: Callable[[str], Client], timeout: float
     except OstrakaError as error:
         return f"the status request failed: {error}", "read the log of this member"
     except (socket.gaierror, UnicodeError):  # UnicodeError: it has an empty or very long part.
-        return "the host name is unknown", "compare it with --advertise-client-urls"
+        return "the host name is unknown", f"{_IF_REMOVED}; else compare the name with --advertise-client-urls"
     except ConnectionRefusedError:
-        return "no server listens there", "start the member, or compare the port with --listen-client-urls"
+        return "no server listens there", f"{_IF_REMOVED}; else start it, or compare the port with --listen-client-urls"
     except OSError as error:
-        advice = "compare host and port with --listen-client-urls, and allow them in the firewall"
+        advice = f"{_IF_REMOVED}; else compare host and port with --listen-client-urls, and allow them in the firewall"
         return f"can't connect: {error or 'timed out'}", advice
 
 

@@ -83,6 +83,11 @@ def test_members_that_are_only_cut_off_need_no_start(sides, is_one_down):
     assert outage.outage and ("start" in outage.advice) == is_one_down
 
 
+@pytest.mark.parametrize("sides", [["a"], ["a", "b", "c"], ["abc"]])
+def test_the_repair_of_the_quorum_comes_before_advice_that_needs_it(sides):
+    assert find(cluster("abc", *sides))[0].advice.startswith("solve this first, since backups and removals")
+
+
 def test_equal_problems_of_nodes_are_one_finding():
     warnings = found(cluster("ab", "ab", led="ab"), has_slow_disk=True, is_overloaded=True)[1].splitlines()
     assert [each.split(": ")[:2] for each in warnings] == [["a, b", "slow disk"], ["a, b", "overload"]]

@@ -2,7 +2,7 @@
 
 import asyncio
 import threading
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 from msgspec.structs import replace
@@ -14,8 +14,11 @@ from ostraka.client.diagnosis import fetch
 from ostraka.errors import NotExecuted
 from ostraka.harness.cluster import free_ports
 from ostraka.server.process import founding
+from ostraka.server.process.bootstrap import JoinInfo
 from ostraka.server.process.config import BackupSettings
+from ostraka.server.process.discovery import EmptyMember
 from ostraka.server.process.main import _find_cluster
+from ostraka.server.process.server import hello_of
 from ostraka.server.waiting import connection, ports
 from ostraka.server.waiting.ports import WaitingPorts
 from ostraka.transport.http2 import PREFACE, frames
@@ -75,6 +78,14 @@ async def test_a_node_without_data_tells_the_commands_the_browser_and_its_log(
     assert text not in await get(config.listen_metrics_urls, "/waiting")
     assert waiting.cancel()
     await asyncio.wait([waiting])
+
+
+@in_loop
+async def test_a_member_that_is_not_added_points_to_the_findings_before_the_flag(config):
+    with ExitStack() as stack, closing(WaitingPorts(config)) as waiting:
+        member = EmptyMember(config, hello_of(config), waiting, stack)
+        advice = (await member._apply(config.initial_cluster["other"][0], JoinInfo(1, ()))).advice
+    assert advice.index("other findings") < advice.index("if none explains it") < advice.index("--auto-join")
 
 
 @in_loop

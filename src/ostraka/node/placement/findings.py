@@ -58,7 +58,7 @@ def problems(overview: Overview) -> Iterator[Finding]:
     if not groups and not overview.has_data_nodes:
         return
     if overview.is_cut_off:
-        advice = "check their processes and the network, or remove lost ones with `ostraka node remove`"
+        advice = "check their processes and the network; with a quorum, remove lost ones with `ostraka node remove`"
         yield Finding("placement", "most nodes don't report to the answering member, so no replica is moved", advice)
         return
     lost = [each for each in groups if _lacks_quorum(overview, groups[each])]

@@ -219,8 +219,9 @@ class EmptyMember:
         await self._send_application(url)
         return waits_for(
             "the running cluster to add it",
-            f"if its volume is only late, mount it; if the wait lasts, see `ostraka doctor` at a running member, and "
-            f"the log of the member at {url}, which needs --auto-join",
+            "if its volume is only late, mount it; if the wait lasts, follow the other findings of `ostraka doctor` "
+            f"at a running member; if none explains it, see the log of the member at {url}, "
+            "which needs --auto-join, too",
         )
 
     async def _send_application(self, url: str) -> None:

@@ -39,7 +39,9 @@ USUAL_MIRROR_LAG: Final[Duration] = 60 * SECOND  # A mirror with this lag is cur
 VERSION_TIMEOUT: Final[Duration] = 10 * SECOND
 
 _FAILED: Final = Problem(
-    "its regular backup fails", "read the reason in its log; until that is solved, run `ostraka backup save`"
+    "its regular backup fails",
+    "read the reason in its log; until that is solved, run `ostraka backup save`; without a quorum, "
+    "`ostraka snapshot save` still saves the default keyspace",
 )
 _SHARES_DISK: Final = Problem(
     "its regular backups are on the disk of its data, so they would be lost with it",

@@ -159,6 +159,15 @@ def test_the_loss_of_entries_in_a_restart_is_noticed() -> None:
         observer.observe(following(1))
 
 
+def test_a_lost_table_excuses_no_loss_of_saved_entries() -> None:
+    before = following(1, 1, commit=2)
+    observer = invariants.CommittedIsDurable(committed(before))
+    observer.observe(before)
+    observer.lose_state(1)
+    with pytest.raises(AssertionError, match="n1 decided 2 in an earlier life"):
+        observer.observe(following(1))
+
+
 def test_different_decisions_are_noticed() -> None:
     observer = invariants.StateMachineSafety()
     observer.observe(following(1, 1, commit=2))

@@ -66,6 +66,22 @@ def test_an_offer_is_pulled_once_installed_saved_and_only_then_acknowledged() ->
     assert (replica.commit, replica.delivered, replica.applied, replica.saved) == (10, 10, 10, 10)
 
 
+@pytest.mark.parametrize("question", [Append(3, META.position, (), 10, 1), SnapshotOffer(3, META)])
+@pytest.mark.parametrize("unsaved", [(), (1, 1), (1,) * 12, (2,) * 12])
+def test_no_answer_reveals_a_snapshot_that_only_the_table_has(question, unsaved) -> None:
+    lone = offered(Lone(logged(3)))
+    lone.save()
+    lone.receive(2, Append(3, ORIGIN, entries(*unsaved), 0, 0))
+    lone.do(SnapshotFetched(META, True))
+    lone.do(SnapshotInstalled(META))
+    lone.receive(2, question)
+    (send,) = lone.sends(Appended)
+    assert send.message.match == 10 and send.after == lone.replica.last_save > 0
+    lone.save()
+    lone.receive(2, question)
+    assert lone.sends(Appended)[0].after == 0
+
+
 def test_nothing_is_decided_while_a_snapshot_is_being_installed() -> None:
     lone = offered(Lone(logged(3, 1, 1, 1)))
     lone.do(SnapshotFetched(META, True))

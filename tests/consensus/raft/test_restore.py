@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ostraka.consensus.raft.messages import Append, HardState, Installed, Logged
+from ostraka.consensus.raft.messages import Append, Appended, HardState, Installed, Logged
 from ostraka.consensus.raft.restore import recover, replay
 from ostraka.errors import Corruption
 from ostraka.model.effects import Record
@@ -63,6 +63,16 @@ def test_a_log_that_ends_before_the_state_is_dropped() -> None:
     lone = restored(logged(1, 1, 1), state(4, 9))
     assert lone.replica.log.base == lone.replica.log.last == (4, 9)
     assert lone.replica.term == 4 and lone.replica.voted_for is None and lone.replica.log.stamp == 900
+
+
+@pytest.mark.parametrize("disk", [logged(4), logged(4, 1, 1), [*logged(4), Installed(Position(2, 5))]])
+def test_a_state_beyond_the_log_is_recorded_before_it_is_acknowledged(disk: list[Record]) -> None:
+    lone = restored(disk, state(4, 9))
+    lone.receive(2, Append(4, Position(4, 9), (), 9, 0))
+    assert lone.records() == (Installed(Position(4, 9)),)
+    assert [send.after for send in lone.sends(Appended)] == [lone.replica.last_save]
+    with pytest.raises(Corruption, match="the entries between are missing"):
+        restored([*disk, *lone.records()], state(0, 0))
 
 
 def test_a_log_with_another_past_is_dropped_and_the_drop_is_remembered() -> None:

@@ -281,6 +281,7 @@ class CommittedIsDurable:
     def __init__(self, committed: Committed) -> None:
         self.committed = committed
         self.decided: dict[NodeId, tuple[Replica, Index]] = {}
+        self.recorded: dict[NodeId, Index] = {}  # The last decided index at a time when no message had to wait.
 
     def observe(self, replica: Replica) -> None:
         earlier, decided = self.decided.get(replica.id, (replica, 0))
@@ -291,7 +292,16 @@ class CommittedIsDurable:
             assert self.committed.are_in(replica.log, min(decided, len(self.committed.entries))), (
                 f"n{replica.id} decided {decided} in an earlier life, and begins with {replica.log.last}"
             )
-        self.decided[replica.id] = (replica, max(decided, replica.delivered))
+        decided = max(decided, replica.delivered)
+        self.decided[replica.id] = (replica, decided)
+        if not replica.hard_state_save:
+            self.recorded[replica.id] = decided
+
+    def lose_state(self, node: NodeId) -> None:
+        """The table of a crashed node is lost, and with it a snapshot that its log has not recorded yet."""
+        if node in self.decided:
+            replica, decided = self.decided[node]
+            self.decided[node] = (replica, min(decided, self.recorded.get(node, 0)))
 
 
 class MemoryIsBounded:

@@ -124,8 +124,11 @@ def on_installed(replica: Replica, event: SnapshotInstalled) -> None:
             save.index = min(save.index, meta.index)
         replica.configurations = []
         replica.save(Installed(meta.position))
+        replica.hold_messages()  # The table alone may be lost unnoticed: see `restore`, point 8.
         replica.effects.append(Compact(replica.log.first))
-    replica.saved = max(replica.saved, meta.index)
+    elif replica.saved < meta.index:
+        replica.saved = meta.index
+        replica.hold_messages()  # The same, while the snapshot's entries are being saved.
     replica.commit = max(replica.commit, meta.index)
     replica.delivered = replica.applied = replica.flushed = meta.index
     replica.pending.note_snapshot()

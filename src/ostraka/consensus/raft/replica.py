@@ -82,6 +82,10 @@ class Replica(BaseReplica):
     def save_hard_state(self) -> None:
         """Save term and vote. No message reveals them before they are durable. (Figure 2)"""
         self.save(HardState(self.term, self.voted_for, self.leases.longest, self.recovering_log))
+        self.hold_messages()
+
+    def hold_messages(self) -> None:
+        """Let all messages wait for the records saved so far, also those of `send_now`. A save must be pending."""
         self.hard_state_save = self.pending_save()
 
     def reset_election_timer(self) -> None:

@@ -31,6 +31,8 @@ of all saved records, without gaps.
    are dropped, and the replica recovers its log (see `log_recovery`).
 7. *Term.* The term of an entry is saved with the entry or before it; the term of a snapshot's state may not be. A
    replica never voted in a term that it hadn't saved, so it is free to vote in the highest epoch that it finds.
+8. *The state was lost.* Before `Installed` is durable, the old log looks whole, and the replica goes back to it. That
+   breaks no promise: all messages wait for this record, and the snapshot's entries were committed without it.
 """
 
 from __future__ import annotations
@@ -72,6 +74,7 @@ def restore(
     replica.leases.longest = next((record.lease for record in reversed(records) if isinstance(record, HardState)), 0)
     if dropped:
         replica.save(Installed(applied.position))
+        replica.hold_messages()
     for entry in log.entries(applied.index + 1, log.last.index):
         if entry.members is not None:
             replica.configurations.append((entry.index, entry.members))
@@ -121,7 +124,7 @@ def replay(records: Sequence[Record]) -> tuple[Term, NodeId | None, Position | N
 
 
 def recover(base: Position | None, entries: list[Entry], applied: SnapshotMeta) -> tuple[Log, bool]:
-    """Return the log that continues the applied state, and whether entries had to be dropped for it."""
+    """Return the log that continues the applied state, and whether it replaces the saved one."""
     before = entries[0].index - 1 if entries else base.index if base is not None else 0
     if applied.index < before:
         raise MissingEntries(
@@ -129,7 +132,7 @@ def recover(base: Position | None, entries: list[Entry], applied: SnapshotMeta) 
             "the entries between are missing"
         )
     if not entries:
-        return Log(applied.position, applied.stamp), False
+        return Log(applied.position, applied.stamp), applied.index > before
     at = applied.index - before  # The number of entries up to the applied one.
     if at == 0:
         return Log(applied.position, applied.stamp, entries), False

@@ -57,7 +57,7 @@ class BaseReplica:
 
         self.records: list[Record] = []  # Records for the next `Save` effect.
         self.last_save: SaveToken = 0
-        self.hard_state_save: SaveToken = 0  # The save in progress that contains the hard state; 0: none.
+        self.hard_state_save: SaveToken = 0  # All messages wait for this save, such as of the hard state; 0: none.
         self.saves: deque[PendingSave] = deque()
 
     @property

@@ -13,6 +13,7 @@ from ostraka.consensus.raft.roles import Leader
 from ostraka.model.ids import Index, NodeId, Position
 from ostraka.model.requests import Members
 from ostraka.simulation.cluster.base import BaseCluster
+from ostraka.simulation.cluster.recoverability import Damage
 from ostraka.simulation.judges.persistence_check import PersistenceCheck
 
 
@@ -35,12 +36,15 @@ class RaftJudge:
         self._persistence: Final = PersistenceCheck()
         self._invariants: Final = Invariants()
         self.invariants: Final = self._invariants.all
+        self._durability: Final = next(each for each in self.invariants if isinstance(each, CommittedIsDurable))
 
     def began(self, node: NodeId, replica: Any) -> None:
         assert isinstance(replica, Replica)
         self._last[node] = replica.log.last
         if node in self._rollbacks and replica.log.last.index >= self._rollbacks[node].acknowledged:
             del self._rollbacks[node]  # The leader knows of no loss.
+        if self._world.damage_limits.damaged.get(node) is Damage.TABLE:
+            self._durability.lose_state(node)
         self._persistence.began(node, replica)
         self._invariants.observe(replica)
 
@@ -53,9 +57,7 @@ class RaftJudge:
             if other is not None and isinstance(other.role, Leader) and node in other.role.progress:
                 self._rollbacks[node] = _Rollback(other.role, other.role.progress[node].match, other.log.last.index)
         self._persistence.forget(node)
-        for invariant in self.invariants:
-            if isinstance(invariant, CommittedIsDurable):
-                invariant.decided.pop(node, None)
+        self._durability.decided.pop(node, None)
 
     def sent(self, node: NodeId, to: NodeId, frame: bytes) -> Any:
         message = self._persistence.sent(node, to, frame)
@@ -65,7 +67,7 @@ class RaftJudge:
 
     def state(self, replica: Any) -> tuple[Any, ...]:
         progress = replica.commit, replica.delivered, replica.saved, replica.log.last
-        return (replica.role, replica.term, *progress, replica.recovery is None)
+        return (replica.role, replica.term, *progress, replica.hard_state_save, replica.recovery is None)
 
     def after_turn(self, node: NodeId, replica: Any) -> None:
         assert isinstance(replica, Replica)

@@ -79,6 +79,47 @@ def test_a_late_first_attempt_is_refused_after_its_retry_is_forgotten(monkeypatc
     assert isinstance(cluster.ask(1, ADD), OutcomeUnknown)
 
 
+def change_other_keys(cluster, member, count, may_be_retry=False):
+    for number in range(count):
+        other = replace(ADD, key=b"other", request=b"%d" % number, may_be_retry=may_be_retry)
+        assert isinstance(cluster.ask(member, other), Changed)
+
+
+@pytest.mark.parametrize("available", [False, True])
+@pytest.mark.parametrize("meanwhile", ["nothing", "a restart of all", "a restart of one", "a partition"])
+def test_a_late_retry_on_a_busy_cluster_is_not_executed(monkeypatch, meanwhile, available):
+    monkeypatch.setattr(request_ids, "MAX_REMEMBERED", 3)
+    monkeypatch.setattr(request_ids, "MIN_LAPSED", 4)
+    cluster = ready(3, replace(bucket(COUNTER, 2, 2, 2), available=available))
+    if meanwhile == "a partition":
+        cluster.divide([1, 2], [3])
+    assert cluster.ask(1, ADD).value == 1
+    if meanwhile == "a restart of all":
+        for member in cluster.members.values():
+            member.restart()
+    cluster.run(2)
+    change_other_keys(cluster, 1, 20)
+    if meanwhile == "a restart of one":
+        cluster.members[3].restart()
+    cluster.heal()
+    cluster.run(2)
+    for member in (3, 3, 2, 1):
+        assert type(cluster.ask(member, ADD)) is OutcomeUnknown
+    cluster.run(2)
+    assert type(cluster.ask(1, replace(ADD, age=1))) is OutcomeUnknown, "a forwarder knows only its own attempt's age"
+    assert cluster.ask(1, Get(1, b"key", read=3)).value == 1
+
+
+def test_the_number_of_lapsed_claims_is_limited(monkeypatch):
+    monkeypatch.setattr(request_ids, "MAX_REMEMBERED", 3)
+    monkeypatch.setattr(request_ids, "MIN_LAPSED", 4)
+    cluster = ready(3, bucket(COUNTER, 2, 2, 2))
+    change_other_keys(cluster, 1, 20, may_be_retry=True)
+    requests = cluster.members[1].replica.requests
+    lapsed = {each for each in range(20) if requests.has_lapsed(request_ids.place_of(1, b"other", b"%d" % each))}
+    assert set(range(13, 17)) <= lapsed <= set(range(9, 17))
+
+
 @pytest.mark.parametrize(("answering", "seconds"), [(1, 0.15), (2, 0.05)])
 def test_a_claim_hardly_waits_for_members_that_its_write_does_not_need(answering, seconds):
     cluster = ready(5, replace(bucket(COUNTER, 1, 1, 1), available=True))

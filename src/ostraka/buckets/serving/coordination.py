@@ -311,6 +311,7 @@ class _Forwarding(Task):
             place = place_of(request.bucket, request.key, request.request)
             if not replica.requests.was_retried(place):  # A claim would hide that the id is forgotten.
                 replica.requests.claim(place, node, 0, replica.now)
+                replica.requests.note_ageless(place)
         pause = ATTEMPT_TIMEOUT if self._candidates or self._allows_stand_in else REQUEST_TIMEOUT - waited
         if self._bucket.available and isinstance(request, Change):
             pause += 2 * SLOPPY_TIMEOUT  # The coordinator may wait for silent members before and after its write.

@@ -55,9 +55,15 @@ def when_new(replica: BucketReplica, bucket: Bucket, request: Change, then: Then
     elif is_forgotten or (found is not None and not request.may_be_retry):
         then(OutcomeUnknown("a later attempt has replaced this one: use the reply to that attempt"))
     elif request.may_be_retry:
+        replica.requests.note_ageless(place)
         replica.tasks.begin(_Claim(replica, bucket, request, then), replica.now)
     else:
         then(None)
+
+
+def _may_have_forgotten(replica: BucketReplica, place: bytes, age: Duration) -> bool:
+    """True if the replica may have forgotten an earlier attempt. `age`: the time since the first one; 0: unknown."""
+    return replica.requests.has_lapsed(place) or (age > 0 and replica.requests.may_have_forgotten(replica.now - age))
 
 
 class _Inquiry(Task):
@@ -71,8 +77,8 @@ class _Inquiry(Task):
         self._began: Final[Instant] = replica.now
         self._attempt: Final = replica.dice.getrandbits(62) + 1
         self._unaware: Final[set[NodeId]] = {replica.id}
-        self._may_be_forgotten = replica.requests.may_have_forgotten(replica.now - request.age)
         self._place: Final = place_of(bucket.number, request.key, request.request)
+        self._may_be_forgotten = _may_have_forgotten(replica, self._place, request.age)
         self._purges: Final = replica.knowledge(bucket.number, partition_of(request.key)).purges
         self._claimants: Final = set(replica.requests.claim(self._place, replica.id, self._attempt, replica.now))
 
@@ -180,7 +186,7 @@ class _Claim(_Inquiry):
             self._stop_waiting()
 
     def _stop_waiting(self) -> None:
-        is_certain = self._claimants <= self._unaware
+        is_certain = self._claimants <= self._unaware and not self._may_be_forgotten
         if is_certain and self._needs_majority() and not self._are_majority(self._unaware):
             text = f"durable W = {self._durable_write()} can't be reached: too few of the key's owners answer"
             self._end(TooFewReplicas(f"{text}; nothing was written"))
@@ -205,12 +211,14 @@ def on_ask_request(replica: BucketReplica, sender: NodeId, message: AskRequest) 
     """Tell another owner if this one knows a request. If not, refuse all earlier attempts."""
     place = place_of(message.bucket, message.key, message.request)
     found = replica.requests.find(place)
+    if not message.age:
+        replica.requests.note_ageless(place)
     if found is not None and found.dot is not None:
         bucket = replica.buckets.get(message.bucket)
         row = None if bucket is None else replica.row_with_hint(bucket, message.key)
         replica.send(sender, RequestKnown(message.number, found.dot, row, forgotten=False))
         return
-    forgotten = replica.requests.may_have_forgotten(replica.now - message.age)
+    forgotten = _may_have_forgotten(replica, place, message.age)
     if message.age:
         replica.requests.note_retry(place)
     claimants = replica.requests.claim(place, sender, message.attempt, replica.now)

@@ -16,6 +16,11 @@ from ostraka.model.ids import Count, Instant, NodeId
 MAX_REMEMBERED = 10_000
 """The maximum number of requests that a replica remembers. A retry of an older one may have an unknown outcome."""
 
+MIN_LAPSED = 200_000
+"""The number of forgotten requests without an age whose ids stay in memory. There are at most twice as many.
+
+Only its id shows that a retry of such a request is no first attempt.
+"""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Remembered).decode
@@ -45,11 +50,15 @@ class RememberedRequests:
         self._batches: Final[deque[tuple[bytes, int]]] = deque()  # The keys of stored ones, and `_total` after each.
         # Places of the last requests with retries. They are few, so they are kept far longer than the others.
         self._retried: Final[dict[bytes, None]] = {}
+        self._ageless: Final[set[bytes]] = set()  # Places of remembered requests whose retries may have no age.
+        self._lapsed: set[bytes] = set()  # Those that were forgotten since this set has replaced the next one.
+        self._lapsed_earlier: set[bytes] = set()
         # It may have forgotten requests that came before this time. The disk may be damaged, or an older copy.
         self._forgotten: Instant = now
         for key, batch in list(store.scan(_BATCH, b"q")):
             for place, request in _decode_batch(batch):
                 self._add(place, request, now)
+                self.note_ageless(place)  # The disk does not say which ones are.
             self._batches.append((key, self._total))
         self._convert_older_rows(now)
 
@@ -88,6 +97,20 @@ class RememberedRequests:
         if len(self._retried) > MAX_REMEMBERED:
             del self._retried[next(iter(self._retried))]
 
+    def note_ageless(self, place: bytes) -> None:
+        """Note that the retries of a remembered request may have no age."""
+        self._ageless.add(place)
+
+    def has_lapsed(self, place: bytes) -> bool:
+        """True if a request without an age has arrived, and its outcome is forgotten."""
+        return place in self._lapsed or place in self._lapsed_earlier
+
+    def _lapse(self, place: bytes) -> None:
+        self._ageless.remove(place)
+        if len(self._lapsed) >= MIN_LAPSED:
+            self._lapsed_earlier, self._lapsed = self._lapsed, set()
+        self._lapsed.add(place)
+
     def claim(self, place: bytes, node: NodeId, attempt: Count, now: Instant) -> tuple[NodeId, ...]:
         """Note that a member may execute a request, and refuse other attempts here. Returns all such members."""
         known = self.find(place) or Remembered(None)
@@ -118,6 +141,8 @@ class RememberedRequests:
             oldest, time = self._arrivals.popleft()
             del self._partitions[oldest[:_PREFIX_BYTES]][oldest]
             self._forgotten = max(time, self._forgotten)
+            if oldest in self._ageless:
+                self._lapse(oldest)
 
     def end_turn(self) -> None:
         """Store this turn's requests, and delete the rows that have only forgotten ones."""

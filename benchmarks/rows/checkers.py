@@ -100,11 +100,13 @@ def measure(what: str, judge: Callable[[], bool | None], expected: bool) -> None
     holds = judge()
     seconds = time.process_time() - start
     assert holds is expected, what
-    print(f"{what:64} {'holds' if holds else 'violated':8} {seconds:6.2f} s")
+    print(f"| {what} | {'holds' if holds else 'violated'} | {seconds:.2f} |")
 
 
 def main() -> None:
     new_parser(__doc__).parse_args()
+    print("| history | verdict | CPU seconds |")
+    print("|---|---|---:|")
     store = Independent(Register())
     plain = reads_and_writes(10_000, keys=10, clients=20)
     wrong = with_a_stale_read(plain, lambda each: (each.result[0], 7) if each.f == "read" else None)  # type: ignore[index]

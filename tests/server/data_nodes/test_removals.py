@@ -104,3 +104,26 @@ def test_two_members_of_version_11_create_no_keyspace_that_a_removal_leaves_with
     assert "two voters" in outcomes[0].message
     assert port.ask("/ostraka.v1.Keyspaces/Create", name="orders", sharded=True).keyspace
     cluster.until(lambda: cluster.leader(2))
+
+
+def test_a_keyspace_that_is_created_just_before_the_removal_of_one_of_two_members_works(monkeypatch):
+    """The removed member never learns of the keyspace, so its groups must not need that member."""
+    cluster = registered()
+    leader = cluster.leader(1)
+    leaving, third = {1, 2, 3} - {leader.number}
+    port = Port(cluster, leader.number, "")
+    assert len(port.ask(REMOVE, ID=third).members) == 2
+    held = []
+    with monkeypatch.context() as patch:
+        patch.setattr(leader.default, "change_members", lambda *change, base: held.append((*change, base)))
+        removal = port.call(REMOVE, etcd.MemberRemoveRequest(ID=leaving))
+        port.until(lambda: held)
+    creation = port.call("/ostraka.v1.Keyspaces/Create", etcd.KeyspaceCreateRequest(name="orders", sharded=True))
+    last = leader.default.engine.status().last
+    while leader.default.engine.status().last == last and not creation:
+        cluster.loop.turn()
+        port.deliver()
+    leader.default.change_members(*held[0])  # The creation is in the log, but not applied.
+    port.until(lambda: removal and creation)
+    assert (removal[0].message, creation[0].message) == ("", "")
+    assert isinstance(Port(cluster, leader.number).ask(PUT, key=b"k"), etcd.PutResponse)

@@ -14,7 +14,7 @@ from ostraka.consensus.quorum import weak
 from ostraka.database.cluster.members import signer_id
 from ostraka.database.commands import AddMember, ListBuckets, ListKeyspaces, encode
 from ostraka.errors import OstrakaError
-from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, NodeId, roll
+from ostraka.model.ids import MILLISECOND, SECOND, Dice, Duration, Instant, NodeId, roll
 from ostraka.model.requests import Members, Request
 from ostraka.node.tasks.runner import Task
 from ostraka.node.tasks.steps import Waits
@@ -52,6 +52,14 @@ class MemberChurn:
         self._world: Final = world
         self._dice: Final = dice
         self._ids_created = 0  # Count of ids given to new members. No id is used twice.
+        self._removals_end: Instant = 0  # All requested removals are abandoned by this time. 0: there were none.
+
+    def may_remove_one_of_two(self, voters: tuple[NodeId, ...]) -> bool:
+        """True if these are two voters, and a removal is under way or may still begin."""
+        world = self._world
+        return (
+            len(voters) == 2 and self._removals_end > 0 and (not world.faults_ended or world.now < self._removals_end)
+        )
 
     # Methods that the judge and the world call.
 
@@ -191,6 +199,8 @@ class MemberChurn:
             if member.buckets is not None and member.buckets.known().ring and isinstance(change, MemberRemove):
                 change.obstacle = partial(member.buckets.removal_refusal, change.node)
                 timeout += HANDOVER_TIMEOUT
+            if isinstance(change, MemberRemove):
+                self._removals_end = max(self._removals_end, self._world.now + timeout)
             start_change(change, 20 * MILLISECOND, timeout, partial(self._answered, asked))
 
         if member.group is not None:

@@ -201,6 +201,8 @@ class ShardedWorkload(RecordedWorkload):
                 return
             nodes = tuple(first_nodes(keyspaces.placer.overview(), 2, DEFAULT_REPLICAS))
             command = CreatePlacedKeyspace(self.KEYSPACE, self.KEYS[1:2], DEFAULT_REPLICAS, nodes)
+        elif self._world.member_churn.may_remove_one_of_two(group.meta.members.voters):
+            return  # A server would refuse this command: see `TWO_VOTERS`.
         group.propose(Request(encode(command)), _ignore)
 
     def _change_ranges(self) -> None:

@@ -81,6 +81,8 @@ class DeletedKeyspaces(ShardedLists):
             return
         command: Command = DeleteKeyspace(self.NAME)
         if keyspace is None:
+            if self._world.member_churn.may_remove_one_of_two(member.group.meta.members.voters):
+                return  # As in `_propose_keyspace`.
             command = CreateKeyspace(self.NAME, 1, (), member.group.meta.members.voters)
         if member.group.query(ReadStatus()).knows(Feature.SHARDED_KEYSPACES):
             member.group.propose(Request(encode(command)), self._replied)

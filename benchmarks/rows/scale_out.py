@@ -31,7 +31,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from itertools import product
-from math import ceil, nan
+from math import ceil, isnan, nan
 from pathlib import Path
 from statistics import median
 
@@ -88,26 +88,42 @@ def main() -> None:
     parser.add_argument("--seconds", type=positive, default=3.0, help="of load in each row and round")
     parser.add_argument("--rounds", type=positive_int, default=3)
     parser.add_argument("--megabytes", type=int, default=2048, help="of data for the directories; 0: omit this row")
+    parser.add_argument("--brief", action="store_true", help="omit slow clocks, separate clusters and CPU times")
     options = parser.parse_args()
     with ExitStack() as stack:
         sizes = [start_column(stack, 1, size, options) for size in options.nodes]
         count = max(options.nodes) // NODES
-        columns = [*sizes, start_column(stack, count, NODES, options)] if count > 1 else sizes
-        for name, clocks in product(ROWS, ("", ", slow clocks")):
+        columns = [*sizes, start_column(stack, count, NODES, options)] if count > 1 and not options.brief else sizes
+        for name, clocks in product(ROWS, ("",) if options.brief else ("", ", slow clocks")):
             for column in columns * options.rounds:
                 measure_capacity(column, name, clocks, options.callers)
-            for column in columns:
-                for node in column.nodes:
-                    node.process.send_signal(signal.SIGUSR2)
+            if not options.brief:
+                switch_clocks(columns)
         if options.megabytes > 0:
             for column in sizes:
                 measure_directories(column, options.megabytes)
-    first, last = sizes[0], sizes[-1]
+    print_table(columns, sizes[0], sizes[-1], options.brief)
+
+
+def switch_clocks(columns: list[Column]) -> None:
+    for column in columns:
+        for node in column.nodes:
+            node.process.send_signal(signal.SIGUSR2)
+
+
+def print_table(columns: list[Column], first: Column, last: Column, is_brief: bool) -> None:
     print("| |", " | ".join(column.name for column in columns), f"| {last.name} ÷ {first.name} |")
     print("|---|" + "---:|" * (len(columns) + 1))
     for name in dict.fromkeys(name for column in columns for name in column.figures):
-        figures = " | ".join(f"{column.median(name):,.0f}" for column in columns)
-        print(f"| {name} | {figures} | {last.median(name) / first.median(name.replace(TO_OWNER, '')):.2f} |")
+        if is_brief and "CPU" in name:
+            continue
+        figures = " | ".join(cell(column.median(name), ",.0f") for column in columns)
+        ratio = last.median(name) / first.median(name.replace(TO_OWNER, ""))
+        print(f"| {name} | {figures} | {cell(ratio, '.2f')} |")
+
+
+def cell(figure: float, form: str) -> str:
+    return "" if isnan(figure) else format(figure, form)
 
 
 def start_column(stack: ExitStack, count: int, size: int, options: argparse.Namespace) -> Column:

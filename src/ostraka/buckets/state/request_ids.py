@@ -51,14 +51,14 @@ class RememberedRequests:
         # Places of the last requests with retries. They are few, so they are kept far longer than the others.
         self._retried: Final[dict[bytes, None]] = {}
         self._ageless: Final[set[bytes]] = set()  # Places of remembered requests whose retries may have no age.
-        self._lapsed: set[bytes] = set()  # Those that were forgotten since this set has replaced the next one.
-        self._lapsed_earlier: set[bytes] = set()
+        self._lapsed: set[bytes] = set()  # Places of forgotten requests without an age; at most `MIN_LAPSED`.
+        self._lapsed_earlier: set[bytes] = set()  # The places that `_lapsed` had when it was last full.
         # It may have forgotten requests that came before this time. The disk may be damaged, or an older copy.
         self._forgotten: Instant = now
         for key, batch in list(store.scan(_BATCH, b"q")):
             for place, request in _decode_batch(batch):
                 self._add(place, request, now)
-                self.note_ageless(place)  # The disk does not say which ones are.
+                self.note_ageless(place)  # The disk does not say which requests had an age.
             self._batches.append((key, self._total))
         self._convert_older_rows(now)
 

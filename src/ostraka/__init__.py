@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from ostraka.client import AsyncClient, Client
     from ostraka.embed import Node, Replicable, Replicated, blocking, read, replicate, unchanged, write
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 __all__ = [
     "AsyncClient",
     "Client",

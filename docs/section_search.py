@@ -1,15 +1,11 @@
 """A Sphinx extension that gives static/search.js the text of each section, and the synonyms.
 
-Users ask in other words than the manual's. synonyms.txt has those that hold everywhere. A section can also list
-phrases for what it answers, which the page does not show:
-
-    <!-- search: keep a node from leading; pin the leader -->
+Users ask in other words than the manual's. synonyms.txt lists the words that mean the same.
 """
 
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,7 +13,6 @@ from docutils import nodes
 from sphinx.application import Sphinx
 
 SECTIONS_FILE = "sections.js"  # A script, since a page that is opened from a file can't fetch JSON.
-PHRASES = re.compile(r"<!-- search: (.*?)-->", re.DOTALL)
 
 
 def _passages(parent: nodes.Node) -> Iterator[str]:
@@ -37,7 +32,6 @@ def _sections(app: Sphinx, page: str) -> Iterator[dict[str, str | list[str]]]:
             "pageTitle": app.env.titles[page].astext(),
             "anchor": f"#{section['ids'][0]}" if isinstance(section.parent, nodes.section) else "",
             "heading": heading,
-            "phrases": [phrase for found in PHRASES.findall("".join(body)) for phrase in found.split(";")],
             "passages": [passage for passage in body if not passage.startswith("<!--")],
         }
 

@@ -1,4 +1,4 @@
-// Ranks sections by BM25, by their best passage, and by their closest heading or search phrase.
+// Ranks sections by BM25, by their best passage, and by their heading.
 // Guides come before internals and decisions.
 //
 // This replaces Sphinx's search in the text, which needs every word of a question, and orders most pages by their names.
@@ -12,9 +12,7 @@ const PAGE_WEIGHTS = {
   "start/coming_from": 1,
   "start/": 0.85,
 };
-const DETAIL_WEIGHT = 0.8; // For sections without search phrases: those with phrases answer the common questions.
 const HEADING_WEIGHT = 4; // A word in a heading counts as so many in the text.
-const PHRASE_WEIGHT = 2; // The same for a word in a section's search phrases.
 const SYNONYM_WEIGHT = 0.85; // A synonym gives this share of the word's own score.
 const SATURATION = 1.5; // BM25's k1.
 const LENGTH_EFFECT = 0.6; // BM25's b.
@@ -69,19 +67,17 @@ function indexSections() {
   const meanLength = texts.flat(2).length / texts.length;
   return SECTIONS.map((section, number) => {
     const heading = termsOf(section.heading);
-    const phrases = section.phrases.map(termsOf);
     const text = [...termsOf(section.pageTitle), ...texts[number].flat()];
     const frequencies = new Map();
     const count = (names, weight) => names.forEach((name) => frequencies.set(name, (frequencies.get(name) ?? 0) + weight));
     count(namesOf(text), 1 / (1 - LENGTH_EFFECT + (LENGTH_EFFECT * text.length) / meanLength));
     count(new Set(namesOf(heading)), HEADING_WEIGHT);
-    count(new Set(namesOf(phrases.flat())), PHRASE_WEIGHT);
-    const passages = [heading, ...phrases, ...texts[number]].map((terms) => ({
+    const passages = [heading, ...texts[number]].map((terms) => ({
       names: new Set(namesOf([...heading, ...terms])),
       weight: HALF_SCORE_WORDS / (HALF_SCORE_WORDS + terms.length),
     }));
-    const wordings = [heading, ...phrases].map((terms) => new Set(terms.map(({ meaning }) => meaning)));
-    return { ...section, frequencies, passages, wordings };
+    const headingMeanings = new Set(heading.map(({ meaning }) => meaning));
+    return { ...section, frequencies, passages, headingMeanings };
   });
 }
 
@@ -99,20 +95,19 @@ function scoreOf(terms, strengthOf) {
   return terms.reduce((sum, term) => sum + term.weight * strength(term), 0);
 }
 
-// Dice's coefficient: 1 if a heading or phrase means the same as the query, and 0 if they share nothing.
-function similarityOf(wording, terms) {
-  const shared = terms.filter(({ meaning }) => wording.has(meaning));
-  return (2 * shared.length) / (wording.size + terms.length);
+// Dice's coefficient: 1 if a heading means the same as the query, and 0 if they share nothing.
+function similarityOf(headingMeanings, terms) {
+  const shared = terms.filter(({ meaning }) => headingMeanings.has(meaning));
+  return (2 * shared.length) / (headingMeanings.size + terms.length);
 }
 
 // A long section has many words by chance. Its best passage shows whether they belong together.
-function sectionScore({ page, phrases, frequencies, passages, wordings }, terms) {
+function sectionScore({ page, frequencies, passages, headingMeanings }, terms) {
   const whole = scoreOf(terms, (name) => 1 - SATURATION / (SATURATION + (frequencies.get(name) ?? 0)));
   const best = Math.max(...passages.map(({ names, weight }) => scoreOf(terms, (name) => (names.has(name) ? weight : 0))));
-  const similarity = Math.max(...wordings.map((wording) => similarityOf(wording, terms)));
+  const similarity = similarityOf(headingMeanings, terms);
   const pageWeight = Object.entries(PAGE_WEIGHTS).find(([prefix]) => page.startsWith(prefix))?.[1] ?? 1;
-  const sectionWeight = phrases.length > 0 ? 1 : DETAIL_WEIGHT;
-  return pageWeight * sectionWeight * (whole + best) * (1 + similarity);
+  return pageWeight * (whole + best) * (1 + similarity);
 }
 
 function rankedSections(query) {

@@ -1,6 +1,6 @@
 """The backups in a location, and the choice of one. A choice between branches is never guessed.
 
-Evidence: tests/backup/test_choice.py. Design: docs/decisions/0064-a-backup-names-its-cluster.md.
+Evidence: tests/backup/test_choice.py. Design: docs/decisions/0081-a-series-has-one-writer.md.
 """
 
 from __future__ import annotations

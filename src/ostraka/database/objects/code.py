@@ -12,7 +12,7 @@ checkpoint is therefore sent through the log, while calls continue.
 
 No rule here depends on the member's own code. `embed.deploying.deploys` proposes the commands.
 
-Design:   docs/decisions/0073-only-its-own-code-executes-a-call.md, 0080-pbft-confirms-the-objects.md.
+Design:   docs/decisions/0073-only-its-own-code-executes-a-call.md.
 Evidence: tests/embed/test_deploys.py, tests/embed/test_pbft_deploys.py, tests/embed/test_faulty_member.py.
 """
 

@@ -3,7 +3,7 @@
 Before command version 15, every member executes every call. So members announce their methods, and a call is refused
 while a member lacks its method.
 
-Design:   docs/decisions/0076-deploys-without-an-active-code.md.
+Design:   docs/decisions/0073-only-its-own-code-executes-a-call.md.
 Evidence: tests/embed/test_deploys.py.
 """
 

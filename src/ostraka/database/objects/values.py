@@ -4,7 +4,7 @@ A limit from the environment and a member's name look the same in a program. But
 and never the same name. So a value in which members differ is excluded (see `choice`), unless a majority has agreed.
 Members may agree by chance, as on the second of their start. So an agreement ends when its last member has left it.
 
-Design:   docs/decisions/0084-a-value-is-code-once-members-agree.md.
+Design:   docs/decisions/0073-only-its-own-code-executes-a-call.md.
 Evidence: tests/database/test_code_values.py, tests/embed/test_changed_values.py.
 """
 

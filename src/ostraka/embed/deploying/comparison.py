@@ -3,7 +3,7 @@
 A difference is reported, and stops no member. If a majority with the active code agrees, a member that differs gives up
 its objects, and asks for theirs. Without an active code that would be wrong, since a deploy changes the majority.
 
-Design:   docs/decisions/0076-deploys-without-an-active-code.md.
+Design:   docs/decisions/0073-only-its-own-code-executes-a-call.md.
 Evidence: tests/embed/test_deploys.py, tests/embed/test_different_objects.py.
 """
 

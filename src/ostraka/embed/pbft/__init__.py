@@ -1,1 +1,1 @@
-"""Rules for objects whose members may lie: see docs/decisions/0080-pbft-confirms-the-objects.md."""
+"""Rules for objects whose members may lie: see docs/decisions/0073-only-its-own-code-executes-a-call.md."""

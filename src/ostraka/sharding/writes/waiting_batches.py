@@ -6,7 +6,7 @@ in one *common* batch, and the nodes take turns.
 Its wait has a time limit, or one lasting lock would hold up all of them. It then commits those whose keys are free. The
 others are *overdue*: they wait without a limit, and only with transactions that need one of their keys.
 
-Evidence: tests/sharding/test_waiting_batches.py. Reasons: docs/decisions/0087-a-node-waits-in-one-batch.md.
+Evidence: tests/sharding/test_waiting_batches.py. Reasons: docs/decisions/0071-locks-have-a-queue.md.
 """
 
 from __future__ import annotations

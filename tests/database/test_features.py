@@ -1,7 +1,6 @@
-"""The table of features is the only place that knows command versions, and the manual lists all of it."""
+"""The table of features is the only place that knows command versions, and the manual describes each."""
 
 import re
-from itertools import groupby
 from pathlib import Path
 
 import ostraka
@@ -13,16 +12,10 @@ SOURCE = Path(ostraka.__file__).parent
 MANUAL = Path(__file__).parents[2] / "docs/operate/upgrades.md"
 
 
-def manual_list():
-    lines = []
-    for version, features in groupby(sorted(Feature, key=lambda each: each.version), key=lambda each: each.version):
-        lines.append(f"\n### Version {version}\n\n")
-        lines += [f"- {each.title}{' (not with PBFT)' if each.why_not_pbft else ''}\n" for each in features]
-    return "".join(lines)
-
-
-def test_the_manual_lists_each_feature_with_its_version():
-    assert MANUAL.read_text().endswith(manual_list()), f"put these lines at the end of {MANUAL}:\n{manual_list()}"
+def test_the_manual_has_a_row_for_each_version():
+    section = MANUAL.read_text().partition("## Features by command version")[2]
+    listed = {int(version) for version in re.findall(r"(?m)^\| (\d+) \|", section)}
+    assert listed == {each.version for each in Feature}, f"name each version's main features at the end of {MANUAL}"
 
 
 def test_no_other_module_names_a_command_version():

@@ -1,7 +1,7 @@
 """The table of features that not every cluster has: the command version of each, and its engines.
 
 Nodes are upgraded one by one, so a feature stays off until all of them know it. Code asks for a feature by its name,
-and never compares versions. The refusals, and the list in docs/operate/upgrades.md, are made from this table.
+and never compares versions. The refusals are made from this table.
 
 Design:   docs/decisions/0012-versions-side-by-side.md.
 Evidence: tests/database/test_features.py.

@@ -20,7 +20,7 @@ ETCD := build/etcd
 PEERS := build/peers
 
 .PHONY: version install demo test test-slow test-lowest test-newest lock release-check check check-python check-js check-go fix bench figures peers soak mutants etcd compiled test-compiled
-.PHONY: check-tag check-workflows sdist wheels pure-wheel compiled-wheel chart image test-wheels test-conda test-programs site pictures clean
+.PHONY: check-tag check-workflows sdist wheels pure-wheel compiled-wheel chart image test-wheels test-conda test-programs reference site pictures clean
 
 install: $(STAMP)
 
@@ -265,6 +265,10 @@ test-programs: install
 check-workflows:
 	$(CONDA) create --yes --quiet --prefix $(CURDIR)/build/actionlint --channel conda-forge actionlint
 	build/actionlint/bin/actionlint
+
+# Writes the lists of commands, settings and metrics in docs/reference.
+reference: install
+	$(BIN)/python docs/generated_reference.py
 
 # The docs as a site for the browser.
 site: install

@@ -119,21 +119,11 @@ def _marked(paragraph: str) -> str:
     return ".. code-block:: python\n\n" + textwrap.indent(code, "    ") if is_code else paragraph
 
 
-def add_list(app: Sphinx, page: str, source: list[str]) -> None:
-    """Put the generated list into a page of the reference."""
-    from generated_reference import with_list
-
-    if page.startswith("reference/"):
-        source[0] = with_list(page.removeprefix("reference/"), source[0])
-        app.env.note_reread()  # The list changes with the code.
-
-
 def setup(app: Sphinx) -> None:
     """Register the functions above."""
     app.connect("autodoc-process-docstring", mark_code)
     app.connect("autodoc-process-docstring", separate_arguments)
     app.connect("source-read", change_links)
-    app.connect("source-read", add_list)
     app.connect("build-finished", copy_files)
     app.connect("build-finished", write_labs)
     app.connect("doctree-read", mark_rules)

@@ -1,13 +1,14 @@
-"""Generates the lists of commands, settings and metrics in docs/reference, from the program itself.
+"""`make reference`: writes the lists of commands, settings and metrics in docs/reference, from the program itself.
 
-A list replaces the line of its page that matches `PLACEHOLDER`.
+The pages are committed, since most readers see the manual at a git host. Only the text between `BEGIN` and `END` is
+replaced.
 """
 
 from __future__ import annotations
 
 import os
 import re
-from collections import Counter
+import textwrap
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, redirect_stdout, suppress
 from http.client import HTTPConnection
@@ -21,28 +22,61 @@ from ostraka.cli.command_table import TOP_LEVEL, Group
 from ostraka.cli.serve import flags
 from ostraka.harness.cluster import SERVE, Cluster
 
-PLACEHOLDER = re.compile(r"^\*`make site` generates this list\..*$", re.MULTILINE)
+REFERENCE = Path(__file__).with_name("reference")
+BEGIN = "<!-- `make reference` writes this list from the source. -->"
+END = "<!-- end of the list -->"
 METRIC = re.compile(r"^# HELP (\w+) (.*)\n# TYPE \1 (\w+)$", re.MULTILINE)
-MIN_SHARING_COMMANDS = 20  # A group of options that so many commands have is shown only once.
+OPTION = re.compile(r"^  -.*\n(?: {3,}.*\n)*", re.MULTILINE)  # In a help, with its description.
+EMPTY_GROUP = re.compile(r"^[\w ,]+:\n(?:\n(?! )|\Z)", re.MULTILINE)
+REPEATED_VALUE = re.compile(r"(-[\w-]+) (\S+)(?=, -[\w-]+ \2)")  # Before Python 3.13: "-o FORMAT, --output FORMAT".
+PLAIN_COMMAND = "members"  # It has only the options that the commands for a running cluster share.
+COLUMNS = 92
 
 
-def with_list(page: str, text: str) -> str:
-    """The text of a page in docs/reference, with its generated list."""
-    lists = {"commands": _commands, "settings": _settings, "metrics": _metrics}
-    return PLACEHOLDER.sub(lambda _: "\n\n".join(lists[page]()), text)
+def current_text(page: str) -> str:
+    """The text of a page in docs/reference, with a newly generated list."""
+    before, rest = (REFERENCE / f"{page}.md").read_text("utf-8").split(BEGIN)
+    _, after = rest.split(END)
+    return before + "\n\n".join([BEGIN, *LISTS[page](), END]) + after
 
 
 def _commands() -> Iterator[str]:
-    helps = {path: _output(*path, "--help").strip().split("\n\n") for path in _paths(TOP_LEVEL) if path != ("serve",)}
-    counts = Counter(paragraph for paragraphs in helps.values() for paragraph in paragraphs)
-    shared = [text for text, count in counts.items() if count >= MIN_SHARING_COMMANDS and not text.startswith("`")]
-    yield _verbatim([TOP_LEVEL.usage("ostraka").strip()])
+    shared = OPTION.findall(_help(PLAIN_COMMAND))
+    yield _verbatim(TOP_LEVEL.usage("ostraka"))
     yield "## Shared options"
-    yield "The usage line of a command shows which of these it takes."
-    yield _verbatim(shared)
-    for path, paragraphs in helps.items():
-        yield f"#{'#' * len(path)} ostraka {' '.join(path)}"
-        yield _verbatim(each for each in paragraphs if each not in shared)
+    yield "A command takes these if its usage has `[shared options]`."
+    yield _verbatim(textwrap.dedent("".join(shared)))
+    for path in _paths(TOP_LEVEL):
+        if path != ("serve",):
+            yield f"#{'#' * len(path)} ostraka {' '.join(path)}"
+            yield _verbatim(_without(shared, _help(*path)))
+
+
+def _help(*path: str) -> str:
+    return REPEATED_VALUE.sub(r"\1", _output(*path, "--help"))
+
+
+def _without(shared: Sequence[str], text: str) -> str:
+    """A command's help without the shared options. If it lacks one of them, it keeps the others."""
+    if not all(option in text for option in shared):
+        return text
+    usage, _, rest = text.partition("\n\n")
+    usage = " ".join(usage.split()).replace("[-h]", "[shared options]")
+    for option in shared:
+        name = option.split()[0].rstrip(",")
+        usage = re.sub(rf" \[{name}(?: \S+)?\]", "", usage)
+        rest = rest.replace(option, "")
+    return f"{_wrapped(usage)}\n\n{EMPTY_GROUP.sub('', rest)}"
+
+
+def _wrapped(usage: str) -> str:
+    """Break a usage into lines, but not within brackets."""
+    lines = ["usage:"]
+    for part in re.findall(r" \[.*?\]+(?= |$)| \S+", usage):
+        if len(lines[-1] + part) > COLUMNS:
+            lines.append(" " * len("usage:"))
+        lines[-1] += part
+    return "\n".join(lines)
 
 
 def _paths(group: Group) -> Iterator[tuple[str, ...]]:
@@ -55,7 +89,7 @@ def _paths(group: Group) -> Iterator[tuple[str, ...]]:
 
 def _output(*words: str) -> str:
     """Run `ostraka` without the builder's variables, whose values the help would show."""
-    variables = {"COLUMNS": "92", "PYTHON_COLORS": "0"}
+    variables = {"COLUMNS": str(COLUMNS), "PYTHON_COLORS": "0"}
     output = TextIOWrapper(BytesIO(), encoding="utf-8")  # Some commands write bytes.
     with patch.dict(os.environ, variables, clear=True), redirect_stdout(output), suppress(SystemExit):
         main(words)
@@ -111,10 +145,17 @@ def _table(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "\n".join(f"| {' | '.join(map(_escaped, cells))} |" for cells in lines)
 
 
-def _verbatim(paragraphs: Iterable[str]) -> str:
-    return "```text\n" + "\n\n".join(paragraphs) + "\n```"
+def _verbatim(text: str) -> str:
+    return f"```text\n{text.strip()}\n```"
 
 
 def _escaped(text: str) -> str:
     """Plain text as one line of Markdown. Only backticks keep their meaning."""
     return re.sub(r"(`.*?`)|[*_<\[\]|\\]", lambda found: found[1] or f"\\{found[0]}", " ".join(text.split()))
+
+
+LISTS = {"commands": _commands, "settings": _settings, "metrics": _metrics}
+
+if __name__ == "__main__":
+    for listed in LISTS:
+        (REFERENCE / f"{listed}.md").write_text(current_text(listed), "utf-8")

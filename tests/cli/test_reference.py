@@ -1,6 +1,7 @@
-"""The generated pages in docs/reference lack nothing that the source declares."""
+"""The generated pages in docs/reference are current, and lack nothing that the source declares."""
 
 import re
+import sys
 from pathlib import Path
 from runpy import run_path
 
@@ -13,16 +14,23 @@ ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src/ostraka"
 
 
-def generated(page):
-    with_list = run_path(str(ROOT / "docs/generated_reference.py"))["with_list"]
-    return with_list(page, (ROOT / f"docs/reference/{page}.md").read_text())
+def committed(page):
+    return (ROOT / f"docs/reference/{page}.md").read_text("utf-8")
 
 
-def test_all_commands_and_their_options_are_listed(monkeypatch):
-    monkeypatch.setenv("OSTRAKA_ENDPOINTS", "private.example.com:2379")
-    page = generated("commands")
-    assert "private.example.com" not in page
+@pytest.mark.parametrize("page", ["commands", "settings", pytest.param("metrics", marks=pytest.mark.process)])
+def test_a_page_is_current(page, monkeypatch):
+    if page == "metrics" and sys.platform != "linux":
+        pytest.skip("only Linux has the metrics of the process")
+    monkeypatch.setenv("OSTRAKA_ENDPOINTS", "private.example.com:2379")  # The writer's variables change no page.
+    current_text = run_path(str(ROOT / "docs/generated_reference.py"))["current_text"]
+    # Each version of Python breaks the lines of a help at other places.
+    is_current = current_text(page).split() == committed(page).split()
+    assert is_current, f"docs/reference/{page}.md is outdated: run `make reference`, and commit the result"
 
+
+def test_all_commands_and_their_options_are_listed():
+    page = committed("commands")
     groups = {name: each for name, each in TOP_LEVEL.commands.items() if isinstance(each, Group)}
     inner = {f"{name} {command}" for name, group in groups.items() for command in group.commands}
     assert {"serve", *re.findall(r"(?m)^#+ ostraka (.*)", page)} == TOP_LEVEL.commands.keys() | inner
@@ -34,14 +42,13 @@ def test_all_commands_and_their_options_are_listed(monkeypatch):
 
 
 def test_all_flags_of_the_server_are_listed():
-    page = generated("settings")
+    page = committed("settings")
     assert set(re.findall(r"`--([\w-]+)`", page)) == {"version", *KINDS}
     assert r"https://example.com; \*: all" in page, "a help text is no Markdown"
 
 
-@pytest.mark.process
 def test_all_metrics_are_listed():
-    listed = re.findall(r"(?m)^\| `(\w+)` \| (?:gauge|counter|histogram|untyped) \| \S", generated("metrics"))
+    listed = re.findall(r"(?m)^\| `(\w+)` \| (?:gauge|counter|histogram|untyped) \| \S", committed("metrics"))
     texts = [path.read_text() for path in SOURCE.rglob("*.py")]
     source = "".join(text for text in texts if "MetricFamily(" in text)
     declared = set(re.findall(r'"((?:etcd|ostraka|grpc_server)_\w+)"', source))

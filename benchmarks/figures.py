@@ -1,4 +1,4 @@
-"""`make figures`: measures the manual's tables, and writes them with their commit.
+"""`make figures`: measures the manual's tables, and writes them with their commit. Then it draws the chart.
 
 A page names the command of each table. Everything between these two lines is replaced:
 
@@ -21,6 +21,7 @@ from pathlib import Path
 import psutil
 
 import ostraka
+from benchmarks.chart import draw_chart
 from benchmarks.harness.cluster import DATA, REPOSITORY
 from benchmarks.harness.options import new_parser, progress
 from benchmarks.harness.usage import describe_machine
@@ -123,7 +124,9 @@ def main() -> str | None:
     chosen = parser.parse_args().only
     if not ostraka.is_compiled():
         return "The manual's figures are those of the compiled build: run `make figures`."
-    return "\n".join(renew([block for block in blocks if block.row in chosen], measure)) or None
+    failures = renew([block for block in blocks if block.row in chosen], measure)
+    draw_chart()
+    return "\n".join(failures) or None
 
 
 if __name__ == "__main__":

@@ -249,22 +249,37 @@ def speed_table(results: Results, rows: Sequence[Row]) -> str:
     return table(heads, lines)
 
 
-def brief_table(results: Results, rows: Sequence[Row]) -> str:
-    """The main columns of the other tables, for the manual."""
-    heads = ["request, clients", "etcd/s", "Ostraka/s", "ratio (lowest..highest)", "p50 / p99 ms, etcd", "Ostraka"]
-    heads += ["CPU µs, etcd", "Ostraka", "uncompiled"]
-    lines = []
+def brief_tables(results: Results, rows: Sequence[Row]) -> str:
+    """Throughput, latency and CPU time, each in a table that is narrow enough for the manual."""
+
+    def latency(system: str, row: Row) -> str:
+        return " / ".join(results.median(system, row.name, milliseconds(each), 1) for each in ("p50_us", "p99_us"))
+
+    rates = []
+    latencies = []
+    costs = []
     for row in rows:
-        ratio = results.ratio(row.name)
-        line = [f"{row.do}, {row.callers}"]
-        line += [results.median(system, row.name, rate, 0) for system in (ETCD, OSTRAKA)]
-        line.append(ratio.show(2) if ratio else UNKNOWN)
-        for system in (ETCD, OSTRAKA):
-            waits = [results.median(system, row.name, milliseconds(each), 1) for each in ("p50_us", "p99_us")]
-            line.append(" / ".join(waits))
-        line += [results.median(system, row.name, cpu, 0) for system in (ETCD, OSTRAKA, SOURCE)]
-        lines.append(line)
-    return table(heads, lines)
+        label = f"{row.do}, {row.callers}"
+        rates.append([label, *rate_cells(results, row)])
+        latencies.append([label, latency(ETCD, row), latency(OSTRAKA, row)])
+        costs.append([label, *(results.median(system, row.name, cpu, 0) for system in (ETCD, OSTRAKA, SOURCE))])
+    tables = [
+        table(["request, clients", "etcd/s", "Ostraka/s", "Ostraka ÷ etcd", "in single rounds"], rates),
+        table(["latency, p50 / p99 ms", "etcd", "Ostraka"], latencies),
+        table(["CPU time, µs", "etcd", "Ostraka", "Ostraka, uncompiled"], costs),
+    ]
+    return "\n\n".join(tables)
+
+
+def rate_cells(results: Results, row: Row) -> list[str]:
+    """The median rates of etcd and Ostraka, the quotient of these two, and the range of the rounds' quotients."""
+    theirs = results.spread(ETCD, row.name, rate)
+    ours = results.spread(OSTRAKA, row.name, rate)
+    rounds = results.ratio(row.name)
+    if theirs is None or ours is None or rounds is None:
+        return ["VOID"] * 4
+    quotient = ours.middle / theirs.middle
+    return [f"{theirs.middle:,.0f}", f"{ours.middle:,.0f}", f"{quotient:.2f}", f"{rounds.low:.2f}..{rounds.high:.2f}"]
 
 
 def cost_table(results: Results, rows: Sequence[Row]) -> str:

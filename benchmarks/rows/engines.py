@@ -237,7 +237,7 @@ def load_table(names: Sequence[str], size: int, callers: int, rounds: int, secon
         [title, f"{rate:,.0f}", f"{rate / base.rate:.2f}", f"{cpu:,.0f}", f"{cpu / base.cpu:.1f}"]
         for title, (rate, cpu) in medians.items()
     ]
-    return table([f"engine, with {callers} callers", "puts/s", "ratio", "CPU µs", "ratio"], lines)
+    return table([f"engine, with {callers} callers", "puts/s", "ratio", "CPU µs", "CPU ratio"], lines)
 
 
 async def signed_puts(cluster: Cluster, callers: int, clients: int, seconds: float) -> Puts:

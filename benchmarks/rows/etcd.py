@@ -32,7 +32,7 @@ from benchmarks.harness.report import (
     Results,
     Row,
     Sample,
-    brief_table,
+    brief_tables,
     comparison_table,
     cost_table,
     peak_memory,
@@ -90,7 +90,7 @@ def main() -> int:
     if samples:
         legend = LEGEND.format(options.members, driver.value, driver.keys, driver.connections or "max(1, N/16)")
         report = render(legend, systems, options.rows, results, checks)
-        print(brief_table(results, options.rows) if options.brief else report)
+        print(brief_tables(results, options.rows) if options.brief else report)
         write_files(options, report, machine, systems, samples, checks)
     if failure:
         print(f"Stopped early: {failure}", file=sys.stderr)
@@ -113,7 +113,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--connections", type=positive_int, default=0, help="of all callers (one for 16 of them)")
     parser.add_argument("--only", choices=(ETCD, OSTRAKA, SOURCE), help="measure one system alone")
     parser.add_argument("--tls", action="store_true", help="use TLS, for clients and between the nodes")
-    parser.add_argument("--brief", action="store_true", help="print only one table, with the main columns")
+    parser.add_argument("--brief", action="store_true", help="print only the manual's tables")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write every sample")
     parser.add_argument("--markdown", type=Path, metavar="FILE", help="write the report")
     return parser.parse_args()

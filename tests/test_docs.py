@@ -121,6 +121,12 @@ def test_every_page_is_in_the_menu_of_the_site() -> None:
     assert not [page for page in pages if page not in listed and not page.startswith("decisions/")]
 
 
+def test_every_guide_is_in_the_index_of_the_manual() -> None:
+    docs = ROOT / "docs"
+    linked = {docs / target for target in LINK.findall((docs / "README.md").read_text())}
+    assert set(GUIDES) - linked == {ROOT / "README.md", docs / "use/api.md"}  # Only the site has the Python API.
+
+
 def test_every_decision_is_listed() -> None:
     index = (ROOT / "docs/decisions/README.md").read_text()
     missing = [page.name for page in (ROOT / "docs/decisions").glob("0*.md") if page.name not in index]

@@ -25,7 +25,7 @@ PROGRAMS = ("ostraka", "curl", "etcdctl", "helm", "kubectl", "make", "openssl", 
 
 ELSEWHERE = {
     **{f"docs/operate/{page.name}": r"" for page in ROOT.glob("docs/operate/*.md")},  # tests/deploy/test_operating.py
-    "README.md": r"make |pip |python counter.py|ostraka (serve|status)",  # tests/embed/test_examples.py, and CI.
+    "README.md": r"make |pip |ostraka (serve|status)",  # CI, and tests/process/test_serve.py
     "docs/reference/commands.md": r"",  # The texts of --help, whose examples assume the reader's own data.
     "docs/use/buckets.md": r"",  # tests/process/test_buckets.py
     "docs/use/cli.md": r"",  # The last test here, and tests/cli/test_auth.py

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 PAGES = (
-    "README.md",
+    "README.md",  # For the releases up to 0.7.0.
     "docs/use/client.md",
     "docs/use/collections.md",
     "docs/start/consistency.md",

@@ -98,13 +98,16 @@ def count_together(counter: Path, arguments: Sequence[str] = ()) -> None:
         assert counts[-1] > max(counts[:9]), f"counts were lost: {counts}"
 
 
-def run_guide() -> None:
-    """Run the README's counter on three members, and each program of the guide to embedding."""
-    [counter] = [block for block in BLOCK.findall((ROOT / "README.md").read_text()) if "ostraka.Node" in block]
+def run_readme_counter(counter: str) -> None:
+    """The READMEs up to 0.7.0 have their own version of examples/counter.py."""
     for port, address in zip((7001, 7002, 7003), free_addresses(3), strict=True):
         counter = counter.replace(f"127.0.0.1:{port}", address)
     Path("counter.py").write_text(counter.replace("print(", "print(flush=True, *(").replace("add(1))", "add(1)))"))
     count_together(Path("counter.py").absolute())
+
+
+def run_guide() -> None:
+    """Run each program of the guide to embedding."""
     [guide] = (ROOT / "docs").rglob("embedding.md")  # Its folder depends on the release.
     pages = guide, *ROOT.glob("docs/use/deploying.md"), *ROOT.glob("docs/use/changing-classes.md")
     text = "".join(page.read_text() for page in pages)
@@ -129,6 +132,9 @@ def main() -> None:
         count_together(ROOT / "examples/counter.py", peers)
         os.mkdir("guide")
         os.chdir("guide")
+        for block in BLOCK.findall((ROOT / "README.md").read_text()):
+            if "class Counter" in block:
+                run_readme_counter(block)
         run_guide()
 
 

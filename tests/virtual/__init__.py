@@ -1,0 +1,6 @@
+"""Whole clusters of unchanged `ostraka serve`, in one process and in virtual time.
+
+- `cluster`  what a test uses: nodes, clients, commands and faults;
+- `system`   the operating system below them;
+- `real`     the same for real processes.
+"""

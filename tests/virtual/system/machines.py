@@ -1,0 +1,128 @@
+"""The clocks, random numbers and hardware of virtual machines."""
+
+import ctypes
+import gc
+import os
+import random
+import resource
+import socket
+import sys
+import time
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from .replacements import redirected, replaces
+from .scheduler import SECOND
+
+EPOCH = int(datetime(2040, 1, 1, tzinfo=UTC).timestamp()) * SECOND
+MEMORY_BYTES = 8 << 30
+CORES = 2
+
+
+@dataclass
+class Machine:
+    """A test may change each field but the address at any time."""
+
+    address: str
+    sync_time: float = 0.001  # Average seconds for an fsync.
+    clock_error: float = 0.0  # Seconds by which its wall clock is ahead.
+    disk_bytes: int = 100 << 30
+    free_bytes: int = 80 << 30  # Only reported: writes neither change it nor fail.
+
+
+@replaces(time, "monotonic_ns", "perf_counter_ns")
+def monotonic_ns(world):
+    return world.now
+
+
+@replaces(time, "monotonic", "perf_counter")
+def monotonic(world):
+    return world.now / SECOND
+
+
+@replaces(time, "time_ns")
+def wall_clock_ns(world):
+    return EPOCH + world.now + int(world.process.machine.clock_error * SECOND)
+
+
+@replaces(time, "time")
+def wall_clock(world):
+    return wall_clock_ns(world) / SECOND
+
+
+@replaces(time, "clock_gettime_ns")
+def any_clock_ns(world, clock):
+    return wall_clock_ns(world) if clock == time.CLOCK_REALTIME else world.now
+
+
+@replaces(time, "clock_gettime")
+def any_clock(world, clock):
+    return any_clock_ns(world, clock) / SECOND
+
+
+@replaces(time, "sleep")
+def sleep(world, seconds):
+    world.sleep(seconds)
+
+
+@contextmanager
+def virtual_datetime():
+    """Replace `datetime.now`, which asks the kernel. The class is immutable, and msgspec would refuse a subclass."""
+    [attributes] = gc.get_referents(vars(datetime))
+    real = attributes["now"]
+
+    def now(world, cls, tz=None):
+        return cls.fromtimestamp(wall_clock(world), tz)
+
+    def use(method):
+        attributes["now"] = method
+        ctypes.pythonapi.PyType_Modified(ctypes.py_object(datetime))
+
+    use(classmethod(redirected(real, now)))
+    try:
+        yield
+    finally:
+        use(real)
+
+
+@replaces(os, "urandom")
+def urandom(world, size):
+    return world.process.random.randbytes(size)
+
+
+@replaces(random.Random, "seed")
+def seed(world, generator, a=None, version=2):
+    seed.real(generator, urandom(world, 8) if a is None else a, version)
+
+
+@replaces(time, "process_time", "thread_time")
+def cpu_time(world):
+    return 0.0
+
+
+@replaces(resource, "getrusage")
+def usage(world, who):
+    return resource.struct_rusage((0,) * 16)
+
+
+@replaces(os, "sysconf")
+def sysconf(world, name):
+    return MEMORY_BYTES // resource.getpagesize() if name == "SC_PHYS_PAGES" else NotImplemented
+
+
+@replaces(os, "sched_getaffinity")
+def cores(world, process):
+    return set(range(CORES))
+
+
+@replaces(socket, "gethostname")
+def host_name(world):
+    return world.process.machine.address
+
+
+@replaces(gc, "enable", "disable", "freeze", "set_threshold")
+@replaces(os, "sched_setscheduler")
+@replaces(sys, "setswitchinterval")
+def ignore_tuning(world, *_):
+    """A virtual process must not tune the real one."""

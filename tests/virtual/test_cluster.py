@@ -1,0 +1,90 @@
+"""The rig itself: its faults are real ones, a seed repeats a run, and nothing of a world remains."""
+
+import gc
+import threading
+import time
+from datetime import UTC, datetime
+
+import psutil
+import pytest
+
+from ostraka.errors import OstrakaError
+from tests.virtual.cluster import until, virtual_cluster
+from tests.virtual.real import real_cluster
+
+
+@pytest.mark.parametrize("make", [virtual_cluster, pytest.param(real_cluster, marks=pytest.mark.process)])
+def test_one_scenario_runs_on_both_platforms(make, tmp_path):
+    with make(tmp_path) as cluster:
+        members = cluster.found(3)
+        old = cluster.leader()
+        cluster.isolate(old)
+        new = cluster.leader(*[each for each in members if each is not old])
+        until(lambda: cluster.client(new).put("a", "written"))
+        cluster.heal()
+        new.kill()
+        cluster.start()
+        assert until(lambda: cluster.client(old).get("a").value) == b"written"
+        assert "written" in cluster.run("get", "a")
+        assert old.stop() == 0
+
+
+def lose_all_disks(directory, seed):
+    """Returns the checksum of the run."""
+    with virtual_cluster(directory, seed) as cluster:
+        backups = directory / "backups"
+        cluster.found(3, "--auto-join", f"--backup-dir={backups}", "--backup-incremental", "--backup-interval=5s")
+        client = cluster.client()
+        client.put("a", "1")
+        cluster.leader().kill()
+        cluster.start()
+        client.put("b", "2")
+        time.sleep(12)
+        for node in cluster.nodes:
+            node.lose_disk()
+        for node in cluster.nodes:
+            node.start("--auto-restore")
+        cluster.start()
+        assert until(lambda: [client.get("a").value, client.get("b").value]) == [b"1", b"2"]
+        return cluster.platform.world.network.checksum
+
+
+def test_a_seed_repeats_a_run_with_kills_backups_and_a_restore(tmp_path):
+    first, again, other = (lose_all_disks(tmp_path / str(run), seed) for run, seed in enumerate((1, 1, 2)))
+    assert first == again != other
+
+
+@pytest.mark.parametrize(("how", "flushes"), [("kill", False), ("stop", True)])
+def test_a_killed_node_flushes_nothing(how, flushes, tmp_path):
+    with virtual_cluster(tmp_path) as cluster:
+        [node] = cluster.found(1)
+        cluster.client().put("a", "1")
+        before = set(node.data.rglob("*.sst"))
+        getattr(node, how)()
+    assert (set(node.data.rglob("*.sst")) != before) == flushes
+
+
+def test_a_paused_data_node_answers_only_afterwards(tmp_path):
+    with virtual_cluster(tmp_path) as cluster:
+        cluster.found(1)
+        node = cluster.join()
+        node.pause()
+        with pytest.raises(OstrakaError):
+            node.status()
+        node.resume()
+        server = node.server
+        assert node.status().leader == node.call(lambda: server.group.leader) != 0
+
+
+def test_a_world_leaves_no_files_threads_or_clocks_behind(tmp_path):
+    threads = set(threading.enumerate())
+    with virtual_cluster(tmp_path) as cluster:
+        [node] = cluster.found(1)
+        node.kill()
+        cluster.start()
+        virtual_year = datetime.now(UTC).year
+        folders = str(tmp_path), str(cluster.platform.world.scratch)
+    gc.collect()
+    assert not [each for each in psutil.Process().open_files() if each.path.startswith(folders)]
+    assert set(threading.enumerate()) <= threads
+    assert datetime.now(UTC).year == time.gmtime().tm_year < virtual_year

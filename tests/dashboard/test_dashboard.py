@@ -21,7 +21,7 @@ import msgspec
 import pytest
 
 from ostraka.api import etcd
-from ostraka.api.monitoring import Callers, Cap, Load, SlowCall, Usage
+from ostraka.api.monitoring import Callers, Cap, Denial, Load, SlowCall, Usage
 from ostraka.client import Client
 from ostraka.client.diagnosis import answers
 from ostraka.dashboard import application
@@ -201,10 +201,11 @@ def test_callers_and_their_keys_stay_text(base: str, browser: Browser) -> None:
     browser.open(f"{base}#/callers", ["There are no caps."])
     text = "<b>bold</b>"
     usage, slow = Usage("user", text, "", 0.5, *[1] * 7, "n1"), SlowCall(0, 1, "KV/Range", "OK", text, "", text)
-    data = msgspec.json.encode(Callers([usage], [slow], [Cap("user", text, 5)])).decode()
+    denial = Denial(0, 2, "KV/Put", text, "", text)
+    data = msgspec.json.encode(Callers([usage], [slow], [Cap("user", text, 5)], [denial])).decode()
     browser.evaluate(f"monitoring.set('monitoring/callers', {{ dueAt: Infinity, data: {data} }})")
     shown = browser.evaluate("callersView().map((part) => part.textContent).join()")
-    assert shown.count(text) == 4 and "50 % of n1" in shown
+    assert shown.count(text) == 6 and "50 % of n1" in shown
 
 
 def test_long_names_stay_distinguishable(base: str, browser: Browser) -> None:

@@ -102,6 +102,18 @@ class SlowCall(msgspec.Struct, frozen=True, gc=False):
     node: Text = ""  # Set only in the list of all nodes.
 
 
+class Denial(msgspec.Struct, frozen=True, gc=False):
+    """The calls of one user, method and keyspace that a node keeps denying."""
+
+    time: Time  # Of the last one.
+    count: Count
+    method: Text
+    user: Text  # Empty: the calls have none.
+    address: Text  # Of a recent call, like the keys.
+    keys: Text  # As in `SlowCall`.
+    node: Text = ""  # Set only in the list of all nodes.
+
+
 class Cap(msgspec.Struct, frozen=True):
     """The percentage of each node's time that a user or an address may take."""
 
@@ -111,11 +123,12 @@ class Cap(msgspec.Struct, frozen=True):
 
 
 class Callers(msgspec.Struct, frozen=True):
-    """The heaviest callers, the heaviest first; the last slow calls, the newest first; and all caps."""
+    """The heaviest callers, the heaviest first; the last slow calls and denials, the newest first; and all caps."""
 
     callers: list[Usage]
     slow: list[SlowCall]
     caps: list[Cap]
+    denials: list[Denial] = []
 
 
 class Finding(msgspec.Struct, frozen=True):

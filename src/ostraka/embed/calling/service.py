@@ -11,7 +11,7 @@ import msgspec
 from ostraka.api import etcd
 from ostraka.database.access.users import NOBODY, Caller
 from ostraka.database.call_journal import EXACT
-from ostraka.database.commands import CallObjects, Failure, RegisterSession, SessionBegun, decode_reply, encode
+from ostraka.database.commands import CallObjects, Failure, Range, RegisterSession, SessionBegun, decode_reply, encode
 from ostraka.database.features import Feature
 from ostraka.embed.calling.calls import CallQueue
 from ostraka.embed.calling.relay import results_of
@@ -53,6 +53,7 @@ class ObjectService:
         if ask.call:
             envelope, name, level = self._parse(ask)
             key = b"" if is_worker else (PERMISSION_PREFIX + name).encode()
+            rpc.ask = Range(key)  # A denial names this key.
             results = (
                 yield from self._write(rpc, envelope, key) if ask.client else self._read(rpc, envelope, key, level)
             )

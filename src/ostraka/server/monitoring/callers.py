@@ -15,8 +15,8 @@ from ostraka.database.cluster.caps import Caps, ListCaps
 from ostraka.model.ids import SECOND, Instant
 from ostraka.node.host_core import Problem
 from ostraka.node.scheduling.accounts import ADDRESS, USER, Account
+from ostraka.server.monitoring.call_texts import shown, shown_address
 from ostraka.server.monitoring.records import MAX_CALLERS, heaviest
-from ostraka.server.monitoring.slow_calls import shown, shown_address
 from ostraka.server.monitoring.vitals import Vitals
 from ostraka.server.rpc.member import Member
 

@@ -22,6 +22,7 @@ from ostraka.server.monitoring.backlogs import BacklogSampler
 from ostraka.server.monitoring.callers import CallerSampler
 from ostraka.server.monitoring.changes import Changes
 from ostraka.server.monitoring.checks import Checks
+from ostraka.server.monitoring.denials import DenialLog
 from ostraka.server.monitoring.event_file import EventFile
 from ostraka.server.monitoring.health_check import HealthCheck
 from ostraka.server.monitoring.peers import Peers
@@ -71,6 +72,7 @@ class Monitor:
         self._backlogs: Final = BacklogSampler(member)
         self._callers: Final = CallerSampler(member, vitals)
         self._slow: Final = SlowCallLog(member, config.slow_call_time, wall_clock)
+        self._denials: Final = DenialLog(member, wall_clock)
         self._settings: Final = shared_settings(config, member.access.tokens.description), config.retention
         self._sampled_at = self._led_at = member.host.clock.now()
         self._ticks = 0
@@ -128,6 +130,7 @@ class Monitor:
         samples, loads = self._sample_if_due()
         self._callers.follow_caps()
         callers, slow = (self._callers.take(), self._slow.take()) if samples else (None, ())
+        denials = self._denials.take() if samples else None
         if samples and self._member.ready:
             self._checks.run(samples[0].time)
         health, now = own_health(self._member), self._host.clock.now()
@@ -147,7 +150,7 @@ class Monitor:
         backups, pressures = self._member.records.backups, self._host.backlogs.pressures()
         details = Details(time, own_problems(self._member), *self._settings, backups, pressures)
         details = replace(details, lost_backup=self._member.records.lost_backup)
-        report = Report(health, (), samples, loads, details, callers=callers, slow=slow)
+        report = Report(health, (), samples, loads, details, callers=callers, slow=slow, denials=denials)
         self._own.add(report)
         events, self._unsent = self._unsent, []
         self._peers.send(replace(report, events=events, findings=self._for_data_nodes() if samples else None))

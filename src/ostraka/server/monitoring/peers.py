@@ -128,7 +128,8 @@ class Peers:
                 network.send(peer, usual)
             else:
                 whole = Report(own.health, list(own.events), list(own.samples), own.loads, own.details)
-                network.send(peer, _frame(replace(whole, callers=own.callers, slow=list(own.slow))))
+                whole = replace(whole, callers=own.callers, slow=list(own.slow), denials=own.denials)
+                network.send(peer, _frame(whole))
 
 
 def _frame(report: Report) -> bytes:

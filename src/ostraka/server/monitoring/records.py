@@ -12,7 +12,19 @@ from typing import Annotated, Final, TypeVar
 import msgspec
 from msgspec.structs import astuple, replace
 
-from ostraka.api.monitoring import MAX_COUNT, ClusterEvent, Event, Finding, Health, Load, Sample, SlowCall, Time, Usage
+from ostraka.api.monitoring import (
+    MAX_COUNT,
+    ClusterEvent,
+    Denial,
+    Event,
+    Finding,
+    Health,
+    Load,
+    Sample,
+    SlowCall,
+    Time,
+    Usage,
+)
 from ostraka.model.ids import Duration, Instant, NodeId
 from ostraka.node.group import Group
 from ostraka.node.tasks.backlog import Pressure
@@ -24,7 +36,8 @@ MAX_EVENTS: Final = 500  # For each node.
 MAX_LOADS: Final = 256  # Ranges that a node reports: the busiest ones.
 MAX_CALLERS: Final = 40  # Callers that a node reports.
 MAX_SLOW_CALLS: Final = 50  # For each node.
-MAX_LISTED_CALLERS: Final = 200  # Callers, and slow calls, for all nodes together.
+MAX_DENIALS: Final = 50  # For each node.
+MAX_LISTED_CALLERS: Final = 200  # Callers, slow calls, and denials, for all nodes together.
 MAX_LISTED_EVENTS: Final = 2000  # For all nodes together.
 MAX_LISTED_SAMPLES: Final = 4000  # For all nodes together. If there are more, neighbours are joined.
 MIN_HOT_RATE: Final = 100  # Reads and writes per second from which a range can be hot.
@@ -84,6 +97,7 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     answer: Answer | None = None
     callers: Annotated[Sequence[Usage], msgspec.Meta(max_length=MAX_CALLERS)] | None = None  # None: unchanged.
     slow: Sequence[SlowCall] = ()
+    denials: Annotated[Sequence[Denial], msgspec.Meta(max_length=MAX_DENIALS)] | None = None  # None: unchanged.
 
 
 class NodeRecord:
@@ -96,6 +110,7 @@ class NodeRecord:
         self.loads: Sequence[Load] = ()
         self.callers: Sequence[Usage] = ()
         self.slow: Final[dict[SlowCall, None]] = {}
+        self.denials: Sequence[Denial] = ()
         self.details: Details | None = None
         self.findings: tuple[Finding, ...] | None = None
         self.clock_offsets: Final[deque[float]] = deque(maxlen=CLOCK_READINGS)  # Its clock minus ours, in seconds.
@@ -103,6 +118,7 @@ class NodeRecord:
     def forget_present(self) -> None:
         self.health, self.details, self.findings, self.loads = None, None, None, ()
         self.callers = ()
+        self.denials = ()
         self.clock_offsets.clear()
 
     def add(self, report: Report) -> None:
@@ -115,6 +131,8 @@ class NodeRecord:
         _extend(self.slow, report.slow, MAX_SLOW_CALLS)
         if report.callers is not None:
             self.callers = report.callers
+        if report.denials is not None:
+            self.denials = report.denials
         if report.loads is not None:
             self.loads = report.loads
 
@@ -175,6 +193,11 @@ class Records:
         """The last slow calls of all nodes, the newest first."""
         calls = [replace(call, node=self._name(node)) for node, record in self.of.items() for call in record.slow]
         return nlargest(MAX_LISTED_CALLERS, calls, key=lambda each: each.time)
+
+    def denials(self) -> list[Denial]:
+        """The lasting denials of all nodes, the newest first."""
+        found = [replace(each, node=self._name(node)) for node, record in self.of.items() for each in record.denials]
+        return nlargest(MAX_LISTED_CALLERS, found, key=lambda each: each.time)
 
 
 def heaviest(callers: Sequence[Usage], limit: int) -> list[Usage]:

@@ -189,7 +189,13 @@ class Rpc:
         if self.writes:
             self._settle(now)
         self._end(refusal[0], now - self.call.started)
+        self.count_denial(refusal, self.ask)
         refuse(self.call, self.tally, refusal, detail, error)
+
+    def count_denial(self, refusal: Refusal, ask: Any) -> None:
+        """Report a refused request to the operator, if it lacks a permission: see `DenialLog`."""
+        if self.member.denials is not None:
+            self.member.denials.add(self.call, self.tally.path, refusal, ask)
 
     def refuse_for_shortage(self, reason: str) -> None:
         """End a call that has waited at a gate in vain."""

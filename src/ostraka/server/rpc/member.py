@@ -40,6 +40,7 @@ from ostraka.transport.http2.server import ServerCall
 if TYPE_CHECKING:
     from ostraka.node.buckets import Buckets
     from ostraka.node.sharding.keyspaces import Keyspaces
+    from ostraka.server.monitoring.denials import DenialLog
     from ostraka.server.services.cluster.snapshot import StartBackup
     from ostraka.server.services.watch.service import Watch
 
@@ -79,6 +80,7 @@ class Member:
     slow_call_time: Duration = 0
     # Gets each unary call that took at least that time, with its gRPC status and its duration.
     on_slow_call: Callable[[Rpc, int, Duration], None] | None = None
+    denials: DenialLog | None = None  # None: this member has no monitor.
 
     call_object: Callable[..., object] | None = None  # Set by a program that embeds this member.
 

@@ -229,6 +229,7 @@ class Pipeline:
                 pauses += 1
                 yield Pause(OPENING_CHECK_INTERVAL)
             elif is_current or refusal[0] == Status.UNIMPLEMENTED:
+                rpc.ask = message  # No handler will parse it, but a denial names its keys.
                 is_denied = refusal[0] == Status.PERMISSION_DENIED
                 return ((yield from self._earlier_result(rpc, message)) if is_denied else None) or refusal
             else:

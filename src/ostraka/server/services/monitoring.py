@@ -60,7 +60,8 @@ class Monitoring:
         return done if isinstance(done, Failure) else _answer(self._caps, rpc, ask)
 
     def _callers(self) -> Callers:
-        return Callers(self.member.records.callers(), self.member.records.slow_calls(), self._caps())
+        records = self.member.records
+        return Callers(records.callers(), records.slow_calls(), self._caps(), records.denials())
 
     def _caps(self) -> list[Cap]:
         return [Cap(*each) for each in self.member.read(ListCaps())]

@@ -30,7 +30,7 @@ from ostraka.database.commands import (
     encode,
 )
 from ostraka.database.commits import needs_space
-from ostraka.database.error_messages import USER_EMPTY
+from ostraka.database.error_messages import PERMISSION_DENIED, USER_EMPTY
 from ostraka.database.execution.signed import commands_in, decode_signed
 from ostraka.database.txn import has_puts, txn_error
 from ostraka.database.watches.watch import ChangeBatch, Watcher
@@ -38,6 +38,7 @@ from ostraka.model.requests import KEY_BYTES, Request, claim_of
 from ostraka.model.signing import Transcript, members_to_sign, reply_to_sign
 from ostraka.node.group_parts.open_requests import Answer
 from ostraka.node.sharding.reservations import Reservations
+from ostraka.server.auth.access import refusal_of
 from ostraka.server.kv.deletions import when_counted
 from ostraka.server.rpc.calls import Rpc, malformed
 from ostraka.server.rpc.member import Member, ServedBy
@@ -64,6 +65,7 @@ _ONE_WATCH: Final[Refusal] = (Status.INVALID_ARGUMENT, "ostraka: a signed stream
 _UNSIGNED: Final[Refusal] = (Status.INVALID_ARGUMENT, "ostraka: the request is not signed; nothing was done")
 _FORGED: Final[Refusal] = (Status.PERMISSION_DENIED, "ostraka: the request's signature does not hold; nothing was done")
 _DELETING: Final = encode(Deleting(0, PutDone(0), ()))[:2]  # Replies without these bytes need not be decoded.
+_DENIED: Final = encode(PERMISSION_DENIED)
 _decode = msgspec.msgpack.Decoder(Request).decode
 
 
@@ -117,12 +119,24 @@ class Signed:
         rpc.writes = True
         command = decode_signed(request.payload)
         reply = yield from self._reply(rpc, request, command, only_waits)
+        if _DENIED in reply:
+            self._count_denials(rpc, request, command, reply)
         if isinstance(command, ReserveKeys):
             yield Wait(partial(self._reservations.when_granted, command.id), has_timeout=False)
         if _DELETING in reply:
             yield StopTimeout()
             reply = yield from _with_counts(rpc, reply)
         return self._signed(reply, reply_to_sign(request, reply))
+
+    def _count_denials(self, rpc: Rpc, request: Request, command: Command | None, reply: bytes) -> None:
+        """The call succeeds, since a denial is signed like any reply. Its user is the owner of the signature."""
+        done = decode_reply(reply)
+        replies = done.replies if isinstance(done, BatchDone) else (reply,)
+        caller = self.member.access.state.caller_with(request.signature[:KEY_BYTES])
+        for each, result in zip(commands_in(command), replies, strict=False):
+            if result == _DENIED and self.member.denials is not None:
+                method = f"Signed/{type(each).__name__}"
+                self.member.denials.add(rpc.call, method, refusal_of(PERMISSION_DENIED), each, caller)
 
     def _is_of_outsider(self, request: Request) -> bool:
         """True for a request that would only fill the log. With an empty one, a deleted user learns an outcome."""

@@ -1,4 +1,4 @@
-"""`ostraka top` lists the heaviest callers and the slow requests. `ostraka cap` limits a caller."""
+"""`ostraka top` lists the heaviest callers, denials and slow requests. `ostraka cap` limits a caller."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from typing import Final
 import msgspec
 
 from ostraka.api import etcd
-from ostraka.api.monitoring import CALLERS, CAP, Callers, Cap, SlowCall, Usage
+from ostraka.api.monitoring import CALLERS, CAP, Callers, Cap, Denial, SlowCall, Usage
 from ostraka.cli.connection import open_client
-from ostraka.cli.printing import print_as
+from ostraka.cli.printing import print_as, print_table
 from ostraka.cli.request import DONE, command_parser, print_error
 from ostraka.errors import OstrakaError
 
@@ -22,6 +22,7 @@ COLUMNS: Final = (
     *("refused/s", "abandoned/s", "waiting", "connections"),
 )
 SLOW_COLUMNS: Final = ("time", "node", "ms", "method", "status", "user", "address", "keys")
+DENIAL_COLUMNS: Final = ("last denied", "node", "count", "user", "address", "method", "keys")
 
 
 def top(arguments: Sequence[str]) -> int:
@@ -40,6 +41,9 @@ def top(arguments: Sequence[str]) -> int:
         caps = {(each.kind, each.name): f"{each.percent}%" for each in found.caps}
         rows = [_row(each, caps.get((each.kind, each.name), "")) for each in found.callers]
         print_as(options.output or "table", (), COLUMNS, rows, msgspec.to_builtins(found.callers))
+        if found.denials and options.output in (None, "table"):
+            print()
+            print_table(DENIAL_COLUMNS, [_denial_row(each) for each in found.denials])
     return DONE
 
 
@@ -88,5 +92,12 @@ def _row(it: Usage, cap: str) -> tuple[str, ...]:
 
 
 def _slow_row(it: SlowCall) -> tuple[str, ...]:
-    time = datetime.fromtimestamp(it.time).astimezone().isoformat(" ", "seconds")
-    return time, it.node, f"{1000 * it.seconds:.0f}", it.method, it.status, it.user, it.address, it.keys
+    return _local_time(it.time), it.node, f"{1000 * it.seconds:.0f}", it.method, it.status, it.user, it.address, it.keys
+
+
+def _denial_row(it: Denial) -> tuple[str, ...]:
+    return _local_time(it.time), it.node, str(it.count), it.user, it.address, it.method, it.keys
+
+
+def _local_time(seconds: float) -> str:
+    return datetime.fromtimestamp(seconds).astimezone().isoformat(" ", "seconds")

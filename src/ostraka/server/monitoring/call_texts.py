@@ -1,0 +1,98 @@
+"""Names, addresses and keys of calls, as texts that are safe for logs and terminals. They never contain a value."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import chain, islice
+from typing import Any, Final, NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from ostraka.api import etcd
+from ostraka.api.monitoring import MAX_TEXT_LENGTH
+from ostraka.api.services import METHODS
+from ostraka.database.commands import Add, CommitTransaction, DeleteRange, Put, ReserveKeys, Txn
+from ostraka.text import printable
+
+MAX_SHOWN_LENGTH: Final = 80  # Characters of a name or a key.
+MAX_SHOWN_RANGES: Final = 3
+MAX_SEARCHED_RANGES: Final = 1000  # The operations of a transaction among which the shown ones are chosen.
+
+
+class NamedRange(NamedTuple):
+    """A key or a range in a request, given as in `Range`."""
+
+    key: bytes
+    end: bytes = b""
+    is_written: bool = False
+
+
+def shown(text: str) -> str:
+    """A client's text, short and on one line."""
+    text = printable(text[: MAX_SHOWN_LENGTH + 1]).encode(errors="backslashreplace").decode()
+    return text if len(text) <= MAX_SHOWN_LENGTH else f"{text[:MAX_SHOWN_LENGTH]}..."
+
+
+def shown_address(address: str) -> str:
+    """Unix sockets and calls within the process have no address."""
+    return shown(address.removeprefix("::ffff:")) or "local"
+
+
+def shown_keys(ranges: Sequence[NamedRange], place: str) -> str:
+    """The first keys, with ranges before single keys. `place`: their sharded keyspace or bucket, if any."""
+    distinct = sorted(dict.fromkeys((each.key, each.end) for each in ranges), key=lambda each: not each[1])
+    parts = [f"[{_quoted(key)}, {_quoted(end)})" if end else _quoted(key) for key, end in distinct[:MAX_SHOWN_RANGES]]
+    if len(distinct) > MAX_SHOWN_RANGES:
+        parts.append("and more")
+    if place:
+        parts.append(f"in {shown(place)}")
+    return " ".join(parts)[:MAX_TEXT_LENGTH]
+
+
+def named_ranges(path: str, ask: Any) -> list[NamedRange]:
+    """The keys in a request of this method. `ask`: its bytes, a parser's result, or a command."""
+    if isinstance(ask, bytes):
+        try:
+            ask = METHODS[path].request.FromString(ask)
+        except DecodeError:
+            return []
+    return [each for each in islice(_ranges_of(ask), MAX_SEARCHED_RANGES) if each.key or each.end]
+
+
+def _ranges_of(ask: Any) -> Iterator[NamedRange]:
+    """Only the fields with keys are read, so no value or password can leak."""
+    if isinstance(ask, CommitTransaction | ReserveKeys):
+        yield from (NamedRange(key, end) for key, end in ask.reads)
+    elif isinstance(ask, bytes):  # One of a reservation's writes.
+        yield NamedRange(ask, is_written=True)
+    elif isinstance(key := getattr(ask, "key", None), bytes) and not hasattr(ask, "as_range"):
+        is_written = isinstance(ask, Put | Add | DeleteRange | etcd.Write)
+        yield NamedRange(key, getattr(ask, "range_end", b""), is_written)
+    elif isinstance(ask, etcd.LockRequest | etcd.CampaignRequest | etcd.LeaderRequest):
+        yield NamedRange(ask.name)
+    for part in _parts_of(ask):
+        yield from _ranges_of(part)
+
+
+def _parts_of(ask: Any) -> Iterator[Any]:
+    """The operations and messages within a request that can have keys."""
+    if hasattr(ask, "as_range"):  # The KV service's `Read`.
+        yield ask.as_range()
+    elif isinstance(ask, tuple):  # A parser's result, with the command first.
+        yield ask[0]
+    elif isinstance(ask, Txn):
+        yield from chain(ask.compares, ask.success, ask.failure)
+    elif isinstance(ask, etcd.TxnRequest):
+        yield from chain(ask.compare, ask.success, ask.failure)
+    elif isinstance(ask, etcd.RequestOp):
+        yield from (ask.request_range, ask.request_put, ask.request_delete_range, ask.request_txn)
+    elif isinstance(ask, etcd.CommitRequest | etcd.ReserveRequest):
+        yield from chain(ask.reads, ask.writes)
+    elif isinstance(ask, CommitTransaction | ReserveKeys):
+        yield from ask.writes
+    elif isinstance(ask, etcd.ProclaimRequest | etcd.ResignRequest):
+        yield ask.leader
+
+
+def _quoted(key: bytes) -> str:
+    return shown(repr(key[:MAX_SHOWN_LENGTH])[1:])

@@ -1,0 +1,187 @@
+"""Lasting denials in the operator's view of callers, and in the log."""
+
+import msgspec
+import pytest
+
+from ostraka.api import etcd
+from ostraka.api.monitoring import CALLERS, Callers, Denial
+from ostraka.api.services import KEYSPACE, METHODS
+from ostraka.cli.__main__ import main
+from ostraka.model.ids import SECOND
+from ostraka.server.auth.guard import NEEDS
+from ostraka.server.monitoring.denials import KEEP_TIME, LASTING_TIME, LOG_INTERVAL, MAX_LOGGED
+from ostraka.server.monitoring.records import MAX_DENIALS, SAMPLE_SECONDS
+from tests.server.sharded import ShardedWorld
+from tests.server.sharded_calls import COMMIT, COMPACT, DELETE, LIST, PUT, RANGE, RESERVE, TXN, WATCH, grant_orders
+from tests.server.users import READ, administer, enable, grant, log_in
+
+SECRET = {"key": b"x", "value": b"secret"}
+PERMITTED = [{"key": b"a%d" % number} for number in range(5)]
+LEASE = 7  # It has the key x.
+CALLS = [
+    (PUT, SECRET, "'x'"),
+    (RANGE, {"key": b"x"}, "'x'"),
+    (f"{RANGE}Stream", {"key": b"a", "range_end": b"z"}, "['a', 'z')"),
+    (DELETE, {"key": b"x\n\x1b\xff"}, r"'x\n\x1b\xff'"),
+    (TXN, {"compare": PERMITTED, "failure": [{"request_put": SECRET}]}, "'x'"),
+    (RESERVE, {"request": bytes(16), "reads": PERMITTED, "writes": [b"x"]}, "'x'"),
+    (COMPACT, {"revision": 1}, ""),
+    (WATCH, {"create_request": {"key": b"x" * 9000}}, "'" + "x" * 79 + "..."),
+    ("/etcdserverpb.Lease/LeaseKeepAlive", {"ID": LEASE}, ""),
+    ("/etcdserverpb.Lease/LeaseRevoke", {"ID": LEASE}, ""),
+    ("/v3lockpb.Lock/Lock", {"name": b"x", "lease": LEASE}, "'x'"),
+    ("/v3electionpb.Election/Observe", {"name": b"x"}, "'x'"),
+    ("/v3electionpb.Election/Proclaim", {"leader": {"name": b"x", "key": b"x/7"}, "value": b"secret"}, "'x/7'"),
+]
+
+
+@pytest.fixture
+def world():
+    """The user ann may use the keys from `a` to `c` of the default keyspace."""
+    world = ShardedWorld()
+    world.root = enable(world)
+    world.ann = log_in(world, "ann")
+    return world
+
+
+def send(world, path, fields, keyspace="", token=None):
+    token = world.ann if token is None else token
+    metadata = {name: value for name, value in (("token", token), (KEYSPACE, keyspace)) if value}
+    world.now = world.clock.time
+    stream = world.stream(path, METHODS[path].request(**fields), **metadata)
+    if not METHODS[path].client_streaming:
+        stream.call.half_close()
+        world.deliver()
+    world.settle()
+
+
+def repeat(world, *arguments, **options):
+    send(world, *arguments, **options)
+    world.clock.time += LASTING_TIME
+    send(world, *arguments, **options)
+
+
+def denials(world):
+    """The denials after the next sample."""
+    for _ in range(SAMPLE_SECONDS):
+        world.clock.time += SECOND
+        world.node.monitor._tick()
+    reply = world.decided(CALLERS, etcd.MonitoringRequest(), token=log_in(world, "root"))
+    return msgspec.json.decode(reply.json, type=Callers).denials
+
+
+def lines(caplog):
+    return [each for each in caplog.messages if each.startswith("permission denied")]
+
+
+@pytest.mark.parametrize("keyspace", ["", "orders"])
+def test_each_kind_of_call_is_reported_with_its_forbidden_keys(world, caplog, keyspace):
+    grant_orders(world, b"a", b"c", world.root)
+    send(world, "/etcdserverpb.Lease/LeaseGrant", {"ID": LEASE, "TTL": 9000}, keyspace, world.root)
+    send(world, PUT, {"key": b"x", "lease": LEASE}, keyspace, world.root)
+    for path, fields, keys in CALLS:
+        repeat(world, path, fields, keyspace)
+        method = path.rpartition(".")[2]
+        shown = f"{keys} in orders".strip() if keyspace else keys
+        newest = denials(world)[0]
+        assert (newest.user, newest.method, newest.keys, newest.count) == ("ann", method, shown, 2)
+        line = f"permission denied 2 times: {method} from the user 'ann' at local: {shown or 'no keys'}"
+        assert lines(caplog)[-1] == line
+    assert "secret" not in caplog.text
+
+
+def test_each_method_for_root_is_reported(world):
+    paths = [each for each in METHODS if each not in NEEDS and each != LIST]
+    assert len(paths) > 30
+    for path in paths:
+        repeat(world, path, {}, token=log_in(world, "ann"))
+        assert path.endswith(denials(world)[0].method)
+
+
+@pytest.mark.parametrize(
+    ("path", "fields", "keyspace", "keys"),
+    [
+        (PUT, {"key": b"x", "value": bytes(9000)}, "orders", "'x' in orders"),
+        (TXN, {"success": [{"request_put": SECRET}, {}]}, "typo", "'x' in typo"),
+        (COMMIT, {"request": bytes(16), "writes": [SECRET]}, "orders", "'x' in orders"),
+        ("/ostraka.v1.Buckets/Get", {"bucket": "cart", "key": b"x"}, "", "'x' in cart"),
+        ("/etcdserverpb.Auth/UserAdd", {"name": "bob", "password": "secret"}, "", ""),
+    ],
+)
+def test_a_user_without_any_permission_there_is_reported(world, path, fields, keyspace, keys):
+    repeat(world, path, fields, keyspace)
+    assert [each.keys for each in denials(world)] == [keys]
+
+
+def test_a_request_on_a_stream_of_transactions_is_reported(world):
+    grant_orders(world, b"a", b"c", world.root)
+    commit = {"request": bytes(16), "writes": [*PERMITTED, SECRET]}
+    repeat(world, "/ostraka.v1.Transactions/Run", {"commit": commit}, "orders")
+    assert [(each.method, each.keys) for each in denials(world)] == [("Transactions/Commit", "'x' in orders")]
+
+
+def test_a_key_that_may_only_be_read_is_named_if_it_is_written(world):
+    grant(world, "ab", READ, b"r", b"z", world.root)
+    repeat(world, TXN, {"compare": [{"key": b"r"}], "success": [{"request_put": SECRET}]})
+    assert [each.keys for each in denials(world)] == ["'x'"]
+
+
+def test_a_client_without_a_user_is_reported(world, caplog):
+    repeat(world, PUT, SECRET, token="")
+    assert [(each.user, each.keys) for each in denials(world)] == [("", "'x'")]
+    assert "from a client without a user" in caplog.text
+
+
+def test_a_short_burst_a_probe_and_other_errors_are_not_reported(world, caplog):
+    for _ in range(3):
+        send(world, PUT, SECRET)
+    repeat(world, LIST, {})
+    repeat(world, RANGE, {"key": b"a", "revision": 1 << 60})
+    repeat(world, "/etcdserverpb.Auth/UserGet", {"name": "nobody"}, token=world.root)
+    assert not denials(world) and not lines(caplog)
+
+
+def test_a_rare_denial_is_reported_and_forgotten_after_its_end(world, caplog):
+    counts = []
+    for _ in range(3):
+        send(world, COMPACT, {"revision": 1}, token=log_in(world, "ann"))
+        world.clock.time += KEEP_TIME // 2
+        counts += [each.count for each in denials(world)]
+    assert counts == [2, 3] and denials(world)
+    world.clock.time += KEEP_TIME // 2
+    assert not denials(world) and len(lines(caplog)) == 2
+
+
+def test_changing_keys_are_one_row_and_one_line_a_minute(world, caplog):
+    calls = 2 * LOG_INTERVAL // (SAMPLE_SECONDS * SECOND)
+    for number in range(calls):
+        send(world, PUT, {"key": b"x%d" % number})
+        found = denials(world)
+    assert [(each.count, each.keys) for each in found] == [(calls, f"'x{calls - 1}'")] and len(lines(caplog)) == 2
+
+
+def test_a_flood_is_bounded_and_hides_no_other_user(world, caplog):
+    name = "bob\n" + "b" * 1000
+    administer(world, "UserAdd", world.root, name=name, password="p")
+    for _ in range(2):
+        for number in range(2 * MAX_DENIALS):
+            send(world, PUT, SECRET, f"k{number}")
+        send(world, PUT, SECRET, token=log_in(world, name))
+        world.clock.time += LASTING_TIME
+    users = [each.user for each in denials(world)]
+    assert len(users) == MAX_DENIALS and "bob\\n" + "b" * 75 + "..." in users
+    assert len(lines(caplog)) == MAX_LOGGED + 1 and "were not listed" in lines(caplog)[-1]
+
+
+def test_secret_keys_stay_out_of_the_log(world, caplog):
+    world.member.slow_call_time = 1000 * 3600 * SECOND
+    repeat(world, PUT, SECRET)
+    assert denials(world)[0].keys == "'x'" and lines(caplog) and "'x'" not in caplog.text
+
+
+def test_top_escapes_the_text_of_a_faulty_node_and_keeps_its_json(monkeypatch, capsys):
+    found = Callers([], [], [], [Denial(1e9, 12, "KV/Put", "ann", "local", "\x1b[2J", "n1")])
+    monkeypatch.setattr("ostraka.cli.commands.admin.callers._ask_callers", lambda options: found)
+    assert main(["top"]) == 0
+    assert capsys.readouterr().out.split()[-6:] == ["n1", "12", "ann", "local", "KV/Put", r"\x1b[2J"]
+    assert main(["top", "-o", "json"]) == 0 and capsys.readouterr().out == "[]\n"

@@ -12,9 +12,9 @@ from tests.process.conftest import FAST
 from tests.process.formats import STORED
 from tests.process.recorder import until
 from tests.process.stored.make_cluster import ZONES, MovableCluster
-from tests.releases import RELEASES
 from tests.timeouts import WHILE_STARTING
 
+RELEASE = "8b6a9973"  # Its command version must be older than the present one.
 RAISED = f"the cluster uses version {COMMAND_VERSION} of the commands"
 
 
@@ -24,7 +24,7 @@ def test_the_version_rises_only_after_a_start_without_the_flag(tmp_path, monkeyp
     with MovableCluster(
         Path("cluster"), 1, consensus="raft", flags=(*FAST, "--log-level", "info"), zones=ZONES
     ) as cluster:
-        shutil.copytree(STORED / RELEASES[-1] / "cluster", "cluster", dirs_exist_ok=True)
+        shutil.copytree(STORED / RELEASE / "cluster", "cluster", dirs_exist_ok=True)
         [member] = cluster.nodes
         cluster.launch(member, ["--hold-command-version"])
         cluster.await_ready(nodes=[member, cluster.add_data_node(), cluster.add_data_node()])

@@ -34,7 +34,7 @@ from tests.process.stored.make_objects import CALLS_FOR_A_CHECKPOINT, Item, Shel
 from tests.releases import RELEASES, since
 
 STORED = Path(__file__).with_name("stored")
-TABLE_FORMATS = {"5ef2a39": 2, "76601742": 7, "77ad1288": 7, "8eb561a8": 7, "93dfc5ba": 7, "8b6a9973": 8}
+TABLE_FORMATS = {"5ef2a39": 2, "76601742": 7, "77ad1288": 7, "8eb561a8": 7, "93dfc5ba": 7, "8b6a9973": 8, "cd0c7f91": 8}
 """The format of the table that each release has made with Raft."""
 
 

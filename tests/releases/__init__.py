@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-RELEASES = ("5ef2a39", "76601742", "77ad1288", "8eb561a8", "93dfc5ba", "8b6a9973")
+RELEASES = ("5ef2a39", "76601742", "77ad1288", "8eb561a8", "93dfc5ba", "8b6a9973", "cd0c7f91")
 BLOCK = re.compile(r"```python\n(.*?)```", re.DOTALL)
 
 

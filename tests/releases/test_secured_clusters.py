@@ -35,9 +35,11 @@ def output(*command):
 
 
 @contextmanager
-def serving(command, port, *flags):
+def serving(command, port, *flags, awaits_restore=False):
     with subprocess.Popen([*command, "--config-file", "cluster/n1/ostraka.yaml", *flags]) as server:
         try:
+            if awaits_restore:
+                until(lambda: main(["backup", "restore", "--newest", "--config", ADMIN]) == 0, "the restore")
             until(lambda: has_users(port), "the member has users")
             yield
         finally:
@@ -68,9 +70,11 @@ def test_the_folders_of_init_and_their_regular_backups_work(released):
         use_shop(b"old")
         assert main(["init", "--renew"]) == main(["init", "--add-user", "second", "--prefix", "/second/"]) == 0
     Path("cluster/n1/data").rename("lost")
-    with serving(SERVE, port, "--backup-interval", "1000h"):
+    settings = Path("cluster/n1/ostraka.yaml").read_text()
+    awaits_restore = "await-restore: true" in settings
+    with serving(SERVE, port, "--backup-interval", "1000h", awaits_restore=awaits_restore):
         admin = ("--config", ADMIN, "--timeout", str(WHILE_STARTING))
-        if "auto-restore: true" in Path("cluster/n1/ostraka.yaml").read_text():
+        if awaits_restore or "auto-restore: true" in settings:
             until(lambda: main(["get", "/shop/key", *admin]) == 0, "the member has restored its backup")
         else:
             assert main(["backup", "restore", str(old[-1]), *admin]) == 0

@@ -223,8 +223,9 @@ def wait_until(condition: Callable[[], bool], what: str) -> None:
 
 
 def await_newest_version(cluster: Cluster) -> None:
+    """It reads the logs of earlier processes, too, since a release may have the newest command version already."""
     event = f"the cluster uses version {COMMAND_VERSION} of the commands"
-    wait_until(lambda: any(event in node.output() for node in cluster.nodes), event)
+    wait_until(lambda: any(event.encode() in node.log.read_bytes() for node in cluster.nodes), event)
 
 
 def move_to_data_nodes(cluster: Cluster) -> None:

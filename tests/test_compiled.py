@@ -22,10 +22,12 @@ from ostraka.consensus.engines import ENGINES
 from ostraka.model.ids import SECOND
 from ostraka.simulation.cluster.world import WORKLOADS, World
 from tests.seeds import share
+from tests.unset_pointers import faulty_functions
 
 ROOT = Path(__file__).parent.parent
 SOURCE = ROOT / ".venv" / "bin" / "python"
 COMPILED = ROOT / "build" / "compiled"
+GENERATED = ROOT / "build" / "mypyc" / "build"  # The C files of that build.
 
 TRACES = """
 import hashlib
@@ -43,6 +45,21 @@ for consensus in ENGINES.values():
         world.run(SECOND)
         files = repr([sorted(member.disk.image().items()) for member in world.members.values()])
         print(consensus.name, seed, world.events, trace, hashlib.sha256(files.encode()).hexdigest())
+"""
+
+UNSET_POINTER = """
+from typing import Final
+
+class Survey:
+    def __init__(self) -> None:
+        self.answers: Final[dict[int, int]] = {}
+
+def faulty(is_refused: bool) -> int:
+    return 1 if is_refused or len(Survey().answers) < 3 else 0
+
+def mended(is_refused: bool) -> int:
+    answers = len(Survey().answers)
+    return 1 if is_refused or answers < 3 else 0
 """
 
 
@@ -139,6 +156,22 @@ def test_each_module_that_extends_a_compiled_class_is_compiled(modules: set[str]
             if isinstance(each, type) and each.__module__ == module.name:
                 bases = [base.__qualname__ for base in each.__mro__ if base.__module__ in compiled]
                 assert not bases, f"{each} extends {bases[0]}: add its module to `modules` in pyproject.toml"
+
+
+@pytest.mark.skipif(Path(sys.prefix) != COMPILED, reason="reads the C files that `make compiled` has left")
+def test_no_compiled_function_releases_an_unset_pointer(modules: set[str]) -> None:
+    files = list(GENERATED.glob("__native*.c"))
+    assert len(files) >= len(modules)
+    assert not faulty_functions(files), "read `Final` attributes before the conditional expression: see decision 0013"
+
+
+@pytest.mark.skipif(ostraka.is_compiled(), reason="does not depend on the build")
+def test_the_search_for_unset_pointers_finds_the_fault_of_mypyc(tmp_path: Path) -> None:
+    """If this fails with a new mypyc, then either its fault is mended, or the search can't read its code."""
+    (tmp_path / "sample.py").write_text(UNSET_POINTER)
+    generate = "from mypyc.build import mypycify; mypycify(['sample.py'])"  # It runs no C compiler.
+    subprocess.run([sys.executable, "-c", generate], cwd=tmp_path, check=True)
+    assert faulty_functions(tmp_path.glob("build/__native*.c")) == ["CPyDef_faulty"]
 
 
 def test_exactly_the_listed_modules_are_compiled(modules: set[str]) -> None:

@@ -5,8 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from ostraka.api import etcd
 from ostraka.cli.__main__ import main
-from ostraka.cli.init.certificates import read_certificate
+from ostraka.cli.init.certificates import Authority, generation_of, read_certificate
+from ostraka.cli.init.folders import Address, Issuer, write_folder
 from ostraka.cli.init.settings_file import SettingsFile
 from ostraka.cli.request import command_parser
 from ostraka.cli.serve.command import configure
@@ -237,3 +239,87 @@ def test_a_wrong_file_is_refused_without_showing_its_values(text):
     with pytest.raises(ConfigurationError, match=r"c\.yaml") as error:
         AsyncClient(config="c.yaml")
     assert "secret" not in str(error.value)
+
+
+def added_member(shared, encoding="utf-8"):
+    """The configuration of a new member, with this text in members.yaml."""
+    Path("cluster/admin/members.yaml").write_text(shared, encoding)
+    address = Address("db4.example", 2379)
+    files = Issuer.read(Path("cluster/admin"), 1).member("n4", address, [("n4", address.peer_url)], "existing")
+    write_folder(Path("cluster/n4"), files)
+    return configure(["--config-file=cluster/n4/ostraka.yaml"], {})[0]
+
+
+@pytest.mark.parametrize(
+    "shared",
+    [
+        "---\ninitial-cluster-token: 0123\nzone: süd",
+        "%YAML 1.1\n--- # Shared.\ninitial-cluster-token: 0123\r\nzone: süd\r\n...\r\n",
+        "  initial-cluster-token: 0123\n  zone: süd\n",
+        '{"initial-cluster-token": "0123", "zone": "süd"}',
+        "zone: old\ninitial-cluster-token: &token 0123\nrejoin-id: *token\nzone: >-\n  süd\nzone:\n",
+        "initial-cluster-token: 0123\nzone: süd\nname:\ndata-dir: ''\npeer-transport-security:\n",
+    ],
+)
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_a_new_member_gets_the_shared_settings_in_any_form_of_yaml(shared, encoding):
+    config = added_member(shared, encoding)
+    assert (config.name, config.token, config.zone, config.data_dir.name) == ("n4", "0123", "süd", "data")
+    assert config.peer_tls.key_file.exists()
+
+
+def test_shared_settings_replace_a_members_own_and_add_to_its_sections():
+    config = added_member("data-dir: /srv/data\nclient-transport-security: {trusted-ca-file: cluster/n1/ca.crt}")
+    assert config.data_dir == Path("/srv/data") and config.client_tls.trusted_ca_file == Path("cluster/n1/ca.crt")
+    assert config.client_tls.key_file.exists()
+
+
+@pytest.mark.parametrize("shared", ["a: [", "- zone", "zone: a\n---\nzone: b", "zoen: a", "auto-join: maybe"])
+def test_wrong_shared_settings_are_refused_before_a_member_is_added(shared, monkeypatch, capsys):
+    monkeypatch.setattr("ostraka.cli.init.command.connect", lambda _: pytest.fail("the cluster was called"))
+    Path("cluster/admin/members.yaml").write_text(shared)
+    assert main(["init", "--add-member", "db4.example"]) == 2
+    assert "members.yaml" in capsys.readouterr().err
+    assert main(["init", "--renew"]) == 0
+
+
+@pytest.mark.parametrize(
+    ("shared", "warning"),
+    [("", "lacks the cluster's"), ("auto-compaction-retention: auto.", "may not start"), ("name: n1", "may not start")],
+)
+def test_shared_settings_with_a_wrong_value_cause_a_warning(shared, warning, monkeypatch, capsys):
+    added = etcd.Member(ID=4, peerURLs=["https://db4.example:2380"])
+    monkeypatch.setattr("ostraka.cli.init.command.members_of", lambda _: [added])
+    monkeypatch.setattr("ostraka.cli.init.command._nodes", lambda _: [])
+    monkeypatch.setattr("ostraka.cli.init.users.with_revocations", lambda issuer, *_: issuer)
+    Path("cluster/admin/members.yaml").write_text(shared)
+    assert main(["init", "--add-member", "db4.example"]) == 0
+    assert warning in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("name", "value"), [("service", "https://db.data.svc:2379"), ("kubernetes", "data/db")])
+def test_a_file_with_one_value_may_have_comments_and_quotes_but_no_other_text(name, value, capsys):
+    assert main(["init", "--kubernetes", "data/db", "--dir", "pods"]) == 0
+    path = Path("pods/admin", name)
+    path.write_text(f'---\r\n# Production.\r\n"{value}"  \r\n', "utf-16")
+    assert main(["init", "--renew", "--dir", "pods"]) == 0
+    assert "helm upgrade db deploy/helm/ostraka --namespace data " in capsys.readouterr().out
+    assert Issuer.read(path.parent, 1).service == "https://db.data.svc:2379"
+    path.write_text(f"{value}\n{value}\n")
+    assert main(["init", "--renew", "--dir", "pods"]) == 2
+    assert str(path) in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_a_renewal_lets_a_data_node_join_for_another_week(is_revoked):
+    issuer = Issuer.read(Path("cluster/admin"), 1)
+    files = issuer.data_node("d1", Address("db5.example", 2379), []) | issuer.login("join", "root", days=0)
+    write_folder(Path("cluster/d1"), files)
+    old = read_certificate(Path("cluster/d1/join.crt"))
+    if is_revoked:
+        issuer = issuer.knowing([f"{issuer.owner('root')}=2000000000"]).merged_with(Path("cluster"))
+    assert main(["init", "--renew"]) == 0
+    new = Authority.read(Path("cluster/d1"), "join").certificate  # It fits its key.
+    assert (new.not_valid_after_utc - old.not_valid_after_utc).days == 7
+    assert generation_of(new) == issuer.generation("root")
+    assert (new.public_key() != old.public_key()) == is_revoked

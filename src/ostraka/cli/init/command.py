@@ -38,10 +38,14 @@ from ostraka.cli.request import (
     integer,
     print_error,
 )
+from ostraka.cli.serve.command import configure
+from ostraka.cli.serve.settings import read_settings
 from ostraka.client import Client
 from ostraka.errors import ConfigurationError, OstrakaError
 from ostraka.model.paths import CONFIG_DIR, s3_place
 from ostraka.server.process import members_file
+from ostraka.server.process.config import ServerConfig
+from ostraka.text import printable
 from ostraka.transport.urls import endpoint, ip_address
 
 CLIENT_PORT: Final = 2379
@@ -71,10 +75,11 @@ def run(arguments: Sequence[str]) -> int:
 def _change_pods(options: argparse.Namespace) -> None:
     if options.add_member or options.add_data_node or options.move:
         raise ConfigurationError("this cluster runs on Kubernetes: set the chart's replicaCount or dataNodes instead")
+    release = kubernetes.release_of(options.dir)
     try:
         _change(options, Issuer.read(options.dir / ADMIN, options.days).merged_with(options.dir))
     finally:  # A revocation is recorded even if the cluster does not answer.
-        kubernetes.update_values(options.dir)
+        kubernetes.update_values(options.dir, release)
 
 
 def _change(options: argparse.Namespace, issuer: Issuer) -> None:
@@ -91,9 +96,18 @@ def _change(options: argparse.Namespace, issuer: Issuer) -> None:
     elif options.revoke or options.replace_key:
         users.revoke(issuer, options.dir, options.revoke or options.replace_key, replaces=not options.revoke)
     else:
+        if options.add_member:  # The cluster must not get a member that can't read its settings.
+            _check_settings(options.dir / ADMIN / MEMBERS_FILE)
         with connect(options.dir) as client:
             add = _add_member if options.add_member else _add_data_node
             add(options, users.with_revocations(issuer, options.dir, client), client)
+
+
+def _check_settings(path: Path) -> None:
+    try:
+        read_settings([f"--config-file={path}"], {}, [])
+    except ConfigurationError as error:
+        raise ConfigurationError(f"no member was added: {str(error).removeprefix('--config-file ')}") from None
 
 
 def _parse(arguments: Sequence[str]) -> argparse.Namespace:
@@ -237,6 +251,19 @@ def _add_member(options: argparse.Namespace, issuer: Issuer, client: Client) -> 
     write_file(admin.path, admin.with_items("endpoints", [*endpoints_of(members), address.client_url]))
     _print_start(options.dir / name, address)
     _record_members(options.dir, members)
+    _warn_about_values(options.dir / name / NODE_FILE)
+
+
+def _warn_about_values(path: Path) -> None:
+    """A value that is wrong here is no error: the member's machine may have further files and flags."""
+    advice = f"check {path}, and {ADMIN}/{MEMBERS_FILE} for later members"
+    try:
+        config, _ = configure([f"--config-file={path}"], {})
+    except ConfigurationError as error:
+        print(printable(f"warning: the member may not start: {error}; {advice}"), file=sys.stderr)
+        return
+    if config.token == ServerConfig().token:
+        print(f"warning: the member lacks the cluster's initial-cluster-token: {advice}", file=sys.stderr)
 
 
 def _record_members(directory: Path, members: Sequence[Any]) -> None:
@@ -265,6 +292,8 @@ def _renew(options: argparse.Namespace, issuer: Issuer) -> None:
         write_file(path, content)
     print(f"Renewed for {options.days} days: {', '.join(sorted({path.parent.name for path in renewed}))}.")
     print("Copy the *.crt files of each folder to its machine. Nodes need no restart; applications do.")
+    if any(path.stem == "join" for path in renewed):
+        print(f"With its join.crt and join.key, a data node without data can join within {JOIN_DAYS} days.")
 
 
 def _unused_address(given: Address, nodes: Sequence[Any]) -> Address:

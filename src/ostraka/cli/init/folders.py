@@ -12,13 +12,13 @@ from typing import Final, NamedTuple, Self
 import yaml
 from cryptography.exceptions import InvalidSignature
 
-from ostraka.cli.init.certificates import CLIENT, SERVER, Authority, Files, as_pem, read_certificate
+from ostraka.cli.init.certificates import CLIENT, SERVER, Authority, Files, as_pem, generation_of, read_certificate
+from ostraka.cli.init.settings_file import merged, read_value
 from ostraka.database.access import revocations
 from ostraka.database.access.auth import ROOT
 from ostraka.errors import ConfigurationError
 from ostraka.files import WholeFile, sync_directory
 from ostraka.model.paths import CONFIG_DIR
-from ostraka.text import decode_text
 from ostraka.transport.revoked_keys import REVOKED_FILE, content_of, merge_revoked, read_revoked
 from ostraka.transport.urls import endpoint, listen_url
 
@@ -27,7 +27,7 @@ NODE_FILE: Final = "ostraka.yaml"
 CLIENT_FILE: Final = "client.yaml"
 MEMBERS_FILE: Final = "members.yaml"  # The settings that each new member gets.
 SERVICE_FILE: Final = "service"  # The URL for applications.
-JOIN_DAYS: Final = 7  # Validity of a data node's certificate as root, which only its first start needs.
+JOIN_DAYS: Final = 7  # Validity of a data node's certificate as root, which only a start without data needs.
 
 
 class Address(NamedTuple):
@@ -86,9 +86,9 @@ class Issuer(NamedTuple):
         """Read an administrator's folder. Raises ConfigurationError, OSError."""
         if not (admin / MEMBERS_FILE).is_file():
             raise ConfigurationError(f"there is no folder {admin} with {MEMBERS_FILE}: give one of `ostraka init`")
-        settings = (_read_text(admin / MEMBERS_FILE).rstrip() + "\n").encode()
+        settings = (admin / MEMBERS_FILE).read_bytes()
         authorities = Authority.read(admin, "ca"), Authority.read(admin, "peer-ca")
-        return cls(*authorities, settings, days, read_revoked(admin), _read_text(admin / SERVICE_FILE).strip())
+        return cls(*authorities, settings, days, read_revoked(admin), read_value(admin / SERVICE_FILE))
 
     def owner(self, user: str) -> str:
         """The name of a user in `revoked`."""
@@ -141,7 +141,7 @@ class Issuer(NamedTuple):
         """The files of a member. `peers`: name and peer URL of all members."""
         cluster = [f"{each}={url}" for each, url in peers]
         files = self._node(name, address, {"initial-cluster": cluster, "initial-cluster-state": state})
-        files[NODE_FILE] += self.member_settings
+        files[NODE_FILE] = merged(files[NODE_FILE], self.member_settings)
         return files
 
     def data_node(self, name: str, address: Address, endpoints: list[str]) -> Files:
@@ -152,7 +152,7 @@ class Issuer(NamedTuple):
     def pods(self, name: str, hosts: list[str], services: list[str]) -> Files:
         """The files that all pods share. The chart adds their names and addresses."""
         files = self._server(name, hosts, services, {})
-        files[NODE_FILE] += self.member_settings
+        files[NODE_FILE] = merged(files[NODE_FILE], self.member_settings)
         return files
 
     def _node(self, name: str, address: Address, further: Mapping[str, object]) -> Files:
@@ -204,7 +204,18 @@ class Issuer(NamedTuple):
                     raise ConfigurationError(
                         f"{path} is not from this cluster's CA, and nothing was renewed: move its folder elsewhere"
                     ) from None
+        for path in directory.glob("[!.]*/join.crt"):
+            found |= {path.with_name(name): content for name, content in self._renewed_join(path).items()}
         return found
+
+    def _renewed_join(self, path: Path) -> Files:
+        """The files with which a data node can join again. It gets a new key if root has got one since."""
+        with suppress(ConfigurationError, ValueError, InvalidSignature):  # A damaged certificate is replaced, too.
+            old = read_certificate(path)
+            if generation_of(old) >= self.generation(ROOT) and path.with_suffix(".key").exists():
+                return {path.name: self.clients.renew(old, JOIN_DAYS)}
+        # The certificate is written last, so that a repeated command does not renew it beside the old key.
+        return dict(sorted(self.login("join", ROOT, JOIN_DAYS).items(), reverse=True))
 
 
 def require_new(folder: Path) -> None:
@@ -239,11 +250,6 @@ def _urls(address: Address) -> dict[str, str]:
         "listen-peer-urls": listen_url(address.peer_url),
         "initial-advertise-peer-urls": address.peer_url,
     }
-
-
-def _read_text(path: Path) -> str:
-    """The text of a file; "" if it is missing."""
-    return decode_text(path.read_bytes()) if path.exists() else ""
 
 
 def _beside(names: Mapping[str, str]) -> dict[str, str]:

@@ -11,7 +11,9 @@ import yaml
 
 from ostraka.cli.init.certificates import Files
 from ostraka.cli.init.folders import ADMIN, Issuer, write_file, write_folder
+from ostraka.cli.init.settings_file import read_value
 from ostraka.cli.printing import shell_word
+from ostraka.errors import ConfigurationError
 from ostraka.text import decode_text
 
 PODS: Final = "pods"  # The folder of all nodes.
@@ -65,16 +67,26 @@ def is_used(directory: Path) -> bool:
     return (directory / ADMIN / RELEASE_FILE).exists()
 
 
-def update_values(directory: Path) -> None:
+def release_of(directory: Path) -> Release:
+    """Raises ConfigurationError, OSError."""
+    path = directory / ADMIN / RELEASE_FILE
+    try:
+        return release_argument(read_value(path))
+    except argparse.ArgumentTypeError as error:
+        raise ConfigurationError(f"{path} is invalid: {error}; nothing was done") from None
+
+
+def update_values(directory: Path, release: Release) -> None:
     """Carry renewals, revocations and root's present key into the values. Raises OSError."""
     for name in _ROOT_FILES:
         write_file(directory / PODS / name, (directory / ADMIN / name).read_bytes())
-    release, path = decode_text((directory / ADMIN / RELEASE_FILE).read_bytes()).strip(), directory / VALUES_FILE
+    path = directory / VALUES_FILE
     files = {each.name: each.read_bytes() for each in (directory / PODS).glob("[!.]*") if each.is_file()}
-    if not path.exists() or path.read_bytes() != _values(release, files):
-        write_file(path, _values(release, files))
+    values = _values("/".join(release), files)
+    if not path.exists() or path.read_bytes() != values:
+        write_file(path, values)
         print("Give the pods their new files:")
-        _print_helm("upgrade", directory, Release(*release.partition("/")[::2]), "--reuse-values")
+        _print_helm("upgrade", directory, release, "--reuse-values")
 
 
 def _values(release: str, files: Files) -> bytes:

@@ -1,6 +1,7 @@
-"""Edits of a YAML file that the user may have changed. Comments, order and line ends stay.
+"""Reading, merging and editing YAML files that the user may have changed.
 
-The parser gives the position of each value, and only changed values are written again.
+An edit keeps comments, order and line ends: the parser gives the position of each value, and only changed values are
+written again.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import Any, Final
 
 import yaml
 
+from ostraka.cli.serve.config_file import FREE_TEXTS, NULL
 from ostraka.errors import ConfigurationError
 from ostraka.text import decode_text
 
@@ -67,11 +69,7 @@ class SettingsFile:
 
     def _parse(self, text: str) -> dict[str, list[Any]]:
         """The scalar nodes of each setting."""
-        try:
-            document = yaml.compose(text, yaml.BaseLoader)
-        except (yaml.YAMLError, RecursionError) as error:
-            line = getattr(getattr(error, "problem_mark", None), "line", 0) + 1  # Its text may quote a password.
-            raise ConfigurationError(f"{self.path} has invalid YAML in line {line}: correct it first") from None
+        document = _compose(self.path, text)
         if not isinstance(document, yaml.MappingNode):
             raise ConfigurationError(f"{self.path} is not a YAML map of settings: correct it first")
         settings = {}
@@ -79,6 +77,49 @@ class SettingsFile:
             parts = value.value if isinstance(value, yaml.SequenceNode) else [value]
             settings[str(key.value).lower()] = [each for each in parts if isinstance(each, yaml.ScalarNode)]
         return settings
+
+
+def read_value(path: Path) -> str:
+    """The only value in a file; "" if it has none, or is missing. Raises ConfigurationError, OSError."""
+    document = _compose(path, decode_text(path.read_bytes())) if path.exists() else None
+    if document is None:
+        return ""
+    if not isinstance(document, yaml.ScalarNode) or len(document.value.split()) > 1:
+        raise ConfigurationError(f"{path} must have one value, without spaces: correct it first")
+    return str(document.value).strip()
+
+
+def merged(own: bytes, shared: bytes) -> bytes:
+    """One configuration file with the settings of two valid ones. Those of `shared` have priority.
+
+    Values are copied as the parser's nodes. As Python's values, the token 0123 would become the number 83.
+    """
+    document = yaml.compose(own, yaml.SafeLoader)
+    further = yaml.compose(decode_text(shared), yaml.SafeLoader)
+    if isinstance(further, yaml.MappingNode):
+        _update(document, further)
+    return str(yaml.serialize(document, allow_unicode=True)).encode()
+
+
+def _update(mapping: Any, further: Any) -> None:
+    entries = {key.value: (key, value) for key, value in mapping.value}
+    for key, value in further.value:
+        if not value.value or (value.tag == NULL and key.value not in FREE_TEXTS):  # It counts as not given.
+            continue
+        if key.value in entries and isinstance(value, yaml.MappingNode):
+            _, section = entries[key.value]
+            _update(section, value)
+        else:
+            entries[key.value] = key, value
+    mapping.value = list(entries.values())
+
+
+def _compose(path: Path, text: str) -> Any:
+    try:
+        return yaml.compose(text, yaml.BaseLoader)
+    except (yaml.YAMLError, RecursionError) as error:
+        line = getattr(getattr(error, "problem_mark", None), "line", 0) + 1  # Its text may quote a password.
+        raise ConfigurationError(f"{path} has invalid YAML in line {line}: correct it first") from None
 
 
 def _split(text: str) -> list[str]:

@@ -96,8 +96,10 @@ def find(nodes: Sequence[NodeStatus]) -> list[Finding]:
     waiting = {each.id for each in nodes for finding in each.findings if finding.kind == "waiting"}
     down = [each for each in nodes if not each.health and each.id not in heard | waiting]
     reported = [finding for each in nodes for finding in each.findings]
+    is_pbft = any(each.health and each.health.tolerated_faults for each in nodes)
+    down_findings = [_down(each, is_pbft) for each in down]
     places: dict[Finding, set[str]] = {}
-    for each in (*_leader(nodes, running), *_network(running), *map(_down, down), *reported, *of_health(nodes)):
+    for each in (*_leader(nodes, running), *_network(running), *down_findings, *reported, *of_health(nodes)):
         places.setdefault(replace(each, where=()), set()).update(each.where)
     found = [replace(each, where=tuple(sorted(where))) for each, where in places.items()]
     return sorted(found, key=lambda each: not each.outage)
@@ -126,14 +128,20 @@ def of_health(nodes: Sequence[NodeStatus]) -> Iterator[Finding]:
         yield Finding("version", f"the nodes run {' and '.join(versions)}", "upgrade the older nodes")
 
 
-def _down(node: NodeStatus) -> Finding:
+def _down(node: NodeStatus, is_pbft: bool) -> Finding:
     if not node.name:
         what = "this member was added, and has not started yet"
         return Finding("down", what, "start it, or remove it", where=(node.id,))
-    advice = (
-        "check the process, its machine and the network; if its disk is lost, remove the node, and add a new one "
-        "(with PBFT: `ostraka member replace`)"
-    )
+    if is_pbft:
+        repair = "run `ostraka member replace`"
+    elif node.is_member:
+        repair = (
+            "start it with an empty data directory: with --auto-join, as from `init`, it joins by itself; without "
+            "that, or if its machine is lost, run `ostraka member remove NAME`, and add a new member"
+        )
+    else:
+        repair = "run `ostraka node remove NAME`, and start it with an empty data directory"
+    advice = f"check the process, its machine and the network; if its disk is lost, {repair}"
     return Finding("down", "down, or unreachable", advice, where=(node.name,))
 
 

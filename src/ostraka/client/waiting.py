@@ -12,7 +12,8 @@ import msgspec
 
 from ostraka.api.monitoring import Finding
 from ostraka.api.waiting import WAITING_PATH, Consent
-from ostraka.client.access import arguments_of, wait_for
+from ostraka.client.access import wait_for
+from ostraka.client.asynchronous import AsyncClient
 from ostraka.client.blocking import Client
 from ostraka.client.connections.endpoints import CONNECT_TIMEOUT, UNIX, Address, parse_endpoint
 from ostraka.client.connections.tls import Tls
@@ -26,16 +27,19 @@ _END_OF_HEAD: Final = b"\r\n\r\n"
 
 def ask_waiting(client: Client, consent: Consent | None = None) -> list[Finding]:
     """The findings of the client's endpoints that wait. Raises PermissionDenied if one refuses the consent."""
-    given, tls = arguments_of(client), None
+    return wait_for(client, waiting_findings(client._wrapped, consent))
+
+
+async def waiting_findings(client: AsyncClient, consent: Consent | None = None) -> list[Finding]:
+    """`ask_waiting` for asyncio."""
+    given: dict[str, Any] = dict(client._arguments)
+    tls = None
     addresses = [parse_endpoint(each) for each in client.endpoints]
     if any(each.tls for each in addresses):  # Loading the certificates must not count toward a timeout.
         tls = Tls(given["ca_cert"], given["cert"], given["cert_key"], given["server_name"], given["verify"])
         tls.context()
-
-    async def ask_all() -> list[Finding | None]:
-        return await asyncio.gather(*[_ask(each, tls if each.tls else None, consent) for each in addresses])
-
-    return [each for each in wait_for(client, ask_all()) if each is not None]
+    answers = await asyncio.gather(*[_ask(each, tls if each.tls else None, consent) for each in addresses])
+    return [each for each in answers if each is not None]
 
 
 def lasting_wait(client: Client, deadline: float) -> Finding | None:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from ostraka.admin.backup.buckets import LIST, create_bucket, put_values
 from ostraka.admin.backup.catalog import Backup, Catalog
+from ostraka.admin.backup.data_nodes import await_data_nodes, is_lost
 from ostraka.admin.backup.founding import let_found
 from ostraka.admin.backup.keyspaces import KEYSPACES, ClosedKeyspace, load_keys, put_keys
 from ostraka.admin.clusters import cluster_of
@@ -110,6 +111,9 @@ class Restore:
                 "this cluster has the whole backup already, and clients may have changed it since: to restore it "
                 "again, start a new cluster; nothing was done"
             )
+        saved = self._backup._manifest.data_nodes
+        if saved and (self._replaces or (status.phase == Phase.NONE and is_lost(self._client))):
+            await_data_nodes(self._client, saved.count, self._reporter)
         wait_for(self._client, self._target.begin(actions.Claim(source, status.epoch + 1, restores=True)))
         try:
             if status.phase != Phase.NONE:

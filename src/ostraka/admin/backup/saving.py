@@ -19,6 +19,7 @@ from msgspec import UNSET
 from ostraka.admin.backup.buckets import LIST, hint_warning, save_bucket
 from ostraka.admin.backup.catalog import Backup
 from ostraka.admin.backup.certified import save_certified
+from ostraka.admin.backup.data_nodes import saved_data_nodes
 from ostraka.admin.backup.holds import HistoryHolds
 from ostraka.admin.backup.verifying import left_out
 from ostraka.admin.clusters import cluster_of
@@ -181,6 +182,7 @@ class ClusterSave:
             missing=self._missing or UNSET,
             origin=origin,
             settings=SavedSettings(self._settings) if self._settings else UNSET,
+            data_nodes=saved_data_nodes(client) if self._parts[1:] else UNSET,
         )
 
     def _try(self, part: Part, save: Callable[[Part], None]) -> None:

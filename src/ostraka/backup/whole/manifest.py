@@ -89,6 +89,13 @@ class SavedMembers(msgspec.Struct):
     sha256: str = ""
 
 
+class SavedDataNodes(msgspec.Struct):
+    """The data nodes for which the restore of a lost cluster waits. As `Origin`, they have their own digest."""
+
+    count: int
+    sha256: str = ""
+
+
 class _Format(msgspec.Struct):
     ostraka_backup: int
 
@@ -106,6 +113,7 @@ class Manifest(_Format):
     origin: Origin | UnsetType = UNSET
     settings: SavedSettings | UnsetType = UNSET
     members: SavedMembers | UnsetType = UNSET
+    data_nodes: SavedDataNodes | UnsetType = UNSET
     series: Series | UnsetType = UNSET
     name: str | UnsetType = UNSET  # Of an incremental backup, whose files may have the names of earlier ones.
 
@@ -150,7 +158,7 @@ class Manifest(_Format):
 
     def sealed(self) -> Manifest:
         """A copy with the right digests. They don't depend on the layout of the text."""
-        digest = _digest(replace(self, sha256="", origin=UNSET, settings=UNSET, members=UNSET))
+        digest = _digest(replace(self, sha256="", origin=UNSET, settings=UNSET, members=UNSET, data_nodes=UNSET))
         sealed = replace(self, sha256=digest)
         if self.origin:
             sealed.origin = replace(self.origin, sha256=_digest(replace(self.origin, sha256=digest)))
@@ -158,6 +166,8 @@ class Manifest(_Format):
             sealed.settings = replace(self.settings, sha256=_digest(replace(self.settings, sha256=digest)))
         if self.members:
             sealed.members = replace(self.members, sha256=_digest(replace(self.members, sha256=digest)))
+        if self.data_nodes:
+            sealed.data_nodes = replace(self.data_nodes, sha256=_digest(replace(self.data_nodes, sha256=digest)))
         return sealed
 
     def encode(self) -> bytes:

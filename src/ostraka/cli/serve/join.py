@@ -16,6 +16,8 @@ from ostraka.api import etcd
 from ostraka.cli.serve.settings import Setting
 from ostraka.client import AsyncClient
 from ostraka.client.connections.outcomes import is_temporary
+from ostraka.client.connections.tls import CLOSED_IN_HANDSHAKE
+from ostraka.client.waiting import waiting_findings
 from ostraka.errors import (
     ConfigurationError,
     OstrakaError,
@@ -34,11 +36,13 @@ from ostraka.server.process.server import hello_of
 from ostraka.server.services.cluster.joining import JOIN
 from ostraka.storage.birth_record import read_birth
 from ostraka.storage.log.log_directory import DirectoryFiles
+from ostraka.text import printable
 from ostraka.transport.urls import endpoint, listen_url
 
 PEER_PORT: Final = 2380
 _ONLY_FOR_MEMBERS: Final = ("initial-cluster", "initial-cluster-state")
 _ADVERTISED: Final = "initial-advertise-peer-urls"
+_RENEWAL: Final = "; if join.crt has expired or is revoked, run `ostraka init --renew`, and copy join.crt and join.key"
 
 log = logging.getLogger("ostraka.server")
 
@@ -114,8 +118,14 @@ async def join(config: ServerConfig, settings: Mapping[str, Setting]) -> bootstr
             try:
                 return await _attempt(client, config)
             except OstrakaError as error:
-                problem = f"--join: {error}{_advice(error)}"
-                if not is_temporary(error) or isinstance(error, TlsError) or loop.time() > deadline:
+                problem = f"--join: {error}{_advice(error, cert)}"
+                if _is_lasting(error):
+                    raise ConfigurationError(problem) from error
+                if waiting := await waiting_findings(client):
+                    # After the loss of all disks, the members may wait for hours. Their restore needs this node.
+                    problem = printable(f"--join: {waiting[0].where[0]}: {waiting[0].what}")
+                    deadline = loop.time() + bootstrap.JOIN_TIMEOUT
+                elif loop.time() > deadline:
                     raise ConfigurationError(problem) from error
             if problem != logged:
                 log.warning("%s; trying again", logged := problem)
@@ -134,11 +144,18 @@ async def _attempt(client: AsyncClient, config: ServerConfig) -> bootstrap.JoinI
     return replace(joined, node=node)
 
 
-def _advice(error: OstrakaError) -> str:
+def _is_lasting(error: OstrakaError) -> bool:
+    if isinstance(error, TlsError):  # A member that founds its cluster closes the connections that it had before.
+        return CLOSED_IN_HANDSHAKE not in str(error)
+    return not is_temporary(error)
+
+
+def _advice(error: OstrakaError, cert: str | None) -> str:
+    renewal = _RENEWAL if cert else ""
     if isinstance(error, Unauthenticated | PermissionDenied):
-        return "; give a user with the role root, by --join-user NAME:PASSWORD or by --join-cert"
+        return f"; give a user with the role root, by --join-user NAME:PASSWORD or by --join-cert{renewal}"
     if isinstance(error, TlsError):
-        return "; for joining, these flags are --join-cacert, --join-cert and --join-key"
+        return f"; for joining, these flags are --join-cacert, --join-cert and --join-key{renewal}"
     if "unknown service" in str(error):
         return "; this server knows no data nodes: first upgrade all members"
     return "; --join needs the client URL of a running node" if is_temporary(error) else ""

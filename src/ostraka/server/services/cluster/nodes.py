@@ -74,9 +74,10 @@ class NodesService:
     def remove(self, rpc: Rpc, ask: etcd.NodeRemoveRequest) -> Steps[Result]:
         """Remove a data node, or begin to drain it."""
         node = yield from self._find(rpc, ask.node)
-        if node.is_member:
-            return refusal(f"this is a member: run `ostraka node drain`, and then `ostraka member remove {node.id:x}`")
         overview = overview_of(self.member)
+        if node.is_member:
+            drain = "`ostraka node drain`, and then " if overview.alive([node.id]) else ""
+            return refusal(f"this is a member: run {drain}`ostraka member remove {node.id:x}`")
         if further := [each for each, view in overview.nodes.items() if view.node.machine == node.id != each]:
             return refusal(f"its further processes would end with it: first remove {overview.names(further)}")
         can_go = node.id not in overview.ring.holders and _can_go(overview, node)
